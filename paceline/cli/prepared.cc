@@ -7,6 +7,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/node/checkpoint.h"
+#include "paceline/node/process.h"
 #include "paceline/node/report.h"
 
 namespace paceline::cli {
@@ -37,6 +38,7 @@ Result<node::RunFolder> make_folder(const node::Config& config) {
     if (!found) return found;
     before = std::move(*found);
   }
+  node::block_stop_signals();  // a run that has a folder gets a summary, too
   auto folder = node::make_run_folder(config, std::chrono::system_clock::now());
   if (!folder || !before) return folder;
   const Status adopted = node::adopt_checkpoints(before->checkpoints(), folder->checkpoints());

@@ -249,6 +249,11 @@ sigset_t stop_signals() {
   return set;
 }
 
+void block_stop_signals() {
+  const sigset_t set = stop_signals();
+  sigprocmask(SIG_BLOCK, &set, nullptr);
+}
+
 int guarded(const std::function<int(pid_t guard)>& run) {
   std::fflush(nullptr);      // else both would write what waits
   signal(SIGCHLD, SIG_DFL);  // ignored, it would take the endings of children away
@@ -273,6 +278,9 @@ int guarded(const std::function<int(pid_t guard)>& run) {
       if (ended->pid != child) continue;
       end_descendants(0s);
       if (ended->how.signal == 0) return ended->how.exit_code;
+      // The user has stopped the command before it started anything.
+      if (sigismember(&heard, ended->how.signal) == 1)
+        return ended->how.signal == SIGINT ? 130 : 143;
       std::fprintf(stderr,
                    "paceline: the launcher was killed by %s, and all its processes with it\n",
                    signal_name(ended->how.signal).c_str());

@@ -108,6 +108,8 @@ int guarded(const std::function<int(pid_t guard)>& run);
 // SIGINT, SIGTERM and SIGHUP, without those that were ignored when this program started (by nohup,
 // say): these stay ignored.
 sigset_t stop_signals();
+// These signals wait from now on, until a launcher reads them.
+void block_stop_signals();
 
 std::string signal_name(int signal);  // "SIGKILL"
 

@@ -1,11 +1,12 @@
 """Processes that are stopped and killed: the run goes on, or ends and says why; nobody is left."""
 
+import fcntl
 import os
 import signal
 import subprocess
 
 import pytest
-from conftest import BIN, send, wait_for
+from conftest import BIN, DEADLINE, hear_ctrl_c, send, wait_for
 
 POLICIES = ["bsp", "asp", "ssp:3", "dssp:3-15", "dssp_literal:3-15", "elastic_bsp:15"]
 STEADY = {"cluster__step_floor_ms": "[40, 40, 40]"}  # so that there is a middle
@@ -148,11 +149,27 @@ def test_a_signal_in_mid_step_ends_all_at_once(train, number, code):
     assert run.summary()["exit"] == ("interrupted" if code == 130 else "terminated")
 
 
-def test_ctrl_c_before_training_begins(train):
-    run = train("bsp", **ENDLESS)
-    run.folder()
-    send(run)
-    assert run.end() == 130
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+def test_a_signal_before_the_run_has_a_folder_is_no_failure(tmp_path, number, code):
+    config = tmp_path / "run.toml"
+    os.mkfifo(config)
+    process = subprocess.Popen([BIN / "paceline", "train", config], stderr=subprocess.PIPE, preexec_fn=hear_ctrl_c)
+    with config.open("w"):  # the command reads it now
+        process.send_signal(number)
+        _, errors = process.communicate(timeout=DEADLINE)
+    assert (process.returncode, errors) == (code, b"")
+
+
+def test_ctrl_c_before_training_begins(train, tmp_path):
+    """A full pipe holds the command at its first line: the run has a folder then, and no process yet."""
+    os.mkfifo(tmp_path / "errors")
+    with open(tmp_path / "errors", "r+b", buffering=0) as errors:
+        size = errors.write(bytes(fcntl.fcntl(errors, fcntl.F_GETPIPE_SZ)))
+        run = train("bsp", wrap=["sh", "-c", 'exec "$@" 2>"$0"', errors.name], **ENDLESS)
+        run.folder()
+        os.killpg(run.process.pid, signal.SIGINT)  # as a terminal does
+        errors.read(size)
+        assert run.end() == 130
     assert run.left_over() == []
     assert run.summary()["steps"] in ([], [0, 0, 0])
 
