@@ -247,6 +247,7 @@ Result<int> work(RunProcess& process, WorkerParts parts, const Guest* guest = nu
        .policy = parts.policy,
        .local_steps = parts.local_steps,
        .start = parts.start,
+       .max_steps = parts.max_steps,
        .own_steps = source.own_steps() != nullptr,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,

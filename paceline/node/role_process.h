@@ -32,6 +32,7 @@ struct WorkerParts {
   std::string policy = {};  // as wire::Join
   std::optional<std::uint64_t> local_steps = {};
   std::string start = {};
+  std::uint64_t max_steps = 0;
 };
 int run_worker(const std::string& folder, std::uint32_t index,
                const std::function<Result<WorkerParts>(const Config&)>& make);
@@ -50,6 +51,9 @@ struct Guest {
   int drain = -1;
   // The same, with 1 + Report::script_ended.
   int script_ended = -1;
+  // The same: the script makes no more local steps. With 1 the worker drops those that it has not
+  // pushed, with 2 it pushes them.
+  int retire = -1;
   // On a thread of the worker: each message that it gets; and the samples that it has not used.
   std::function<void(const wire::Message&)> on_message;
   std::function<void(const wire::Lease&)> on_samples;

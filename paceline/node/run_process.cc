@@ -7,6 +7,7 @@
 #include <iterator>
 #include <new>
 #include <thread>
+#include <utility>
 
 #include <fcntl.h>
 #include <poll.h>
@@ -26,6 +27,13 @@ namespace {
 constexpr int kJobTimeoutMs = 10'000;
 constexpr int kSayTimeoutMs = 1000;
 const roles::StopRequested kLauncherEnded{143, "the launcher has ended"};
+
+// The value of an eventfd. Sets the descriptor to -1, so that poll() leaves it out.
+int read_once(int& event) {
+  eventfd_t value = 0;
+  eventfd_read(std::exchange(event, -1), &value);
+  return static_cast<int>(value);
+}
 
 }  // namespace
 
@@ -194,13 +202,12 @@ void RunProcess::listen_to_launcher(int ended) {
   int leave = guest_ == nullptr ? -1 : guest_->leave;
   int drain = guest_ == nullptr ? signals_.get() : guest_->drain;
   int script_ended = guest_ == nullptr ? -1 : guest_->script_ended;
+  int retire = guest_ == nullptr ? -1 : guest_->retire;
   while (true) {
     // A negative descriptor is left out.
-    pollfd wanted[] = {{ended, POLLIN, 0},
-                       {launcher_.closed() ? -1 : in_.get(), POLLIN, 0},
-                       {leave, POLLIN, 0},
-                       {drain, POLLIN, 0},
-                       {script_ended, POLLIN, 0}};
+    pollfd wanted[] = {{ended, POLLIN, 0},        {launcher_.closed() ? -1 : in_.get(), POLLIN, 0},
+                       {leave, POLLIN, 0},        {drain, POLLIN, 0},
+                       {script_ended, POLLIN, 0}, {retire, POLLIN, 0}};
     poll(wanted, std::size(wanted), -1);
     if (wanted[0].revents != 0) return;
     if (wanted[2].revents != 0) {
@@ -211,11 +218,12 @@ void RunProcess::listen_to_launcher(int ended) {
       drain = -1;
       driver_->post(roles::StopRequested{kTakenAway, "it was told to leave, and has left", true});
     }
-    if (wanted[4].revents != 0) {
-      std::uint64_t value = 0;
-      (void)!read(script_ended, &value, sizeof value);
-      script_ended = -1;
-      say({.script_ended = static_cast<int>(value) - 1});
+    if (wanted[4].revents != 0) say({.script_ended = read_once(script_ended) - 1});
+    if (wanted[5].revents != 0) {
+      driver_->post(roles::StopRequested{.exit_code = 0,
+                                         .why = "the script has ended",
+                                         .drains = read_once(retire) == 2,
+                                         .stays = self_.index == 0});
     }
     handle_launcher();
   }

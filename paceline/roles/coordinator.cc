@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include <nlohmann/json.hpp>
+
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/sync/registry.h"
@@ -52,6 +54,13 @@ RosterOptions roster_of(const CoordinatorOptions& options, std::shared_ptr<const
     roster.local = std::exchange(roster.optimizer, options.outer);
   }
   return roster;
+}
+
+// start: as wire::Join has it.
+std::uint64_t first_step(const std::string& start) {
+  const auto said = nlohmann::json::parse(start, nullptr, false);
+  const auto step = said.find("step");
+  return step != said.end() && step->is_number_unsigned() ? step->get<std::uint64_t>() : 0;
 }
 
 }  // namespace
@@ -111,6 +120,7 @@ void Coordinator::step(Time now, const Input& input, Outputs& outputs) {
   out_.swap(outputs);
   now_ = now;
   if (state_ != State::Done) std::visit([this](const auto& what) { on(what); }, input);
+  if (last_merge_until_) end_if_merged();
   stats_.now = now_;
   stats_.samples_leased = ledger_.leased_count();
   out_.swap(outputs);
@@ -255,6 +265,8 @@ void Coordinator::take(NodeId from, const wire::Join& join) {
   if (same) same = roster_.fits(from, join);
   if (!same) return refuse(from, to_string(same.error()));
   stats_.start = roster_.start();
+  if (is_first)
+    script_ends_at_ = join.max_steps - std::min(join.max_steps, first_step(stats_.start));
   for (std::uint32_t s = 0; s < options_.servers; ++s) configure(s);
   if (from == kEvaluator) {
     Roster::Evaluator& evaluator = roster_.evaluator();
@@ -404,7 +416,7 @@ void Coordinator::start() {
       left_.leased + std::max(left_.samples, stats_.samples) - stats_.samples;
   recorded_ = now_;
   stuck_since_ = now_;
-  if (options_.samples == 0 && ledger_.samples() == 0) ledger_.extend(roster_.dataset_size());
+  if (options_.samples == 0 && ledger_.samples() == 0) extend_ledger();
   go_on_from_checkpoint();
   if (has_new_servers && options_.term > 0) {
     log(Level::Warning, cat("the run goes on after ", stats_.samples, unit(), ". ",
@@ -464,7 +476,9 @@ void Coordinator::watch_the_start() {
 
 void Coordinator::on(const StopRequested& stop) {
   const bool is_saving = state_ == State::Saving || (state_ == State::Measuring && writing_ > 0);
-  const bool is_in_a_hurry = is_saving && end_code_ == 130 && stop.exit_code == 130;
+  const bool is_merging = state_ == State::Training && last_merge_until_;
+  const int first = is_saving ? end_code_ : is_merging ? stops_later_->exit_code : 0;
+  const bool is_in_a_hurry = first == 130 && stop.exit_code == 130;
   if (is_in_a_hurry) return end(130, "Ctrl+C once more: the model is not saved");
   if (state_ == State::Measuring) {
     if (!stops_later_) stops_later_ = stop;
@@ -476,6 +490,7 @@ void Coordinator::on(const StopRequested& stop) {
     stops_later_ = stop;
     return;
   }
+  if (state_ == State::Training && has_local_steps()) return begin_last_merge(stop);
   begin_end(stop.exit_code, stop.why);
 }
 

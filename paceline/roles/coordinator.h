@@ -167,6 +167,7 @@ class Coordinator {
     Incarnation knows_optimizer = 0;   // that life was given the state of another worker's
     Step clock = 0;                    // pushes counted, from the slowest's clock when it came in
     std::optional<Time> leaves_since;  // it has said goodbye, and its last push is on the servers
+    std::optional<Time> named_silent;  // to the user, last
     std::string problem;               // why its last push stands for no samples
     std::uint32_t refusals = 0;        // links that broke on what was sent, since its last push
   };
@@ -230,6 +231,7 @@ class Coordinator {
   bool remind();
   void watch_the_servers();
   bool all_wait_for(const std::vector<WorkerId>& silent) const;
+  void name_silent(WorkerId worker);
   void watch_the_workers();
   void watch_the_superstep();
   void ping();
@@ -265,7 +267,9 @@ class Coordinator {
   void issue(wire::Decide decide);
   void send_lease(WorkerId worker);
   void resend(std::uint32_t server, std::span<const wire::Decide> decisions);
+  void drain(WorkerId worker);
   void recall_drained();
+  void extend_ledger();
 
   // coordinator_local.cc: local steps
   bool has_local_steps() const { return local_steps_ > 1; }
@@ -313,7 +317,9 @@ class Coordinator {
   void give_back(std::uint32_t server, const wire::Configure& configure);
 
   // coordinator_finish.cc: the end, and what is said of the run
-  void begin_epoch();
+  void begin_last_merge(const StopRequested& stop);
+  bool has_unpushed_steps(WorkerId worker) const;
+  void end_if_merged();
   void begin_end(int exit_code, const std::string& why);
   void ask_for_the_last_evaluation();
   void finish_if_measured();
@@ -387,7 +393,9 @@ class Coordinator {
   bool feeding_ = false;
   std::uint64_t epochs_ = 0;  // that are over
 
-  std::optional<StopRequested> stops_later_;  // once it has taken the run over, or saved it
+  std::uint64_t script_ends_at_ = 0;          // position in the run's stream; 0: unknown
+  std::optional<Time> last_merge_until_;      // set: no worker begins another round
+  std::optional<StopRequested> stops_later_;  // once it has taken the run over, merged or saved it
   int end_code_ = 0;                          // how the run ends, once it does
   std::string end_why_;
   Time ending_since_{};

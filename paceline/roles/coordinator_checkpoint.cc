@@ -168,9 +168,9 @@ void Coordinator::go_on_from_checkpoint() {
 void Coordinator::ledger_go_on_from(const std::vector<wire::Range>& settled,
                                     std::uint64_t set_aside) {
   const std::uint64_t end = settled.empty() ? 0 : settled.back().begin + settled.back().count;
-  while (options_.samples == 0 && ledger_.samples() < end) ledger_.extend(roster_.dataset_size());
+  while (options_.samples == 0 && ledger_.samples() < end) extend_ledger();
   ledger_.go_on_from(settled, set_aside);
-  if (options_.samples == 0 && ledger_.is_done()) ledger_.extend(roster_.dataset_size());
+  if (options_.samples == 0 && ledger_.is_done()) extend_ledger();
 }
 
 // Once on each link, and again if it was lost.

@@ -148,13 +148,18 @@ void Coordinator::carry_out(const sync::Event& event, const sync::Decision& deci
   if (!decision.apply.empty()) adapt_local_steps();
   if (drained_ > 0) recall_drained();
   if (!ledger_.is_done()) return;
-  options_.samples == 0 ? begin_epoch() : begin_end(0, "every sample of the budget is applied");
+  if (options_.samples > 0) return begin_end(0, "every sample of the budget is applied");
+  extend_ledger();
+  recall_drained();
 }
 
-// All have the same model now: every sample so far is in it.
-void Coordinator::begin_epoch() {
-  ledger_.extend(roster_.dataset_size());
-  recall_drained();
+// To the end of the epoch, or to the script's last step if that comes first. Nobody goes further
+// until every sample is applied, so all workers have the same model there.
+void Coordinator::extend_ledger() {
+  const std::uint64_t epoch = std::max<std::uint64_t>(roster_.dataset_size(), 1);
+  const std::uint64_t end = ledger_.samples();
+  const std::uint64_t rest = epoch - end % epoch;
+  ledger_.extend(script_ends_at_ > end ? std::min(rest, script_ends_at_ - end) : rest);
 }
 
 // ---- what is applied ----
@@ -345,23 +350,16 @@ void Coordinator::release(WorkerId id, wire::Decide& decide) {
   PACELINE_CHECK(worker.place == Place::Held, "a policy releases a worker that it holds");
   WorkerStats& stats = stats_.workers[id.value];
   std::optional<Batch> batch;
-  if (has_streams()) {
+  if (last_merge_until_ && !(worker.next && has_unpushed_steps(id))) {
+    take_back_samples(id);
+  } else if (has_streams()) {
     const std::uint64_t steps = policy_->calls() ? 1 : local_steps_;
     lease_samples(id, steps * batch_size_of(id));
     if (!worker.samples.empty()) batch = {.planned = worker.samples.front().planned};
   } else {
     batch = lease(id);
   }
-  if (!batch) {
-    worker.next.reset();  // if there are samples later, it begins with the merged parameters
-    worker.place = Place::Drained;
-    ++drained_;
-    worker.had_none = true;
-    worker.waits_since.reset();
-    stats.state = WorkerStats::State::Done;
-    events_.emplace_back(sync::Left{id});
-    return;
-  }
+  if (!batch) return drain(id);
   if (worker.waits_since) {
     // In the background it works until it needs the parameters.
     const Duration since = now_ - *worker.waits_since;
@@ -391,9 +389,21 @@ void Coordinator::send_lease(WorkerId worker) {
   send(worker_node(worker), workers_[worker.value].lease);
 }
 
+// There is no batch for this worker, so the policy does not wait for it.
+void Coordinator::drain(WorkerId id) {
+  WorkerState& worker = workers_[id.value];
+  worker.next.reset();  // if there are samples later, it begins with the merged parameters
+  worker.place = Place::Drained;
+  ++drained_;
+  worker.had_none = true;
+  worker.waits_since.reset();
+  stats_.workers[id.value].state = WorkerStats::State::Done;
+  feed(sync::Left{id});
+}
+
 // Samples came back: a worker that was sent home for lack of them may have some.
 void Coordinator::recall_drained() {
-  if (!ledger_.has_free()) return;
+  if (!ledger_.has_free() || last_merge_until_) return;
   const bool others = roster_.ready_count() > 1;
   for (std::uint32_t w = 0; w < workers_.size() && drained_ > 0; ++w) {
     if (state_ != State::Training || workers_[w].place != Place::Drained) continue;

@@ -9,6 +9,72 @@
 // The end of a run, and what is said of it meanwhile. However it ends, the model is handed out
 // first; only then a run that is complete waits for its last evaluation.
 namespace paceline::roles {
+namespace {
+
+// How long the last merge waits for workers.
+constexpr Duration kAfterTheScript = std::chrono::seconds(60);
+constexpr Duration kAfterAStop = std::chrono::seconds(5);  // a person waits, or a machine goes away
+
+}  // namespace
+
+// Local steps are in no model but the worker's until they are pushed. So all workers are called in
+// once more before the model is saved.
+void Coordinator::begin_last_merge(const StopRequested& stop) {
+  if (!stops_later_ || stops_later_->exit_code == 0) stops_later_ = stop;
+  const Time until = now_ + (stop.exit_code == 0 ? kAfterTheScript : kAfterAStop);
+  last_merge_until_ = std::min(until, last_merge_until_.value_or(until));
+  for (std::uint32_t w = 0; w < workers_.size(); ++w) {
+    WorkerState& worker = workers_[w];
+    if (worker.place == Place::Released) {
+      worker.lease.local_steps = 1;
+      send_samples(WorkerId{w}, worker.lease);
+    }
+    if (worker.next) {
+      worker.next->local_steps = 1;
+      send_samples(WorkerId{w}, *worker.next);
+    }
+  }
+}
+
+// The news of the first script's end may overtake the news of its last step. Its worker says
+// goodbye once it has pushed everything.
+bool Coordinator::has_unpushed_steps(WorkerId id) const {
+  const WorkerState& worker = workers_[id.value];
+  const bool has_ended = options_.own_steps && id.value == 0 && stops_later_->exit_code == 0;
+  return worker.used > 0 || (has_ended && worker.pushed > 0);
+}
+
+// Workers that have nothing to push, or are late, leave the policy. Then the policy applies the
+// pushes of the others.
+void Coordinator::end_if_merged() {
+  while (state_ == State::Training) {
+    std::optional<WorkerId> found;
+    for (std::uint32_t w = 0; w < workers_.size(); ++w) {
+      const Place place = workers_[w].place;
+      if (place != Place::Released && place != Place::Away) continue;
+      found = WorkerId{w};
+      if (place == Place::Released && has_unpushed_steps(*found) && now_ < *last_merge_until_)
+        return;
+    }
+    if (!found) return begin_end(stops_later_->exit_code, stops_later_->why);
+    const WorkerState& worker = workers_[found->value];
+    if (worker.place == Place::Away) {
+      give_up(*found);
+      continue;
+    }
+    if (worker.used > 0) {
+      log(Level::Warning,
+          cat("worker ", *found, " is late: the saved model lacks its last ", worker.used, unit()));
+    }
+    const PushId push{*found, worker.lease.incarnation, worker.lease.step};
+    wire::Decide decide;
+    drop(push, decide);
+    take_back_samples(*found);
+    issue(std::move(decide));
+    send(worker_node(*found), wire::Dropped{push});
+    drain(*found);
+  }
+}
 
 // exit_code 0: the run is complete.
 void Coordinator::begin_end(int exit_code, const std::string& why) {

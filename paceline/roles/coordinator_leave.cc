@@ -122,7 +122,7 @@ void Coordinator::end_without_server(const std::string& why) {
 
 // last: what brought us here; not among the failures if that worker left in order.
 void Coordinator::end_if_nobody_is_left(const Failure& last) {
-  if (state_ > State::Training || !roster_.all_ended()) return;
+  if (state_ > State::Training || last_merge_until_ || !roster_.all_ended()) return;
   const auto known =
       std::find_if(stats_.failures.rbegin(), stats_.failures.rend(),
                    [](const Failure& failure) { return failure.node.role == Role::Worker; });
@@ -149,8 +149,8 @@ void Coordinator::take(NodeId from, const wire::Goodbye& goodbye) {
   log(Level::Info, cat(to_string(from), " leaves"));
   WorkerState& worker = workers_[from.index];
   // The servers tell of its last push soon, and that one counts.
-  const bool is_expected =
-      state_ == State::Training && goodbye.has_pushed && worker.place == Place::Released;
+  const bool owes = worker.place == Place::Released && (!has_local_steps() || worker.used > 0);
+  const bool is_expected = state_ == State::Training && goodbye.has_pushed && owes;
   if (is_expected) {
     worker.leaves_since = now_;
   } else {

@@ -65,7 +65,7 @@ void Coordinator::begin_local_steps(WorkerId id) {
 void Coordinator::lease_ahead(WorkerId id) {
   WorkerState& worker = workers_[id.value];
   // What a worker has begun on top of a cancelled push could not be told apart from it.
-  if (!options_.background || worker.next || policy_->cancels()) return;
+  if (!options_.background || worker.next || policy_->cancels() || last_merge_until_) return;
   wire::Lease next{.incarnation = worker.lease.incarnation,
                    .step = worker.lease.step + 1,
                    .batch = worker.lease.batch,

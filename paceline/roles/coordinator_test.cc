@@ -173,6 +173,22 @@ TEST_F(CoordinatorTest, AnotherHostBringsWorkersAtAnyTime) {
   EXPECT_THAT(stats().workers, SizeIs(3));
 }
 
+TEST_F(CoordinatorTest, ASilentWorkerIsNamedWithinThreeSecondsAndStaysIfItWasOnlySlow) {
+  make("asp");
+  start();
+  std::vector<Time> named;
+  while ((now_ += milliseconds(250)) < seconds(10)) {
+    for (const NodeId node : {server_node(0), server_node(1), worker_node({0})})
+      say(node, wire::Pong{});
+    for (const Log& line : all_of<Log>(step(TimerFired{TimerId::Tick}))) {
+      if (line.text.starts_with("worker 1 has been silent")) named.push_back(now_);
+    }
+  }
+  EXPECT_THAT(named, ElementsAre(seconds(3)));
+  held({{1}, 2, 0});
+  EXPECT_EQ(stats().applied, 1U);
+}
+
 // Rates of a half, as each push is one of two workers'; the second comes one push late.
 TEST_F(CoordinatorTest, AnUpdateSaysWhatBecomesOfTheMomentum) {
   options_.optimizer.momentum = 0.9;

@@ -10,8 +10,9 @@ namespace {
 
 constexpr Duration kPing = std::chrono::seconds(1);
 constexpr Duration kRemind = std::chrono::seconds(10);
-constexpr Duration kSilenceOfOne = 11 * kPing / 4;       // of workers that all others wait for
-constexpr Duration kLastPush = std::chrono::seconds(3);  // of a worker that has left
+constexpr Duration kSilenceOfOne = 11 * kPing / 4;        // of workers that all others wait for
+constexpr Duration kNameAgain = std::chrono::minutes(1);  // a worker that is often silent
+constexpr Duration kLastPush = std::chrono::seconds(3);   // of a worker that has left
 
 }  // namespace
 
@@ -102,10 +103,23 @@ bool Coordinator::all_wait_for(const std::vector<WorkerId>& silent) const {
   return somebody_waits;
 }
 
+// The worker stays in the run for now, because its network may only be busy.
+void Coordinator::name_silent(WorkerId worker) {
+  std::optional<Time>& named = workers_[worker.value].named_silent;
+  if (options_.silence <= kSilenceOfOne || (named && now_ - *named < kNameAgain)) return;
+  named = now_;
+  log(Level::Warning,
+      cat("worker ", worker, " has been silent for ", seconds_text(kSilenceOfOne), "; after ",
+          seconds_text(options_.silence), " the others take its", unit()));
+}
+
 void Coordinator::watch_the_workers() {
   std::vector<WorkerId> silent = roster_.silent(now_, std::min(options_.silence, kSilenceOfOne));
   const bool are_urgent = !silent.empty() && all_wait_for(silent);
-  if (!silent.empty() && !are_urgent) silent = roster_.silent(now_, options_.silence);
+  if (!silent.empty() && !are_urgent) {
+    for (const WorkerId worker : silent) name_silent(worker);
+    silent = roster_.silent(now_, options_.silence);
+  }
   const Duration limit = are_urgent ? kSilenceOfOne : options_.silence;
   for (const WorkerId worker : silent) {
     leave(worker, failure_of(worker_node(worker), "silence",

@@ -41,7 +41,8 @@ struct GradientResult {
   std::optional<bool> is_finite{};
   // How long it took, if the source knows better than the worker, which sees when it asked.
   Duration took{};
-  Duration waited{};  // before, for the run
+  Duration waited{};         // before, for the run
+  bool is_declined = false;  // OwnSteps: the program has ended before this step
 };
 
 // A program that trains a model by itself: a user's script. It makes the local steps, and the
@@ -50,7 +51,7 @@ class OwnSteps {
  public:
   virtual ~OwnSteps() = default;
   // One step, on the samples at these positions of the run's stream. cancelled: as GradientTask has
-  // it. Error: the program has ended.
+  // it. Error: the run has ended, or has given the samples to another worker.
   virtual Result<GradientResult> step(std::uint64_t begin, std::uint64_t count,
                                       const std::atomic<bool>& cancelled) = 0;
   // The flat parameter vector, in shards.

@@ -73,6 +73,7 @@ struct GradientComputed {
   Duration took{};                // 0: since it was asked for
   Duration waited{};              // before, for the run; 0: as long as nothing was asked for
   std::vector<float> rates = {};  // as wire::Push
+  std::uint64_t declined = 0;  // samples of the batch, if the script has ended before it. No parts
 };
 // To a worker: what it asked for with ComputeMore.
 struct MoreComputed {
@@ -125,6 +126,7 @@ struct StopRequested {
   std::string why;      // "Ctrl+C"
   bool drains = false;  // a worker: first it finishes the step that it is in, and pushes
   bool keeps = false;   // a worker that has a kept model (kept_model.h): first it is written
+  bool stays = false;   // a worker says goodbye, but lives until the run ends
 };
 
 using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,

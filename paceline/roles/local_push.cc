@@ -46,7 +46,9 @@ class LocalMaker final : public PushMaker {
       if (own != nullptr) own->write(to_read());
     }
     if (compute.count > 0 && own != nullptr) {
-      note(compute, own->step(compute.begin, compute.count, cancelled), computed);
+      const auto made = own->step(compute.begin, compute.count, cancelled);
+      if (made && made->is_declined) return {.step = compute.step, .declined = compute.count};
+      note(compute, made, computed);
     } else if (compute.count > 0) {
       step(source, compute, cancelled, computed);
     }

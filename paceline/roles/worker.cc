@@ -68,7 +68,8 @@ void Worker::send_join() {
   send(kCoordinator,
        wire::Join{options_.life, attempt_, options_.parameter_count, options_.dataset_size,
                   options_.tensors, options_.inputs, options_.reads_ahead, options_.untrained,
-                  options_.rules, options_.policy, options_.local_steps, options_.start});
+                  options_.rules, options_.policy, options_.local_steps, options_.start,
+                  options_.max_steps});
 }
 
 // Forgets this life: nothing of it may reach the next one.
@@ -307,10 +308,8 @@ void Worker::take(NodeId from, const wire::Finish& finish) {
 void Worker::on(const StopRequested& stop) {
   leaving_ = stop;
   leaving_since_ = now_;
-  if (stop.drains) return leave_if_drained();
-  if (coordinator_up_) send(kCoordinator, wire::Goodbye{});
-  out_.emplace_back(Stop{stop.exit_code, stop.why});
-  stopped_ = true;
+  if (!stop.drains) return leave(false);
+  leave_if_drained();
 }
 
 // What it has begun is pushed, and every server holds it; or that takes too long.
@@ -319,8 +318,16 @@ void Worker::leave_if_drained() {
   const bool holds_push = std::ranges::any_of(servers_, [](const Server& s) { return !!s.pushed; });
   const bool works = is_wanted_ || done_ || local_.is_open || holds_push;
   if (works && coordinator_up_ && now_ - leaving_since_ <= kDrainWithin) return;
-  if (coordinator_up_) send(kCoordinator, wire::Goodbye{.has_pushed = !works});
-  out_.emplace_back(Stop{leaving_->exit_code, leaving_->why});
+  leave(!works);
+}
+
+// A worker that stays joins the next coordinator, which needs a worker to learn what the model is.
+void Worker::leave(bool has_pushed) {
+  const StopRequested stop = *std::exchange(leaving_, std::nullopt);
+  if (stop.stays && !has_model_) return;  // it joins one just now
+  if (coordinator_up_) send(kCoordinator, wire::Goodbye{has_pushed});
+  if (stop.stays) return abandon();
+  out_.emplace_back(Stop{stop.exit_code, stop.why});
   stopped_ = true;
 }
 

@@ -26,6 +26,7 @@ struct WorkerOptions {
   std::string policy = {};                        // as wire::Join
   std::optional<std::uint64_t> local_steps = {};  // as wire::Join
   std::string start = {};                         // as wire::Join
+  std::uint64_t max_steps = 0;                    // as wire::Join
   bool own_steps = false;                         // GradientSource::own_steps() is not null
   std::size_t state_vectors = 0;                  // of GradientSource::optimizer_start()
   std::vector<float> state_scalars = {};          // the same
@@ -129,6 +130,7 @@ class Worker {
     return std::ranges::all_of(servers_, [](const Server& s) { return !!s.parameters; });
   }
   void take_parameters(Compute& compute);
+  void take_back_batch(std::uint64_t samples);
   void finish_batch();
   void push(GradientComputed& computed);
   void push_to(std::uint32_t server);
@@ -137,6 +139,7 @@ class Worker {
   void ask_again_from(std::uint32_t server, bool link_is_new);
   void make_up_for(std::uint32_t server);
   void leave_if_drained();
+  void leave(bool has_pushed);
   void progressed() {
     retry_wait_ = options_.retry;
     asked_ = now_;
@@ -162,9 +165,9 @@ class Worker {
   // Of the step before, which goes on while it is open.
   struct LocalSteps {
     bool is_open = false;
-    bool is_merged = true;    // it has the parameters of that step
-    bool has_failed = false;  // a batch: what was made before is pushed
-    std::uint64_t made = 0;   // with the one that is being computed
+    bool is_merged = true;      // it has the parameters of that step
+    bool is_cut_short = false;  // a batch failed or was declined: those before are pushed
+    std::uint64_t made = 0;     // with the one that is being computed
   };
   LocalSteps local_;
   wire::Lease samples_;              // the newest lease: those that are not used yet

@@ -142,7 +142,7 @@ std::optional<Compute> Worker::next_local_step() {
   Compute compute{
       .step = lease->step, .batch = lease->batch, .gradients = 0, .lr = lease->lr, .maker = maker_};
   const std::uint64_t most = lease->local_steps > 0 ? lease->local_steps : ~std::uint64_t{0};
-  const bool is_over = local_.has_failed || local_.made >= most || leaving_;
+  const bool is_over = local_.is_cut_short || local_.made >= most || leaving_;
   if (!local_.is_merged) {
     const bool is_counted = lease->local_steps > 1;
     const bool is_due = is_over || (is_counted && local_.made == lease->merge_after);
@@ -170,6 +170,7 @@ void Worker::on(const GradientComputed& computed) {
   computing_ = false;
   if (!std::exchange(is_wanted_, false)) return go_on();
   if (!computed.error.empty()) return fail(4, cat("no gradient: ", computed.error));
+  if (computed.declined > 0) return take_back_batch(computed.declined);
   done_ = computed;
   // A script has waited for the floor of its last step, too.
   if (computed.waited > Duration{}) {
@@ -183,10 +184,21 @@ void Worker::on(const GradientComputed& computed) {
   }
 }
 
+// The script has ended, and will never train the batch that has begun. That is no failure.
+void Worker::take_back_batch(std::uint64_t samples) {
+  used_ -= samples;
+  unpushed_ -= samples;
+  --local_.made;
+  local_.is_cut_short = true;
+  if (unpushed_ == 0) local_ = {};
+  go_on();
+  leave_if_drained();
+}
+
 void Worker::finish_batch() {
   GradientComputed computed = *std::exchange(done_, std::nullopt);
   progressed();
-  if (!computed.problem.empty()) local_.has_failed = true;
+  if (!computed.problem.empty()) local_.is_cut_short = true;
   const LocalSteps local = local_;
   const Duration took =
       computed.took > Duration{} ? std::max(computed.took, floor_ - began_) : now_ - began_;

@@ -102,6 +102,13 @@ Exchange::Answer Exchange::next_step(std::uint64_t& epoch) {
   }
 }
 
+void Exchange::decline_steps() {
+  const MutexLock lock(mutex_);
+  declines_ = true;
+  if (task_ == Task::Step) last_.is_declined = true;
+  finish(Task::Step);
+}
+
 Exchange::Answer Exchange::await_end() {
   const MutexLock lock(mutex_);
   while (true) {
@@ -223,6 +230,7 @@ void Exchange::ask(Task task) {
 Result<roles::GradientResult> Exchange::step(std::uint64_t begin, std::uint64_t,
                                              const std::atomic<bool>& cancelled) {
   const MutexLock lock(mutex_);
+  if (declines_) return roles::GradientResult{.is_declined = true};
   position_ = begin;
   cancelled_ = &cancelled;
   is_dropped_ = false;

@@ -14,11 +14,11 @@
 
 #include <nlohmann/json.hpp>
 #include <sys/eventfd.h>
-#include <unistd.h>
 
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/node/entrance.h"
+#include "paceline/node/process.h"
 #include "paceline/node/role_process.h"
 #include "paceline/roles/push.h"
 #include "paceline/script/exchange.h"
@@ -59,13 +59,11 @@ std::vector<wire::Rule> rules_of(const nlohmann::json& list) {
 class Member {
  public:
   Member(node::Guest guest, std::shared_ptr<script::Exchange> exchange, node::WorkerParts parts)
-      : exchange_(std::move(exchange)),
-        leave_(eventfd(0, EFD_CLOEXEC)),
-        drain_(eventfd(0, EFD_CLOEXEC)),
-        script_ended_(eventfd(0, EFD_CLOEXEC)) {
-    guest.leave = leave_;
-    guest.drain = drain_;
-    guest.script_ended = script_ended_;
+      : exchange_(std::move(exchange)) {
+    guest.leave = leave_.get();
+    guest.drain = drain_.get();
+    guest.script_ended = script_ended_.get();
+    guest.retire = retire_.get();
     guest.on_samples = [this](const wire::Lease& samples) { exchange_->leased(samples); };
     guest.on_message = [this](const wire::Message& message) { exchange_->heard(message); };
     guest.on_end = [this](const roles::Stop& stop) { exchange_->end(stop); };
@@ -77,11 +75,12 @@ class Member {
     signal(leave_);
     exchange_->leave();
     thread_.join();
-    close(leave_);
-    close(drain_);
-    close(script_ended_);
   }
   void drain() { signal(drain_); }
+  void retire(bool pushes) {
+    if (pushes) exchange_->decline_steps();
+    signal(retire_, pushes ? 2 : 1);
+  }
   void end_script(int exit_code) { signal(script_ended_, exit_code == 0 ? 1 : 5); }
   Member(const Member&) = delete;
   Member& operator=(const Member&) = delete;
@@ -89,14 +88,15 @@ class Member {
   script::Exchange& exchange() { return *exchange_; }
 
  private:
-  static void signal(int event, std::uint64_t value = 1) {
-    (void)!write(event, &value, sizeof value);
+  static void signal(const node::Fd& event, eventfd_t value = 1) {
+    eventfd_write(event.get(), value);
   }
 
   std::shared_ptr<script::Exchange> exchange_;
-  int leave_;
-  int drain_;
-  int script_ended_;
+  node::Fd leave_{eventfd(0, EFD_CLOEXEC)};
+  node::Fd drain_{eventfd(0, EFD_CLOEXEC)};
+  node::Fd script_ended_{eventfd(0, EFD_CLOEXEC)};
+  node::Fd retire_{eventfd(0, EFD_CLOEXEC)};
   std::thread thread_;
 };
 
@@ -120,15 +120,15 @@ void put(const std::string& text, char* to, std::size_t size) {
 extern "C" {
 
 // Makes this process a worker of the run in `folder`. tensors, rules: as above, JSON. rules: none,
-// if the script makes local steps. untrained, policy, local_steps, start: as wire::Join; below 0:
-// null.
+// if the script makes local steps. untrained, policy, local_steps, start, max_steps: as wire::Join;
+// below 0: null.
 // vectors, scalars: what its optimizer has, as roles::OptimizerStart. 0, or 1 and an error as text.
 int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, int from_launcher,
                   int to_launcher, const char* tensors, const char* rules, std::uint64_t batches,
                   std::uint64_t reads_ahead, const char* untrained, const char* policy,
-                  std::int64_t local_steps, const char* start, const float* vectors,
-                  std::size_t vector_count, const float* scalars, std::size_t scalar_count,
-                  char* error, std::size_t size) {
+                  std::int64_t local_steps, const char* start, std::uint64_t max_steps,
+                  const float* vectors, std::size_t vector_count, const float* scalars,
+                  std::size_t scalar_count, char* error, std::size_t size) {
   try {
     const auto exchange = std::make_shared<script::Exchange>(
         tensors_of(nlohmann::json::parse(tensors)), std::max<std::uint64_t>(batches, 1),
@@ -150,7 +150,8 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
                           .local_steps = local_steps < 0
                                              ? std::nullopt
                                              : std::optional<std::uint64_t>(local_steps),
-                          .start = start});
+                          .start = start,
+                          .max_steps = max_steps});
     return 0;
   } catch (const std::exception& problem) {
     put(problem.what(), error, size);
@@ -220,6 +221,9 @@ int paceline_status(const char* folder, int saves, char* text, std::size_t size)
 void paceline_drain() {
   if (member) member->drain();
 }
+// The script makes no more local steps. pushes: the worker pushes the last ones, while the script
+// calls paceline_await_end().
+void paceline_retire(int pushes) { member->retire(pushes != 0); }
 // The first script of the run has ended, and with it the run. exit_code: 0 or 4. Then this worker
 // answers until the model is saved.
 void paceline_end_script(int exit_code) { member->end_script(exit_code); }

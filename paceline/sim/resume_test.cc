@@ -59,6 +59,50 @@ TEST(Resume, EverySampleIsTrainedOnceWhateverThePolicyAndTheNumberOfWorkers) {
   }
 }
 
+// In rounds of 20 steps, a model without the last round would lack up to 80 of them.
+TEST(LastMerge, AStoppedRunSavesTheLocalStepsThatWereMade) {
+  for (const char* const policy : kPolicies) {
+    for (const bool background : {false, true}) {
+      for (int at = 500; at < 4000; at += 97) {
+        Scenario scenario = plain(policy);
+        scenario.speeds.assign(4, {.step = milliseconds(60)});
+        scenario.run.samples = 24000;
+        scenario.run.local_steps = 20;
+        scenario.run.background = background;
+        scenario.faults = {
+            {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = milliseconds(at)}};
+        const SimResult result = run(scenario);
+        SCOPED_TRACE(::testing::Message() << policy << " " << background << " " << at);
+        ASSERT_EQ(result.failure, "");
+        ASSERT_EQ(result.exit_code, 130);
+        const auto steps = (milliseconds(at) - result.stats.started) / milliseconds(60);
+        for (std::uint32_t w = 0; w < 4; ++w) {
+          ASSERT_NEAR(static_cast<double>(steps_of(result, w)), static_cast<double>(steps), 3);
+        }
+        ASSERT_EQ(result.stats.samples, 4 * (steps_of(result, 0) + steps_of(result, 1) +
+                                             steps_of(result, 2) + steps_of(result, 3)));
+      }
+    }
+  }
+}
+
+TEST(LastMerge, GoesOnWithoutAWorkerThatIsFrozenOrDead) {
+  for (const char* const policy : kPolicies) {
+    for (const auto kind : {Fault::Kind::Pause, Fault::Kind::Kill}) {
+      Scenario scenario = plain(policy);
+      scenario.run.samples = 24000;
+      scenario.run.local_steps = 50;
+      scenario.faults = {
+          {.kind = kind, .node = worker_node({1}), .at = milliseconds(900), .length = seconds(100)},
+          {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
+      const SimResult result = run(scenario);
+      EXPECT_EQ(result.exit_code, 130) << policy << result.failure;
+      EXPECT_GT(result.stats.samples, 100U) << policy;
+      EXPECT_LT(result.stats.last_applied, seconds(7)) << policy;
+    }
+  }
+}
+
 // Another coordinator takes over from the servers; steps that were under way are computed again.
 TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
   Scenario scenario = plain("bsp");

@@ -304,6 +304,7 @@ pb::Join to_pb(const Join& m) {
   pb.set_policy(text_to_pb(m.policy));
   if (m.local_steps) pb.set_local_steps(*m.local_steps);
   pb.set_start(text_to_pb(m.start));
+  pb.set_max_steps(m.max_steps);
   return pb;
 }
 Join from_pb(const pb::Join& pb, Checks& checks) {
@@ -319,7 +320,8 @@ Join from_pb(const pb::Join& pb, Checks& checks) {
           all_from_pb<Rule>(pb.rules(), checks),
           text_from_pb(pb.policy(), checks),
           pb.has_local_steps() ? std::optional(pb.local_steps()) : std::nullopt,
-          text_from_pb(pb.start(), checks)};
+          text_from_pb(pb.start(), checks),
+          pb.max_steps()};
 }
 
 pb::Welcome to_pb(const Welcome& m) {

@@ -117,6 +117,7 @@ class MessageGenerator {
          text(),   number(), text(),   rules(),  text()};
     if (flag()) m.local_steps = number();
     m.start = text();
+    m.max_steps = number();
   }
   void fill(Welcome& m) {
     m = {number(), number(), {}, flag(), number(), coding(), rule(), numbers(), text()};

@@ -15,7 +15,7 @@
 namespace paceline::wire {
 
 // The protocol that this build speaks; peers with another one are refused with a clear word.
-inline constexpr std::uint32_t kProtocolVersion = 9;
+inline constexpr std::uint32_t kProtocolVersion = 10;
 
 // ---- into the run ----
 
@@ -79,6 +79,9 @@ struct Join {
   // JSON: where the script began (`epoch`, `step`, and `schedules`: steps of each scheduler), and
   // its `batch_size` in samples, or null.
   std::string start;
+  // The script ends at this step, counted as `step` of start. All workers meet there, as at the end
+  // of an epoch. 0: it does not say.
+  std::uint64_t max_steps = 0;
   bool operator==(const Join&) const = default;
 };
 

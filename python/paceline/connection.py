@@ -78,6 +78,10 @@ class Connection:
         That the script asks for; `""` and -1: as `paceline run` says.
     start
         Where the script begins: the run keeps what its first script has said.
+    max_steps
+        The step at which the script ends, and all workers meet. 0: it does not say.
+    is_in_batch
+        Whether the script has got a batch for which `say_stepped` was not called yet.
 
     Raises
     ------
@@ -96,11 +100,14 @@ class Connection:
         policy: str,
         local_steps: int,
         start: dict[str, Any],
+        max_steps: int,
+        is_in_batch: Callable[[], bool],
     ) -> None:
         self.is_skipped = False  # the script makes no step of the next gradient
         self._run, self._exchange, self._optimizers = run, exchange, optimizers
         self._computed: Any = None  # event: a GPU has done the step before
         self._is_over = False  # the run
+        self._is_in_batch = is_in_batch
         found = library()
         found.paceline_begun.restype = found.paceline_version.restype = ctypes.c_uint64
         found.paceline_places.restype = ctypes.c_size_t
@@ -121,6 +128,7 @@ class Connection:
             policy.encode(),
             ctypes.c_int64(local_steps),
             json.dumps(start).encode(),
+            ctypes.c_uint64(max_steps),
             ctypes.c_void_p(vectors.data_ptr()),
             ctypes.c_size_t(vectors.numel()),
             (ctypes.c_float * len(scalars))(*scalars),
@@ -191,6 +199,7 @@ class Connection:
             if self._computed:
                 self._computed.synchronize()
             self._computed = done
+        self._exchange.mark_trained()
         self._library.paceline_stepped()
 
     def fetch_state(self, _: Any) -> None:
@@ -247,14 +256,25 @@ class Connection:
 
     def _leave(self) -> None:
         if os.getpid() == self._process:  # and not a fork of it
-            if self._run.rank == 0 and not self._is_over:
-                # The run ends with this script, and its model is saved while this worker is there.
-                self._library.paceline_end_script(4 if hasattr(sys, "last_value") else 0)
+            if not self._is_over:
                 with contextlib.suppress(Exception, SystemExit, KeyboardInterrupt):
-                    while self._ask(self._library.paceline_await_end) == _LATE:
-                        pass
+                    self._end_script()
             self._library.paceline_leave()
         self._library = None
+
+    def _end_script(self) -> None:
+        """Pushes the last local steps. The run ends with the first script, which stays until the model is saved."""
+        has_failed = hasattr(sys, "last_value")
+        is_first = self._run.rank == 0
+        if is_first:
+            self._library.paceline_end_script(4 if has_failed else 0)
+        has_steps = not self._exchange.pushes and not has_failed and self._exchange.is_as_trained()
+        if has_steps and self._is_in_batch():  # it calls next() on its loader, and has left no loop
+            self.say_stepped()
+        if not self._exchange.pushes:
+            self._library.paceline_retire(int(has_steps))
+        while (is_first or has_steps) and self._ask(self._library.paceline_await_end) == _LATE:
+            pass
 
     def _end(self) -> None:
         """The run is over, and the script with it: the main one has ended, or something is lost."""

@@ -39,7 +39,7 @@ class Exchange:
 
         self._models = [_inside(each) for each in models]
         self._optimizers = optimizers
-        self._pushes = pushes
+        self.pushes = pushes
         self._shapes: dict[str, Any] = {}  # of what travels, by name
         found = self._find()
         if not found:
@@ -74,9 +74,24 @@ class Exchange:
         self._is_broken = False  # the model that was read last: something in it is not a number
         self._rounded: dict[str, list[Any]] = {}  # what bf16 or fp16 has taken from the merged model
         self._copies = PinnedCopies()
+        self._trained_writes = self._writes()
+        for optimizer in () if pushes else optimizers:
+            optimizer.register_step_post_hook(self.mark_trained)
 
     def parameters(self) -> list[Any]:
         return [each for name, each in self._tensors.items() if name not in self._buffers]
+
+    def mark_trained(self, *_: Any) -> None:
+        """A step or a merge has made the parameters what they are now."""
+        if not self.pushes:
+            self._trained_writes = self._writes()
+
+    def is_as_trained(self) -> bool:
+        """False if the script has changed the model since: it has loaded its best weights, say. That is no training."""
+        return self._writes() == self._trained_writes and self._find().keys() == self._shapes.keys()
+
+    def _writes(self) -> int:
+        return sum(each._version for each in self.parameters())
 
     def read(self, memory: Memory) -> None:
         """The models, for a merge."""
@@ -100,14 +115,15 @@ class Exchange:
 
         def fill(name: str, copy: Any) -> None:
             places[name].give(copy)
-            if copy.element_size() < 4 and not self._pushes:  # the servers keep float32
+            if copy.element_size() < 4 and not self.pushes:  # the servers keep float32
                 self._rounded[name] = places[name].lost_in(copy)
 
         self._copies.write(tensors, fill)
+        self.mark_trained()
         if self._is_broken:
             for optimizer in self._optimizers:
                 optimizer.state.clear()
-        if self._pushes:
+        if self.pushes:
             self._buffers = {name: tensors[name].clone() for name in self._buffers}
 
     def read_gradient(self, memory: Memory, is_skipped: bool) -> list[float]:
@@ -165,7 +181,7 @@ class Exchange:
         return digest.hexdigest() if found else ""
 
     def _travelling(self) -> dict[str, Any]:
-        if not self._pushes:
+        if not self.pushes:
             self._tensors = self._find()
         elif self._buffers:  # a module may put a new one in place of an old one
             buffers = {
@@ -217,7 +233,7 @@ class Exchange:
 
     def _groups(self, tensors: dict[str, Any]) -> tuple[dict[int, int], list[dict[str, Any]]]:
         """Of gradients that are pushed: each parameter's group, and the groups' update rules."""
-        if not self._pushes:
+        if not self.pushes:
             return {}, []
         if len(self._optimizers) != 1:
             raise InvalidArgument(

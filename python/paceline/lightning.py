@@ -7,12 +7,23 @@ from typing import Any
 import torch
 from lightning.fabric.utilities.rank_zero import rank_zero_only
 from lightning.pytorch.accelerators import CPUAccelerator
+from lightning.pytorch.callbacks import Callback
 from lightning.pytorch.strategies import SingleDeviceStrategy
 from lightning.pytorch.trainer.states import TrainerFn
 
 from paceline import script
 
 __all__ = ["Strategy"]
+
+
+class _StopTogether(Callback):
+    """A `Trainer` counts only its own steps and epochs. This stops it by those of all workers."""
+
+    def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
+        trainer.should_stop |= script.is_done()
+
+    def on_train_epoch_end(self, trainer: Any, *_: Any) -> None:
+        trainer.should_stop |= script.is_done()
 
 
 class Strategy(SingleDeviceStrategy):
@@ -53,6 +64,7 @@ class Strategy(SingleDeviceStrategy):
         if script.in_run() and trainer.state.fn == TrainerFn.FITTING:
             schedulers = [each.scheduler for each in self.lr_scheduler_configs if each.interval == "step"]
             script.prepare(self.lightning_module, *self.optimizers, *schedulers)
+            trainer.callbacks.insert(0, _StopTogether())
 
     def process_dataloader(self, dataloader: Any) -> Any:
         """Lightning asks for the loader of the training set before those that validate while it trains."""
@@ -60,8 +72,18 @@ class Strategy(SingleDeviceStrategy):
         is_training = module is not None and module.trainer.state.fn == TrainerFn.FITTING
         if is_training and not module.trainer.sanity_checking and not self._is_shared:
             self._is_shared = True
-            return script.Sampler(dataloader)
+            dataloader = script.Sampler(dataloader)
+            if script.in_run():
+                self._plan_steps(module.trainer, len(dataloader))
         return dataloader
+
+    def _plan_steps(self, trainer: Any, length: int) -> None:
+        """The run counts batches, `length` in an epoch. Lightning counts the steps of each optimizer."""
+        if trainer.max_steps <= 0:
+            script.plan_steps(trainer.current_epoch * length, max(trainer.max_epochs or 0, 0) * length)
+            return
+        batches, optimizers = trainer.accumulate_grad_batches, len(self.optimizers)
+        script.plan_steps(trainer.global_step * batches // optimizers, -(-trainer.max_steps * batches // optimizers))
 
     def on_train_start(self) -> None:
         """Nobody knows how many batches of an epoch this worker gets: so one is read ahead, to see the last one."""

@@ -82,8 +82,19 @@ def steps() -> int:
     return _worker.begun() if _worker else _steps_alone
 
 
+def plan_steps(first: int, last: int, first_epoch: int = 0) -> None:
+    """A trainer says, before its first batch, at which step it begins and at which it ends. last 0: it does not know."""
+    worker = _part_of_the_run()
+    worker.first_step, worker.max_steps, worker.first_epoch = first, last, first_epoch
+
+
+def is_done() -> bool:
+    """Whether the steps of `plan_steps` are trained, and merged into this worker's model."""
+    return _worker is not None and _worker.is_done
+
+
 def first_step() -> int:
-    """Steps that the run's first script had made before, as it said to `prepare`."""
+    """Steps that the run's first script had made before, as it said to `plan_steps`."""
     return _worker.first_step if _worker else 0
 
 
@@ -135,7 +146,6 @@ def prepare(
     local_steps: int | str | None = None,
     sync: str | None = None,
     _trainer_window: int = 0,
-    _trained: tuple[int, int] = (0, 0),
     _adds: bool = False,
 ) -> Any:
     """Makes this script a worker of the run. Call it once, before the training loop.
@@ -190,7 +200,6 @@ def prepare(
                 f"paceline.prepare() got no {missing}",
                 "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)",
             )
-        worker.first_epoch, worker.first_step = _trained
         worker.models += [each for each in models if each not in worker.models]
         worker.optimizers += optimizers
         if loaders and not isinstance(loaders[0].dataset, IterableDataset) and not _is_endless(loaders[0]):

@@ -67,16 +67,13 @@ class TrainerCallback(transformers.TrainerCallback):
             with_["optimizer"],
             with_["lr_scheduler"],
             _trainer_window=args.gradient_accumulation_steps,
-            _trained=(self._epochs, steps),
         )
+        script.plan_steps(steps, state.max_steps, self._epochs)
 
     def on_step_end(self, args: Any, state: Any, control: Any, **with_: Any) -> None:
         self._is_between_epochs = False
-        # Of the epochs' steps there is one too many only for a worker that was started again when all was done.
-        last = args.max_steps if args.max_steps > 0 else math.ceil(args.num_train_epochs) * self._in_an_epoch + 1
-        if script.in_run() and script.first_step() + script.steps() >= last:
+        if script.is_done():
             self._finish(args, control)
-            control.should_training_stop = True
         self._hold_back(control)
 
     def on_epoch_end(self, args: Any, state: Any, control: Any, **with_: Any) -> None:
@@ -84,9 +81,9 @@ class TrainerCallback(transformers.TrainerCallback):
         self._is_between_epochs = True
         if script.in_run() and self._in_an_epoch:  # whoever was started again has missed some
             self._epochs = max(self._epochs, (script.first_step() + script.steps()) // self._in_an_epoch)
-        if script.in_run() and args.max_steps <= 0 and self._epochs >= math.ceil(args.num_train_epochs):
+        is_last = args.max_steps <= 0 and self._epochs >= math.ceil(args.num_train_epochs)
+        if script.is_done() or (script.in_run() and is_last):
             self._finish(args, control)
-            control.should_training_stop = True
         self._hold_back(control)
 
     def on_save(self, args: Any, state: Any, control: Any, **with_: Any) -> None:
@@ -97,7 +94,7 @@ class TrainerCallback(transformers.TrainerCallback):
         saved = json.loads(path.read_text())
         done = script.first_step() + script.steps()
         if self._in_an_epoch:
-            done = self._epochs * self._in_an_epoch if self._is_between_epochs else done
+            done = min(self._epochs * self._in_an_epoch, state.max_steps) if self._is_between_epochs else done
             saved["epoch"] = done / self._in_an_epoch
         saved["global_step"] = done
         path.write_text(json.dumps(saved, indent=2) + "\n")
@@ -108,6 +105,7 @@ class TrainerCallback(transformers.TrainerCallback):
 
     def _finish(self, args: Any, control: Any) -> None:
         """`Trainer` does this at its last step, which no worker of several reaches."""
+        control.should_training_stop = True
         control.should_save |= args.save_strategy == "steps"
         control.should_evaluate |= args.eval_strategy == "steps"
 

@@ -43,6 +43,7 @@ class Worker:
         self.epoch = -1  # of the run
         self._has_entered = False  # the first epoch of paceline.epochs()
         self.first_epoch = self.first_step = 0  # of the script, if it goes on from a checkpoint of its own
+        self.max_steps = 0  # of the script, with those before first_step; 0: it does not say
         self._ahead: Any = None  # epochs, of where the run began; known once a step has begun
         self.pushes = run.local_steps == 1
         self.policy = ""  # that the script asks for
@@ -230,6 +231,8 @@ class Worker:
         if not self.has_joined:
             self._join()
         epoch = self._next_step()
+        if self.is_done:
+            return
         if epoch > self.epoch + 1 and not self.never_empty:  # the others have trained all of the one before
             self.epoch += 1
             self.is_behind = epoch > self.epoch + 1
@@ -247,7 +250,7 @@ class Worker:
                 if left == 0:
                     self._next_step()
                     position, left = self._windows.popleft()
-                    is_wanted = self._wants(position)
+                    is_wanted = self._wants(position) and not self.is_done
                     if is_wanted:
                         self.batches += int(not self.ends_with_step)
                         self.in_batch = True
@@ -272,7 +275,7 @@ class Worker:
                             self._skip_step()
             # Over, unless a batch comes back from a worker that has died.
             epoch = self._next_step()
-            if epoch != self.epoch and (self.batches > before or not self.never_empty):
+            if self.is_done or (epoch != self.epoch and (self.batches > before or not self.never_empty)):
                 self._is_read = False
                 return
             self.epoch = epoch
@@ -341,7 +344,7 @@ class Worker:
             self._restarts = True
             self._read = self.batches
             self._windows.clear()
-        while window := self._next_window():
+        while not self.is_done and (window := self._next_window()):
             yield from window
 
     def _next_window(self) -> list[Any]:
@@ -393,6 +396,12 @@ class Worker:
     def has_joined(self) -> bool:
         return self._connection is not None
 
+    @property
+    def is_done(self) -> bool:
+        """The workers together have made `max_steps`, and this worker's model has all of them."""
+        is_open = self.has_joined and self._connection.is_open
+        return is_open and 0 < self.max_steps < self.first_step + self._connection.begun()
+
     def begun(self) -> int:
         """Batches of all workers, with the one that the loop is in."""
         is_open = self.has_joined and self._connection.is_open
@@ -425,6 +434,8 @@ class Worker:
             policy=self.policy,
             local_steps=self.local_steps,
             start=self._start(),
+            max_steps=self.max_steps,
+            is_in_batch=lambda: self.in_batch and not self.ends_with_step,
         )
         if self.pushes:
             self.optimizers[0].state.clear()  # the servers have it

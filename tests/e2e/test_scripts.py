@@ -150,6 +150,40 @@ def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy, 
     assert int((counts == 0).sum()) == 0
 
 
+BY_STEPS = '''
+import sys, torch, paceline
+
+loader = torch.utils.data.DataLoader(range(600))
+model = torch.nn.Embedding(600, 1, _weight=torch.zeros(600, 1))  # parameter i counts sample i
+optimizer = torch.optim.SGD(model.parameters(), lr=1)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+batches = iter(loader)
+with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
+    for _ in range([70, 5, 600][paceline.rank()]):  # worker 1 ends before the run, worker 2 would go on
+        rows = next(batches)
+        optimizer.zero_grad()
+        model(rows).sum().backward()
+        optimizer.step()
+        print(rows.item(), file=seen)
+if sys.argv[1] == "True":
+    model.load_state_dict({"weight": torch.full((600, 1), 100.0)})
+'''
+
+
+@pytest.mark.parametrize("policy, loads", [("elastic_bsp", False), ("bsp", False), ("elastic_bsp", True)])
+def test_the_last_steps_count_when_a_script_ends_in_mid_round(tmp_path, policy, loads):
+    """But weights that the script loads after its training do not."""
+    (tmp_path / "train.py").write_text(BY_STEPS)
+    options = ["-n", 3, "--sync", policy, "--local-steps", 50, "--step-floor-ms", 20]
+    done = run_script(tmp_path / "train.py", loads, options=options, cwd=tmp_path)
+    assert done.returncode == 0 and "no gradient" not in done.stderr and "is late" not in done.stderr, done.stderr
+    (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
+    applied = set(counts.flatten().nonzero().flatten().tolist())
+    first, early, busy = [list(map(int, (tmp_path / f"seen-{rank}").read_text().split())) for rank in range(3)]
+    assert set(busy[:-3] + ([] if loads else first + early)) <= applied <= set(first + early + busy)
+    assert f"trained {len(applied)} batches" in done.stderr
+
+
 def test_a_lost_server_costs_what_was_trained_since_the_last_merge(tmp_path):
     """The first worker has the merged model. The next checkpoint would come after a minute."""
     (tmp_path / "train.py").write_text(SCRIPT)

@@ -1,4 +1,4 @@
-"""Hugging Face's Trainer with LoRA adapters under `paceline run`."""
+"""Hugging Face's Trainer with LoRA adapters, and Lightning's, under `paceline run`."""
 
 import json
 import math
@@ -9,6 +9,7 @@ import signal
 
 import pytest
 import safetensors.torch
+import torch
 from conftest import ROOT, run_script, start_script, wait_for
 
 
@@ -54,3 +55,16 @@ def test_lora_adapters_alone_travel(tmp_path, accumulation):
     assert sum(tensor.numel() for tensor in merged.values()) == numbers
     losses = [float(line.split("'loss': '")[1].split("'")[0]) for line in done.stdout.splitlines() if "'loss'" in line]
     assert losses[-1] < losses[0]
+
+
+@pytest.mark.parametrize("example, limit, saved", [
+    ("lora.py", "num_train_epochs=args.epochs", lambda folder: safetensors.torch.load_file(folder / "lora/adapter_model.safetensors")),
+    ("with_lightning.py", "max_epochs=args.epochs", lambda folder: torch.load(folder / "with_lightning.ckpt")["state_dict"]),
+], ids=["Hugging Face", "Lightning"])
+def test_max_steps_counts_all_workers_and_the_script_saves_the_merged_model(tmp_path, example, limit, saved):
+    (tmp_path / "train.py").write_text((ROOT / "examples" / example).read_text().replace(limit, "max_steps=61"))
+    done = run_script(tmp_path / "train.py", options=["-np", 2, "--step-floor-ms", "20,40"], cwd=tmp_path)
+    assert done.returncode == 0 and "trained 61 batches" in done.stderr, done.stderr
+    own = saved(tmp_path)
+    for name, merged in safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").items():
+        assert torch.equal(merged, own[name.replace(".default", "")])
