@@ -157,7 +157,7 @@ int help(const ScriptArgs& args, const Script& script, Result<node::Admission> a
   settings.set.insert(settings.set.end(), args.set.begin(), args.set.end());
   const auto config = load_config_text(admission->config, settings);
   if (!config) return report_error(config.error(), false);
-  node::block_stop_signals();  // so that the key is removed again
+  node::block_stop_signals();  // this process must live to remove its key file
   const auto folder = node::make_run_folder(*config, std::chrono::system_clock::now(), run);
   if (!folder) return report_error(folder.error(), false);
   if (auto ok = node::write_gate_key(*folder, key); !ok) say(to_string(ok.error()));

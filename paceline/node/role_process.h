@@ -51,8 +51,9 @@ struct Guest {
   int drain = -1;
   // The same, with 1 + Report::script_ended.
   int script_ended = -1;
-  // The same: the script makes no more local steps. With 1 the worker drops those that it has not
-  // pushed, with 2 it pushes them.
+  // The same: the script makes no more local steps. The value says what becomes of its last ones.
+  static constexpr int kDropsSteps = 1;
+  static constexpr int kPushesSteps = 2;
   int retire = -1;
   // On a thread of the worker: each message that it gets; and the samples that it has not used.
   std::function<void(const wire::Message&)> on_message;

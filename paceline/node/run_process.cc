@@ -222,7 +222,7 @@ void RunProcess::listen_to_launcher(int ended) {
     if (wanted[5].revents != 0) {
       driver_->post(roles::StopRequested{.exit_code = 0,
                                          .why = "the script has ended",
-                                         .drains = read_once(retire) == 2,
+                                         .drains = read_once(retire) == Guest::kPushesSteps,
                                          .stays = self_.index == 0});
     }
     handle_launcher();

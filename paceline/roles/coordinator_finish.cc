@@ -22,6 +22,7 @@ constexpr Duration kAfterAStop = std::chrono::seconds(5);  // a person waits, or
 void Coordinator::begin_last_merge(const StopRequested& stop) {
   if (!stops_later_ || stops_later_->exit_code == 0) stops_later_ = stop;
   const Time until = now_ + (stop.exit_code == 0 ? kAfterTheScript : kAfterAStop);
+  reminded_ = now_;
   last_merge_until_ = std::min(until, last_merge_until_.value_or(until));
   for (std::uint32_t w = 0; w < workers_.size(); ++w) {
     WorkerState& worker = workers_[w];
@@ -53,8 +54,13 @@ void Coordinator::end_if_merged() {
       const Place place = workers_[w].place;
       if (place != Place::Released && place != Place::Away) continue;
       found = WorkerId{w};
-      if (place == Place::Released && has_unpushed_steps(*found) && now_ < *last_merge_until_)
-        return;
+      if (place == Place::Away || !has_unpushed_steps(*found) || now_ >= *last_merge_until_)
+        continue;
+      if (remind()) {
+        log(Level::Warning, cat("waiting for the last steps of worker ", w, ", for up to ",
+                                seconds_text(*last_merge_until_ - now_)));
+      }
+      return;
     }
     if (!found) return begin_end(stops_later_->exit_code, stops_later_->why);
     const WorkerState& worker = workers_[found->value];

@@ -324,7 +324,7 @@ void Worker::leave_if_drained() {
 // A worker that stays joins the next coordinator, which needs a worker to learn what the model is.
 void Worker::leave(bool has_pushed) {
   const StopRequested stop = *std::exchange(leaving_, std::nullopt);
-  if (stop.stays && !has_model_) return;  // it joins one just now
+  if (stop.stays && !has_model_) return;  // it is still joining a coordinator
   if (coordinator_up_) send(kCoordinator, wire::Goodbye{has_pushed});
   if (stop.stays) return abandon();
   out_.emplace_back(Stop{stop.exit_code, stop.why});

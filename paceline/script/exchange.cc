@@ -19,6 +19,7 @@ Exchange::Exchange(std::vector<Tensor> tensors, std::uint64_t batches, roles::Op
 
 std::optional<Exchange::Answer> Exchange::urgent() {
   if (over_) return Answer::Over;
+  if (withholds_ && !is_initial_) finish(Task::Read);
   is_copying_ = task_ != Task::None && task_ != Task::Step;
   if (task_ == Task::Read) return Answer::Read;
   if (task_ == Task::Write) return Answer::Write;
@@ -107,6 +108,11 @@ void Exchange::decline_steps() {
   declines_ = true;
   if (task_ == Task::Step) last_.is_declined = true;
   finish(Task::Step);
+}
+
+void Exchange::withhold_model() {
+  const MutexLock lock(mutex_);
+  withholds_ = true;
 }
 
 Exchange::Answer Exchange::await_end() {
@@ -212,8 +218,11 @@ void Exchange::end(const roles::Stop& stop) {
 }
 
 void Exchange::initial_parameters(std::span<float> parameters) {
-  read({parameters});
   const MutexLock lock(mutex_);
+  places_ = {parameters};
+  is_initial_ = true;
+  ask(Task::Read);
+  is_initial_ = false;
   has_begun_ = true;
 }
 

@@ -49,6 +49,8 @@ class Exchange final : public roles::GradientSource, public roles::OwnSteps {
   Answer next_step(std::uint64_t& epoch) PACELINE_EXCLUDES(mutex_);
   // The script has ended: it declines the step that has begun, and all later ones.
   void decline_steps() PACELINE_EXCLUDES(mutex_);
+  // The script has ended with a model that must not be pushed: read() copies nothing any more.
+  void withhold_model() PACELINE_EXCLUDES(mutex_);
   // The script makes no more steps. Late: the run goes on, ask again.
   Answer await_end() PACELINE_EXCLUDES(mutex_);
   // The worker's own memory: the flat vector, float32, in shards. Valid until copied().
@@ -117,6 +119,9 @@ class Exchange final : public roles::GradientSource, public roles::OwnSteps {
   bool is_copying_ PACELINE_GUARDED_BY(mutex_) = false;  // the script, to or from places_
   bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // the worker has the first parameters
   bool is_dropped_ PACELINE_GUARDED_BY(mutex_) = false;  // the last step: the script cannot make it
+  bool withholds_ PACELINE_GUARDED_BY(mutex_) = false;
+  bool is_initial_ PACELINE_GUARDED_BY(mutex_) =
+      false;  // the Read: new servers need it in any case
   bool declines_ PACELINE_GUARDED_BY(mutex_) = false;
   std::vector<std::span<float>> places_ PACELINE_GUARDED_BY(mutex_);
   std::vector<float> rates_ PACELINE_GUARDED_BY(mutex_);

@@ -78,8 +78,8 @@ class Member {
   }
   void drain() { signal(drain_); }
   void retire(bool pushes) {
-    if (pushes) exchange_->decline_steps();
-    signal(retire_, pushes ? 2 : 1);
+    pushes ? exchange_->decline_steps() : exchange_->withhold_model();
+    signal(retire_, pushes ? node::Guest::kPushesSteps : node::Guest::kDropsSteps);
   }
   void end_script(int exit_code) { signal(script_ended_, exit_code == 0 ? 1 : 5); }
   Member(const Member&) = delete;

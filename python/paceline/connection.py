@@ -199,7 +199,8 @@ class Connection:
             if self._computed:
                 self._computed.synchronize()
             self._computed = done
-        self._exchange.mark_trained()
+        if not self._optimizers:  # else their steps mark it
+            self._exchange.mark_trained()
         self._library.paceline_stepped()
 
     def fetch_state(self, _: Any) -> None:
@@ -269,7 +270,7 @@ class Connection:
         if is_first:
             self._library.paceline_end_script(4 if has_failed else 0)
         has_steps = not self._exchange.pushes and not has_failed and self._exchange.is_as_trained()
-        if has_steps and self._is_in_batch():  # it calls next() on its loader, and has left no loop
+        if has_steps and self._is_in_batch():  # the script uses next(), so no loop has reported its last batch
             self.say_stepped()
         if not self._exchange.pushes:
             self._library.paceline_retire(int(has_steps))

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 __all__ = ["Exchange"]
 
 _PIECE = 1 << 24  # numbers
+_SAMPLED = 64  # numbers of a parameter, in a fingerprint
 
 
 class Exchange:
@@ -74,7 +75,7 @@ class Exchange:
         self._is_broken = False  # the model that was read last: something in it is not a number
         self._rounded: dict[str, list[Any]] = {}  # what bf16 or fp16 has taken from the merged model
         self._copies = PinnedCopies()
-        self._trained_writes = self._writes()
+        self._trained = self._fingerprint()
         for optimizer in () if pushes else optimizers:
             optimizer.register_step_post_hook(self.mark_trained)
 
@@ -84,14 +85,20 @@ class Exchange:
     def mark_trained(self, *_: Any) -> None:
         """A step or a merge has made the parameters what they are now."""
         if not self.pushes:
-            self._trained_writes = self._writes()
+            self._trained = self._fingerprint()
 
     def is_as_trained(self) -> bool:
         """False if the script has changed the model since: it has loaded its best weights, say. That is no training."""
-        return self._writes() == self._trained_writes and self._find().keys() == self._shapes.keys()
+        (writes, values), (writes_then, values_then) = self._fingerprint(), self._trained
+        is_same = all(now.tolist() == then.tolist() for now, then in zip(values, values_then))
+        return is_same and writes == writes_then and self._find().keys() == self._shapes.keys()
 
-    def _writes(self) -> int:
-        return sum(each._version for each in self.parameters())
+    def _fingerprint(self) -> tuple[int, list[Any]]:
+        """The writes that PyTorch has counted, and a few values: it counts none through `.data`. Waits for no GPU."""
+        parameters = self.parameters()
+        ends = parameters[:1] + parameters[-1:]
+        values = [each.detach().as_strided([min(each.numel(), _SAMPLED)], [1]).clone() for each in ends]
+        return sum(each._version for each in parameters), values
 
     def read(self, memory: Memory) -> None:
         """The models, for a merge."""

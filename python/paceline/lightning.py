@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import torch
@@ -19,11 +20,37 @@ __all__ = ["Strategy"]
 class _StopTogether(Callback):
     """A `Trainer` counts only its own steps and epochs. This stops it by those of all workers."""
 
-    def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
-        trainer.should_stop |= script.is_done()
+    def __init__(self) -> None:
+        self._loaded: int | None = None  # batches of all workers, as a checkpoint says
+        self._last = 0  # batch; 0: unknown
 
-    def on_train_epoch_end(self, trainer: Any, *_: Any) -> None:
-        trainer.should_stop |= script.is_done()
+    def plan(self, trainer: Any, length: int) -> None:
+        """Tells the run at which batch the `Trainer` begins and ends. length: batches in an epoch."""
+
+        def batches(steps: int) -> int:
+            epochs, rest = divmod(steps, math.ceil(length / trainer.accumulate_grad_batches))
+            return epochs * length + rest * trainer.accumulate_grad_batches
+
+        first, limits = trainer.current_epoch * length, [(trainer.max_epochs or 0) * length]
+        # With manual optimization nobody knows how many steps a batch has.
+        if trainer.max_steps > 0 and length > 0 and trainer.lightning_module.automatic_optimization:
+            first = batches(trainer.global_step)
+            limits.append(batches(trainer.max_steps))
+        self._last = min((each for each in limits if each > 0), default=0)
+        script.plan_steps(first if self._loaded is None else self._loaded, self._last)
+
+    def on_save_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
+        checkpoint["paceline_batches"] = self._last if script.is_done() else script.first_step() + script.steps()
+
+    def on_load_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
+        self._loaded = checkpoint.get("paceline_batches")
+
+    def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
+        if script.is_done():
+            trainer.should_stop = True
+            trainer.fit_loop.min_epochs = trainer.fit_loop.epoch_loop.min_steps = None
+
+    on_train_epoch_end = on_train_batch_end  # a worker that joins at the end gets no batch
 
 
 class Strategy(SingleDeviceStrategy):
@@ -49,11 +76,15 @@ class Strategy(SingleDeviceStrategy):
         if script.in_run():
             rank_zero_only.rank = self.global_rank = script.rank()
         self._is_shared = False
+        self._stop = _StopTogether()
 
     def setup_environment(self) -> None:
         if self._chooses and not isinstance(self.accelerator, CPUAccelerator):
             self._root_device = torch.device("cuda:0")
         super().setup_environment()
+        callbacks = self.lightning_module.trainer.callbacks
+        if script.in_run() and self._stop not in callbacks:
+            callbacks.insert(0, self._stop)
 
     @property
     def is_global_zero(self) -> bool:
@@ -64,7 +95,6 @@ class Strategy(SingleDeviceStrategy):
         if script.in_run() and trainer.state.fn == TrainerFn.FITTING:
             schedulers = [each.scheduler for each in self.lr_scheduler_configs if each.interval == "step"]
             script.prepare(self.lightning_module, *self.optimizers, *schedulers)
-            trainer.callbacks.insert(0, _StopTogether())
 
     def process_dataloader(self, dataloader: Any) -> Any:
         """Lightning asks for the loader of the training set before those that validate while it trains."""
@@ -74,16 +104,8 @@ class Strategy(SingleDeviceStrategy):
             self._is_shared = True
             dataloader = script.Sampler(dataloader)
             if script.in_run():
-                self._plan_steps(module.trainer, len(dataloader))
+                self._stop.plan(module.trainer, len(dataloader))
         return dataloader
-
-    def _plan_steps(self, trainer: Any, length: int) -> None:
-        """The run counts batches, `length` in an epoch. Lightning counts the steps of each optimizer."""
-        if trainer.max_steps <= 0:
-            script.plan_steps(trainer.current_epoch * length, max(trainer.max_epochs or 0, 0) * length)
-            return
-        batches, optimizers = trainer.accumulate_grad_batches, len(self.optimizers)
-        script.plan_steps(trainer.global_step * batches // optimizers, -(-trainer.max_steps * batches // optimizers))
 
     def on_train_start(self) -> None:
         """Nobody knows how many batches of an epoch this worker gets: so one is read ahead, to see the last one."""

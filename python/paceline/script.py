@@ -83,7 +83,10 @@ def steps() -> int:
 
 
 def plan_steps(first: int, last: int, first_epoch: int = 0) -> None:
-    """A trainer says, before its first batch, at which step it begins and at which it ends. last 0: it does not know."""
+    """A trainer says, before its first batch, at which step it begins and at which it ends.
+
+    `last` is 0 if the trainer does not know its last step.
+    """
     worker = _part_of_the_run()
     worker.first_step, worker.max_steps, worker.first_epoch = first, last, first_epoch
 

@@ -57,7 +57,7 @@ class TrainerCallback(transformers.TrainerCallback):
         try:
             self._in_an_epoch = math.ceil(len(with_["train_dataloader"]) / args.gradient_accumulation_steps)
             self._epochs = state.global_step // self._in_an_epoch
-            steps = self._epochs * self._in_an_epoch
+            steps = state.global_step if args.max_steps > 0 else self._epochs * self._in_an_epoch
         except TypeError:  # a stream: max_steps ends it
             self._in_an_epoch = 0
             steps = state.global_step
@@ -92,9 +92,11 @@ class TrainerCallback(transformers.TrainerCallback):
             return
         path = pathlib.Path(args.output_dir, f"checkpoint-{state.global_step}", "trainer_state.json")
         saved = json.loads(path.read_text())
-        done = script.first_step() + script.steps()
+        done = script.steps()
+        if self._in_an_epoch and self._is_between_epochs and not script.is_done():
+            done -= done % self._in_an_epoch  # the others have begun the next epoch
+        done = min(script.first_step() + done, state.max_steps)
         if self._in_an_epoch:
-            done = min(self._epochs * self._in_an_epoch, state.max_steps) if self._is_between_epochs else done
             saved["epoch"] = done / self._in_an_epoch
         saved["global_step"] = done
         path.write_text(json.dumps(saved, indent=2) + "\n")

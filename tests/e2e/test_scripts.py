@@ -166,7 +166,8 @@ with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
         optimizer.step()
         print(rows.item(), file=seen)
 if sys.argv[1] == "True":
-    model.load_state_dict({"weight": torch.full((600, 1), 100.0)})
+    model.weight.data.fill_(100)  # as averaged weights are often loaded
+    del batches  # as `break` does it
 '''
 
 
@@ -181,7 +182,7 @@ def test_the_last_steps_count_when_a_script_ends_in_mid_round(tmp_path, policy, 
     applied = set(counts.flatten().nonzero().flatten().tolist())
     first, early, busy = [list(map(int, (tmp_path / f"seen-{rank}").read_text().split())) for rank in range(3)]
     assert set(busy[:-3] + ([] if loads else first + early)) <= applied <= set(first + early + busy)
-    assert f"trained {len(applied)} batches" in done.stderr
+    assert loads or f"trained {len(applied)} batches" in done.stderr
 
 
 def test_a_lost_server_costs_what_was_trained_since_the_last_merge(tmp_path):

@@ -57,14 +57,27 @@ def test_lora_adapters_alone_travel(tmp_path, accumulation):
     assert losses[-1] < losses[0]
 
 
-@pytest.mark.parametrize("example, limit, saved", [
-    ("lora.py", "num_train_epochs=args.epochs", lambda folder: safetensors.torch.load_file(folder / "lora/adapter_model.safetensors")),
-    ("with_lightning.py", "max_epochs=args.epochs", lambda folder: torch.load(folder / "with_lightning.ckpt")["state_dict"]),
-], ids=["Hugging Face", "Lightning"])
-def test_max_steps_counts_all_workers_and_the_script_saves_the_merged_model(tmp_path, example, limit, saved):
-    (tmp_path / "train.py").write_text((ROOT / "examples" / example).read_text().replace(limit, "max_steps=61"))
-    done = run_script(tmp_path / "train.py", options=["-np", 2, "--step-floor-ms", "20,40"], cwd=tmp_path)
-    assert done.returncode == 0 and "trained 61 batches" in done.stderr, done.stderr
-    own = saved(tmp_path)
-    for name, merged in safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").items():
-        assert torch.equal(merged, own[name.replace(".default", "")])
+def train_changed(folder, example, changes, batches, *words):
+    """Runs an example in which some words are replaced. Returns the merged model."""
+    text = (ROOT / "examples" / example).read_text()
+    for old, new in changes.items():
+        text = text.replace(old, new)
+    (folder / "train.py").write_text(text)
+    done = run_script(folder / "train.py", *words, options=["-np", 2, "--step-floor-ms", "20,40"], cwd=folder)
+    assert done.returncode == 0 and f"trained {batches} batches" in done.stderr, done.stderr
+    return safetensors.torch.load_file(folder / "runs/latest/checkpoints/final.safetensors")
+
+
+def test_max_steps_counts_all_workers_and_the_script_saves_the_merged_model(tmp_path):
+    merged = train_changed(tmp_path, "lora.py", {"num_train_epochs=args.epochs": "max_steps=61"}, 61)
+    own = safetensors.torch.load_file(tmp_path / "lora/adapter_model.safetensors")
+    assert all(torch.equal(each, own[name.replace(".default", "")]) for name, each in merged.items())
+    train_changed(tmp_path, "lora.py", {"num_train_epochs=args.epochs": "max_steps=80"}, 19, "--resume")
+
+
+def test_max_steps_of_lightning_counts_all_workers(tmp_path):
+    merged = train_changed(tmp_path, "with_lightning.py", {"max_epochs=args.epochs": "max_steps=61, min_steps=60"}, 61)
+    own = torch.load(tmp_path / "with_lightning.ckpt")["state_dict"]
+    assert all(torch.equal(each, own[name]) for name, each in merged.items())
+    resumes = {"max_epochs=args.epochs": "max_steps=80", "train, test)": "train, test, ckpt_path='with_lightning.ckpt')"}
+    train_changed(tmp_path, "with_lightning.py", resumes, 19)
