@@ -163,6 +163,10 @@ class Connection:
         """Batches that all workers have begun, with this one's."""
         return self._library.paceline_begun()
 
+    def version(self) -> int:
+        """Updates in the merged model that this worker has."""
+        return self._library.paceline_version()
+
     def is_cancelled(self) -> bool:
         """The run does not wait for the gradient that this worker computes."""
         return self.is_open and bool(self._library.paceline_is_cancelled())
@@ -213,7 +217,7 @@ class Connection:
 
         if self.is_open:
             folder = pathlib.Path(self._run.folder, "checkpoints")
-            self._exchange.fetch_state(folder, self._library.paceline_version, save)
+            self._exchange.fetch_state(folder, self.version, save)
 
     def _ask(self, question: Callable[[], int]) -> int:
         """Answers the library's requests for the model until it answers."""

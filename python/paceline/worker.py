@@ -388,8 +388,8 @@ class Worker:
             self._ahead = 0
             self._follow_the_run()
             # A script that begins again in mid-run draws other data than the first time.
-            if self.length == _ENDLESS and (thousands := self.begun() // 1000):
-                seed_generators(thousands * 1_000_003, is_relative=True)
+            if self.length == _ENDLESS and (version := self._connection.version()):
+                seed_generators(version * 1_000_003, is_relative=True)
         return epoch
 
     @property

@@ -96,6 +96,17 @@ def test_a_script_that_draws_its_own_data_counts_its_own_epochs(monkeypatch):
     assert list(itertools.islice(script.epochs(2, 5), 9)) == [2, 3, 4]
 
 
+def test_a_script_that_is_started_again_draws_other_data(monkeypatch):
+    draws = set()
+    for run in range(3):
+        torch.manual_seed(0)
+        join(monkeypatch, run)
+        model = torch.nn.Linear(1, 1)
+        script.prepare(model, torch.optim.SGD(model.parameters(), lr=1.0))[1].step()
+        draws.add(torch.rand(1).item())
+    assert len(draws) == 3
+
+
 class Shuffled(torch.utils.data.Sampler):
     """Draws its order from a generator of its own."""
 
