@@ -246,6 +246,12 @@ wire::Update Coordinator::update_of(std::vector<const Pending*>& pushes) {
   const optim::OptimizerConfig& rule = is_outer ? options_.outer : options_.optimizer;
   const bool is_of_a_script = options_.own_steps && !is_outer;  // then the servers have its rules
   if (rule.name != "sgd" || share == 0 || is_of_a_script) return update;
+  if (options_.own_steps && pushes.size() == 1 && roster_.ready_count() + away_ <= 1) {
+    // The outer optimizer makes up for the mean. A script that is alone trains as without Paceline.
+    update.lr = 1;
+    update.momentum = {.carried = 0, .displaced = 1, .kept = 0, .entered = 0};
+    return update;
+  }
   const auto momentum = optim::scale_momentum(
       is_outer ? optim::MomentumScale::Backdated : options_.momentum_scale, rule.momentum,
       rule.nesterov,

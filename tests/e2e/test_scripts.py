@@ -185,6 +185,14 @@ def test_the_last_steps_count_when_a_script_ends_in_mid_round(tmp_path, policy, 
     assert loads or f"trained {len(applied)} batches" in done.stderr
 
 
+def test_one_worker_trains_the_model_that_the_script_trains_alone(tmp_path):
+    (tmp_path / "train.py").write_text(BY_STEPS)
+    done = run_script(tmp_path / "train.py", False, options=["-n", 1], cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
+    assert counts.flatten().tolist() == [-1] * 70 + [0] * 530
+
+
 def test_a_lost_server_costs_what_was_trained_since_the_last_merge(tmp_path):
     """The first worker has the merged model. The next checkpoint would come after a minute."""
     (tmp_path / "train.py").write_text(SCRIPT)
