@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import copyreg
 import warnings
 from typing import Any
@@ -22,6 +23,7 @@ class Schedule:
         self._kind = type(scheduler)
         self._worker = worker
         self._calls = self._seen = 0
+        self._gaps: collections.Counter[int] = collections.Counter()  # batches between two calls
         self._ignored = 0  # steps after an epoch that are still to come
         self.done = 0  # steps, since the run began
 
@@ -34,7 +36,8 @@ class Schedule:
         worker = self._worker
         if worker.shows:
             return None
-        is_after_an_epoch = not worker.in_batch or (not worker.has_loop and worker.batches - self._seen > 1)
+        gap = worker.batches - self._seen
+        is_after_an_epoch = not worker.in_batch or (not worker.has_loop and gap > 1)
         self._seen = worker.batches
         if is_after_an_epoch and self._ignored:
             self._ignored -= 1
@@ -44,6 +47,10 @@ class Schedule:
         self._calls += 1
         # With gradients of several batches in a step, there are fewer calls than batches.
         target = worker.begun() * self._calls // worker.batches
+        self._gaps[gap] += 1
+        if 0 not in self._gaps:  # the end of an epoch may cut a step short, and a scheduler cannot go back
+            usual = max(self._gaps, key=lambda each: (self._gaps[each], each))
+            target = max(self._calls, min(target, worker.begun() // usual))
         most = getattr(self._scheduler, "total_steps", None)  # more is an error
         while self.done < target and (most is None or self._scheduler.last_epoch < most):
             self._kind.step(self._scheduler)

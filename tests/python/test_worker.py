@@ -138,3 +138,18 @@ def test_schedulers_of_every_kind_are_followed():
     part = worker.Worker(connection.Run(-1, -1, 0, 1, 7, 0, 0, "nowhere"))
     follow_all_workers(torch.optim.lr_scheduler.ChainedScheduler([steps]), part)
     assert part.schedules[0].position() == 0
+
+
+def test_a_step_that_an_epoch_cuts_short_does_not_hurry_the_schedule():
+    """This worker joins at batch 900, and collects three batches for a step."""
+    optimizer = torch.optim.SGD([torch.zeros(1)], lr=1.0)
+    scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 5)
+    part = worker.Worker(connection.Run(-1, -1, 1, 2, 7, 0, 0, "nowhere"))
+    part.in_batch = part.has_loop = True
+    part.begun = lambda: 900 + part.batches
+    follow_all_workers(scheduler, part)
+    for batches in (3, 1, 3):
+        part.batches += batches
+        optimizer.step()
+        scheduler.step()
+        assert scheduler.last_epoch == part.begun() // 3
