@@ -7,7 +7,7 @@
 namespace paceline {
 
 // A block of memory that a tensor travels in. It belongs to the transport that handed it out (from
-// a pool, later from shared memory): a worker writes its gradient in place, a server reads it in
+// a pool, or from shared memory): a worker writes its gradient in place, a server reads it in
 // place, and the last handle gives it back.
 class Buffer {
  public:

@@ -1,6 +1,6 @@
 paceline_module(net ONE_UNIT DEPS wire base
-  HEADERS event_loop.h gate.h pool.h tls.h transport.h
-  SOURCES address.cc connection.cc event_loop.cc gate.cc pool.cc stream.cc tls.cc transport.cc
+  HEADERS event_loop.h fd.h gate.h pool.h tls.h transport.h
+  SOURCES address.cc connection.cc event_loop.cc gate.cc pool.cc shared_memory.cc stream.cc tls.cc transport.cc
   LINK OpenSSL::SSL OpenSSL::Crypto Threads::Threads
   TESTS event_loop_test.cc gate_test.cc pool_test.cc transport_test.cc tls_test.cc)
 

@@ -6,6 +6,7 @@
 #include <asio/post.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/net/shared_memory.h"
 
 namespace paceline::net {
 namespace {
@@ -113,6 +114,11 @@ void Connection::take_frames() {
     auto frame = reader_->next();
     if (!frame) return refuse(frame.error().what);
     if (!*frame) return;
+    if ((*frame)->lent_bytes > 0) {
+      auto payload = borrow(stream_->take_loan(), (*frame)->lent_bytes);
+      if (!payload) return refuse(payload.error().what);
+      (*frame)->payload = std::move(*payload);
+    }
     ++setup_.counters.messages_in;
     setup_.counters.payload_bytes_in += size_of((*frame)->payload);
     owner_->on_frame(*this, std::move(**frame));
@@ -127,6 +133,14 @@ void Connection::send(std::string head, Payload payload) {
   queued_bytes_ += head.size() + size_of(payload);
   outbox_.push_back({std::move(head), std::move(payload)});
   write_next();
+}
+
+// A loan goes with the next write. That write must hold the frame too, or loans would pile up at
+// the peer.
+bool Connection::lend(const Payload& payload) {
+  constexpr std::size_t kAheadMost = 4096;  // bytes
+  const bool is_next = queued_bytes_ <= kAheadMost && 2 * outbox_.size() < kBuffersMost;
+  return size_of(payload) > 0 && is_next && stream_->lend(*payload);
 }
 
 void Connection::write_next() {

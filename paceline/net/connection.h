@@ -70,6 +70,8 @@ class Connection : public std::enable_shared_from_this<Connection> {
 
   // A frame's header and head, and the payload that goes behind it.
   void send(std::string head, Payload payload);
+  // True: the peer will read that payload in place. The next frame must say so.
+  bool lend(const Payload& payload);
   std::size_t queued_messages() const { return outbox_.size(); }
   std::size_t queued_bytes() const { return queued_bytes_; }
   // Without the message that is being written: that one may be of any size.

@@ -1,5 +1,6 @@
 #include "paceline/net/pool.h"
 
+#include <algorithm>
 #include <bit>
 #include <cstdlib>
 #include <map>
@@ -10,12 +11,14 @@
 #include <sys/mman.h>
 
 #include "paceline/base/mutex.h"
+#include "paceline/net/shared_memory.h"
 
 namespace paceline::net {
 namespace {
 
 constexpr std::size_t kAlignment = 64;
 constexpr std::size_t kHugePage = std::size_t{2} << 20U;
+constexpr std::size_t kSharedLeast = std::size_t{2} << 20U;  // smaller buffers are cheap to copy
 constexpr std::size_t kSmallest = 256;
 constexpr std::size_t kLargest = std::size_t{1} << 46U;
 
@@ -37,62 +40,76 @@ std::byte* allocate(std::size_t size) {
   return static_cast<std::byte*>(memory);
 }
 
+class PrivateMemory final : public Buffer {
+ public:
+  explicit PrivateMemory(std::size_t size) : Buffer({allocate(size), size}) {}
+  ~PrivateMemory() override { std::free(bytes().data()); }
+};
+
+using Memory = std::unique_ptr<Buffer>;  // of a whole class
+
+const SharedMemory* as_shared(const Memory& memory) {
+  return dynamic_cast<const SharedMemory*>(memory.get());
+}
+
 }  // namespace
 
 struct Pool::Core {
   explicit Core(std::size_t most) : cached_bytes_most(most) {}
-  ~Core() {
-    for (auto& [size, blocks] : free) {
-      for (std::byte* block : blocks) std::free(block);
-    }
-  }
-  Core(const Core&) = delete;
-  Core& operator=(const Core&) = delete;
 
   // Memory of that class from the cache; null if there is none.
-  std::byte* reuse(std::size_t size) PACELINE_EXCLUDES(mutex) {
+  Memory reuse(std::size_t size) PACELINE_EXCLUDES(mutex) {
     const MutexLock lock(mutex);
     ++statistics.taken;
-    statistics.used_bytes += size;
-    const auto found = free.find(size);
-    if (found == free.end() || found->second.empty()) return nullptr;
-    std::byte* memory = found->second.back();
-    found->second.pop_back();
+    std::vector<Memory>& cached = free[size];
+    const auto found = std::find_if(cached.rbegin(), cached.rend(), [](const Memory& memory) {
+      const SharedMemory* const shared = as_shared(memory);
+      return shared == nullptr || !shared->is_lent();
+    });
+    if (found == cached.rend()) return nullptr;
+    Memory memory = std::move(*found);
+    cached.erase(std::next(found).base());
     ++statistics.reused;
     statistics.cached_bytes -= size;
+    statistics.used_bytes += size;
     return memory;
   }
 
-  void give_back(std::byte* memory, std::size_t size) PACELINE_EXCLUDES(mutex) {
-    {
-      const MutexLock lock(mutex);
-      statistics.used_bytes -= size;
-      if (memory != nullptr && statistics.cached_bytes + size <= cached_bytes_most) {
-        free[size].push_back(memory);
-        statistics.cached_bytes += size;
-        return;
-      }
-    }
-    std::free(memory);
+  // Shared memory has no huge pages, so it pays off only if it is used again.
+  Memory make(std::size_t size) PACELINE_EXCLUDES(mutex) {
+    Memory memory;
+    if (size >= kSharedLeast && size <= cached_bytes_most / 4) memory = SharedMemory::make(size);
+    if (!memory) memory = std::make_unique<PrivateMemory>(size);
+    const MutexLock lock(mutex);
+    statistics.used_bytes += size;
+    return memory;
+  }
+
+  void give_back(Memory memory) PACELINE_EXCLUDES(mutex) {
+    const std::size_t size = memory->bytes().size();
+    const MutexLock lock(mutex);
+    statistics.used_bytes -= size;
+    if (statistics.cached_bytes + size > cached_bytes_most) return;
+    free[size].push_back(std::move(memory));
+    statistics.cached_bytes += size;
   }
 
   const std::size_t cached_bytes_most;
   Mutex mutex;
-  std::map<std::size_t, std::vector<std::byte*>> free PACELINE_GUARDED_BY(mutex);  // by class
+  std::map<std::size_t, std::vector<Memory>> free PACELINE_GUARDED_BY(mutex);  // by class
   Statistics statistics PACELINE_GUARDED_BY(mutex);
 };
 
 class Pool::Block final : public Buffer {
  public:
-  Block(std::byte* memory, std::size_t size, std::size_t size_class, std::shared_ptr<Core> core)
-      : Buffer({memory, size}), memory_(memory), size_class_(size_class), core_(std::move(core)) {}
-  ~Block() override { core_->give_back(memory_, size_class_); }
-  Block(const Block&) = delete;
-  Block& operator=(const Block&) = delete;
+  Block(Memory memory, std::size_t size, std::shared_ptr<Core> core)
+      : Buffer(memory->bytes().first(size)), memory_(std::move(memory)), core_(std::move(core)) {}
+  ~Block() override { core_->give_back(std::move(memory_)); }
+
+  const SharedMemory* shared() const { return as_shared(memory_); }
 
  private:
-  std::byte* memory_;
-  std::size_t size_class_;
+  Memory memory_;
   std::shared_ptr<Core> core_;
 };
 
@@ -101,14 +118,14 @@ Pool::~Pool() = default;
 
 MutablePayload Pool::take(std::size_t size) {
   const std::size_t size_class = class_of(size);
-  std::byte* memory = core_->reuse(size_class);
-  try {
-    if (memory == nullptr) memory = allocate(size_class);
-    return std::make_shared<Block>(memory, size, size_class, core_);
-  } catch (const std::bad_alloc&) {
-    core_->give_back(memory, size_class);
-    throw;
-  }
+  Memory memory = core_->reuse(size_class);
+  if (!memory) memory = core_->make(size_class);
+  return std::make_shared<Block>(std::move(memory), size, core_);
+}
+
+Fd Pool::lend(const Buffer& buffer) {
+  const auto* const block = dynamic_cast<const Block*>(&buffer);
+  return block != nullptr && block->shared() != nullptr ? block->shared()->lend() : Fd();
 }
 
 Pool::Statistics Pool::statistics() const {

@@ -8,8 +8,10 @@
 #include <vector>
 
 #include <gtest/gtest.h>
+#include <sys/mman.h>
 
 #include "paceline/base/random.h"
+#include "paceline/net/shared_memory.h"
 
 namespace paceline::net {
 namespace {
@@ -94,6 +96,32 @@ TEST(Pool, BuffersOutliveIt) {
   const MutablePayload buffer = pool->take(1000);
   pool.reset();
   std::memset(buffer->bytes().data(), 7, 1000);
+}
+
+TEST(Pool, UsesLentMemoryAgainOnlyAfterTheLoan) {
+  constexpr std::size_t kSize = 5'000'000;
+  Pool pool;
+  MutablePayload buffer = pool.take(kSize);
+  buffer->bytes().back() = std::byte{7};
+  const std::byte* const first = buffer->bytes().data();
+  Fd loan = Pool::lend(*buffer);
+  buffer.reset();
+  const MutablePayload while_sent = pool.take(kSize);
+  auto borrowed = borrow(loan, kSize);
+  ASSERT_TRUE(borrowed);
+  loan.reset();
+  const MutablePayload while_read = pool.take(kSize);
+  EXPECT_EQ(pool.statistics().reused, 0U);
+  EXPECT_EQ((*borrowed)->bytes().back(), std::byte{7});
+  borrowed->reset();
+  EXPECT_EQ(pool.take(kSize)->bytes().data(), first);
+}
+
+TEST(SharedMemory, IsNotBorrowedIfAReadCouldCrash) {
+  EXPECT_FALSE(borrow(SharedMemory::make(4096)->lend(), 4097));
+  const Fd may_shrink(memfd_create("test", MFD_CLOEXEC));
+  ASSERT_EQ(ftruncate(may_shrink.get(), 4096), 0);
+  EXPECT_FALSE(borrow(may_shrink, 4096));
 }
 
 TEST(Pool, SaysWhenThereIsNoMemory) {

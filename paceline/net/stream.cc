@@ -1,8 +1,12 @@
 #include "paceline/net/stream.h"
 
 #include <algorithm>
+#include <cerrno>
 #include <chrono>
+#include <cstring>
+#include <deque>
 #include <utility>
+#include <vector>
 
 #include <asio/error.hpp>
 #include <asio/post.hpp>
@@ -11,9 +15,12 @@
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <sys/eventfd.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 
 #include "paceline/base/text.h"
+#include "paceline/net/pool.h"
 #include "paceline/net/tls_context.h"
 
 namespace paceline::net {
@@ -23,7 +30,7 @@ asio::mutable_buffer buffer_of(std::span<std::byte> space) {
   return asio::buffer(space.data(), space.size());
 }
 
-class PlainStream final : public Stream {
+class PlainStream : public Stream {
  public:
   explicit PlainStream(Socket socket) : socket_(std::move(socket)) {}
 
@@ -40,6 +47,137 @@ class PlainStream final : public Stream {
 
  private:
   Socket socket_;
+};
+
+// Each side sends a test descriptor with its first bytes. If the peer's descriptor arrives, this
+// link can carry loans. A gate passes on the bytes only.
+class UnixStream final : public PlainStream {
+ public:
+  using PlainStream::PlainStream;
+
+  void read_some(std::span<std::byte> space, IoDone done) override {
+    attempt(
+        Socket::wait_read, [this, space] { return receive(space); }, std::move(done));
+  }
+  void write_some(std::span<const asio::const_buffer> buffers, IoDone done) override {
+    if (!std::exchange(has_written_, true)) {
+      outgoing_ = Fd(eventfd(0, EFD_CLOEXEC));
+      const ssize_t n = send(buffers);
+      outgoing_.reset();  // if the system refuses it, the bytes go alone
+      if (n > 0) return complete(n, std::move(done));
+    }
+    if (!outgoing_.is_open()) return PlainStream::write_some(buffers, std::move(done));
+    attempt(
+        Socket::wait_write, [this, buffers] { return send(buffers); }, std::move(done));
+  }
+
+  // A peer that does not read gets copies, because the bounds of the queue count only those.
+  bool lend(const Buffer& buffer) override {
+    if (!carries_loans_ || outgoing_.is_open()) return false;
+    Fd loan = Pool::lend(buffer);
+    int unread = 0;
+    if (!loan.is_open() || ioctl(socket().native_handle(), TIOCOUTQ, &unread) != 0 ||
+        unread > kUnreadMost) {
+      return false;
+    }
+    outgoing_ = std::move(loan);
+    return true;
+  }
+
+  Fd take_loan() override {
+    if (loans_.empty()) return {};
+    Fd loan = std::move(loans_.front());
+    loans_.pop_front();
+    return loan;
+  }
+
+ private:
+  static constexpr int kUnreadMost = 4096;      // bytes of the kernel's memory: about five writes
+  static constexpr std::size_t kLoansMost = 4;  // that have come before their frames
+
+  // A message for the kernel, with room for exactly one descriptor.
+  struct Envelope {
+    explicit Envelope(std::span<iovec> parts) {
+      header.msg_iov = parts.data();
+      header.msg_iovlen = parts.size();
+      header.msg_control = control;
+      header.msg_controllen = CMSG_LEN(sizeof(int));
+    }
+    msghdr header{};
+    alignas(cmsghdr) char control[CMSG_SPACE(sizeof(int))]{};
+  };
+
+  // Asio cannot pass descriptors. call: a system call that does not block.
+  template <typename Call>
+  void attempt(Socket::wait_type ready, Call call, IoDone done) {
+    const ssize_t n = call();
+    if (n < 0 && (errno == EAGAIN || errno == EINTR)) {
+      return socket().async_wait(
+          ready, [this, ready, call, done = std::move(done)](const std::error_code& error) mutable {
+            if (error) return done(error, 0);
+            attempt(ready, call, std::move(done));
+          });
+    }
+    complete(n, std::move(done));
+  }
+
+  // n: what a system call has just returned.
+  void complete(ssize_t n, IoDone done) {
+    std::error_code error;
+    if (n < 0) error = {errno, asio::error::get_system_category()};
+    if (n == 0) error = asio::error::eof;
+    asio::post(socket().get_executor(), [done = std::move(done), error, n] {
+      done(error, error ? 0 : static_cast<std::size_t>(n));
+    });
+  }
+
+  ssize_t receive(std::span<std::byte> space) {
+    iovec part{space.data(), space.size()};
+    Envelope envelope({&part, 1});
+    const ssize_t n =
+        recvmsg(socket().native_handle(), &envelope.header, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    if (n <= 0) return n;
+    int number = -1;
+    const cmsghdr* const control = CMSG_FIRSTHDR(&envelope.header);
+    if (control != nullptr && control->cmsg_type == SCM_RIGHTS) {
+      std::memcpy(&number, CMSG_DATA(control), sizeof number);
+    }
+    Fd file(number);
+    // A descriptor that the kernel had to drop keeps its place, so no frame gets another's loan.
+    const bool was_sent = file.is_open() || (envelope.header.msg_flags & MSG_CTRUNC) != 0;
+    if (!std::exchange(has_read_, true)) {
+      carries_loans_ = file.is_open();
+    } else if (was_sent) {
+      loans_.push_back(std::move(file));
+    }
+    if (loans_.size() <= kLoansMost) return n;
+    errno = EPROTO;
+    return -1;
+  }
+
+  ssize_t send(std::span<const asio::const_buffer> buffers) {
+    std::vector<iovec> parts;
+    for (const asio::const_buffer& buffer : buffers) {
+      parts.push_back({const_cast<void*>(buffer.data()), buffer.size()});
+    }
+    Envelope envelope(parts);
+    cmsghdr* const control = CMSG_FIRSTHDR(&envelope.header);
+    control->cmsg_len = CMSG_LEN(sizeof(int));
+    control->cmsg_level = SOL_SOCKET;
+    control->cmsg_type = SCM_RIGHTS;
+    const int number = outgoing_.get();
+    std::memcpy(CMSG_DATA(control), &number, sizeof number);
+    const ssize_t n =
+        sendmsg(socket().native_handle(), &envelope.header, MSG_DONTWAIT | MSG_NOSIGNAL);
+    if (n > 0) outgoing_.reset();
+    return n;
+  }
+
+  bool has_written_ = false;
+  bool has_read_ = false;
+  bool carries_loans_ = false;
+  Fd outgoing_;  // goes with the next write
+  std::deque<Fd> loans_;
 };
 
 class TlsStream final : public Stream {
@@ -84,6 +222,10 @@ void Stream::end_writing() {
 
 std::unique_ptr<Stream> make_plain_stream(Socket socket) {
   return std::make_unique<PlainStream>(std::move(socket));
+}
+
+std::unique_ptr<Stream> make_unix_stream(Socket socket) {
+  return std::make_unique<UnixStream>(std::move(socket));
 }
 
 std::unique_ptr<Stream> make_tls_stream(Socket socket, std::shared_ptr<TlsContext> context) {

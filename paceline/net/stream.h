@@ -9,7 +9,9 @@
 #include <asio/buffer.hpp>
 #include <asio/generic/stream_protocol.hpp>
 
+#include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
+#include "paceline/net/fd.h"
 #include "paceline/net/tls.h"
 
 namespace paceline::net {
@@ -29,6 +31,11 @@ class Stream {
   virtual void write_some(std::span<const asio::const_buffer> buffers, IoDone done) = 0;
   virtual Socket& socket() = 0;
 
+  // True: a loan of that buffer goes to the peer with the next write.
+  virtual bool lend(const Buffer&) { return false; }
+  // The oldest loan that has come from the peer. Not open if there is none.
+  virtual Fd take_loan() { return {}; }
+
   // All that waits ends with an error.
   void close();
   // The peer sees the end of the stream once it has read what was written.
@@ -36,6 +43,8 @@ class Stream {
 };
 
 std::unique_ptr<Stream> make_plain_stream(Socket socket);
+// Lends buffers, if the peer has such a stream too and no gate lies in between.
+std::unique_ptr<Stream> make_unix_stream(Socket socket);
 std::unique_ptr<Stream> make_tls_stream(Socket socket, std::shared_ptr<TlsContext> context);
 
 // For links that carry data: no delay, and a peer that is gone is noticed within `timeout` even

@@ -145,8 +145,8 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   Result<std::string> listen_at(Address address, const typename Protocol::endpoint& endpoint);
   template <typename Protocol>
   void accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>> listener);
-  void accepted_on_loop(Socket socket, bool tls);
-  ConnectionPtr make_connection(Socket socket, bool tls, wire::Handshake handshake, bool called);
+  void accepted_on_loop(Socket socket, bool is_tcp);
+  ConnectionPtr make_connection(Socket socket, bool is_tcp, wire::Handshake handshake, bool called);
 
   void call_on_loop(NodeId peer);
   void call_tcp_on_loop(NodeId peer, Calling& calling);
@@ -235,24 +235,25 @@ void Transport::Impl::accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>>
       });
 }
 
-Transport::Impl::ConnectionPtr Transport::Impl::make_connection(Socket socket, bool tls,
+Transport::Impl::ConnectionPtr Transport::Impl::make_connection(Socket socket, bool is_tcp,
                                                                 wire::Handshake handshake,
                                                                 bool called) {
   keep_from_children(socket.native_handle());
   tune_tcp(socket, std::chrono::ceil<std::chrono::milliseconds>(options_.link_timeout));
-  auto stream = tls && options_.tls ? make_tls_stream(std::move(socket), options_.tls)
-                                    : make_plain_stream(std::move(socket));
+  auto stream = !is_tcp        ? make_unix_stream(std::move(socket))
+                : options_.tls ? make_tls_stream(std::move(socket), options_.tls)
+                               : make_plain_stream(std::move(socket));
   return std::make_shared<Connection>(++last_id_, *this, setup_, std::move(stream),
                                       std::move(handshake), called);
 }
 
-void Transport::Impl::accepted_on_loop(Socket socket, bool tls) {
+void Transport::Impl::accepted_on_loop(Socket socket, bool is_tcp) {
   if (unproven_.size() >= options_.unproven_most) {
     ++counters_.strangers;
     unproven_.begin()->second->abandon();
     unproven_.erase(unproven_.begin());
   }
-  auto connection = make_connection(std::move(socket), tls,
+  auto connection = make_connection(std::move(socket), is_tcp,
                                     wire::Handshake::acceptor(identity_, fresh_nonce()), false);
   unproven_.emplace(connection->id(), connection);
   connection->start();
@@ -496,6 +497,8 @@ void Transport::Impl::send(NodeId to, const wire::Message& message, Payload payl
   }
   ++counters_.messages_out;
   counters_.payload_bytes_out += payload_bytes;
+  if (link.lend(payload))
+    return link.send(wire::encode_frame(message, payload_bytes, true), nullptr);
   link.send(std::move(head), payload_bytes > 0 ? std::move(payload) : nullptr);
 }
 

@@ -130,8 +130,10 @@ TEST_P(TransportContract, CarriesPayloadsOfAnySizeWhole) {
     }
     EXPECT_EQ(node->counters().payload_bytes_in, bytes);
     EXPECT_EQ(node->counters().payload_bytes_out, bytes);
-    EXPECT_GT(node->counters().bytes_in, bytes);
-    EXPECT_TRUE(node->wait([&] { return node->counters().bytes_out > bytes; }));
+    const std::size_t copied = GetParam() == Kind::Unix ? bytes - kSizes[0] : bytes;
+    EXPECT_GT(node->counters().bytes_in, copied);
+    EXPECT_LT(node->counters().bytes_in, copied + 10'000);
+    EXPECT_TRUE(node->wait([&] { return node->counters().bytes_out > copied; }));
   }
 }
 
@@ -487,7 +489,8 @@ TEST_P(TransportContract, FlushWaitsUntilAllIsWithTheSystem) {
   worker->connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(worker->wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
-  const Payload payload = random_payload(worker->pool, 30'000'000, 1);
+  HeapPool heap;  // it lends nothing
+  const Payload payload = random_payload(heap, 30'000'000, 1);
   std::promise<std::uint64_t> flushed;
   worker->on_loop([&](Transport& t) {
     t.send(kServer, wire::Ping{1}, payload);
@@ -508,7 +511,8 @@ TEST_P(TransportContract, FlushGivesUpAtItsDeadline) {
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   std::promise<void> go_on;
   ASSERT_TRUE(server.loop.post([wait = go_on.get_future().share()] { wait.wait(); }));
-  const Payload payload = random_payload(worker.pool, 50'000'000, 1);
+  HeapPool heap;  // it lends nothing
+  const Payload payload = random_payload(heap, 50'000'000, 1);
   std::promise<bool> flushed;
   worker.on_loop([&](Transport& t) {
     t.send(kServer, wire::Ping{1}, payload);
@@ -653,6 +657,38 @@ TEST_P(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
   EXPECT_THAT(server.reasons()[1], HasSubstr("Ping"));
   EXPECT_TRUE(server.got().empty());
   EXPECT_EQ(server.counters().strangers, 0U);  // it had proven who it is
+}
+
+TEST_P(StalledPeer, ThatClaimsALoanLosesItsLink) {
+  Node server(hasty());
+  RawSocket worker = proven_worker(server.listen(any_address()));
+  worker.write(wire::encode_frame(wire::Initialise{}, 1000, true));
+  ASSERT_TRUE(server.wait_for_event("down worker 3"));
+  EXPECT_THAT(server.reasons()[0], HasSubstr("without its shared memory"));
+}
+
+TEST(Loans, ToAFrozenPeerAreFewAndOutliveTheLender) {
+  Node server(options_of(kServer));
+  auto worker = std::make_unique<Node>(options_of(kWorker));
+  worker->connect(kServer, server.listen(testing::unix_address()));
+  ASSERT_TRUE(worker->wait_for_event("up server 0"));
+  ASSERT_TRUE(server.wait_for_event("up worker 3"));
+  std::promise<void> go_on;
+  ASSERT_TRUE(server.loop.post([wait = go_on.get_future().share()] { wait.wait(); }));
+  constexpr std::size_t kSize = 2'100'000;
+  constexpr std::size_t kCount = 20;
+  for (std::size_t i = 0; i < kCount; ++i) {
+    worker->send(kServer, wire::Ping{i}, random_payload(worker->pool, kSize, i));
+  }
+  go_on.set_value();
+  ASSERT_TRUE(server.wait_for_messages(kCount));
+  worker.reset();
+  const std::size_t lent = kCount - server.counters().bytes_in / kSize;
+  EXPECT_GE(lent, 1U);
+  EXPECT_LE(lent, kCount / 2);
+  for (std::size_t i = 0; i < kCount; ++i) {
+    EXPECT_TRUE(same_bytes(server.got()[i].payload, random_payload(server.pool, kSize, i))) << i;
+  }
 }
 
 // ---- addresses ----

@@ -11,26 +11,12 @@
 
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
+#include "paceline/net/fd.h"
 
 // Processes: those that this one starts, and how all of them end.
 namespace paceline::node {
 
-// A file descriptor that is closed with its owner.
-class Fd {
- public:
-  Fd() = default;
-  explicit Fd(int fd) : fd_(fd) {}
-  ~Fd() { reset(); }
-  Fd(Fd&& other) noexcept;
-  Fd& operator=(Fd&& other) noexcept;
-
-  int get() const { return fd_; }
-  bool is_open() const { return fd_ >= 0; }
-  void reset();
-
- private:
-  int fd_ = -1;
-};
+using net::Fd;
 
 // Lines out of a descriptor that does not block.
 class LineReader {

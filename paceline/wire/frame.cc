@@ -14,12 +14,15 @@ namespace paceline::wire {
 namespace {
 
 constexpr std::uint32_t kMagic = 0x314C4350;  // "PCL1"
+constexpr std::uint16_t kLent = 1;            // flag
 constexpr std::size_t kStagingBytes = 64U << 10U;
 // From here on a read straight to the target is worth a system call of its own.
 constexpr std::size_t kDirectBytes = kStagingBytes / 2;
 
-std::string frame_of(std::uint16_t type, std::string_view head, std::uint64_t payload_bytes) {
-  const auto header = encode_header({type, static_cast<std::uint32_t>(head.size()), payload_bytes});
+std::string frame_of(std::uint16_t type, std::string_view head, std::uint64_t payload_bytes,
+                     bool is_lent) {
+  const auto header =
+      encode_header({type, static_cast<std::uint32_t>(head.size()), payload_bytes, is_lent});
   std::string frame;
   frame.reserve(header.size() + head.size());
   frame.append(reinterpret_cast<const char*>(header.data()), header.size());
@@ -32,7 +35,7 @@ std::array<std::byte, kFrameHeaderBytes> encode_header(const FrameHeader& header
   std::array<std::byte, kFrameHeaderBytes> bytes{};
   detail::store<std::uint32_t>(bytes, 0, kMagic);
   detail::store<std::uint16_t>(bytes, 4, header.type);
-  detail::store<std::uint16_t>(bytes, 6, 0);
+  detail::store<std::uint16_t>(bytes, 6, header.is_lent ? kLent : 0);
   detail::store<std::uint32_t>(bytes, 8, header.head_bytes);
   detail::store<std::uint64_t>(bytes, 12, header.payload_bytes);
   return bytes;
@@ -43,13 +46,14 @@ Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> 
   if (detail::load<std::uint32_t>(bytes, 0) != kMagic) {
     return fail(Code::Corruption, "bytes that are no frame (wrong magic)");
   }
+  const auto flags = detail::load<std::uint16_t>(bytes, 6);
   const FrameHeader header{detail::load<std::uint16_t>(bytes, 4),
                            detail::load<std::uint32_t>(bytes, 8),
-                           detail::load<std::uint64_t>(bytes, 12)};
+                           detail::load<std::uint64_t>(bytes, 12), flags == kLent};
   if (header.type > kTypes) {
     return fail(Code::Corruption, cat("a frame of the unknown type ", header.type));
   }
-  if (const auto flags = detail::load<std::uint16_t>(bytes, 6); flags != 0) {
+  if (flags > (header.payload_bytes > 0 ? kLent : 0)) {
     return fail(Code::Corruption, cat("a frame with the unknown flags ", flags));
   }
   if (header.head_bytes > limits.head_bytes) {
@@ -63,12 +67,13 @@ Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> 
   return header;
 }
 
-std::string encode_frame(const Message& message, std::uint64_t payload_bytes) {
-  return frame_of(static_cast<std::uint16_t>(type_of(message)), encode(message), payload_bytes);
+std::string encode_frame(const Message& message, std::uint64_t payload_bytes, bool is_lent) {
+  return frame_of(static_cast<std::uint16_t>(type_of(message)), encode(message), payload_bytes,
+                  is_lent);
 }
 
 std::string encode_refusal(std::string_view why) {
-  return frame_of(kRefusal, why.substr(0, kMaxText), 0);
+  return frame_of(kRefusal, why.substr(0, kMaxText), 0, false);
 }
 
 FrameReader::FrameReader(const Limits& limits, BufferPool& pool)
@@ -113,7 +118,8 @@ Status FrameReader::begin_frame() {
   if (!header) return fail(header.error());
   try {
     head_.resize(header->head_bytes);
-    payload_ = header->payload_bytes > 0 ? pool_.take(header->payload_bytes) : nullptr;
+    const bool follows = header->payload_bytes > 0 && !header->is_lent;
+    payload_ = follows ? pool_.take(header->payload_bytes) : nullptr;
   } catch (const std::bad_alloc&) {
     return fail(Code::Refused, cat("no memory for a payload of ",
                                    bytes_text(static_cast<double>(header->payload_bytes))));
@@ -138,7 +144,8 @@ bool FrameReader::fill_from_staging() {
 Result<std::optional<Frame>> FrameReader::finish_frame() {
   state_ = State::Header;
   filled_ = 0;
-  return Frame{header_.type, std::exchange(head_, {}), std::exchange(payload_, nullptr)};
+  return Frame{header_.type, std::exchange(head_, {}), std::exchange(payload_, nullptr),
+               header_.is_lent ? header_.payload_bytes : 0};
 }
 
 Result<std::optional<Frame>> FrameReader::next() {

@@ -17,7 +17,7 @@
 //
 //   0   4  magic "PCL1"
 //   4   2  type: the message's number, from 1; or kRefusal
-//   6   2  flags: 0
+//   6   2  flags: 1 if the payload is lent, else 0
 //   8   4  head_bytes
 //   12  8  payload_bytes
 //
@@ -33,6 +33,7 @@ struct FrameHeader {
   std::uint16_t type = 0;
   std::uint32_t head_bytes = 0;
   std::uint64_t payload_bytes = 0;
+  bool is_lent = false;  // the payload lies in shared memory, and does not follow
   bool operator==(const FrameHeader&) const = default;
 };
 
@@ -41,14 +42,16 @@ std::array<std::byte, kFrameHeaderBytes> encode_header(const FrameHeader& header
 Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> bytes,
                                   const Limits& limits);
 
-// Header and head of a message, ready to send; its payload goes out raw behind it.
-std::string encode_frame(const Message& message, std::uint64_t payload_bytes);
+// Header and head of a message, ready to send; its payload goes out raw behind it, unless it is
+// lent.
+std::string encode_frame(const Message& message, std::uint64_t payload_bytes, bool is_lent = false);
 std::string encode_refusal(std::string_view why);
 
 struct Frame {
   std::uint32_t type = 0;
   std::vector<std::byte> head;
-  Payload payload;  // null: none
+  Payload payload;  // null: none, or lent
+  std::uint64_t lent_bytes = 0;
 };
 
 // Takes frames out of a stream. The caller reads bytes straight to where they belong: a large

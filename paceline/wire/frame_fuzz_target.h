@@ -43,7 +43,8 @@ inline ReadStream read_stream(std::span<const std::byte> stream, std::size_t mos
       PACELINE_CHECK(got.head.size() <= limits.head_bytes, "no head above the limit");
       PACELINE_CHECK(size_of(got.payload) <= limits.payload_bytes, "no payload above the limit");
       append(encode_header({static_cast<std::uint16_t>(got.type),
-                            static_cast<std::uint32_t>(got.head.size()), size_of(got.payload)}));
+                            static_cast<std::uint32_t>(got.head.size()),
+                            size_of(got.payload) + got.lent_bytes, got.lent_bytes > 0}));
       append(got.head);
       if (got.payload) append(got.payload->bytes());
     }

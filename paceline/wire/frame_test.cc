@@ -137,7 +137,7 @@ TEST(Frame, RefusesABadHeaderBeforeItTakesMemory) {
   std::string magic = header_text(1, 0, 0);
   magic[3] ^= 1;
   std::string flags = header_text(1, 0, 0);
-  flags[6] = 1;
+  flags[6] = 2;
   const std::string bad[] = {magic,
                              flags,
                              header_text(static_cast<std::uint16_t>(kTypes + 1), 0, 0),
