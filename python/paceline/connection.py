@@ -68,7 +68,7 @@ class Connection:
         The run, and this worker's place in it.
     exchange
         Copies the model.
-    optimizers
+    optimizers, schedules
         Their state is kept in checkpoints. It comes from there when the run is resumed.
     length
         Batches in an epoch.
@@ -94,6 +94,7 @@ class Connection:
         run: Run,
         exchange: Exchange,
         optimizers: list[Any],
+        schedules: list[Any],
         *,
         length: int,
         reads_ahead: int,
@@ -104,7 +105,7 @@ class Connection:
         is_in_batch: Callable[[], bool],
     ) -> None:
         self.is_skipped = False  # the script makes no step of the next gradient
-        self._run, self._exchange, self._optimizers = run, exchange, optimizers
+        self._run, self._exchange, self._optimizers, self._schedules = run, exchange, optimizers, schedules
         self._computed: Any = None  # event: a GPU has done the step before
         self._is_over = False  # the run
         self._is_in_batch = is_in_batch
@@ -231,12 +232,13 @@ class Connection:
                 return answer
             rates = []
             if answer == _KEEP:
-                state = optimizer_state.pack(self._optimizers)
+                state = optimizer_state.pack(self._optimizers, self._schedules)
                 self._library.paceline_give(state, ctypes.c_size_t(len(state)))
             elif answer == _RESTORE:
                 size = ctypes.c_size_t()
                 address = self._library.paceline_state(ctypes.byref(size))
-                optimizer_state.unpack(bytes((ctypes.c_char * size.value).from_address(address)), self._optimizers)
+                state = bytes((ctypes.c_char * size.value).from_address(address))
+                optimizer_state.unpack(state, self._optimizers, self._schedules)
             else:
                 with torch.no_grad():
                     rates = self._carry(answer)

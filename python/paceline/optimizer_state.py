@@ -1,4 +1,4 @@
-"""The state of a script's optimizers as bytes, for other workers and for checkpoints.
+"""The state of a script's optimizers and schedulers as bytes, for other workers and for checkpoints.
 
 The format is that of safetensors: a length, a JSON header, the numbers. So nothing in it can run.
 """
@@ -29,8 +29,11 @@ def _types() -> dict[str, Any]:
     }
 
 
-def pack(optimizers: list[Any]) -> bytes:
-    """What the optimizers keep for each parameter. Empty if that is not made of tensors and numbers."""
+def pack(optimizers: list[Any], schedules: list[Any]) -> bytes:
+    """What the optimizers keep for each parameter, and where the schedules stand.
+
+    Empty if an optimizer's state is not made of tensors and numbers.
+    """
     import torch
 
     names = {kind: name for name, kind in _types().items()}
@@ -56,9 +59,10 @@ def pack(optimizers: list[Any]) -> bytes:
                     plain[name] = value
                 else:
                     return b""
-    if not header and not plain:
+    snapshots = [each.snapshot() for each in schedules]
+    if not header and not plain and not any(snapshots):
         return b""
-    header["__metadata__"] = {"plain": json.dumps(plain)}
+    header["__metadata__"] = {"plain": json.dumps(plain), "schedules": json.dumps(snapshots)}
     text = json.dumps(header).encode()
     return struct.pack("<Q", len(text)) + text + b"".join(numbers)
 
@@ -82,8 +86,8 @@ def tensors_in(packed: bytes) -> tuple[dict[str, Any], dict[str, str]]:
     return found, metadata
 
 
-def unpack(packed: bytes, optimizers: list[Any]) -> None:
-    """The optimizers go on from there. They begin afresh if that state is not theirs."""
+def unpack(packed: bytes, optimizers: list[Any], schedules: list[Any]) -> None:
+    """The optimizers and schedules go on from there. They begin afresh if that state is not theirs."""
     try:
         found, metadata = tensors_in(packed)
         found |= json.loads(metadata["plain"])
@@ -95,5 +99,7 @@ def unpack(packed: bytes, optimizers: list[Any]) -> None:
                 if int(number) == index:
                     state.setdefault(int(parameter), {})[key] = value
             optimizer.load_state_dict(whole | {"state": state})
-    except (KeyError, RuntimeError, TypeError, ValueError) as problem:
+        for schedule, snapshot in zip(schedules, json.loads(metadata.get("schedules", "[]"))):
+            schedule.restore(snapshot)
+    except (AttributeError, KeyError, RuntimeError, TypeError, ValueError) as problem:
         print(f"paceline: the optimizer begins afresh: {problem}", file=sys.stderr)

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import collections
 import copyreg
+import hashlib
+import inspect
 import warnings
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paceline.worker import Worker, set_class
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 __all__ = ["Schedule", "follow_all_workers"]
+
+_SCHEDULED = ("lr", "initial_lr", "min_lr", "max_lr", "swa_lr", "betas", "momentum", "base_momentum", "max_momentum")
 
 
 class Schedule:
@@ -26,6 +33,10 @@ class Schedule:
         self._gaps: collections.Counter[int] = collections.Counter()  # batches between two calls
         self._ignored = 0  # steps after an epoch that are still to come
         self.done = 0  # steps, since the run began
+        self._follows_batches = False  # as far as this worker knows
+        self._first = self._fingerprint()
+        self._last_options = self._options()  # as the last batch left them
+        self._is_disturbed = False  # something else has moved the scheduler or the optimizer's options
 
     def position(self) -> int:
         """Steps that it has made in its life."""
@@ -43,7 +54,10 @@ class Schedule:
             self._ignored -= 1
             return None
         if is_after_an_epoch or args or kwargs:
+            self._is_disturbed = True
             return self._kind.step(self._scheduler, *args, **kwargs)
+        self._is_disturbed |= self._last_options != self._options()
+        self._follows_batches = True
         self._calls += 1
         # With gradients of several batches in a step, there are fewer calls than batches.
         target = worker.begun() * self._calls // worker.batches
@@ -55,16 +69,83 @@ class Schedule:
         while self.done < target and (most is None or self._scheduler.last_epoch < most):
             self._kind.step(self._scheduler)
             self.done += 1
+        self._last_options = self._options()
         return None
 
     def skip(self, epochs: int) -> None:
         """Those that the worker has missed. Below 0: the script is ahead of the run, and waits for it."""
+        if self._follows_batches:
+            return
         self._ignored = max(0, -epochs)
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "Detected call")  # before optimizer.step(): other workers called that
             for _ in range(epochs):
                 self._kind.step(self._scheduler)
         self.done += max(0, epochs)
+
+    def snapshot(self) -> dict[str, Any] | None:
+        """The scheduler's state as JSON, so that a late worker need not repeat all steps of the run.
+
+        None if the state depends on more than the number of batches, or JSON cannot hold it.
+        """
+        if not self._first or not self._follows_batches or self._is_disturbed or self._last_options != self._options():
+            return None
+        values = self._values()
+        return values and {"first": self._first, "values": values}
+
+    def restore(self, snapshot: dict[str, Any] | None) -> None:
+        """Goes on from another worker's snapshot, if both schedulers began with the same `state_dict()` and options."""
+        if not snapshot or self._worker.has_begun or snapshot["first"] != self._fingerprint():
+            return
+        values = snapshot["values"]
+        if values.keys() != (self._values() or {}).keys():
+            return
+        state, groups = _map_leaves(self._state(), values.get)
+        self._scheduler.load_state_dict(state)
+        for group, options in zip(self._scheduler.optimizer.param_groups, groups):
+            group.update(options)
+        self._last_options = self._options()
+        self._follows_batches = True
+
+    def _options(self) -> list[dict[str, Any]]:
+        """Most schedulers compute the next learning rate from the optimizer's last one, and some move its momentum."""
+        groups = getattr(getattr(self._scheduler, "optimizer", None), "param_groups", [])
+        return [{key: group[key] for key in _SCHEDULED if key in group} for group in groups]
+
+    def _state(self) -> tuple[Any, list[dict[str, Any]]]:
+        return self._scheduler.state_dict(), self._options()
+
+    def _values(self) -> dict[str, Any] | None:
+        """The state by path, without functions. None if it may be incomplete, or holds tensors or other objects."""
+        if not _is_of_pytorch(self._kind, self._scheduler):
+            return None
+        leaves: dict[str, Any] = {}
+        try:
+            _map_leaves(self._state(), leaves.setdefault)
+        except AttributeError:  # LambdaLR cannot save a built-in function
+            return None
+        values = {path: each for path, each in leaves.items() if not inspect.isroutine(each)}
+        is_plain = all(each is None or isinstance(each, (int, float, str)) for each in values.values())
+        return values if is_plain else None
+
+    def _fingerprint(self) -> str | None:
+        values = self._values()
+        return values and hashlib.sha256(repr((self._kind.__name__, sorted(values.items()))).encode()).hexdigest()
+
+
+def _is_of_pytorch(kind: type, scheduler: Any) -> bool:
+    """Other schedulers may keep state outside `state_dict()`, or count `last_epoch` in their own way."""
+    inner = getattr(scheduler, "_schedulers", [])
+    return kind.__module__.startswith("torch.optim.") and all(_is_of_pytorch(type(each), each) for each in inner)
+
+
+def _map_leaves(tree: Any, function: Callable[[str, Any], Any], path: str = "") -> Any:
+    """A copy of nested dicts, lists and tuples, with `function(path, leaf)` in place of each leaf."""
+    if type(tree) in (dict, collections.Counter):
+        return type(tree)({key: _map_leaves(each, function, f"{path}/{key}") for key, each in tree.items()})
+    if type(tree) in (list, tuple):
+        return type(tree)(_map_leaves(each, function, f"{path}/{index}") for index, each in enumerate(tree))
+    return function(path, tree)
 
 
 def follow_all_workers(scheduler: Any, worker: Worker) -> None:

@@ -384,7 +384,7 @@ class Worker:
 
     def _next_step(self) -> int:
         epoch: int = self._connection.next_step()
-        if self._ahead is None:
+        if not self.has_begun:
             self._ahead = 0
             self._follow_the_run()
             # A script that begins again in mid-run draws other data than the first time.
@@ -395,6 +395,11 @@ class Worker:
     @property
     def has_joined(self) -> bool:
         return self._connection is not None
+
+    @property
+    def has_begun(self) -> bool:
+        """The run has given this worker its first step."""
+        return self._ahead is not None
 
     @property
     def is_done(self) -> bool:
@@ -429,6 +434,7 @@ class Worker:
             self.run,
             self._exchange,
             self.optimizers,
+            self.schedules,
             length=self.length,
             reads_ahead=self.reads_ahead,
             policy=self.policy,

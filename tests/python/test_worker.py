@@ -9,8 +9,9 @@ import conftest  # noqa: F401, it finds the package
 import numpy
 import pytest
 import torch
-from paceline import connection, generators, script, worker
+from paceline import connection, generators, optimizer_state, script, worker
 from paceline.schedules import follow_all_workers
+from torch.optim import lr_scheduler
 
 
 class Library:
@@ -153,3 +154,69 @@ def test_a_step_that_an_epoch_cuts_short_does_not_hurry_the_schedule():
         optimizer.step()
         scheduler.step()
         assert scheduler.last_epoch == part.begun() // 3
+
+
+SCHEDULERS = {
+    "cosine": lambda optimizer: lr_scheduler.CosineAnnealingLR(optimizer, 100),
+    "one cycle": lambda optimizer: lr_scheduler.OneCycleLR(optimizer, 1.0, total_steps=100),
+    "milestones": lambda optimizer: lr_scheduler.MultiStepLR(optimizer, [20, 55]),
+    "lambda": lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: 1 / (1 + step)),
+    "warm-up": lambda optimizer: lr_scheduler.SequentialLR(
+        optimizer, [lr_scheduler.LinearLR(optimizer), lr_scheduler.ExponentialLR(optimizer, 0.9)], [10]),
+}
+
+
+class Scheduled:
+    """A worker whose scheduler steps after each batch."""
+
+    def __init__(self, kind, lr=1.0):
+        self.optimizer = torch.optim.Adam([torch.zeros(1)], lr=lr)
+        self.scheduler = SCHEDULERS[kind](self.optimizer)
+        self.part = worker.Worker(connection.Run(-1, -1, 1, 2, 7, 0, 0, "nowhere"))
+        self.part.in_batch = self.part.has_loop = True
+        self.part.begun = lambda: self.part.batches
+        follow_all_workers(self.scheduler, self.part)
+
+    def train(self, batches):
+        """Returns the learning rate and the momentum of each step."""
+        seen = []
+        for _ in range(batches):
+            seen.append([self.optimizer.param_groups[0][key] for key in ("lr", "betas")])
+            self.part.batches += 1
+            self.optimizer.step()
+            self.scheduler.step()
+        return seen
+
+    def go_on_from(self, other):
+        if state := optimizer_state.pack([other.optimizer], other.part.schedules):
+            optimizer_state.unpack(state, [self.optimizer], self.part.schedules)
+        return self
+
+
+@pytest.mark.parametrize("kind", SCHEDULERS)
+def test_a_schedule_goes_on_from_worker_to_worker(kind):
+    first = Scheduled(kind)
+    first.train(50)
+    third = Scheduled(kind).go_on_from(Scheduled(kind).go_on_from(first))
+    assert third.train(10) == first.train(10)
+
+
+def test_a_worker_keeps_its_schedule_if_the_script_has_changed_the_rate():
+    first = Scheduled("cosine")
+    first.train(50)
+    assert Scheduled("cosine", lr=0.5).go_on_from(first).scheduler.last_epoch == 0
+    first.optimizer.param_groups[0]["lr"] /= 2  # a late script would do that once more
+    for batches in (0, 1):
+        first.train(batches)
+        assert Scheduled("cosine").go_on_from(first).scheduler.last_epoch == 0
+
+
+@pytest.mark.parametrize("make", [
+    lambda optimizer: type("Own", (lr_scheduler.StepLR,), {})(optimizer, 2),
+    lambda optimizer: lr_scheduler.LambdaLR(optimizer, [1, 1, 0.5, 0.5].__getitem__),
+], ids=["a class of the script", "no state_dict"])
+def test_a_scheduler_with_an_unknown_state_does_not_travel(monkeypatch, make):
+    monkeypatch.setitem(SCHEDULERS, "strange", make)
+    first = Scheduled("strange")
+    first.train(3)
+    assert Scheduled("strange").go_on_from(first).scheduler.last_epoch == 0
