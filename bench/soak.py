@@ -13,6 +13,7 @@ Prints the longest times without progress and who was killed then, the samples t
 
 import argparse
 import collections
+import contextlib
 import json
 import os
 import pathlib
@@ -156,13 +157,16 @@ def main():
     parser.add_argument("--spare", action="append", default=[], help="a role that is not killed; may come again")
     parser.add_argument("--hosts", type=int, default=1, help="more than 1: a script, on so many hosts")
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="a new folder that keeps the run and its logs")
     args = parser.parse_args()
+    if args.keep:
+        args.keep.mkdir(parents=True)
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the run ends with this script
     chance = random.Random(args.seed)
     settings = {"run.checkpoint_every": 5, "cluster.replicas": 1, "cluster.restarts": 100_000}
     kills = []  # role, and when
-    with tempfile.TemporaryDirectory() as base:
+    with contextlib.nullcontext(args.keep.resolve()) if args.keep else tempfile.TemporaryDirectory() as base:
         started = (HostsRun if args.hosts > 1 else HereRun)(args, settings, pathlib.Path(base))
         try:
             run, folder = started.process, started.folder
