@@ -80,6 +80,19 @@ Result<std::shared_ptr<const roles::Checkpoint>> find_checkpoint(RunProcess& pro
   return found;
 }
 
+// For workers that join a coordinator which has taken over, until it writes its first checkpoint.
+// All workers wait for this read, so the coordinator skips it for large models.
+Payload find_saved_optimizer(RunProcess& process) {
+  constexpr std::uint64_t kParametersMost = 10'000'000;
+  const auto& before = process.job().before;
+  if (!before || before->local_steps == 1 || before->parameter_count > kParametersMost)
+    return nullptr;
+  const auto found = read_newest_checkpoint(
+      process.folder().checkpoints(),
+      [&](const Error& damage) { process.log(roles::Level::Warning, to_string(damage)); });
+  return found ? (*found)->optimizer : nullptr;
+}
+
 Result<int> coordinate(RunProcess& process) {
   auto policy =
       sync::make_policy(process.config().sync.policy, process.config().sync.local_steps.count);
@@ -107,6 +120,7 @@ Result<int> coordinate(RunProcess& process) {
   options.codes = process.codes();
   options.own_steps = !process.job().script.empty();
   options.resume = std::move(*checkpoint);
+  if (!options.resume) options.saved_optimizer = find_saved_optimizer(process);
   options.term = process.job().term;
   options.before = process.job().before;
   options.policy_for = [spec = process.config().sync.policy](std::uint64_t local_steps) {

@@ -18,7 +18,7 @@ constexpr std::uint64_t kReadsAheadMost = 1U << 20U;
 constexpr std::uint64_t kLocalStepsMost = 1'000'000;
 constexpr std::uint64_t kFirstGuess = 8;  // local steps of scripts, before anything is measured
 constexpr Duration kForOthers = std::chrono::seconds(10);
-constexpr Duration kRejoin = std::chrono::seconds(3);  // workers, a new coordinator
+constexpr Duration kRejoin = std::chrono::seconds(1);  // workers, a new coordinator
 constexpr std::uint32_t kRefusalsMost = 2;  // of what one worker is sent, without a push between
 
 std::shared_ptr<const CodePlan> plan_of(const CoordinatorOptions& options) {
@@ -101,6 +101,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
   left_.servers.resize(options_.servers);
   if (options_.before) begin_after_another(std::move(*options_.before));
   evaluations_.begin_after(first_life(options_.term));  // the evaluator may know earlier numbers
+  optimizer_ = options_.saved_optimizer;
   if (!options_.resume) return;
   const Checkpoint& checkpoint = *options_.resume;
   optimizer_ = checkpoint.optimizer;
@@ -293,6 +294,10 @@ void Coordinator::take(NodeId from, const wire::Join& join) {
     workers_[worker.value].reads_ahead = std::min(join.reads_ahead, kReadsAheadMost);
     workers_[worker.value].pushed = 0;
     workers_[worker.value].made = {};
+    workers_[worker.value].was_idle = true;
+    // A script that has only lost its coordinator has a newer optimizer than the checkpoint.
+    const bool is_newer = join.has_trained && options_.saved_optimizer;
+    if (is_newer) workers_[worker.value].knows_optimizer = incarnation;
     log(Level::Info, cat(to_string(from), " is in (life ", incarnation, ")"));
   }
   if (is_first) return welcome_all();

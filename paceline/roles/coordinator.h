@@ -77,6 +77,8 @@ struct CoordinatorOptions {
   Duration checkpoint_every{};
   std::uint64_t checkpoint_every_samples = 0;
   std::shared_ptr<const Checkpoint> resume;  // the run goes on from there; null: it begins anew
+  // Without `resume`: the workers' optimizer as the newest checkpoint has it, or null.
+  Payload saved_optimizer;
   // Another coordinator has led this run, and has died: how many there were, and what the last one
   // said of the run. If the servers still live, they know where the run stands. Else it goes on
   // from `resume`.
@@ -161,10 +163,10 @@ class Coordinator {
     std::optional<wire::Lease> next;        // of the step that it may begin before its release
     std::optional<Rehearsal> rehearsal;
     std::optional<Time> waits_since{};  // its push is complete, and no release since
-    bool had_none = false;              // there was no batch for it, since its last Progress
+    bool was_idle = false;              // since its last Progress it has joined, or had no batch
     // Released and not decided: one, or, if it came back meanwhile, one of each life.
     std::vector<Pending> pending;
-    Incarnation knows_optimizer = 0;   // that life was given the state of another worker's
+    Incarnation knows_optimizer = 0;   // that life needs no other worker's state any more
     Step clock = 0;                    // pushes counted, from the slowest's clock when it came in
     std::optional<Time> leaves_since;  // it has said goodbye, and its last push is on the servers
     std::optional<Time> named_silent;  // to the user, last

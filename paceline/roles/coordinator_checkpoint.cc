@@ -77,6 +77,7 @@ void Coordinator::take(NodeId from, const wire::OptimizerState& state, const Pay
   if (!is_current(from, state.incarnation) || !collected_) return;
   if (state.number != collected_->number) return;
   optimizer_ = payload;
+  options_.saved_optimizer = nullptr;
   collected_->keeper.reset();
   save_if_collected();
 }

@@ -401,7 +401,7 @@ void Coordinator::drain(WorkerId id) {
   worker.next.reset();  // if there are samples later, it begins with the merged parameters
   worker.place = Place::Drained;
   ++drained_;
-  worker.had_none = true;
+  worker.was_idle = true;
   worker.waits_since.reset();
   stats_.workers[id.value].state = WorkerStats::State::Done;
   feed(sync::Left{id});

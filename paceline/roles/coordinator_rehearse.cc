@@ -173,8 +173,8 @@ bool Coordinator::adapts_local_steps() const {
 }
 
 void Coordinator::note_waiting(WorkerId id, const wire::Progress& progress) {
-  // At the end of an epoch it has waited for other workers' batches.
-  if (std::exchange(workers_[id.value].had_none, false)) return;
+  // The worker has waited for a coordinator, or for the end of an epoch. More steps would not help.
+  if (std::exchange(workers_[id.value].was_idle, false)) return;
   constexpr std::uint64_t kMost = std::uint64_t{1} << 40U;  // of a step that counts, 18 minutes
   window_.worked += Duration{std::min(progress.compute_nanoseconds, kMost)};
   window_.waited += Duration{std::min(progress.waited_nanoseconds, kMost)};

@@ -991,6 +991,18 @@ TEST_F(CoordinatorTest, AutoSaysWhenTheNetworkIsTheLimit) {
 
 // ---- scripts, which make their own steps ----
 
+TEST_F(CoordinatorTest, GivesTheSavedOptimizerOnlyToWorkersWithoutOne) {
+  options_.local_steps = 2;
+  options_.saved_optimizer = payload_of({1});
+  make("bsp");
+  servers_in();
+  wire::Join survivor = joining(1, 2);
+  survivor.has_trained = true;
+  step(PeerUp{worker_node({0})});
+  EXPECT_THAT(sent<wire::OptimizerState>(say(worker_node({0}), survivor)), IsEmpty());
+  EXPECT_THAT(sent<wire::OptimizerState>(join(1, 2, 2)), SizeIs(1));
+}
+
 TEST_F(CoordinatorTest, AScriptsOptimizerBecomesThatOfTheServers) {
   options_.own_steps = true;
   options_.samples = 100;
@@ -1051,25 +1063,29 @@ TEST_F(CoordinatorTest, AutoFollowsTheNetworkWhileTraining) {
   start();
   EXPECT_EQ(stats().local_steps, 8U);
   std::uint64_t used = 0;
+  std::uint64_t made = 0;
   Step round = 0;
   const auto train = [&](std::uint64_t steps, std::int64_t waiting) {
-    for (std::uint64_t step = 0, made = 0; step < steps; ++step) {
+    for (std::uint64_t step = 0; step < steps; ++step) {
       now_ += seconds(1);
-      const Outputs outputs =
-          say(worker_node({0}),
-              wire::Progress{
-                  .incarnation = 1,
-                  .step = round,
-                  .compute_nanoseconds = static_cast<std::uint64_t>(1000 - waiting) * 1'000'000,
-                  .local_steps = ++made,
-                  .samples = used += 2,
-                  .waited_nanoseconds = static_cast<std::uint64_t>(waiting) * 1'000'000});
+      const Outputs outputs = say(
+          worker_node({0}),
+          wire::Progress{
+              .incarnation = 1,
+              .step = round,
+              .compute_nanoseconds = static_cast<std::uint64_t>(1000 - waiting % 1000) * 1'000'000,
+              .local_steps = ++made,
+              .samples = used += 2,
+              .waited_nanoseconds = static_cast<std::uint64_t>(waiting) * 1'000'000});
       const auto leases = sent<wire::Lease>(outputs);
       const bool is_called = std::ranges::any_of(
           leases, [](const wire::Lease& lease) { return lease.local_steps == 1; });
       if (is_called) held({{0}, 1, round++}, 2 * std::exchange(made, 0));
     }
   };
+  train(1, 60'000);
+  train(63, 20);
+  EXPECT_EQ(stats().local_steps, 8U) << "before its first step the worker waited for the run";
   train(200, 100);
   const std::uint64_t slow = stats().local_steps;
   EXPECT_GT(slow, 11U);

@@ -69,7 +69,7 @@ void Worker::send_join() {
        wire::Join{options_.life, attempt_, options_.parameter_count, options_.dataset_size,
                   options_.tensors, options_.inputs, options_.reads_ahead, options_.untrained,
                   options_.rules, options_.policy, options_.local_steps, options_.start,
-                  options_.max_steps});
+                  options_.max_steps, options_.own_steps && pushed_.push.incarnation != 0});
 }
 
 // Forgets this life: nothing of it may reach the next one.

@@ -305,6 +305,7 @@ pb::Join to_pb(const Join& m) {
   if (m.local_steps) pb.set_local_steps(*m.local_steps);
   pb.set_start(text_to_pb(m.start));
   pb.set_max_steps(m.max_steps);
+  pb.set_has_trained(m.has_trained);
   return pb;
 }
 Join from_pb(const pb::Join& pb, Checks& checks) {
@@ -321,7 +322,8 @@ Join from_pb(const pb::Join& pb, Checks& checks) {
           text_from_pb(pb.policy(), checks),
           pb.has_local_steps() ? std::optional(pb.local_steps()) : std::nullopt,
           text_from_pb(pb.start(), checks),
-          pb.max_steps()};
+          pb.max_steps(),
+          pb.has_trained()};
 }
 
 pb::Welcome to_pb(const Welcome& m) {

@@ -49,7 +49,7 @@ std::vector<std::size_t> fields_of_all(std::index_sequence<kIndices...>) {
 }
 
 TEST(Codec, KnowsEveryField) {
-  const std::vector<std::size_t> known = {5, 13, 9,  2, 8, 2, 0, 1, 11, 5, 2, 6, 1, 1, 1, 2, 2, 5,
+  const std::vector<std::size_t> known = {5, 14, 9,  2, 8, 2, 0, 1, 11, 5, 2, 6, 1, 1, 1, 2, 2, 5,
                                           6, 2,  10, 4, 3, 4, 1, 1, 2,  1, 1, 5, 2, 2, 2, 5, 3};
   EXPECT_EQ(fields_of_all(std::make_index_sequence<kTypes>()), known)
       << "add the field to paceline.proto, codec.cc and message_generator.h, then here";

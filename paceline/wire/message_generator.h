@@ -118,6 +118,7 @@ class MessageGenerator {
     if (flag()) m.local_steps = number();
     m.start = text();
     m.max_steps = number();
+    m.has_trained = flag();
   }
   void fill(Welcome& m) {
     m = {number(), number(), {}, flag(), number(), coding(), rule(), numbers(), text()};

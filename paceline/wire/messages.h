@@ -15,7 +15,7 @@
 namespace paceline::wire {
 
 // The protocol that this build speaks; peers with another one are refused with a clear word.
-inline constexpr std::uint32_t kProtocolVersion = 10;
+inline constexpr std::uint32_t kProtocolVersion = 11;
 
 // ---- into the run ----
 
@@ -82,6 +82,7 @@ struct Join {
   // The script ends at this step, counted as `step` of start. All workers meet there, as at the end
   // of an epoch. 0: it does not say.
   std::uint64_t max_steps = 0;
+  bool has_trained = false;  // a script, in an earlier life: its optimizer has a state of its own
   bool operator==(const Join&) const = default;
 };
 

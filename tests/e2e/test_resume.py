@@ -134,3 +134,42 @@ def test_a_script_goes_on_with_its_optimizer(tmp_path):
     assert min(steps for _, steps, *_ in lines) > 20, "Adam goes on, too"
     for epoch in (4, 5):
         assert sorted(i for e, _, *indices in lines if e == epoch for i in indices) == list(range(640))
+
+
+RESTARTED = """
+import json, os, pathlib, signal
+import torch
+import paceline
+
+model = torch.nn.Linear(1, 1)
+optimizer = torch.optim.Adam(model.parameters(), lr=1)
+scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
+loader = torch.utils.data.DataLoader(torch.ones(10, 1))
+paceline.prepare(model, optimizer, loader, scheduler)
+run, mark = pathlib.Path("runs/latest"), pathlib.Path("killed")
+for epoch in paceline.epochs(10**6):
+    for batch in loader:
+        rate = optimizer.param_groups[0]["lr"]
+        model(batch).sum().backward()
+        optimizer.step()
+        scheduler.step()
+        if mark.exists():
+            print(json.dumps([int(optimizer.state[model.weight]["step"]), rate, scheduler.last_epoch - paceline.steps()]))
+            raise SystemExit
+        if epoch > 6 and any(run.glob("checkpoints/update-*.json")):
+            mark.touch()
+            processes = json.loads((run / "processes.json").read_text())["processes"]
+            os.kill(next(each["pid"] for each in processes if each["role"] == "coordinator"), signal.SIGKILL)
+            os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_a_worker_that_dies_with_the_coordinator_gets_optimizer_and_schedule_back(tmp_path):
+    (tmp_path / "train.py").write_text(RESTARTED)
+    options = ["-np", 1, "--local-steps", 2, "--step-floor-ms", 5, "--set", "run.checkpoint_every_samples=40"]
+    done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    adam_steps, first_rate, ahead = json.loads(done.stdout)
+    assert adam_steps > 30
+    assert first_rate == pytest.approx(0.99 ** (adam_steps - 1))
+    assert abs(ahead) <= 4, "the schedule follows the run, within two merges"
