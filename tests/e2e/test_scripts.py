@@ -558,3 +558,33 @@ def test_the_pieces_work_without_prepare(tmp_path):
     _, trained = run(tmp_path, workers=2, script=PIECES)
     for epoch in trained:
         assert sorted(epoch) == list(range(640)), "each sample once an epoch"
+
+
+LARGE = '''
+import json, os, pathlib, signal, torch, paceline
+
+model = torch.nn.Embedding(300, 4000, _weight=torch.zeros(300, 4000))  # row i counts sample i
+optimizer = torch.optim.SGD(model.parameters(), lr=1)
+model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(range(300)))
+victims = [("server", 0), ("coordinator", 0), ("worker", 1)] * paceline.is_main()
+for number, rows in enumerate(loader):
+    optimizer.zero_grad()
+    model(rows).sum().backward()
+    optimizer.step()
+    if victims and number % 10 == 9:
+        processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
+        victim = next(each for each in processes if (each["role"], each["rank"]) == victims[0])
+        if victim.get("is_replicated", True):
+            os.kill(victim["pid"], signal.SIGKILL)
+            del victims[0]
+print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
+'''
+
+
+def test_gradients_in_shared_memory_are_applied_once_whoever_dies(tmp_path):
+    (tmp_path / "train.py").write_text(LARGE)
+    options = ["-n", 2, "--sync", "ssp:1", "--local-steps", 1, "--set", "cluster.replicas=1", "--set", "optimizer.lr_scale=per_update"]
+    done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
+    assert done.returncode == 0 and done.stdout == "[] True\n", done.stderr
+    (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
+    assert counts.unique().tolist() == [-1]
