@@ -3,7 +3,8 @@
 
 A PyTorch script trains a model that counts: sample i lowers parameter i by 1, and an update of k pushes lowers it by 1/k. So the
 servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL); the last
-complete copy of a shard is spared.
+complete copy of a shard is spared. With local steps a push counts 1/n while n workers are in. So only one worker is away at a
+time: else a push of one of two workers would look like a push of one of four that was applied twice.
 
     bench/applied_once.py
     bench/applied_once.py --sync asp asp,4 --kills 100        the second with 4 local steps
@@ -39,7 +40,9 @@ def count(samples):
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     loader = torch.utils.data.DataLoader(range(samples), shuffle=True)
     model, optimizer, loader = paceline.prepare(model, optimizer, loader)
-    for rows in loader:
+    for number, rows in enumerate(loader):
+        if number == 0:
+            pathlib.Path(f"trains-{os.getpid()}").touch()
         optimizer.zero_grad()
         model(rows).sum().backward()
         optimizer.step()
@@ -50,11 +53,11 @@ def run_under_fire(args, policy, local_steps, base):
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
     settings = {"run.dir": base, "cluster.replicas": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update",
                 "outer.lr": 1, "outer.momentum": 0}
-    command = [args.paceline / "paceline", "run", "-np", _WORKERS, "--sync", policy, "--local-steps", local_steps,
+    command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy, "--local-steps", local_steps,
                "--step-floor-ms", 1000 * _FLOOR, *words_of(settings), __file__, "--count", samples]
     errors = base / "errors"
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
-    run = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, stderr=errors.open("w"),
+    run = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, stderr=errors.open("w"), cwd=base,
                            env=os.environ | {"PATH": path, "OMP_NUM_THREADS": "1"})
     folder = base / "latest"
     kills = collections.Counter()
@@ -65,7 +68,8 @@ def run_under_fire(args, policy, local_steps, base):
         processes = json.loads((folder / "processes.json").read_text())["processes"]
         role = _ROLES[kills.total() % len(_ROLES)]
         victims = [each for each in processes if each["role"] == role and not is_last_copy(each, processes)]
-        if victims:
+        training = sum((base / f"trains-{each['pid']}").exists() for each in victims)
+        if victims and (role != "worker" or local_steps == 1 or training == _WORKERS):
             os.kill(victims[kills.total() // len(_ROLES) % len(victims)]["pid"], 9)
             kills[role] += 1
     if run.wait(600):
@@ -102,7 +106,7 @@ def main():
             strange += samples * (not is_once)
         print(f"{sync:<18} {kills.total()} kills {dict(kills)}: {sizes.total()} samples applied once {dict(sorted(sizes.items()))}, "
               f"{strange} otherwise", flush=True)
-        is_wrong |= strange > 0
+        is_wrong |= strange > 0 or kills.total() < args.kills
     sys.exit(is_wrong)
 
 
