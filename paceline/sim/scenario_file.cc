@@ -45,19 +45,45 @@ NodeId node_of(std::string_view role, const Scenario& scenario, Rng& rng) {
   return worker_node({one_of(scenario.run.workers)});
 }
 
-void add_faults(const Json& of, Rng& rng, Scenario& scenario) {
-  const auto kind = std::ranges::find(kKinds, of.at("kind").get<std::string>(),
-                                      &std::pair<std::string_view, Fault::Kind>::first);
-  if (kind == std::end(kKinds)) throw Json::other_error::create(501, "no such kind", &of);
+// Whom they hit, when, and for how long.
+std::vector<Fault> draw_faults(const Json& of, Rng& rng, const Scenario& scenario) {
+  std::vector<Fault> faults;
   const std::vector<std::string> roles = of.at("roles");
   const std::uint64_t most = of.value("times", std::uint64_t{1});
   for (std::uint64_t n = 1 + rng.below(most); n > 0; --n) {
-    Fault fault{.kind = kind->second,
-                .node = node_of(roles.at(rng.below(roles.size())), scenario, rng),
+    Fault fault{.node = node_of(roles.at(rng.below(roles.size())), scenario, rng),
                 .at = drawn(rng, of.value("within", 10.0)),
                 .length = drawn(rng, of.value("length", 0.0)),
                 .peer = kCoordinator};
     if (of.contains("restart_after")) fault.restart_after = drawn(rng, of["restart_after"]);
+    faults.push_back(fault);
+  }
+  return faults;
+}
+
+// A partition: for a while one process reaches no other.
+void add_cuts(const Json& of, Rng& rng, Scenario& scenario) {
+  std::vector<NodeId> nodes{kCoordinator, kEvaluator};
+  for (std::uint32_t w = 0; w < scenario.run.workers; ++w) nodes.push_back(worker_node({w}));
+  for (std::uint32_t s = 0; s < scenario.run.servers; ++s) {
+    nodes.insert(nodes.end(), {server_node(s), replica_node(s)});
+  }
+  for (const Fault& cut : draw_faults(of, rng, scenario)) {
+    for (const NodeId other : nodes) {
+      if (other == cut.node) continue;
+      scenario.cuts.push_back({cut.node, other, true, cut.at, cut.at + cut.length});
+    }
+  }
+}
+
+void add_faults(const Json& of, Rng& rng, Scenario& scenario) {
+  const std::string name = of.at("kind");
+  if (name == "partition") return add_cuts(of, rng, scenario);
+  const auto kind =
+      std::ranges::find(kKinds, name, &std::pair<std::string_view, Fault::Kind>::first);
+  if (kind == std::end(kKinds)) throw Json::other_error::create(501, "no such kind", &of);
+  for (Fault& fault : draw_faults(of, rng, scenario)) {
+    fault.kind = kind->second;
     scenario.faults.push_back(fault);
   }
 }
