@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What do checkpoints cost?
 
-Two workers train a network of 24 million parameters with momentum, in turns with and without checkpoints. Prints the
+Two workers train a network of 25 million parameters with momentum, in turns with and without checkpoints. Prints the
 seconds that a checkpoint adds, and their share if one is written every minute.
 
     bench/checkpoint.py                 about 7 minutes; needs the target ddp_worker

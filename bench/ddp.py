@@ -25,7 +25,7 @@ WORKERS = 2
 BATCH = 32  # samples of each worker
 LR = 0.01
 
-# Steps of a run. The MLP has 24 million parameters, the others have a tenth and a quarter of a million.
+# Steps of a run. The MLP has 25 million parameters, the others have a tenth and a quarter of a million.
 STEPS = {"cnn": 600, "mlp": 120, "resnet20": 60}
 
 # Fresh pages cost more than the arithmetic: paceline-worker keeps its memory, so DDP does too.
@@ -116,8 +116,8 @@ def train(rank, meeting, model, steps):
     elif model == "resnet20":
         net = make_resnet20()
     else:  # as ddp_worker.cc has it
-        net = nn.Sequential(nn.Linear(784, 4500), nn.ReLU(), nn.Linear(4500, 4500), nn.ReLU(),
-                            nn.Linear(4500, 10))
+        net = nn.Sequential(nn.Linear(784, 4620), nn.ReLU(), nn.Linear(4620, 4620), nn.ReLU(),
+                            nn.Linear(4620, 10))
         x = torch.randn(4096, 784)
     y = torch.randint(10, (len(x),))
     order = torch.randint(len(x), (steps + 1, BATCH))

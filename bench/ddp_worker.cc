@@ -1,4 +1,4 @@
-// A worker that trains a network of 24 million parameters on random points: ddp.py times it beside
+// A worker that trains a network of 25 million parameters on random points: ddp.py times it beside
 // the same network under PyTorch.
 #include "paceline/train/worker_main.h"
 
@@ -8,9 +8,9 @@ Task make(const RunInfo& run) {
   torch::manual_seed(run.seed);
   const torch::Tensor x = torch::randn({4096, 784});
   const torch::Tensor y = torch::randint(10, {4096});
-  torch::nn::Sequential net(torch::nn::Linear(784, 4500), torch::nn::ReLU(),
-                            torch::nn::Linear(4500, 4500), torch::nn::ReLU(),
-                            torch::nn::Linear(4500, 10));
+  torch::nn::Sequential net(torch::nn::Linear(784, 4620), torch::nn::ReLU(),
+                            torch::nn::Linear(4620, 4620), torch::nn::ReLU(),
+                            torch::nn::Linear(4620, 10));
   return make_task(net, 4096, [=](auto& model, const torch::Tensor& rows) {
     return torch::cross_entropy_loss(model.forward(x.index_select(0, rows)),
                                      y.index_select(0, rows));
