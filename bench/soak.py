@@ -20,6 +20,7 @@ import pathlib
 import random
 import re
 import signal
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -30,6 +31,7 @@ from lora_hosts import connect
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 FLOORS = [20, 20, 40, 60]  # ms
 _PAUSE = 15  # seconds
+_GROWTH = 1.1  # of the memory
 
 
 def megabytes(pid):
@@ -42,10 +44,11 @@ def megabytes(pid):
 
 
 def is_last_copy(process, processes):
-    if process["role"] == "server":
-        return not process["is_replicated"]
-    servers = {each["rank"] for each in processes if each["role"] == "server"}
-    return process["role"] == "replica" and process["rank"] not in servers
+    """processes: those that live. A server hears of its replica's death only a moment later."""
+    if process["role"] not in ("server", "replica"):
+        return False
+    copies = [each for each in processes if each["role"] in ("server", "replica") and each["rank"] == process["rank"]]
+    return len(copies) < 2 or not process.get("is_replicated", True)
 
 
 class Watch:
@@ -184,15 +187,14 @@ def main():
                 if time.monotonic() < next_kill:
                     continue
                 next_kill += chance.expovariate(1 / args.every)
-                processes = json.loads((folder / "processes.json").read_text())["processes"] + started.others()
+                listed = json.loads((folder / "processes.json").read_text())["processes"] + started.others()
+                processes = [each for each in listed if megabytes(each["pid"])]  # the list may be older than a death
                 memory.append(megabytes(run.pid) + sum(megabytes(each["pid"]) for each in processes))
-                victim = chance.choice([each for each in processes
-                                        if each["role"] not in args.spare and not is_last_copy(each, processes)])
-                try:
+                victims = [each for each in processes if each["role"] not in args.spare and not is_last_copy(each, processes)]
+                with contextlib.suppress(IndexError, ProcessLookupError):  # they are being started again
+                    victim = chance.choice(victims)
                     os.kill(victim["pid"], signal.SIGKILL)
                     kills.append((victim["role"], time.monotonic()))
-                except ProcessLookupError:
-                    pass  # it is being started again
             ended_early = run.poll()
             watch.pauses.append((time.monotonic() - watch.changed, time.monotonic()))
             if ended_early is None:
@@ -203,16 +205,16 @@ def main():
             started.close()
     print(f"{args.policy}, {(time.monotonic() - begun) / 60:.1f} minutes, killed: {dict(collections.Counter(role for role, _ in kills))}")
     for length, end in sorted(watch.pauses, reverse=True)[:5]:
-        killed = ", ".join(role for role, at in kills if end - length - 1 < at < end) or "nobody"
+        killed = ", ".join(f"{role} at {at - end + length:.1f} s" for role, at in kills if -5 < at - end + length < length) or "nobody"
         print(f"no progress for {length:.1f} s, {(end - begun) / 60:.1f} minutes after the start. Killed: {killed}")
     if ended_early is not None:
         sys.exit(f"the run ended by itself with {ended_early}: {summary.get('error')}")
     print(f"samples                        {summary['ledger']}")
     third = max(len(memory) // 3, 1)
-    print(f"memory                         {sorted(memory[:third])[third // 2]:.0f} MB at first, "
-          f"{sorted(memory[-third:])[third // 2]:.0f} MB at the end")
-    if max(watch.pauses)[0] > _PAUSE or summary["ledger"]["lost"]:
-        sys.exit(f"it lost samples, or paused for more than {_PAUSE} s")
+    first, last = statistics.median(memory[:third]), statistics.median(memory[-third:])
+    print(f"memory                         {first:.0f} MB at first, {last:.0f} MB at the end")
+    if max(watch.pauses)[0] > _PAUSE or summary["ledger"]["lost"] or last > _GROWTH * first:
+        sys.exit(f"it lost samples, paused for more than {_PAUSE} s, or its memory grew")
 
 
 if __name__ == "__main__":
