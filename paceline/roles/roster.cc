@@ -110,7 +110,7 @@ Status Roster::fits(NodeId from, const wire::Join& join) {
   if (!tensors_.empty() && join.untrained != untrained_) {
     return fail(Code::InvalidArgument,
                 "the part of its model that is not trained is not the same as in the run",
-                "load the same checkpoint on all machines");
+                "load the same weights on all machines, with the same dtype and quantization");
   }
   if (!tensors_.empty() && (join.policy != policy_ || join.local_steps != local_steps_)) {
     return fail(Code::InvalidArgument,
