@@ -171,6 +171,7 @@ int help(const ScriptArgs& args, const Script& script, Result<node::Admission> a
                   .workers = script.workers,
                   .seed = config->run.seed,
                   .local_steps = config->sync.local_steps.count,
+                  .restarts = config->cluster.restarts,
                   .folder = *folder,
                   .script = command_of(script, args),
                   .patience = from_seconds(config->cluster.server_timeout),

@@ -476,9 +476,12 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const roles::Save& sav
   Writer manifest(folder / cat(name, kRun));
   manifest.write(all.dump(1));
   if (const Status written = manifest.put_in_place(); !written) return fail(written.error());
-  const Fd names(open(folder.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  fsync(names.get());
+  sync_to_disk(folder);
   return path;
+}
+
+bool sync_to_disk(const fs::path& path) {
+  return fsync(Fd(open(path.c_str(), O_RDONLY | O_CLOEXEC)).get()) == 0;
 }
 
 Result<std::shared_ptr<const roles::Checkpoint>> read_newest_checkpoint(
@@ -532,10 +535,11 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
 Result<fs::path> adopt_kept_model(const fs::path& kept, const fs::path& to) {
   const auto ignore = [](const Error&) {};
   const auto model = read_newest_checkpoint(kept, ignore);
+  std::error_code error;
+  if (!model) fs::remove_all(kept, error);  // else it would look like one that is being written
   if (!model && model.error().code == Code::NotFound) return fs::path();
   if (!model) return fail(model.error());
   roles::Save save{roles::Save::When::Running, **model};
-  std::error_code error;
   if (const auto last = read_newest_checkpoint(to, ignore)) {
     if ((*last)->samples >= save.checkpoint.samples) {
       fs::remove_all(kept, error);

@@ -31,6 +31,9 @@ Result<std::filesystem::path> write_checkpoint(const std::filesystem::path& fold
                                                const roles::Save& save,
                                                std::map<std::string, std::string> metadata);
 
+// Waits until a file, or the names in a folder, are on the disk. False: that has failed.
+bool sync_to_disk(const std::filesystem::path& path);
+
 // The newest whole checkpoint in the folder. Those that are damaged are told and passed over.
 // Code::NotFound if there is none at all, Code::Corruption if none is whole.
 Result<std::shared_ptr<const roles::Checkpoint>> read_newest_checkpoint(

@@ -208,6 +208,15 @@ TEST_F(CheckpointTest, OnlyTheNewestStay) {
   EXPECT_EQ(files, 6U);
 }
 
+// While the folder is there, the launcher waits for the model in it.
+TEST_F(CheckpointTest, AKeptModelThatWasNotFinishedIsRemoved) {
+  const std::filesystem::path kept = folder_ / "kept";
+  std::filesystem::create_directory(kept);
+  std::ofstream(kept / "update-000000002.safetensors.new") << "half";
+  EXPECT_EQ(adopt_kept_model(kept, folder_).value(), "");
+  EXPECT_FALSE(std::filesystem::exists(kept));
+}
+
 TEST_F(CheckpointTest, AnotherRunTakesThemOver) {
   write(1);
   write(9, When::Stopped);

@@ -592,7 +592,7 @@ Status Reader::check_cluster() const {
     return wrong("cluster.tls goes with tcp only",
                  "set cluster.transport = \"tcp\", or cluster.tls = false", "cluster.tls");
   }
-  if (cluster.replicas > 0 && trim(config_.code.scheme).starts_with("lowrank")) {
+  if (cluster.replicas > 0 && !can_have_replicas(config_)) {
     return wrong("a low-rank code does not go with replicas",
                  "set cluster.replicas = 0, or use its inner code alone", "cluster.replicas");
   }
@@ -743,6 +743,10 @@ roles::CoordinatorOptions coordinator_options(const Config& config) {
 Duration step_floor(const Config& config, WorkerId worker) {
   const std::vector<double>& floors = config.cluster.step_floor_ms;
   return worker.value < floors.size() ? from_seconds(floors[worker.value] * 1e-3) : Duration{};
+}
+
+bool can_have_replicas(const Config& config) {
+  return !trim(config.code.scheme).starts_with("lowrank");
 }
 
 std::vector<KeyDoc> config_keys(const Config& config) {

@@ -142,6 +142,8 @@ std::string to_toml(const Config& config);
 roles::CoordinatorOptions coordinator_options(const Config& config);
 // Of that worker's steps; zero if none is set.
 Duration step_floor(const Config& config, WorkerId worker);
+// The servers of a low-rank code keep more between two steps than a copy holds.
+bool can_have_replicas(const Config& config);
 
 // What may stand in a configuration, in order, and what stands there in this one.
 struct KeyDoc {

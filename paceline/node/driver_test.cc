@@ -219,8 +219,8 @@ class Cluster {
     const std::string decisions = options.decisions_file.empty()
                                       ? (folder_ / "decisions.jsonl").string()
                                       : options.decisions_file;
-    recorder_.emplace(*Recorder::create(decisions, (folder_ / "metrics.jsonl").string(),
-                                        (folder_ / "trace.json").string()));
+    recorder_.emplace(decisions, (folder_ / "metrics.jsonl").string(),
+                      (folder_ / "trace.json").string());
     roles::CoordinatorOptions wanted;
     wanted.workers = options.workers;
     wanted.servers = options.servers;

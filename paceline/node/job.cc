@@ -60,7 +60,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, codes, 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Order, died, stop, takes_over, saves)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Kept, model, problem, left_out)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Report, listening, gate, figures, notice, leader, kept, failed,
-                                   stopped, is_replicated, asked, servers, script_ended)
+                                   stopped, is_replicated, asked, servers, hands_over, script_ended)
 
 namespace {
 

@@ -65,8 +65,9 @@ struct Report {
   std::optional<Error> failed;                  // it could not begin
   std::optional<roles::StopRequested> stopped;  // how and why it ends
   std::optional<bool> is_replicated;            // server: its replica could take its place now
-  // The first worker of a script: it makes no more steps, but stays until the model is saved. The
-  // exit code, as far as it is known: 0 or 4.
+  bool hands_over = false;                      // server: it was told to leave
+  // A script makes no more steps. The first worker stays until the model is saved; the others say
+  // this only after an exception. The exit code, as far as it is known: 0 or 4.
   std::optional<int> script_ended;
 };
 

@@ -25,12 +25,11 @@ using Clock = std::chrono::steady_clock;
 using namespace std::chrono_literals;
 
 constexpr int kTickMs = 200;
-constexpr std::uint32_t kRestarts = 5;  // of a worker that crashes, in a row
-constexpr auto kLastWork = 10s;         // of a script, once its worker has left the run
-constexpr auto kNotAgain = 2s;          // a question that the run did not answer
-constexpr auto kWriting = 2min;         // the last merged model, by a worker
-constexpr auto kSilent = 20s;           // the first machine; then the user is told
-constexpr auto kAlone = 12h;            // without workers, until the run answers again
+constexpr auto kLastWork = 10s;  // of a script, once its worker has left the run
+constexpr auto kNotAgain = 2s;   // a question that the run did not answer
+constexpr auto kWriting = 2min;  // the last merged model, by a worker
+constexpr auto kSilent = 20s;    // the first machine; then the user is told
+constexpr auto kAlone = 12h;     // without workers, until the run answers again
 
 class Joiner {
  public:
@@ -177,7 +176,8 @@ class Joiner {
     for (const std::string& line : member.lines.read()) {
       auto said = parse_report(line);
       if (said && said->failed) member.said = {exit_code(*said->failed), to_string(*said->failed)};
-      if (said && said->stopped) member.said = said->stopped;
+      if (said && said->script_ended) member.has_thrown = true;
+      if (said && said->stopped && !member.has_thrown) member.said = said->stopped;
     }
     const auto has_left = [](const Member& each) { return each.said || each.ended; };
     if (returns() || !std::ranges::all_of(members_, has_left)) return;
@@ -185,12 +185,12 @@ class Joiner {
     deadline_ = std::min(deadline_.value_or(soon), soon);
   }
 
-  // A script that has thrown an exception would do it again.
+  // A script that has failed before it joined the run would fail again.
   void report(const Member& member) {
     const std::uint32_t local = member.node.index - options_.admission.first;
-    const bool returns =
-        !deadline_ && member.ended->signal != 0 &&
-        restarts_.try_emplace(local, kRestarts).first->second.ended(*member.ended, Clock::now());
+    const bool returns = !deadline_ && (member.ended->signal != 0 || member.has_thrown) &&
+                         restarts_.try_emplace(local, options_.restarts)
+                             .first->second.ended(*member.ended, Clock::now());
     const std::string how = explainer_.how_it_ended(member);
     options_.on_notice(
         cat(to_string(member.node), " is lost: ", how, returns ? "; it is started again" : ""));

@@ -234,6 +234,7 @@ void Launcher::handle_signals() {
     if (info.ssi_signo != SIGCHLD) leader_.reset();
     if (info.ssi_signo == SIGINT) stop(130, "Ctrl+C");
     if (info.ssi_signo == SIGTERM) stop(kStopped, "SIGTERM");
+    if (info.ssi_signo == SIGUSR1) stop(kStopped, "SIGUSR1");
     if (info.ssi_signo == SIGHUP) stop(kStopped, "the terminal is gone (SIGHUP)");
   }
 }
@@ -258,7 +259,8 @@ void Launcher::handle_report(Member& member, Report report) {
   if (member.node == kCoordinator) coordinator_heard_ = Clock::now();
   if (report.stopped) member.said = report.stopped;
   if (report.asked) stop(report.asked->exit_code, report.asked->why);
-  if (report.script_ended) {
+  member.hands_over |= report.hands_over;
+  if (report.script_ended && member.node == kMainScript) {
     has_script_ended_ = true;
     stop(*report.script_ended,
          *report.script_ended == 0 ? "the script has ended" : "the script has failed");
@@ -330,6 +332,7 @@ void Launcher::handle_time() {
   if (options_.guard != 0 && getppid() != options_.guard) over_ = hurry_ = true;
   if (over_) return;
   end_frozen_coordinator();
+  hand_over_shards();
   for (auto& [node, its] : restarts_) {
     if ((stopping_ && node != kCoordinator) || (node == kCoordinator && is_being_saved())) continue;
     if (!its.is_due(now)) continue;

@@ -58,7 +58,7 @@ struct LaunchResult {
 // the coordinator which of them end, and waits for the run's end. When launch() returns, none of
 // these processes is left, and nothing that they have started.
 //
-// SIGINT, SIGTERM and SIGHUP end the run after its model is saved; a second SIGINT ends it at once.
+// Each of stop_signals() ends the run after its model is saved; a second SIGINT ends it at once.
 // Those that were ignored when this program started stay ignored.
 //
 // To be called by the main thread of a program with one thread and no other children.

@@ -67,16 +67,35 @@ void Launcher::handle_ending(const Member& member) {
 }
 
 // From the beginning, or from when another machine helps.
-void Launcher::start_replicas() {
+bool Launcher::wants_replicas() const {
   const Config::Cluster& cluster = options_.config.cluster;
   const bool is_helped = stats_.workers.size() > cluster.workers;
-  const bool is_wanted = cluster.replicas > 0 || (options_.replicates_when_helped && is_helped);
-  if (!is_wanted || stopping_ || error_) return;
-  for (const auto& [index, address] : servers_) {
-    const NodeId replica = replica_node(index);
-    if (!restarts_.try_emplace(replica, cluster.restarts).second) continue;
-    if (const Status started = start(replica); !started) notice(to_string(started.error()));
-    write_process_list();
+  return cluster.replicas > 0 || (options_.replicates_when_helped && is_helped);
+}
+
+void Launcher::start_replicas() {
+  if (!wants_replicas() || stopping_ || error_) return;
+  for (const auto& [index, address] : servers_) start_replica(index);
+}
+
+// Once: later ones are restarts.
+void Launcher::start_replica(std::uint32_t index) {
+  const NodeId replica = replica_node(index);
+  if (!restarts_.try_emplace(replica, options_.config.cluster.restarts).second) return;
+  if (const Status started = start(replica); !started) notice(to_string(started.error()));
+  write_process_list();
+}
+
+// A server that was told to leave ends as soon as a replica has all that it has. It stays if the
+// whole run stops, since the model is saved from it.
+void Launcher::hand_over_shards() {
+  if (stopping_ || error_ || !can_have_replicas(options_.config)) return;
+  for (std::size_t i = 0; i < members_.size(); ++i) {  // a new replica joins the list
+    const Member& server = members_[i];
+    const std::uint32_t index = server.node.index;
+    if (!server.hands_over || server.ended || !servers_.contains(index)) continue;
+    start_replica(index);
+    if (replicated_.contains(index)) kill(server.child.pid, SIGKILL);
   }
 }
 
@@ -102,10 +121,16 @@ bool Launcher::replace(const Member& server) {
   replica->node = server.node;
   replica->takes_over = Clock::now();
   node::tell(*replica, to_line(Order{.takes_over = true}));
-  restarts_.at(replica_node(index)).ended(*server.ended, Clock::now());
+  if (wants_replicas()) {
+    restarts_.at(replica_node(index)).ended(*server.ended, Clock::now());
+  } else {
+    restarts_.erase(replica_node(index));
+  }
   write_process_list();
-  const std::string how = explainer_.how_it_ended(server);
-  notice(cat(to_string(server.node), " is lost: ", how, "; its replica takes its place"));
+  const std::string how =
+      server.hands_over ? "it was told to leave" : explainer_.how_it_ended(server);
+  notice(cat(to_string(server.node), server.hands_over ? " has left: " : " is lost: ", how,
+             "; its replica takes its place"));
   tell({.died = roles::ProcessDied{server.node, server.ended->exit_code, server.ended->signal, how,
                                    true}});
   return true;
@@ -164,7 +189,10 @@ void Launcher::move_shards() {
 void Launcher::end_core() {
   for (Member& member : members_) {
     if (!rolls_back_ || member.ended) continue;
-    if (member.node == kMainScript) node::tell(member, to_line(Order{.saves = true}));
+    if (member.node == kMainScript) {
+      node::tell(member, to_line(Order{.saves = true}));
+      saver_ = &member;
+    }
     if (!is_of_the_core(member.node)) continue;
     member.is_replaced = true;
     kill(member.child.pid, SIGKILL);
@@ -184,7 +212,7 @@ void Launcher::end_core() {
 // The first worker of a script has a whole model that is newer than the last checkpoint, and writes
 // it. The manifest comes last.
 bool Launcher::is_being_saved() const {
-  if (!rolls_back_ || Clock::now() > saved_until_) return false;
+  if (!rolls_back_ || !saver_ || saver_->ended || Clock::now() > saved_until_) return false;
   std::error_code error;
   const std::filesystem::directory_iterator files(options_.folder.kept(), error);
   return !error && std::ranges::none_of(begin(files), end(files), [](const auto& each) {

@@ -22,18 +22,12 @@ std::uint64_t lines_in(std::string_view text) {
 
 }  // namespace
 
-Result<LineFile> LineFile::create(const std::string& path, std::uint64_t bytes_most, Full full,
-                                  bool goes_on) {
+LineFile::LineFile(std::string path, std::uint64_t bytes_most, Full full, bool goes_on)
+    : path_(std::move(path)), bytes_most_(bytes_most), full_(full) {
   const int mode = goes_on ? 0 : O_TRUNC;
-  Fd fd(open(path.c_str(), O_WRONLY | O_CREAT | mode | O_APPEND | O_CLOEXEC, 0644));
-  if (!fd.is_open()) {
-    return fail(Code::Refused, cat("cannot write ", path, ": ", std::strerror(errno)),
-                "choose another folder with run.dir");
-  }
-  LineFile file(path, std::move(fd), bytes_most, full);
-  std::error_code error;
-  if (goes_on) file.size_ = std::filesystem::file_size(path, error);
-  return file;
+  fd_ = Fd(open(path_.c_str(), O_WRONLY | O_CREAT | mode | O_APPEND | O_CLOEXEC, 0644));
+  if (!fd_.is_open()) problem_ = std::strerror(errno);
+  size_ = static_cast<std::uint64_t>(std::max<off_t>(lseek(fd_.get(), 0, SEEK_END), 0));
 }
 
 void LineFile::append(std::string_view line) {

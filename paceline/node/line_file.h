@@ -4,7 +4,6 @@
 #include <string>
 #include <string_view>
 
-#include "paceline/base/result.h"
 #include "paceline/node/process.h"
 
 namespace paceline::node {
@@ -20,8 +19,7 @@ class LineFile {
     ThinOut,    // every second line of the file is left out, and of those that follow
   };
   // Makes the file, or empties it. goes_on: appends to what is there.
-  static Result<LineFile> create(const std::string& path, std::uint64_t bytes_most, Full full,
-                                 bool goes_on = false);
+  LineFile(std::string path, std::uint64_t bytes_most, Full full, bool goes_on = false);
 
   // line: without the end of line.
   void append(std::string_view line);
@@ -36,8 +34,6 @@ class LineFile {
   const std::string& problem() const { return problem_; }  // why it was given up; empty: it was not
 
  private:
-  LineFile(std::string path, Fd fd, std::uint64_t bytes_most, Full full)
-      : path_(std::move(path)), fd_(std::move(fd)), bytes_most_(bytes_most), full_(full) {}
   void thin_out();
   void give_up(std::size_t written);
 

@@ -24,6 +24,8 @@ struct Member {
   std::optional<Ending> ended = {};
   std::optional<roles::StopRequested> said = {};  // why it ends, in its own words
   bool is_replaced = false;                       // another process takes its place
+  bool has_thrown = false;                        // a script, after it had joined the run
+  bool hands_over = false;                        // a server, as soon as its replica is complete
   // A replica was told to take its server's place, and does not yet.
   std::optional<std::chrono::steady_clock::time_point> takes_over = {};
 

@@ -111,10 +111,8 @@ Result<Child> Child::start(const Command& command) {
   Fd out_read(out[0]);
   Fd out_write(out[1]);
   Fd log(open(command.log.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644));
-  if (!log.is_open()) {
-    return fail(Code::Refused, cat("cannot write ", command.log, ": ", std::strerror(errno)),
-                "choose another folder with run.dir");
-  }
+  if (!log.is_open()) log = Fd(open("/dev/null", O_WRONLY | O_CLOEXEC));  // a disk that has failed
+  if (!log.is_open()) return cannot_start(command, errno);
   std::vector<char*> arguments;
   arguments.push_back(const_cast<char*>(command.program.c_str()));
   for (const std::string& argument : command.arguments) {
@@ -229,7 +227,7 @@ void end_descendants(Duration patience, const std::function<bool()>& hurries) {
 sigset_t stop_signals() {
   sigset_t set;
   sigemptyset(&set);
-  for (const int signal : {SIGINT, SIGTERM, SIGHUP}) {
+  for (const int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {
     struct sigaction now {};
     if (sigaction(signal, nullptr, &now) == 0 && now.sa_handler != SIG_IGN) sigaddset(&set, signal);
   }

@@ -47,7 +47,7 @@ std::string gpu_of(std::uint32_t local);
 struct Command {
   std::string program;  // a path
   std::vector<std::string> arguments;
-  std::string log;  // takes its standard error
+  std::string log;  // takes its standard error, if it can be written
   // Not empty: a program with work of its own. It keeps our standard output and error if it is
   // `shown`, else they go to the log, and it has no input. The pipes are other descriptors: their
   // numbers, "IN OUT ", are put before this text in the environment variable PACELINE_WORKER.
@@ -91,8 +91,8 @@ void end_descendants(Duration patience, const std::function<bool()>& hurries = {
 // end its processes itself. 0: there is no guard. To be called with one thread.
 int guarded(const std::function<int(pid_t guard)>& run);
 
-// SIGINT, SIGTERM and SIGHUP, without those that were ignored when this program started (by nohup,
-// say): these stay ignored.
+// SIGINT, SIGTERM, SIGHUP and SIGUSR1, with which schedulers warn a job. Those that were ignored
+// when this program started (by nohup, say) are left out, and stay ignored.
 sigset_t stop_signals();
 // These signals wait from now on, until a launcher reads them.
 void block_stop_signals();

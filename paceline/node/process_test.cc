@@ -163,21 +163,19 @@ class LineFileTest : public ::testing::Test {
 };
 
 TEST_F(LineFileTest, KeepsTheFirstLinesAndCountsTheRest) {
-  auto file = LineFile::create(path_, 10, LineFile::Full::KeepFirst);
-  ASSERT_TRUE(file);
-  for (const char* line : {"one", "two", "three", "4"}) file->append(line);
-  file->finish("end");
+  LineFile file(path_, 10, LineFile::Full::KeepFirst);
+  for (const char* line : {"one", "two", "three", "4"}) file.append(line);
+  file.finish("end");
   EXPECT_EQ(text(), "one\ntwo\nend\n") << "nothing follows what was left out";
-  EXPECT_EQ(file->left_out(), 2U);
+  EXPECT_EQ(file.left_out(), 2U);
 }
 
 TEST_F(LineFileTest, ThinsOutEvenly) {
-  auto file = LineFile::create(path_, 1000, LineFile::Full::ThinOut);
-  ASSERT_TRUE(file);
+  LineFile file(path_, 1000, LineFile::Full::ThinOut);
   std::uint64_t written = 0;
   for (int i = 0; i < 10'000; ++i) {
-    file->append(cat(10'000 + i));
-    file->flush();
+    file.append(cat(10'000 + i));
+    file.flush();
   }
   std::vector<int> steps;
   int last = 0;
@@ -191,7 +189,7 @@ TEST_F(LineFileTest, ThinsOutEvenly) {
   EXPECT_LE(thinned.size(), 1000U);
   EXPECT_GE(written, 50U);
   EXPECT_THAT(steps, ::testing::Each(steps.front()));
-  EXPECT_EQ(written + file->left_out(), 10'000U);
+  EXPECT_EQ(written + file.left_out(), 10'000U);
 }
 
 // ulimit -f stands for a full disk: a line is written in part, and then no more.
@@ -202,12 +200,12 @@ TEST_F(LineFileTest, EndsWithAWholeLineWhenItCannotGrow) {
     signal(SIGXFSZ, SIG_IGN);
     const rlimit limit{10, 10};
     setrlimit(RLIMIT_FSIZE, &limit);
-    auto file = LineFile::create(path_, 1000, LineFile::Full::KeepFirst);
-    for (const char* line : {"one", "two", "three"}) file->append(line);
-    file->flush();
-    file->append("four");
-    file->flush();
-    _exit(file->left_out() == 2 && !file->problem().empty() ? 0 : 1);
+    LineFile file(path_, 1000, LineFile::Full::KeepFirst);
+    for (const char* line : {"one", "two", "three"}) file.append(line);
+    file.flush();
+    file.append("four");
+    file.flush();
+    _exit(file.left_out() == 2 && !file.problem().empty() ? 0 : 1);
   }
   int status = 0;
   waitpid(child, &status, 0);
@@ -215,10 +213,12 @@ TEST_F(LineFileTest, EndsWithAWholeLineWhenItCannotGrow) {
   EXPECT_EQ(text(), "one\ntwo\n");
 }
 
-TEST(LineFile, AFolderThatIsNotThereIsAnError) {
-  const auto file = LineFile::create("/nonexistent/file", 1, LineFile::Full::KeepFirst);
-  ASSERT_FALSE(file);
-  EXPECT_EQ(file.error().code, Code::Refused);
+TEST(LineFile, OneThatCannotBeMadeIsGivenUp) {
+  LineFile file("/nonexistent/file", 100, LineFile::Full::KeepFirst);
+  file.append("one");
+  file.finish("end");
+  EXPECT_EQ(file.left_out(), 1U);
+  EXPECT_EQ(file.problem(), "No such file or directory");
 }
 
 TEST(ComputeThread, DoesOneJobAfterTheOther) {
@@ -304,7 +304,7 @@ TEST(Job, FiguresComeThroughWhole) {
 
 TEST(Trace, HasStepsAndWaitsAndIsWholeJson) {
   const std::string path = cat(::testing::TempDir(), "paceline-trace-", getpid(), ".json");
-  Trace trace(LineFile::create(path, 1'000'000, LineFile::Full::KeepFirst).value());
+  Trace trace(LineFile(path, 1'000'000, LineFile::Full::KeepFirst));
   const NodeId worker = worker_node({0});
   for (std::uint64_t step = 0; step < 3; ++step) {
     const Time now{static_cast<std::int64_t>(step) * 10'000};

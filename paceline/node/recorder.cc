@@ -13,18 +13,12 @@ constexpr std::uint64_t kTraceMost = 128U << 20U;
 
 }  // namespace
 
-Result<Recorder> Recorder::create(const std::string& decisions, const std::string& metrics,
-                                  const std::string& trace, bool goes_on) {
-  using Full = LineFile::Full;
-  // The first decisions can be replayed, any others cannot. Metrics are a curve.
-  auto decided = LineFile::create(decisions, kDecisionsMost, Full::KeepFirst);
-  if (!decided) return fail(decided.error());
-  auto measured = LineFile::create(metrics, kMetricsMost, Full::ThinOut, goes_on);
-  if (!measured) return fail(measured.error());
-  auto traced = LineFile::create(trace, kTraceMost, Full::KeepFirst);
-  if (!traced) return fail(traced.error());
-  return Recorder(std::move(*decided), std::move(*measured), std::move(*traced));
-}
+// The first decisions can be replayed, any others cannot. Metrics are a curve.
+Recorder::Recorder(const std::string& decisions, const std::string& metrics,
+                   const std::string& trace, bool goes_on)
+    : decisions_(decisions, kDecisionsMost, LineFile::Full::KeepFirst),
+      metrics_(metrics, kMetricsMost, LineFile::Full::ThinOut, goes_on),
+      trace_(LineFile(trace, kTraceMost, LineFile::Full::KeepFirst)) {}
 
 void Recorder::on_output(Time now, const roles::Output& output) {
   const auto* record = std::get_if<roles::Record>(&output);

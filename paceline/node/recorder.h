@@ -15,8 +15,8 @@ namespace paceline::node {
 class Recorder {
  public:
   // goes_on: the metrics are appended to what an earlier coordinator has written.
-  static Result<Recorder> create(const std::string& decisions, const std::string& metrics,
-                                 const std::string& trace, bool goes_on = false);
+  Recorder(const std::string& decisions, const std::string& metrics, const std::string& trace,
+           bool goes_on = false);
 
   void on_input(Time now, const roles::Input& input) { trace_.on_input(now, input); }
   void on_output(Time now, const roles::Output& output);
@@ -35,9 +35,6 @@ class Recorder {
   std::map<std::string, std::uint64_t> left_out() const;
 
  private:
-  Recorder(LineFile decisions, LineFile metrics, LineFile trace)
-      : decisions_(std::move(decisions)), metrics_(std::move(metrics)), trace_(std::move(trace)) {}
-
   LineFile decisions_;
   LineFile metrics_;
   Trace trace_;

@@ -107,14 +107,13 @@ Result<int> coordinate(RunProcess& process) {
     const std::string name = cat(path.stem().string(), "-", term, path.extension().string());
     return path.replace_filename(name).string();
   };
-  auto recorder = Recorder::create(of_term(folder.decisions()), folder.metrics().string(),
-                                   of_term(folder.trace()), term > 0);
-  if (!recorder) return fail(recorder.error());
+  Recorder recorder(of_term(folder.decisions()), folder.metrics().string(), of_term(folder.trace()),
+                    term > 0);
   Saver saver(
       process.config(), folder,
       [&](roles::Level level, const std::string& text) { process.log(level, text); },
       [&](const Kept& kept) { process.say({.kept = kept}); });
-  auto made = process.make_driver({.recorder = &*recorder, .save = std::ref(saver)});
+  auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
   if (!made) return fail(made.error());
   roles::CoordinatorOptions options = coordinator_options(process.config());
   options.codes = process.codes();
@@ -164,8 +163,8 @@ Result<int> coordinate(RunProcess& process) {
   if (entrance) entrance->close();
   process.say({.figures = coordinator.stats()});
   Kept kept = saver.kept();
-  if (saver.has_made_room()) recorder->emptied_decisions_and_trace();
-  kept.left_out = recorder->left_out();
+  if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
+  kept.left_out = recorder.left_out();
   process.say({.kept = std::move(kept)});
   const net::Counters counters = process.driver().counters();
   process.log(roles::Level::Info,
@@ -242,6 +241,8 @@ Result<int> work(RunProcess& process, WorkerParts parts, const Guest* guest = nu
       const auto path = write_checkpoint(process.folder().kept(), save, {});
       if (path) return {};
       process.log(roles::Level::Warning, to_string(path.error()));
+      std::error_code error;
+      std::filesystem::remove_all(process.folder().kept(), error);  // the launcher waits for it
       return fail(path.error());
     };
   }

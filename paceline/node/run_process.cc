@@ -80,9 +80,10 @@ Status RunProcess::begin() {
   std::signal(SIGPIPE, SIG_IGN);
   // Whoever ends all processes at once means the run: the launcher hears it, and has the model
   // saved by the coordinator and the servers.
-  if (self_.role != Role::Worker && self_ != kEvaluator) std::signal(SIGTERM, SIG_IGN);
-  if (self_.role == Role::Worker && guest_ == nullptr) {
-    sigset_t taken_away;  // the machine, or this worker: it may finish its step
+  if (self_ == kCoordinator) {
+    for (const int signal : {SIGTERM, SIGUSR1}) std::signal(signal, SIG_IGN);
+  } else if (self_ != kEvaluator && guest_ == nullptr) {
+    sigset_t taken_away;  // a worker finishes its step, and a server hands its shard over
     sigemptyset(&taken_away);
     sigaddset(&taken_away, SIGTERM);
     sigaddset(&taken_away, SIGUSR1);
@@ -214,9 +215,13 @@ void RunProcess::listen_to_launcher(int ended) {
       leave = -1;
       driver_->post(roles::StopRequested{0, "the script has ended"});
     }
-    if (wanted[3].revents != 0) {
+    if (wanted[3].revents != 0 && self_.role == Role::Worker) {
       drain = -1;
       driver_->post(roles::StopRequested{kTakenAway, "it was told to leave, and has left", true});
+    } else if (wanted[3].revents != 0) {
+      signalfd_siginfo info{};
+      (void)!read(drain, &info, sizeof info);
+      if (self_.role == Role::Server) say({.hands_over = true});
     }
     if (wanted[4].revents != 0) say({.script_ended = read_once(script_ended) - 1});
     if (wanted[5].revents != 0) {

@@ -175,8 +175,12 @@ void Standby::fetch(Clock::time_point now) {
   if (!file) return give_up_fetching();  // the disk is full, say
   offset_ += bytes.size();
   if (!answer.contains("is_last") || answer["is_last"] != true) return;
+  // The older copy is removed soon, so this one must survive a power cut.
+  if (!sync_to_disk(fresh)) return give_up_fetching();
   std::error_code error;
   fs::rename(fresh, checkpoints_ / name, error);
+  if (error) return give_up_fetching();
+  sync_to_disk(checkpoints_);
   offset_ = 0;
   if (++part_ < kParts.size()) return;
   have_ = std::exchange(wanted_, "");

@@ -224,8 +224,8 @@ void paceline_drain() {
 // The script makes no more local steps. pushes: the worker pushes the last ones, while the script
 // calls paceline_await_end().
 void paceline_retire(int pushes) { member->retire(pushes != 0); }
-// The first script of the run has ended, and with it the run. exit_code: 0 or 4. Then this worker
-// answers until the model is saved.
+// The script has ended. exit_code: 0 or 4. The run ends with its first script, whose worker answers
+// until the model is saved. The other scripts call this only after an exception.
 void paceline_end_script(int exit_code) { member->end_script(exit_code); }
 int paceline_await_end() { return static_cast<int>(member->exchange().await_end()); }
 void paceline_leave() { member.reset(); }

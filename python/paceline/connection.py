@@ -273,7 +273,7 @@ class Connection:
         """Pushes the last local steps. The run ends with the first script, which stays until the model is saved."""
         has_failed = hasattr(sys, "last_value")
         is_first = self._run.rank == 0
-        if is_first:
+        if is_first or has_failed:
             self._library.paceline_end_script(4 if has_failed else 0)
         has_steps = not self._exchange.pushes and not has_failed and self._exchange.is_as_trained()
         if has_steps and self._is_in_batch():  # the script uses next(), so no loop has reported its last batch

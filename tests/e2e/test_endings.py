@@ -15,9 +15,9 @@ ENDLESS = {**STEADY, "train__samples": 8_000_000}
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143),
-                                              (signal.SIGHUP, 143)])
+                                              (signal.SIGHUP, 143), (signal.SIGUSR1, 143)])
 def test_a_signal_to_all_processes_ends_the_run_with_its_model(train, number, code):
-    """Ctrl+C, a service manager's SIGTERM and a closing terminal reach every process of the run."""
+    """Ctrl+C, a service manager's SIGTERM, a closing terminal and a scheduler's warning reach every process of the run."""
     run = train("bsp", **ENDLESS)
     run.wait_for_pushes(10)
     os.killpg(run.process.pid, number)
@@ -82,16 +82,19 @@ def test_the_older_checkpoint_gives_way_on_a_full_disk(train, tmp_path):
 
 
 def test_a_disk_that_is_read_only_for_a_while(train):
+    """Meanwhile the coordinator dies, and the next one can make none of its files."""
     run = train("bsp", **ENDLESS, run__checkpoint_every_samples=240)
-    folder = run.folder() / "checkpoints"
-    first = wait_for("a checkpoint", lambda: set(folder.glob("*.json")))
+    folder = run.folder()
+    first = wait_for("a checkpoint", lambda: set(folder.glob("checkpoints/*.json")))
     subprocess.run(["mount", "--bind", folder, folder], check=True)
     try:
         subprocess.run(["mount", "-o", "remount,bind,ro", folder], check=True)
         wait_for("the run to say so", lambda: "without a new checkpoint" in run.errors())
+        os.kill(run.pid("coordinator"), signal.SIGKILL)
+        wait_for("the next one", lambda: run.must_live() or "cannot write decisions.jsonl" in run.errors())
     finally:
         subprocess.run(["umount", "--lazy", folder], check=True)
-    wait_for("checkpoints again", lambda: not first & set(folder.glob("*.json")))
+    wait_for("checkpoints again", lambda: not first & set(folder.glob("checkpoints/*.json")))
     run.process.terminate()
     assert run.end() == 143 and run.saved() == "last.safetensors"
 

@@ -87,7 +87,6 @@ def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
         run.wait_for_pushes(20 * (death + 1))
         shard = death % 2
         wait_for("a whole replica", lambda: run.listed("server", shard)["is_replicated"])
-        os.kill(run.pid("server", shard), signal.SIGTERM)  # whoever reclaims a machine sends it first
         os.kill(run.pid("server", shard), signal.SIGKILL)
         wait_for("it to take over", lambda: run.errors().count("takes its place") > death)
     wait_for("a whole replica", lambda: run.listed("server", 0)["is_replicated"])
@@ -96,6 +95,19 @@ def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
     assert summary["param_sha256"] == whole["param_sha256"]
     assert [failure["role"] for failure in summary["failures"]] == 4 * ["server"]
     assert summary["ledger"]["again"]["server"] == summary["ledger"]["lost"] == 0
+    assert run.left_over() == []
+
+
+def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
+    """It has no replica until then."""
+    whole = train("bsp", optimizer__momentum=0.9).finish()
+    run = train("bsp", cluster__step_floor_ms="[80, 80, 80]", optimizer__momentum=0.9)
+    run.wait_for_pushes(10)
+    os.kill(run.pid("server", 1), signal.SIGTERM)
+    summary = run.finish()
+    assert "server 1 has left: it was told to leave; its replica takes its place" in run.errors()
+    assert summary["param_sha256"] == whole["param_sha256"]
+    assert summary["ledger"]["again"]["server"] == 0
     assert run.left_over() == []
 
 

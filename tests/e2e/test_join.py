@@ -36,6 +36,9 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
             torch.nn.functional.cross_entropy(model(inputs), labels).backward()
             optimizer.step()
             print(epoch, *indices.tolist(), file=seen)
+            if (fault := folder / f"fails-{paceline.rank()}").exists():
+                fault.unlink()
+                raise MemoryError("no room for this batch")
         if paceline.is_main() and (folder / "enough").exists():
             break
 '''
@@ -167,6 +170,12 @@ def test_hosts_join_leave_and_come_back(hosts, tmp_path):
         hosts.plug(1, "up")
         before = len(trained(tmp_path, 1))
         wait_for("its return", lambda: len(trained(tmp_path, 1)) > before + 100)
+
+        # An exception ends the only script of a host, and the host starts it again.
+        (tmp_path / "seen-3").unlink()
+        (tmp_path / "fails-3").touch()
+        wait_for("its next life", lambda: trained(tmp_path, 3) or third.poll() is not None)
+        assert "no room for this batch; it is started again" in (tmp_path / "2/err").read_text()
 
         # Others on a machine do not see the token.
         token = key.split("/")[1]

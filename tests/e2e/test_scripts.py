@@ -109,6 +109,13 @@ def test_a_worker_that_dies_leaves_its_batches_to_the_others(tmp_path):
     assert len(trained[0]) == len(trained[2]) == 960
 
 
+def test_a_worker_that_is_told_to_leave_pushes_its_steps_first(tmp_path):
+    _, trained = run(tmp_path, victim=1, workers=2, floor=10, script=SCRIPT.replace("SIGKILL", "SIGTERM"))
+    assert "it was told to leave, and has left" in (tmp_path / "runs/latest/logs/worker-1.log").read_text()
+    assert sorted(trained[1]) == list(range(960)), "no batch is trained again"
+    assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["failures"] == []
+
+
 COUNTING = '''
 import json, os, pathlib, signal, sys, time, torch, paceline
 
