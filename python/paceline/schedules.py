@@ -29,7 +29,8 @@ class Schedule:
         self._scheduler = scheduler
         self._kind = type(scheduler)
         self._worker = worker
-        self._calls = self._seen = 0
+        self._calls = 0
+        self._seen = self._steps = self._passes = 0  # the worker's counts at the last call
         self._gaps: collections.Counter[int] = collections.Counter()  # batches between two calls
         self._ignored = 0  # steps after an epoch that are still to come
         self.done = 0  # steps, since the run began
@@ -47,22 +48,29 @@ class Schedule:
         worker = self._worker
         if worker.shows:
             return None
-        gap = worker.batches - self._seen
-        is_after_an_epoch = not worker.in_batch or (not worker.has_loop and gap > 1)
-        self._seen = worker.batches
+        batches = worker.batches + worker.is_pending
+        gap, is_first = batches - self._seen, worker.passes != self._passes
+        # Without a loop, a call after an epoch is the only one of its pass, or comes after several optimizer steps.
+        ends_pass = (is_first and worker.is_read_out and not self._follows_batches) or worker.steps > self._steps + 1
+        is_after_an_epoch = not worker.in_batch or (not worker.has_loop and ends_pass)
+        self._seen, self._steps, self._passes = batches, worker.steps, worker.passes
         if is_after_an_epoch and self._ignored:
             self._ignored -= 1
             return None
         if is_after_an_epoch or args or kwargs:
             self._is_disturbed = True
+            self.done += not self._follows_batches
             return self._kind.step(self._scheduler, *args, **kwargs)
         self._is_disturbed |= self._last_options != self._options()
         self._follows_batches = True
         self._calls += 1
         # With gradients of several batches in a step, there are fewer calls than batches.
-        target = worker.begun() * self._calls // worker.batches
-        self._gaps[gap] += 1
-        if 0 not in self._gaps:  # the end of an epoch may cut a step short, and a scheduler cannot go back
+        # Without a loop or a trainer, the worker counts batches late at both ends of a pass.
+        if worker.has_trainer or not (is_first or worker.is_read_out):
+            self._gaps[gap] += 1
+        target = worker.begun() * self._calls // (batches if self._gaps else worker.most_batches())
+        # The end of an epoch may cut a step short, and a scheduler cannot go back.
+        if self._gaps and 0 not in self._gaps:
             usual = max(self._gaps, key=lambda each: (self._gaps[each], each))
             target = max(self._calls, min(target, worker.begun() // usual))
         most = getattr(self._scheduler, "total_steps", None)  # more is an error

@@ -87,7 +87,7 @@ def plan_steps(first: int, last: int, first_epoch: int = 0) -> None:
 
     `last` is 0 if the trainer does not know its last step.
     """
-    worker = _part_of_the_run()
+    worker = part_of_the_run()
     worker.first_step, worker.max_steps, worker.first_epoch = first, last, first_epoch
 
 
@@ -190,9 +190,7 @@ def prepare(
     if local_steps not in (None, "auto") and not (isinstance(local_steps, int) and local_steps > 0):
         raise InvalidArgument(f"local_steps is {local_steps!r}", 'give a whole number from 1 on, or "auto"')
     if _run:
-        from torch.utils.data import IterableDataset
-
-        worker = _part_of_the_run()
+        worker = part_of_the_run()
         worker.ask_for(0 if local_steps == "auto" else local_steps, sync)
         models, loaders, optimizers, schedulers = _sort(objects)
         if (worker.models and not _adds) or worker.has_joined:
@@ -205,7 +203,7 @@ def prepare(
             )
         worker.models += [each for each in models if each not in worker.models]
         worker.optimizers += optimizers
-        if loaders and not isinstance(loaders[0].dataset, IterableDataset) and not _is_endless(loaders[0]):
+        if loaders and can_share(loaders[0]):
             has_loop = any(loaders[0] is each for each in objects)
             worker.share(loaders[0], max(1, _trainer_window), has_loop)
             worker.never_empty = _trainer_window > 0  # a Trainer takes an empty epoch for the end of all data
@@ -256,10 +254,15 @@ def _sort(objects: tuple[Any, ...]) -> tuple[list[Any], list[Any], list[Any], li
     return found
 
 
-def _is_endless(loader: Any) -> bool:
+def can_share(loader: Any) -> bool:
+    """Whether the workers can share the batches of this loader. If not, each one reads its own."""
+    from torch.utils.data import DataLoader, IterableDataset
+
+    if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset):
+        return False
     with contextlib.suppress(TypeError):  # whoever shares it says what is missing
-        return len(loader) > _MOST_BATCHES
-    return False
+        return len(loader) <= _MOST_BATCHES
+    return True
 
 
 def _count_steps_of(optimizer: Any) -> None:
@@ -275,7 +278,8 @@ def _count_steps_of(optimizer: Any) -> None:
     _counter = optimizer.register_step_post_hook(count)
 
 
-def _part_of_the_run() -> Worker:
+def part_of_the_run() -> Worker:
+    """This process's worker. Only in a run."""
     global _worker
     if _worker is None:
         assert _run is not None
@@ -326,7 +330,8 @@ def Sampler(  # noqa: N802, as Optimizer
     shuffle
         Whether that sampler draws another order for each epoch.
     num_workers
-        Of the `DataLoader` that gets that sampler: they read batches ahead.
+        Of the `DataLoader` that gets that sampler. Needed with `epochs()`, which joins the run before the sampler
+        sees its loader.
 
     Raises
     ------
@@ -344,12 +349,12 @@ def Sampler(  # noqa: N802, as Optimizer
     import torch.utils.data as torch_data
 
     if isinstance(data, torch_data.DataLoader):
-        if _run:
-            _part_of_the_run().share(data, has_loop=False)
+        if _run and can_share(data):
+            part_of_the_run().share(data, has_loop=False)
         return data
     order = torch_data.RandomSampler(data) if shuffle else torch_data.SequentialSampler(data)
     batches = torch_data.BatchSampler(order, batch_size, drop_last=False)
-    return _part_of_the_run().share_sampler(batches, 2 * num_workers) if _run else batches
+    return part_of_the_run().share_sampler(batches, 2 * num_workers + 1) if _run else batches
 
 
 def status() -> dict[str, Any]:

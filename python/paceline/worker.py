@@ -26,6 +26,11 @@ def set_class(obj: Any, kind: type) -> None:
     object.__dict__["__class__"].__set__(obj, kind)
 
 
+def _prefetched(loader: Any) -> int:
+    """Batches that the processes of a DataLoader read ahead."""
+    return loader.num_workers * (loader.prefetch_factor or 2)
+
+
 class Worker:
     """Trains the batches that the run gives to this process."""
 
@@ -50,6 +55,11 @@ class Worker:
         self.local_steps = -1  # that the script asks for, as Run has them
         self.ends_with_step = False  # a batch ends with optimizer.step(), and not with the loop's next one
         self.has_loop = False  # over a loader: it says when a batch begins
+        self.has_trainer = False  # it calls begin_batch() and end_batch()
+        self.is_pending = False  # the trainer's batch has begun, and `batches` does not count it yet
+        self.steps = 0  # of the optimizer, unless a trainer says where batches end
+        self.passes = 0  # over a loader whose loop we do not see
+        self.is_read_out = False  # that loader has no more batches in this pass
         self._is_ahead = False  # the next batch has begun already, for the run
         self._is_pushed = False  # the gradient of the batch that the loop is in
         self._is_unwanted = False  # the batch that the script trains, where something reads ahead
@@ -92,7 +102,7 @@ class Worker:
         if self.shows:
             return None
         closure = args[1] if len(args) > 1 else kwargs.get("closure")
-        self._is_unwanted = not self.has_loop and bool(self._windows) and not self._wants(self._windows[0][0])
+        self._is_unwanted = self._has_unwanted_batch()
         if self._is_unwanted:
             return self._without_update(optimizer, closure, lambda: self._hold_back(optimizer))
         if not self.has_joined:
@@ -133,11 +143,12 @@ class Worker:
     def _after_step(self, *_: Any) -> None:
         if self.shows:
             return
-        if self._is_unwanted:
-            self._windows.popleft()
-            self._read -= 1
-        elif not self.pushes:
-            self._end_step()
+        if not self.has_trainer:
+            self.steps += 1
+            if self._is_unwanted:
+                self._drop_batch()
+            elif not self.pushes:
+                self._end_step()
         for each, gradient in self._held_back:
             each.grad = gradient
         self._held_back = []
@@ -155,8 +166,16 @@ class Worker:
         """The run wants that batch now. If it was read before the coordinator died, another worker may train it."""
         return position == self._connection.begun() - 1
 
+    def _has_unwanted_batch(self) -> bool:
+        return not self.has_loop and bool(self._windows) and not self._wants(self._windows[0][0])
+
+    def _drop_batch(self) -> None:
+        self._windows.popleft()
+        self._read -= 1
+
     def _end_step(self) -> None:
         self.batches += 1
+        self.is_pending = False
         if not self.has_loop and self._windows:
             self._windows.popleft()
         self.in_batch = self._is_ahead = self._is_pushed = True
@@ -187,6 +206,25 @@ class Worker:
         self._end_step()
         self._connection.is_skipped = self.in_batch = False
 
+    # ---- batches of a trainer ----
+
+    def begin_batch(self, is_first: bool, is_last: bool) -> None:
+        """No merge comes until `end_batch`, however many optimizers step. is_first, is_last: of the trainer's epoch."""
+        if not self.has_joined:
+            self._join()
+            self._next_step()
+        self.in_batch = self.is_pending = True
+        self._is_ahead = False
+        self.passes += is_first
+        self.is_read_out = is_last
+
+    def end_batch(self) -> None:
+        if self.is_pending and self._has_unwanted_batch():
+            self._drop_batch()
+        elif self.is_pending:  # else a pushed gradient has ended it
+            self._skip_step()
+        self.in_batch = self.is_pending = False
+
     # ---- the loader ----
 
     def share(self, loader: Any, window: int = 1, has_loop: bool = True) -> None:
@@ -196,7 +234,7 @@ class Worker:
         """
         name = "sampler" if loader.batch_sampler is None else "batch_sampler"
         reader = getattr(loader, "base_dataloader", loader)  # Accelerate's has another one inside
-        batches = loader.num_workers * (loader.prefetch_factor or 2) + int(reader is not loader or not has_loop)
+        batches = _prefetched(loader) + int(reader is not loader or not has_loop)
         # DataLoader refuses another sampler once it is made, but reads it anew for each loop. With
         # persistent_workers it keeps the loop.
         object.__setattr__(reader, "_iterator", None)
@@ -338,14 +376,48 @@ class Worker:
             if not self.models:  # somebody looks at the data, and does not train yet
                 yield from self._order_of(0)
                 return
-            if not self.has_joined:
-                self._join()
-            self.epoch = self._next_step()
-            self._restarts = True
-            self._read = self.batches
-            self._windows.clear()
+            self._begin_pass()
         while not self.is_done and (window := self._next_window()):
             yield from window
+        self.is_read_out = not self.has_loop
+
+    def _begin_pass(self) -> None:
+        """Without a loop, the loader goes on with the epoch that the run is in."""
+        if not self.has_joined:
+            self._join()
+        # The last batches of the pass before may have had no optimizer step, and no later read has ended them.
+        while self.is_read_out and not self.has_trainer and self._windows:
+            if self._has_unwanted_batch():
+                self._drop_batch()
+            else:
+                self._skip_step()
+        epoch = self._next_step()
+        for schedule in self.schedules:
+            # A script that goes on from a file of its own has made some of these steps.
+            if (missed := min(epoch - self.epoch - 1, epoch - schedule.done)) > 0:
+                schedule.skip(missed)
+        self.epoch = epoch
+        self.passes += 1
+        self.is_read_out = False
+        self._restarts = True
+        self._read = self.batches
+        self._windows.clear()
+
+    def most_batches(self) -> int:
+        """This worker's batches, with those that the loader has read ahead."""
+        return max(self.batches, self._read)
+
+    def check_reader(self, loader: Any) -> None:
+        """A batch counts as trained when the loader has read `reads_ahead` more. So that number must not be too low."""
+        batches = _prefetched(loader) + 1
+        if self.has_loop or batches <= self.reads_ahead:
+            return
+        if self.has_joined:
+            raise InvalidArgument(
+                "the DataLoader reads more batches ahead than paceline.Sampler() was told",
+                f"write paceline.Sampler(data, batch_size, num_workers={batches // 2})",
+            )
+        self.reads_ahead = batches
 
     def _next_window(self) -> list[Any]:
         """What the loader is to read next; nothing at the end of the epoch."""
@@ -464,6 +536,12 @@ class _Batches:
         self._worker = worker
 
     def __iter__(self) -> Any:
+        from torch.utils.data import DataLoader
+
+        # PyTorch does not tell a sampler its loader. The iterator that calls us has it as an argument.
+        loader = sys._getframe(1).f_locals.get("loader")
+        if isinstance(loader, DataLoader):
+            self._worker.check_reader(loader)
         return self._worker.windows()
 
     def __len__(self) -> int:

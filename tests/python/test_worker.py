@@ -10,8 +10,10 @@ import numpy
 import pytest
 import torch
 from paceline import connection, generators, optimizer_state, script, worker
+from paceline.errors import InvalidArgument
 from paceline.schedules import follow_all_workers
 from torch.optim import lr_scheduler
+from torch.utils.data import DataLoader
 
 
 class Library:
@@ -47,10 +49,37 @@ class Library:
         pass
 
 
-def join(monkeypatch, run):
+class Leases(Library):
+    """Gives this worker every fourth batch of 32 an epoch. Unlike `Library`, it tells reading from training."""
+
+    def __init__(self, start, epoch):
+        super().__init__(start, epoch)
+        self.begun = self.read = 32 * epoch + 4  # counted from 1
+        self.confirmed = []
+        self.merge = lambda: None
+
+    def paceline_next_step(self, epoch):
+        epoch._obj.value = (self.begun - 1) // 32
+        return 0
+
+    def paceline_next_batch(self, epoch, restarts, batch):
+        self.read = self.begun if restarts else self.read
+        if (self.read - 1) // 32 > epoch.value:
+            return 1
+        batch._obj.value = self.read - 1
+        self.read += 4
+        return 0
+
+    def paceline_stepped(self):
+        self.confirmed.append((self.begun - 1) % 32)
+        self.begun += 4
+        self.merge()
+
+
+def join(monkeypatch, run, kind=Library):
     """This process is a worker of a run that is in epoch `run`, since epoch 0."""
     run_of = connection.Run(-1, -1, 1, 2, 7, 1, 0, "nowhere")
-    library = Library({"epoch": 0, "step": 0, "schedules": [0]}, run)
+    library = kind({"epoch": 0, "step": 0, "schedules": [0, 0]}, run)
     monkeypatch.setattr(connection, "library", lambda: library)
     monkeypatch.setattr(connection.atexit, "register", lambda _: None)
     monkeypatch.setattr(connection.signal, "signal", lambda *_: None)
@@ -220,3 +249,41 @@ def test_a_scheduler_with_an_unknown_state_does_not_travel(monkeypatch, make):
     first = Scheduled("strange")
     first.train(3)
     assert Scheduled("strange").go_on_from(first).scheduler.last_epoch == 0
+
+
+OWN = list(range(3, 32, 4))  # the batches of an epoch that Leases gives
+
+
+@pytest.mark.parametrize("loaded", [0, 2], ids=["", "from its own file"])
+@pytest.mark.parametrize("collects", [1, 2, 8])
+def test_schedules_follow_the_run_without_a_loop(monkeypatch, collects, loaded):
+    """This worker joins in epoch 3, and collects some batches for a step."""
+    join(monkeypatch, 3, Leases)
+    model = torch.nn.Linear(1, 1)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1.0)
+    by_epoch, by_step = lr_scheduler.StepLR(optimizer, 1000), lr_scheduler.StepLR(optimizer, 1000)
+    by_epoch.last_epoch = loaded
+    loader = script.Sampler(DataLoader(range(32)))
+    script.prepare(model, optimizer, by_epoch, by_step)
+    for epoch in range(2):
+        for number, batch in enumerate(loader):
+            assert (batch.item(), by_epoch.last_epoch) == (OWN[number], 3 + epoch)
+            if (number + 1) % collects == 0:
+                optimizer.step()
+                by_step.step()
+        by_epoch.step()
+    assert by_step.last_epoch * collects == pytest.approx(160, abs=8)
+
+
+def test_a_sampler_finds_out_how_far_its_loader_reads_ahead(monkeypatch):
+    join(monkeypatch, 0, Leases)
+    model = torch.nn.Linear(1, 1)
+    optimizer = script.Optimizer(torch.optim.SGD(model.parameters(), lr=1.0), model)
+    sampler = script.Sampler(range(32), shuffle=False)
+    trained = []
+    for batch in DataLoader(range(32), batch_sampler=sampler, num_workers=1, prefetch_factor=3):
+        trained.append(batch.item())
+        optimizer.step()
+        assert connection.library().confirmed == trained
+    with pytest.raises(InvalidArgument, match="num_workers=2"):  # the run knows the old number by now
+        iter(DataLoader(range(32), batch_sampler=sampler, num_workers=2))
