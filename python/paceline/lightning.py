@@ -26,6 +26,7 @@ class _FollowTheRun(Callback):
     def __init__(self) -> None:
         self._loaded: int | None = None  # batches of all workers, as a checkpoint says
         self._last = 0  # batch; 0: unknown
+        self._epoch = -1  # the last one that this worker has trained in
 
     def plan(self, trainer: Any, length: int) -> None:
         """Tells the run at which batch the `Trainer` begins and ends. length: of a shared epoch, or 0."""
@@ -43,6 +44,7 @@ class _FollowTheRun(Callback):
             limits.append(batches(trainer.max_steps))
         self._last = min((each for each in limits if each > 0), default=0)
         epoch = trainer.fit_loop.epoch_progress.current.processed  # current_epoch is one less after a checkpoint
+        self._epoch = epoch - 1
         script.plan_steps(first if self._loaded is None else self._loaded, self._last, epoch)
 
     def on_save_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
@@ -54,7 +56,9 @@ class _FollowTheRun(Callback):
     def on_train_batch_start(self, trainer: Any, module: Any, batch: Any, number: int) -> None:
         worker, loop = script.part_of_the_run(), trainer.fit_loop
         worker.begin_batch(number == 0, trainer.is_last_batch)
-        while trainer.current_epoch < worker.first_epoch + worker.epoch:  # this worker has missed epochs
+        # We count the missed epochs ourselves: after a checkpoint, each of Lightning's counters may be off by one.
+        before, self._epoch = self._epoch, max(self._epoch, worker.first_epoch + worker.epoch)
+        for _ in range(self._epoch - before - 1):
             with warnings.catch_warnings():
                 warnings.filterwarnings("ignore", "Detected call")  # before optimizer.step(): other workers called that
                 loop.epoch_loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)

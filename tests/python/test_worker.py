@@ -333,13 +333,16 @@ class Stream(IterableDataset):
         return itertools.repeat(torch.ones(1))
 
 
-def fit(monkeypatch, module, epoch, loader=None, **options):
+def fit(monkeypatch, module, epoch, loader=None, checkpoint=None, **options):
     """Joins in that epoch. A merge after each batch writes the model. Returns the confirmed batches."""
     join(monkeypatch, epoch, Leases)
     monkeypatch.setattr(script, "rank", lambda: 0)  # the others exit
     connection.library().merge = lambda: [each.detach().add_(0) for each in module.parameters()]
-    trainer = Trainer(strategy=Strategy(), accelerator="cpu", barebones=True, **options)
-    trainer.fit(module, DataLoader(torch.ones(32, 1)) if loader is None else loader)
+    if checkpoint:
+        connection.library().start.update(epoch=2, step=64)
+    trainer = Trainer(strategy=Strategy(), accelerator="cpu", logger=False, enable_progress_bar=False,
+                      enable_checkpointing="default_root_dir" in options, **options)
+    trainer.fit(module, DataLoader(torch.ones(32, 1)) if loader is None else loader, ckpt_path=checkpoint)
     return connection.library().confirmed
 
 
@@ -348,6 +351,13 @@ def test_a_late_lightning_worker_finds_the_epoch_of_the_run(monkeypatch, frequen
     module = Module(frequency=frequency)
     assert fit(monkeypatch, module, 3, max_epochs=5) == 2 * OWN
     assert module.seen == 8 * [(3, 3 // frequency)] + 8 * [(4, 4 // frequency)]
+
+
+def test_a_late_lightning_worker_counts_the_epochs_of_its_checkpoint(monkeypatch, tmp_path):
+    fit(monkeypatch, Module(), 0, max_epochs=2, default_root_dir=tmp_path)
+    module = Module()
+    fit(monkeypatch, module, 1, checkpoint=next(tmp_path.glob("checkpoints/*")), max_steps=128)
+    assert [position for _, position in module.seen] == 8 * [3]
 
 
 def test_lightning_collects_gradients_and_its_schedule_follows_all_workers(monkeypatch):
