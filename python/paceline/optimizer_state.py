@@ -11,7 +11,7 @@ import struct
 import sys
 from typing import Any
 
-__all__ = ["pack", "tensors_in", "unpack"]
+__all__ = ["laid_out_as", "pack", "tensors_in", "unpack"]
 
 
 def _types() -> dict[str, Any]:
@@ -86,6 +86,15 @@ def tensors_in(packed: bytes) -> tuple[dict[str, Any], dict[str, str]]:
     return found, metadata
 
 
+def laid_out_as(parameter: Any, value: Any) -> Any:
+    """A part of the parameter's state, with the parameter's strides. Fused optimizers need that for channels_last."""
+    import torch
+
+    if not isinstance(value, torch.Tensor) or value.shape != parameter.shape or value.stride() == parameter.stride():
+        return value
+    return torch.empty_like(parameter, dtype=value.dtype, device=value.device).copy_(value)
+
+
 def unpack(packed: bytes, optimizers: list[Any], schedules: list[Any]) -> None:
     """The optimizers and schedules go on from there. They begin afresh if that state is not theirs."""
     try:
@@ -99,6 +108,10 @@ def unpack(packed: bytes, optimizers: list[Any], schedules: list[Any]) -> None:
                 if int(number) == index:
                     state.setdefault(int(parameter), {})[key] = value
             optimizer.load_state_dict(whole | {"state": state})
+            for group in optimizer.param_groups:
+                for each in group["params"]:
+                    own = optimizer.state.get(each, {})
+                    own.update({key: laid_out_as(each, value) for key, value in own.items()})
         for schedule, snapshot in zip(schedules, json.loads(metadata.get("schedules", "[]"))):
             schedule.restore(snapshot)
     except (AttributeError, KeyError, RuntimeError, TypeError, ValueError) as problem:

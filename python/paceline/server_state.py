@@ -7,7 +7,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
-from paceline.optimizer_state import tensors_in
+from paceline.optimizer_state import laid_out_as, tensors_in
 
 if TYPE_CHECKING:
     import pathlib
@@ -100,7 +100,8 @@ def fetch(
                 continue
             state = optimizer.state[each]
             for name, vector in zip(_names(rule), vectors):
-                state[name] = vector[begins[id(each)] :][: each.numel()].reshape(each.shape).to(each.dtype)
+                numbers = vector[begins[id(each)] :][: each.numel()]
+                state[name] = laid_out_as(each, numbers.reshape(each.shape).to(each.dtype))
             if steps is not None:
                 state["step"] = torch.tensor(float(steps))
 

@@ -6,7 +6,7 @@ import math
 import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
-from paceline import exchange, server_state
+from paceline import exchange, optimizer_state, server_state
 from paceline.exchange import Exchange
 from paceline.places import Memory
 
@@ -81,6 +81,29 @@ def test_a_gradient_travels_and_running_statistics_go_by_their_change(device):
             weight.grad[0] = torch.inf
             assert exchange.read_gradient(memory, is_skipped=False) == []
             weight.grad[0] = 0
+
+
+@pytest.mark.parametrize("device", DEVICES)
+@pytest.mark.parametrize("source", ["a worker", "the servers"])
+def test_a_fused_optimizer_goes_on_with_channels_last(monkeypatch, device, source):
+    """Its kernel reads a parameter and its state in the order of their memory."""
+    torch.manual_seed(1)
+    weights = [torch.ones(3, 2, 3, 3, device=device).to(memory_format=torch.channels_last) for _ in range(2)]
+    first, second = [torch.optim.Adam([each], lr=0.1, fused=True) for each in weights]
+    weights[0].grad = weights[1].grad = torch.randn_like(weights[0])
+    first.step()
+    weights[1].copy_(weights[0])
+    if source == "a worker":
+        optimizer_state.unpack(optimizer_state.pack([first], []), [second], [])
+    else:
+        rules = [{"name": "adam"}]
+        vectors, scalars = server_state.give(first, {"weight": weights[0]}, rules)
+        monkeypatch.setattr(server_state, "_newest", lambda *_: (scalars, vectors.chunk(2)))
+        server_state.fetch(second, {"weight": weights[1]}, rules, None, lambda: 0, None)
+        second.load_state_dict(second.state_dict())  # as a script does with its own checkpoint
+    first.step()
+    second.step()
+    assert weights[1].equal(weights[0])
 
 
 def test_machines_may_wrap_the_model_in_other_ways(monkeypatch):
