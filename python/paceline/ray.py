@@ -36,6 +36,7 @@ _POLL = 0.5  # seconds
 _REPORTS = "RAY_REPORTS_TO"  # environment variable: a folder
 # Ray may run in a job of Slurm or Open MPI, which then seems to have started Paceline.
 _ENGINES = {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
+_FIRST_IS_LOST = "the machine of the first worker was lost"
 _INVITATION = re.compile(r"paceline join (\S+)")
 
 
@@ -162,15 +163,18 @@ class Trainer:
                 ray.kill(machine)
 
     def _watch(self, machines: list[Any]) -> ray.train.Result:
-        placed = {machine.is_there.remote(): machine for machine in machines}
+        placed = {machine.node.remote(): machine for machine in machines}
         there, _ = ray.wait(list(placed), num_returns=self._least)
-        first = placed[there[0]]
+        first, node = placed[there[0]], ray.get(there[0])
         ray.get(first.run.remote(self._folder, self._options))
         reports: list[dict[str, Any]] = []
         failures: collections.Counter[Any] = collections.Counter()
         key = None
         questions = {first.state.remote(0): first}
         while True:
+            # In a full cluster Ray cannot start the first actor again, so no answer would tell us.
+            if not any(each["Alive"] and each["NodeID"] == node for each in ray.nodes()):
+                raise ray.train.TrainingFailedError(_FIRST_IS_LOST)
             answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL)
             for question in answered:
                 machine = questions.pop(question)
@@ -178,7 +182,7 @@ class Trainer:
                 if machine is first:
                     reports += state["reports"]
                     if not state["has_begun"]:
-                        raise ray.train.TrainingFailedError("the machine of the first worker was lost")
+                        raise ray.train.TrainingFailedError(_FIRST_IS_LOST)
                     if state["exit_code"] == 0:
                         return _result(reports, state["folder"])
                     if state["exit_code"] is not None:
@@ -218,8 +222,8 @@ class _Machine:
         self._shown = 0
         self._process: subprocess.Popen[bytes] | None = None
 
-    def is_there(self) -> bool:
-        return True
+    def node(self) -> str:
+        return str(ray.get_runtime_context().get_node_id())
 
     def run(self, folder: str, options: list[str]) -> None:
         address = ray.util.get_node_ip_address()
