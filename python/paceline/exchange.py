@@ -28,6 +28,8 @@ class Exchange:
         What `prepare` got.
     pushes
         True: this worker sends gradients, and the servers apply them. False: it sends its model.
+    after_refresh
+        The script's function. `write` calls it.
 
     Raises
     ------
@@ -35,12 +37,15 @@ class Exchange:
         No parameter trains, one is complex, or the servers cannot do what the optimizer does.
     """
 
-    def __init__(self, models: list[Any], optimizers: list[Any], pushes: bool) -> None:
+    def __init__(
+        self, models: list[Any], optimizers: list[Any], pushes: bool, after_refresh: Callable[[], object] | None = None
+    ) -> None:
         import torch
 
         self._models = [_inside(each) for each in models]
         self._optimizers = optimizers
         self.pushes = pushes
+        self._after_refresh = after_refresh
         self._shapes: dict[str, Any] = {}  # of what travels, by name
         found = self._find()
         if not found:
@@ -126,6 +131,8 @@ class Exchange:
                 self._rounded[name] = places[name].lost_in(copy)
 
         self._copies.write(tensors, fill)
+        if self._after_refresh:
+            self._after_refresh()
         self.mark_trained()
         if self._is_broken:
             for optimizer in self._optimizers:
@@ -143,7 +150,8 @@ class Exchange:
         found = {}
         for name in () if is_skipped else places:
             if name in self._buffers:  # the servers take off what is pushed
-                found[name] = self._buffers[name] - tensors[name]
+                old, new = self._buffers[name], tensors[name]
+                found[name] = (old - new).masked_fill_(old == new, 0)  # a mask may hold -inf
             elif (gradient := tensors[name].grad) is not None:
                 found[name] = gradient.to_dense() if gradient.is_sparse else gradient
         is_finite = True

@@ -1,6 +1,6 @@
 """A PyTorch script as a worker of a run.
 
-`paceline run -n 4 train.py` starts the script four times. `prepare()` makes each of them a worker: they
+`paceline run -np 4 train.py` starts the script four times. `prepare()` makes each of them a worker: they
 share the batches of the loader, and now and then merge their models. Without `paceline run` the same
 script trains alone, as if the line were not there.
 
@@ -23,7 +23,7 @@ from paceline.schedules import follow_all_workers
 from paceline.worker import Worker
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 __all__ = ["Optimizer", "Sampler", "epochs", "is_main", "prepare", "rank", "save", "size", "status", "steps"]
 
@@ -148,6 +148,7 @@ def prepare(
     *objects: Any,
     local_steps: int | str | None = None,
     sync: str | None = None,
+    after_refresh: Callable[[], object] | None = None,
     _trainer_window: int = 0,
     _adds: bool = False,
 ) -> Any:
@@ -168,6 +169,9 @@ def prepare(
         machine applies it. As `paceline run` says, if not given.
     sync
         The policy, as `paceline policies` spells it: `"bsp"`. As `paceline run` says, if not given.
+    after_refresh
+        Called under `torch.no_grad()` each time the run has written its weights into your model: to clip them, say.
+        With `local_steps=1` it changes only this worker's copy. Without `paceline run` it is never called.
 
     Returns
     -------
@@ -192,6 +196,7 @@ def prepare(
     if _run:
         worker = part_of_the_run()
         worker.ask_for(0 if local_steps == "auto" else local_steps, sync)
+        worker.after_refresh = after_refresh or worker.after_refresh
         models, loaders, optimizers, schedulers = _sort(objects)
         if (worker.models and not _adds) or worker.has_joined:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")

@@ -38,6 +38,7 @@ class Worker:
         self.run = run
         self.models: list[Any] = []
         self.optimizers: list[Any] = []
+        self.after_refresh: Callable[[], object] | None = None
         self.length = _ENDLESS  # batches in an epoch
         self.reads_ahead = 0
         self.batch_size: int | None = None  # samples, also of several batches that make a step
@@ -501,7 +502,7 @@ class Worker:
         return self._order[1]
 
     def _join(self) -> None:
-        self._exchange = Exchange(self.models, self.optimizers, self.pushes)
+        self._exchange = Exchange(self.models, self.optimizers, self.pushes, self.after_refresh)
         self._connection = Connection(
             self.run,
             self._exchange,
