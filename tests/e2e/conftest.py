@@ -41,11 +41,11 @@ servers = 2
 """
 
 
-def start_script(script, *words, options=(), cwd=None, **environment):
-    """`paceline run` of a PyTorch script, with one thread a worker."""
+def start_script(script, *words, options=(), cwd=None, command="run", **environment):
+    """`paceline run` or `join` of a PyTorch script, with one thread a worker."""
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
-    command = [BIN / "paceline", "run", *options, script, *words]
-    return subprocess.Popen(list(map(str, command)), env=os.environ | {"OMP_NUM_THREADS": "1", "PATH": path} | environment,
+    line = [BIN / "paceline", command, *options, script, *words]
+    return subprocess.Popen(list(map(str, line)), env=os.environ | {"OMP_NUM_THREADS": "1", "PATH": path} | environment,
                             cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=hear_ctrl_c)
 
 

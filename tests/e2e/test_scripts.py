@@ -3,6 +3,7 @@
 import collections
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -470,6 +471,82 @@ def test_the_servers_apply_pushed_gradients(tmp_path, optimizer, every, error):
         assert done.returncode == 0, done.stderr
         assert "trained 400 batches" in done.stderr
         assert float(done.stdout) > 0.85
+
+
+SCALED = '''
+import torch, paceline
+
+model = torch.nn.Embedding(40, 1, _weight=torch.zeros(40, 1))  # parameter i counts sample i
+model.clipped = torch.nn.Parameter(torch.zeros(2))
+model.register_buffer("mask", torch.tensor([0, -torch.inf]))
+optimizer = torch.optim.SGD(model.parameters(), lr=1, fused=True)
+scaler = torch.amp.GradScaler("cpu")
+loader = torch.utils.data.DataLoader(range(40))
+paceline.prepare(model, optimizer, loader, after_refresh=lambda: model.clipped[0].clamp_(min=-0.5))
+with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
+    is_skipped = False
+    for epoch in range(2):
+        for rows in loader:
+            print(epoch, rows.item(), is_skipped, *model.clipped.tolist(), file=seen)
+            is_skipped = rows.item() in (10, 11, 25, 39)
+            optimizer.zero_grad()
+            loss = model(rows).sum() + model.clipped.sum()
+            scaler.scale(loss * (torch.inf if is_skipped else 1)).backward()
+            scaler.step(optimizer)
+            scaler.update()
+            model.clipped.data.clamp_(min=-0.5)
+'''
+
+
+@pytest.mark.parametrize("local_steps", [1, 4])
+def test_a_script_may_scale_its_loss_and_clip_its_weights(tmp_path, local_steps):
+    """GradScaler skips four steps of each epoch, also the last one. The model has a mask with -inf."""
+    (tmp_path / "train.py").write_text(SCALED)
+    options = ["-np", 2, "--sync", "bsp", "--local-steps", local_steps, "--set", "outer.name=average"]
+    done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
+    assert done.returncode == 0 and "not finite" not in done.stderr, done.stderr
+    seen = [line.split() for path in tmp_path.glob("seen-*") for line in path.read_text().splitlines()]
+    assert sorted((int(epoch), int(row)) for epoch, row, *_ in seen) == [(epoch, row) for epoch in (0, 1) for row in range(40)]
+    saved = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors")
+    counts = saved["weight"].flatten()
+    assert (counts == 0).nonzero().flatten().tolist() == [10, 11, 25, 39]
+    assert counts.min() >= -2, "the gradients are unscaled"
+    assert saved["mask"].tolist() == [0, -torch.inf]
+    for *_, follows_a_skip, by_function, by_loop in seen:
+        assert float(by_function) >= -0.5
+        assert float(by_loop) >= -0.5 or (local_steps == 1 and follows_a_skip == "True")
+    assert local_steps > 1 or saved["clipped"].max() < -0.5, "the servers do not clip"
+
+
+OTHER_MODEL = '''
+import itertools, sys, torch, paceline
+
+model = torch.nn.Sequential(torch.nn.Linear(4, 4).requires_grad_(False), torch.nn.Linear(4, int(sys.argv[1])))
+model[0].bias[0] = float(sys.argv[2])
+optimizer = paceline.Optimizer(torch.optim.SGD(model[1].parameters(), lr=0.1), model)
+for number in itertools.count():
+    optimizer.step()
+    if number == 0:
+        print("trains", flush=True)
+'''
+
+
+def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path):
+    (tmp_path / "train.py").write_text(OTHER_MODEL)
+    run = start_script(tmp_path / "train.py", 1, 0, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20], cwd=tmp_path)
+    cases = {"its model has 10 parameters, the run's has 5": (2, 0), "not trained": (1, 1)}
+    try:
+        key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
+        assert run.stdout.readline() == "trains\n"
+        others = [start_script(tmp_path / "train.py", *words, command="join", options=[key, "-np", 1], cwd=tmp_path)
+                  for words in cases.values()]
+        for sentence, other in zip(cases, others):
+            assert sentence in other.communicate(timeout=300)[1] and other.returncode != 0
+        assert run.poll() is None, "the run goes on"
+    finally:
+        run.terminate()
+        errors = run.communicate(timeout=300)[1]
+    assert all(sentence in errors for sentence in cases), errors
 
 
 HALVES = '''
