@@ -534,10 +534,12 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
 
 Result<fs::path> adopt_kept_model(const fs::path& kept, const fs::path& to) {
   const auto ignore = [](const Error&) {};
-  const auto model = read_newest_checkpoint(kept, ignore);
   std::error_code error;
-  if (!model) fs::remove_all(kept, error);  // else it would look like one that is being written
-  if (!model && model.error().code == Code::NotFound) return fs::path();
+  if (newest_checkpoint(kept).empty()) {
+    fs::remove_all(kept, error);  // else it would look like one that is being written
+    return fs::path();
+  }
+  const auto model = read_newest_checkpoint(kept, ignore);
   if (!model) return fail(model.error());
   roles::Save save{roles::Save::When::Running, **model};
   if (const auto last = read_newest_checkpoint(to, ignore)) {
