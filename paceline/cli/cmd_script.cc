@@ -425,8 +425,7 @@ int lead(const ScriptArgs& args, const Script& script, const node::Config& befor
          const node::RunFolder& folder, const node::FormerRun& former, pid_t guard) {
   RunArgs run;
   static_cast<ScriptArgs&>(run) = args;
-  const std::string& address = former.gate.address;
-  const std::string here = cat("0.0.0.0", address.substr(address.rfind(':')));
+  const std::string here = node::successor_address(former.gate.address);
   run.open = {true, here};
   const bool has_checkpoint = !node::newest_checkpoint(folder.checkpoints()).empty();
   if (has_checkpoint) run.resume = folder.path.string();

@@ -116,6 +116,17 @@ Result<std::unique_ptr<Entrance>> Entrance::open(Options options) {
   return entrance;
 }
 
+void Entrance::close(const roles::RunStats& last) {
+  is_stopping_ = true;
+  {
+    const MutexLock lock(mutex_);
+    while (Helpers::Clock::now() < helpers_.awaited_until(last)) {
+      helper_asked_.wait_until(mutex_, helpers_.awaited_until(last));
+    }
+  }
+  gate_.reset();
+}
+
 void Entrance::update(const roles::RunStats& stats) {
   const MutexLock lock(mutex_);
   pace_.update(stats);
@@ -155,10 +166,10 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
   if (asked.contains("save")) options_.post(roles::SaveNow{});
   const MutexLock lock(mutex_);
   if (asked.contains("standby")) {
-    Json told = helpers_.answer(asked["standby"], from);
+    const bool ends = is_stopping_ || pace_.stats().phase == "finishing";
+    Json told = helpers_.answer(asked["standby"], from, ends);
     if (!leader_.empty()) told["leader"] = leader_;
-    const std::string& phase = pace_.stats().phase;
-    if (is_stopping_ || phase == "finishing" || phase == "done") told["ends"] = true;
+    helper_asked_.notify_all();
     return dump(told);
   }
   Json status{{"run", RunFolder{options_.job.folder}.name()}, {"protocol", wire::kProtocolVersion}};

@@ -41,8 +41,9 @@ class Entrance {
   static Result<std::unique_ptr<Entrance>> open(Options options);
 
   std::string address() const { return gate_->address(); }
-  // Lets the last words of the run out, and nobody in any more.
-  void close() { gate_.reset(); }
+  // Lets the last words of the run out, and nobody in any more. It first waits up to ten seconds
+  // for hosts that do not know of the end: they would take the run for lost, and lead it again.
+  void close(const roles::RunStats& last) PACELINE_EXCLUDES(mutex_);
   void update(const roles::RunStats& stats) PACELINE_EXCLUDES(mutex_);
   std::string pace() PACELINE_EXCLUDES(mutex_);  // a line for people
 
@@ -59,6 +60,7 @@ class Entrance {
   const Options options_;
   std::atomic<bool> is_stopping_ = false;
   Mutex mutex_;
+  Condition helper_asked_;
   Pace pace_ PACELINE_GUARDED_BY(mutex_);
   std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);  // of each worker
   Helpers helpers_ PACELINE_GUARDED_BY(mutex_);

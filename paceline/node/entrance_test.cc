@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <fstream>
 #include <string>
+#include <thread>
 #include <vector>
 
 #include <gmock/gmock.h>
@@ -154,9 +155,27 @@ TEST_F(EntranceTest, OfTwoRunsThatWereOneTheOneWithFewerSamplesGivesWay) {
   EXPECT_EQ(meets("a-run", 101), Meeting::ItGivesWay);
   EXPECT_EQ(meets("a-run", 101), Meeting::ItGivesWay) << "the answer may have been lost";
   EXPECT_EQ(leaders_, std::vector{there}) << "once";
-  Standby helper(key_, 2, ::testing::TempDir());
+  Standby helper(key_, 2, 1, ::testing::TempDir());
   EXPECT_EQ(helper.step(), Standby::End::Moves) << "whoever helps here is to help there";
   EXPECT_EQ(helper.leader().address, there);
+}
+
+// Else that host takes the run for lost, and trains it again.
+TEST_F(EntranceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
+  Standby helper(key_, 2, 2, ::testing::TempDir());
+  helper.step();
+  ASSERT_FALSE(helper.ends());
+  roles::RunStats last;
+  last.workers.resize(3, {.state = roles::WorkerStats::State::Done});
+  last.workers.resize(4);
+  const std::jthread closing([&] { entrance_->close(last); });
+  while (!helper.ends() && !helper.is_refused()) helper.step();
+  EXPECT_TRUE(helper.ends());
+}
+
+TEST(Successor, ListensBeyondThisHostOnlyIfTheRunDid) {
+  EXPECT_EQ(successor_address("192.168.1.20:7077"), "0.0.0.0:7077");
+  EXPECT_EQ(successor_address("127.0.0.1:7000"), "127.0.0.1:7000");
 }
 
 TEST_F(EntranceTest, MovesTheParametersWhileTheRunTrains) {

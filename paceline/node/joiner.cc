@@ -35,7 +35,7 @@ class Joiner {
  public:
   explicit Joiner(const JoinOptions& options)
       : options_(options),
-        standby_(gate(), options.admission.first, options.folder.checkpoints()) {}
+        standby_(gate(), options.admission.first, options.workers, options.folder.checkpoints()) {}
 
   JoinResult run() {
     auto signals = become_launcher();

@@ -160,12 +160,12 @@ Result<int> coordinate(RunProcess& process) {
     });
   }
   const roles::Stop stop = process.run(coordinator);
-  if (entrance) entrance->close();
   process.say({.figures = coordinator.stats()});
   Kept kept = saver.kept();
   if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
   kept.left_out = recorder.left_out();
   process.say({.kept = std::move(kept)});
+  if (entrance) entrance->close(coordinator.stats());
   const net::Counters counters = process.driver().counters();
   process.log(roles::Level::Info,
               cat("connections: ", counters.links, " links, ", counters.strangers, " strangers"));

@@ -59,6 +59,13 @@ Json ask(const net::GateKey& gate, const Json& question, Duration timeout) {
 
 }  // namespace
 
+std::string successor_address(const std::string& address) {
+  auto parsed = net::parse_address(address).value_or(net::Address{});
+  const std::string& host = parsed.host;
+  if (!host.starts_with("127.") && host != "::1" && host != "localhost") parsed.host = "0.0.0.0";
+  return net::to_string(parsed);
+}
+
 // ---- the first host ----
 
 // Only the name comes from outside.
@@ -84,30 +91,47 @@ Json Helpers::piece_of(const std::string& name, std::uint64_t offset, std::uint6
   return {{"data", encode(data)}, {"is_last", file.eof()}};
 }
 
-Json Helpers::answer(const Json& question, const std::string& from) {
+Json Helpers::answer(const Json& question, const std::string& from, bool ends) {
   try {
     if (question.contains("file")) {
       return piece_of(question.at("file"), question.at("offset"), question.at("bytes"));
     }
     const auto now = Clock::now();
     const std::uint64_t first = question.at("first");
-    helpers_[first] = {from, now};
+    helpers_[first] = {from, now, question.value("workers", std::uint64_t{1}), ends};
     std::erase_if(helpers_, [&](const auto& each) { return now - each.second.heard > kForget; });
     Json hosts = Json::array();
     for (const auto& [number, helper] : helpers_) hosts.push_back(helper.address);
     const auto self = std::distance(helpers_.begin(), helpers_.find(first));
     return {{"hosts", std::move(hosts)},
             {"self", self},
+            {"ends", ends},
             {"checkpoint", self == 0 ? newest_checkpoint(checkpoints_) : ""}};
   } catch (const nlohmann::json::exception&) {
     return {{"error", "this is no question"}};
   }
 }
 
+Helpers::Clock::time_point Helpers::awaited_until(const roles::RunStats& stats) const {
+  Clock::time_point until;
+  for (const auto& [first, helper] : helpers_) {
+    std::uint64_t in = 0;
+    for (std::uint64_t w = first; w < stats.workers.size() && w - first < helper.workers; ++w) {
+      in += stats.workers[w].state != roles::WorkerStats::State::Out;
+    }
+    if (in < helper.workers && !helper.knows_end)
+      until = std::max(until, helper.heard + kAskEvery + kAnswer);
+  }
+  return until;
+}
+
 // ---- a host that helps ----
 
-Standby::Standby(net::GateKey run, std::uint32_t first, fs::path checkpoints)
-    : run_(std::move(run)), first_(first), checkpoints_(std::move(checkpoints)) {}
+Standby::Standby(net::GateKey run, std::uint32_t first, std::uint32_t workers, fs::path checkpoints)
+    : run_(std::move(run)),
+      first_(first),
+      workers_(workers),
+      checkpoints_(std::move(checkpoints)) {}
 Standby::~Standby() = default;
 
 net::GateKey Standby::at(const std::string& host) const {
@@ -134,7 +158,7 @@ Standby::End Standby::step() {
 
 void Standby::ask_first_host(Clock::time_point now) {
   next_question_ = now + (meeting_ ? Clock::duration(kMeetEvery) : kAskEvery);
-  const Json question = {{"standby", {{"first", first_}}}};
+  const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};
   const auto reply = net::ask(run_, question.dump(), meeting_ ? kShort : kAnswer);
   const bool is_refused = !reply && reply.error().code == Code::NotFound;
   refused_since_ = is_refused ? std::optional(refused_since_.value_or(now)) : std::nullopt;
@@ -199,10 +223,8 @@ Standby::End Standby::meet() {
   const auto own = hosts_.begin() + static_cast<std::ptrdiff_t>(std::min(self_, hosts_.size() - 1));
   const bool has_the_port = std::find(hosts_.begin(), own, *own) == own;  // one process of a host
   if (!meeting_ && has_the_port) {
-    auto address = net::parse_address(run_.address).value_or(net::Address{});
-    address.host = "0.0.0.0";
     auto opened = net::Gate::open(
-        {.key = {net::to_string(address), run_.token},
+        {.key = {successor_address(run_.address), run_.token},
          .answer = [](const std::string&, const std::string&) { return R"({"waits": true})"; },
          .address_of = [](NodeId) { return std::string(); }});
     if (opened) meeting_ = std::move(*opened);

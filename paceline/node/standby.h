@@ -13,23 +13,34 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/net/gate.h"
+#include "paceline/roles/run_stats.h"
 
 // If a run's first host is lost, another one leads the run from then on. So each host that helps
 // knows where the others are, and the first of them keeps the newest checkpoint.
 namespace paceline::node {
 
+// Where a host listens that takes the place of the one at `address`: at the same port, and beyond
+// this host only if the run could be reached from there.
+std::string successor_address(const std::string& address);
+
 // The first host's side: answers what Standby asks. In the coordinator's process.
 class Helpers {
  public:
+  using Clock = std::chrono::steady_clock;
   explicit Helpers(std::filesystem::path checkpoints) : checkpoints_(std::move(checkpoints)) {}
-  // from: the host that asks, as seen from here.
-  nlohmann::ordered_json answer(const nlohmann::ordered_json& question, const std::string& from);
+  // from: the host that asks, as seen from here. ends: the run is about to end.
+  nlohmann::ordered_json answer(const nlohmann::ordered_json& question, const std::string& from,
+                                bool ends);
+  // Workers hear of the run's end at once. A host with a worker that is out, because its script is
+  // still starting, hears of it only when it asks. Until when may such a host still ask?
+  Clock::time_point awaited_until(const roles::RunStats& stats) const;
 
  private:
-  using Clock = std::chrono::steady_clock;
   struct Helper {
     std::string address;
     Clock::time_point heard;
+    std::uint64_t workers = 0;
+    bool knows_end = false;
   };
   nlohmann::ordered_json piece_of(const std::string& name, std::uint64_t offset,
                                   std::uint64_t bytes);
@@ -54,7 +65,8 @@ class Standby {
   };
 
   // run: where the first host is reached. first: number of this host's first worker.
-  Standby(net::GateKey run, std::uint32_t first, std::filesystem::path checkpoints);
+  Standby(net::GateKey run, std::uint32_t first, std::uint32_t workers,
+          std::filesystem::path checkpoints);
   ~Standby();
 
   // To be called often. Asks a question or two now and then, and takes at most a few seconds.
@@ -76,6 +88,7 @@ class Standby {
 
   net::GateKey run_;
   std::uint32_t first_;
+  std::uint32_t workers_;
   std::filesystem::path checkpoints_;
   Clock::time_point heard_ = Clock::now();  // the first host
   Clock::time_point next_question_;
