@@ -108,7 +108,7 @@ class Trainer:
     options
         Further words for `paceline run`: `["--local-steps", "16"]`.
     max_failures
-        How often a worker is started again whose function has failed. Lost machines do not count.
+        How often a worker is started again whose function has failed or was killed. Lost machines do not count.
 
     Examples
     --------
@@ -233,7 +233,8 @@ class _Machine:
         self._start("run", "-np", "1", f"--open={address}:0", "--set", f"run.dir={folder}", *options)
 
     def join(self, key: str) -> None:
-        self._start("join", "-np", "1", PACELINE_JOIN=key)  # not on the command line, where others see it
+        # The Trainer counts failures, and restarts. The key is not on the command line, where others see it.
+        self._start("join", "-np", "1", "--set", "cluster.restarts=0", PACELINE_JOIN=key)
 
     def _start(self, *words: str, **variables: str) -> None:
         program = shutil.which("paceline")
