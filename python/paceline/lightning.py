@@ -123,7 +123,8 @@ class Strategy(SingleDeviceStrategy):
             else:  # the script steps them, whatever their interval says
                 schedulers = [each.scheduler for each in configs if isinstance(each.scheduler, LRScheduler)]
             script.prepare(self.lightning_module, *self.optimizers, *schedulers)
-            script.part_of_the_run().has_trainer = True
+            worker = script.part_of_the_run()
+            worker.has_trainer, worker.steps_by_hand = True, not self.lightning_module.automatic_optimization
 
     def process_dataloader(self, dataloader: Any) -> Any:
         """Lightning asks for the loader of the training set before those that validate while it trains."""

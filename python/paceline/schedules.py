@@ -22,7 +22,7 @@ _SCHEDULED = ("lr", "initial_lr", "min_lr", "max_lr", "swa_lr", "betas", "moment
 class Schedule:
     """How far a scheduler is. One that is stepped after each batch follows the batches of all workers.
 
-    One that is stepped after an epoch stays as it is: each worker passes through every epoch.
+    One that is stepped after an epoch makes one step for each epoch, also for those that its worker has missed.
     """
 
     def __init__(self, scheduler: Any, worker: Worker) -> None:
@@ -51,7 +51,8 @@ class Schedule:
         batches = worker.batches + worker.is_pending
         gap, is_first = batches - self._seen, worker.passes != self._passes
         # Without a loop, a call after an epoch is the only one of its pass, or comes after several optimizer steps.
-        ends_pass = (is_first and worker.is_read_out and not self._follows_batches) or worker.steps > self._steps + 1
+        may_be_only = is_first and not self._follows_batches and (worker.is_read_out or worker.steps_by_hand)
+        ends_pass = may_be_only or worker.steps > self._steps + 1
         is_after_an_epoch = not worker.in_batch or (not worker.has_loop and ends_pass)
         self._seen, self._steps, self._passes = batches, worker.steps, worker.passes
         if is_after_an_epoch and self._ignored:
@@ -59,7 +60,9 @@ class Schedule:
             return None
         if is_after_an_epoch or args or kwargs:
             self._is_disturbed = True
-            self.done += not self._follows_batches
+            if not self._follows_batches:
+                self.done += 1
+                self._calls = int(may_be_only)  # it counts if another call follows in this pass
             return self._kind.step(self._scheduler, *args, **kwargs)
         self._is_disturbed |= self._last_options != self._options()
         self._follows_batches = True

@@ -335,8 +335,7 @@ def Sampler(  # noqa: N802, as Optimizer
     shuffle
         Whether that sampler draws another order for each epoch.
     num_workers
-        Of the `DataLoader` that gets that sampler. Needed with `epochs()`, which joins the run before the sampler
-        sees its loader.
+        Of the `DataLoader` that gets that sampler: its processes read batches ahead.
 
     Raises
     ------

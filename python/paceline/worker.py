@@ -57,6 +57,7 @@ class Worker:
         self.ends_with_step = False  # a batch ends with optimizer.step(), and not with the loop's next one
         self.has_loop = False  # over a loader: it says when a batch begins
         self.has_trainer = False  # it calls begin_batch() and end_batch()
+        self.steps_by_hand = False  # the trainer's script steps its schedulers, in any batch of an epoch
         self.is_pending = False  # the trainer's batch has begun, and `batches` does not count it yet
         self.steps = 0  # of the optimizer, unless a trainer says where batches end
         self.passes = 0  # over a loader whose loop we do not see
@@ -88,7 +89,7 @@ class Worker:
     # ---- steps that end with optimizer.step() ----
 
     def follow(self, optimizer: Any) -> None:
-        """A batch is what lies between two steps of this optimizer. Merges come right after a step."""
+        """A batch is what lies between two steps of this optimizer. Merges come right after a step, or after a trainer's batch."""
         self.ends_with_step = True
         for hook in self._hooks:  # of another one, which comes before it in each batch
             hook.remove()

@@ -313,14 +313,14 @@ class Module(LightningModule):
 class Gan(Module):
     """Its last optimizer steps first, while the graph of the other one is still needed."""
 
-    def training_step(self, batch, _):
+    def training_step(self, batch, number):
         generator, discriminator = self.optimizers()
         fake = self.first(self.first(batch))
         self.manual_backward(self.second(fake.detach()).sum())
         discriminator.step()
         self.manual_backward(self.second(fake).sum())
         generator.step()
-        if self.schedule["each_batch"] or self.trainer.is_last_batch:
+        if {"each": True, "first": number == 0, "last": self.trainer.is_last_batch}[self.schedule["batch"]]:
             self.lr_schedulers().step()
 
     def configure_optimizers(self):
@@ -367,9 +367,9 @@ def test_lightning_collects_gradients_and_its_schedule_follows_all_workers(monke
     assert module.lr_schedulers().last_epoch == 16
 
 
-@pytest.mark.parametrize("each_batch, steps", [(True, 160), (False, 5)])
-def test_no_merge_comes_between_the_optimizers_of_a_lightning_batch(monkeypatch, each_batch, steps):
-    module = Gan(each_batch=each_batch)
+@pytest.mark.parametrize("batch, steps", [("each", 160), ("first", 5), ("last", 5)])
+def test_no_merge_comes_between_the_optimizers_of_a_lightning_batch(monkeypatch, batch, steps):
+    module = Gan(batch=batch)
     module.automatic_optimization = False
     assert fit(monkeypatch, module, 3, max_epochs=5) == 2 * OWN
     assert module.lr_schedulers().last_epoch == steps
