@@ -534,14 +534,11 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
 
 Result<fs::path> adopt_kept_model(const fs::path& kept, const fs::path& to) {
   const auto ignore = [](const Error&) {};
-  std::error_code error;
-  if (newest_checkpoint(kept).empty()) {
-    fs::remove_all(kept, error);  // else it would look like one that is being written
-    return fs::path();
-  }
   const auto model = read_newest_checkpoint(kept, ignore);
+  if (!model && model.error().code == Code::NotFound) return fs::path();
   if (!model) return fail(model.error());
   roles::Save save{roles::Save::When::Running, **model};
+  std::error_code error;
   if (const auto last = read_newest_checkpoint(to, ignore)) {
     if ((*last)->samples >= save.checkpoint.samples) {
       fs::remove_all(kept, error);
@@ -552,6 +549,11 @@ Result<fs::path> adopt_kept_model(const fs::path& kept, const fs::path& to) {
   auto written = write_checkpoint(to, save, {});
   if (written) fs::remove_all(kept, error);
   return written;
+}
+
+void remove_unfinished_model(const fs::path& kept) {
+  std::error_code error;
+  if (newest_checkpoint(kept).empty()) fs::remove_all(kept, error);
 }
 
 void remove_old_checkpoints(const fs::path& folder, std::size_t keep, const std::string& name) {

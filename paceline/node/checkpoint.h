@@ -50,6 +50,8 @@ Status adopt_checkpoints(const std::filesystem::path& from, const std::filesyste
 // the model; empty: there was none to take.
 Result<std::filesystem::path> adopt_kept_model(const std::filesystem::path& kept,
                                                const std::filesystem::path& to);
+// For when the worker will not finish it. The launcher waits while that folder has no whole model.
+void remove_unfinished_model(const std::filesystem::path& kept);
 
 // Keeps the newest ones, so many, and the one of that name. What was not finished goes too: nobody
 // may be writing.

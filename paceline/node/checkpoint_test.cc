@@ -213,8 +213,11 @@ TEST_F(CheckpointTest, AKeptModelThatWasNotFinishedIsRemoved) {
   const std::filesystem::path kept = folder_ / "kept";
   std::filesystem::create_directory(kept);
   std::ofstream(kept / "update-000000002.safetensors.new") << "half";
-  EXPECT_EQ(adopt_kept_model(kept, folder_).value(), "");
+  remove_unfinished_model(kept);
   EXPECT_FALSE(std::filesystem::exists(kept));
+  write(1);
+  remove_unfinished_model(folder_);
+  EXPECT_TRUE(newest()) << "a whole one stays";
 }
 
 TEST_F(CheckpointTest, AnotherRunTakesThemOver) {

@@ -54,6 +54,7 @@ class Joiner {
       options_.on_notice("the run has not answered for twelve hours: this machine gives up");
     }
     if (end_ != Standby::End::None) await_the_model("another machine leads the run from now on");
+    standby_.say_goodbye();
     end_descendants(0s);
     // Whoever was not in the run yet cannot tell whether it is over.
     adopt_the_model();
@@ -204,7 +205,7 @@ class Joiner {
 
   // Workers wait for minutes for the first machine. If it is lost, the others go on without it.
   void look_for_the_run() {
-    if (deadline_ && !is_alone_) return;
+    if (deadline_ && !is_alone_) return standby_.say_goodbye();
     end_ = standby_.step();
     const bool is_silent = standby_.silence() > kSilent;
     if (is_silent != std::exchange(is_silent_, is_silent)) {

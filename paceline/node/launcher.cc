@@ -259,7 +259,7 @@ void Launcher::handle_report(Member& member, Report report) {
   if (member.node == kCoordinator) coordinator_heard_ = Clock::now();
   if (report.stopped) member.said = report.stopped;
   if (report.asked) stop(report.asked->exit_code, report.asked->why);
-  member.hands_over |= report.hands_over;
+  if (report.hands_over) begin_hand_over(member);
   if (report.script_ended && member.node == kMainScript) {
     has_script_ended_ = true;
     stop(*report.script_ended,
@@ -332,7 +332,7 @@ void Launcher::handle_time() {
   if (options_.guard != 0 && getppid() != options_.guard) over_ = hurry_ = true;
   if (over_) return;
   end_frozen_coordinator();
-  hand_over_shards();
+  end_servers_that_hand_over();
   for (auto& [node, its] : restarts_) {
     if ((stopping_ && node != kCoordinator) || (node == kCoordinator && is_being_saved())) continue;
     if (!its.is_due(now)) continue;

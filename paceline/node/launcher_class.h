@@ -54,7 +54,8 @@ class Launcher {
   bool wants_replicas() const;
   void start_replicas();
   void start_replica(std::uint32_t index);
-  void hand_over_shards();
+  void begin_hand_over(Member& server);
+  void end_servers_that_hand_over();
   bool is_being_saved() const;
   void end_frozen_servers();
   void end_frozen_coordinator();
@@ -99,10 +100,9 @@ class Launcher {
   bool has_script_ended_ = false;  // the first one: it may still have something to do
   Clock::time_point ticked_ = Clock::now();
   Clock::time_point coordinator_heard_ = Clock::now();
-  Clock::time_point froze_{};      // a server, last
-  std::uint64_t term_ = 0;         // coordinators before this one
-  bool rolls_back_ = false;        // the servers are new as well
-  const Member* saver_ = nullptr;  // was told to write the last merged model
+  Clock::time_point froze_{};  // a server, last
+  std::uint64_t term_ = 0;     // coordinators before this one
+  bool rolls_back_ = false;    // the servers are new as well
   Clock::time_point saved_until_;
   bool trains_again_ = true;  // with this coordinator
   bool over_ = false;

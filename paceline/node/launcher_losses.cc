@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/node/checkpoint.h"
 #include "paceline/node/launcher_class.h"
 
 // A process of the run has ended: who takes its place, and what the others hear of it.
@@ -30,6 +31,7 @@ void Launcher::handle_endings() {
     member.ended = ended->how;
     member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();
+    if (member.node == kMainScript) remove_unfinished_model(options_.folder.kept());
     handle_ending(member);
   }
 }
@@ -78,7 +80,7 @@ void Launcher::start_replicas() {
   for (const auto& [index, address] : servers_) start_replica(index);
 }
 
-// Once: later ones are restarts.
+// Does nothing if that replica was started before: `restarts_` starts it again then.
 void Launcher::start_replica(std::uint32_t index) {
   const NodeId replica = replica_node(index);
   if (!restarts_.try_emplace(replica, options_.config.cluster.restarts).second) return;
@@ -86,16 +88,24 @@ void Launcher::start_replica(std::uint32_t index) {
   write_process_list();
 }
 
-// A server that was told to leave ends as soon as a replica has all that it has. It stays if the
-// whole run stops, since the model is saved from it.
-void Launcher::hand_over_shards() {
-  if (stopping_ || error_ || !can_have_replicas(options_.config)) return;
-  for (std::size_t i = 0; i < members_.size(); ++i) {  // a new replica joins the list
-    const Member& server = members_[i];
-    const std::uint32_t index = server.node.index;
-    if (!server.hands_over || server.ended || !servers_.contains(index)) continue;
-    start_replica(index);
-    if (replicated_.contains(index)) kill(server.child.pid, SIGKILL);
+// The server was told to leave. It stays if the whole run stops, since the model is saved from it.
+void Launcher::begin_hand_over(Member& server) {
+  const NodeId replica = replica_node(server.node.index);
+  if (stopping_ || error_ || !servers_.contains(replica.index)) return;
+  if (!can_have_replicas(options_.config)) {
+    return notice(cat(to_string(server.node), " stays: a low-rank code has no replicas"));
+  }
+  server.hands_over = true;
+  const auto lives = [&](const Member& each) { return each.node == replica && !each.ended; };
+  if (std::ranges::any_of(members_, lives)) return;
+  restarts_.erase(replica);  // also if it was given up
+  start_replica(replica.index);
+}
+
+void Launcher::end_servers_that_hand_over() {
+  for (const Member& server : members_) {
+    if (!server.hands_over || server.ended || stopping_) continue;
+    if (replicated_.contains(server.node.index)) kill(server.child.pid, SIGKILL);
   }
 }
 
@@ -189,10 +199,7 @@ void Launcher::move_shards() {
 void Launcher::end_core() {
   for (Member& member : members_) {
     if (!rolls_back_ || member.ended) continue;
-    if (member.node == kMainScript) {
-      node::tell(member, to_line(Order{.saves = true}));
-      saver_ = &member;
-    }
+    if (member.node == kMainScript) node::tell(member, to_line(Order{.saves = true}));
     if (!is_of_the_core(member.node)) continue;
     member.is_replaced = true;
     kill(member.child.pid, SIGKILL);
@@ -212,7 +219,7 @@ void Launcher::end_core() {
 // The first worker of a script has a whole model that is newer than the last checkpoint, and writes
 // it. The manifest comes last.
 bool Launcher::is_being_saved() const {
-  if (!rolls_back_ || !saver_ || saver_->ended || Clock::now() > saved_until_) return false;
+  if (!rolls_back_ || Clock::now() > saved_until_) return false;
   std::error_code error;
   const std::filesystem::directory_iterator files(options_.folder.kept(), error);
   return !error && std::ranges::none_of(begin(files), end(files), [](const auto& each) {

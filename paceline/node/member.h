@@ -25,7 +25,7 @@ struct Member {
   std::optional<roles::StopRequested> said = {};  // why it ends, in its own words
   bool is_replaced = false;                       // another process takes its place
   bool has_thrown = false;                        // a script, after it had joined the run
-  bool hands_over = false;                        // a server, as soon as its replica is complete
+  bool hands_over = false;                        // a server that was told to leave
   // A replica was told to take its server's place, and does not yet.
   std::optional<std::chrono::steady_clock::time_point> takes_over = {};
 

@@ -196,7 +196,7 @@ struct Watched {
       outputs.insert(outputs.begin(),
                      roles::Save{roles::Save::When::Running, std::move(*checkpoint)});
     } else {
-      std::filesystem::remove(folder, error);
+      remove_unfinished_model(folder);
     }
     return outputs;
   }
@@ -241,8 +241,7 @@ Result<int> work(RunProcess& process, WorkerParts parts, const Guest* guest = nu
       const auto path = write_checkpoint(process.folder().kept(), save, {});
       if (path) return {};
       process.log(roles::Level::Warning, to_string(path.error()));
-      std::error_code error;
-      std::filesystem::remove_all(process.folder().kept(), error);  // the launcher waits for it
+      remove_unfinished_model(process.folder().kept());
       return fail(path.error());
     };
   }

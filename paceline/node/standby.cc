@@ -156,6 +156,11 @@ Standby::End Standby::step() {
   return End::None;
 }
 
+void Standby::say_goodbye() {
+  if (std::exchange(workers_, 0) == 0) return;
+  ask(run_, {{"standby", {{"first", first_}, {"workers", 0}}}}, kShort);
+}
+
 void Standby::ask_first_host(Clock::time_point now) {
   next_question_ = now + (meeting_ ? Clock::duration(kMeetEvery) : kAskEvery);
   const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};

@@ -32,7 +32,7 @@ class Helpers {
   nlohmann::ordered_json answer(const nlohmann::ordered_json& question, const std::string& from,
                                 bool ends);
   // Workers hear of the run's end at once. A host with a worker that is out, because its script is
-  // still starting, hears of it only when it asks. Until when may such a host still ask?
+  // still starting, hears of it only when it asks. Returns when the last such host will have asked.
   Clock::time_point awaited_until(const roles::RunStats& stats) const;
 
  private:
@@ -71,6 +71,8 @@ class Standby {
 
   // To be called often. Asks a question or two now and then, and takes at most a few seconds.
   End step();
+  // This host's workers are ending, so the run need not tell it of its own end. Said once.
+  void say_goodbye();
   const net::GateKey& leader() const { return leader_; }
   // How long the first host has not answered.
   Clock::duration silence() const { return Clock::now() - heard_; }
