@@ -64,8 +64,7 @@ LaunchResult Launcher::run() {
   if (!begun) abort(begun.error());
   deadline_ = Clock::now() + seconds_of(options_.config.cluster.start_timeout);
   while (!over_) wait_and_handle();
-  // The coordinator said goodbye to them; an input that ends says it to those who missed it.
-  for (Member& member : members_) member.child.in.reset();
+  say_goodbye();
   await_the_script();
   // After Ctrl+C a script may have something to save, as without Paceline.
   const bool has_last_work = !options_.script.empty() && stopping_ && stopping_->exit_code == 130;
@@ -78,6 +77,17 @@ LaunchResult Launcher::run() {
                   });
   remove_gate_key(options_.folder);
   return result();
+}
+
+// An input that ends makes a process end. That may overtake the coordinator's goodbye, so workers
+// first hear the same words from here: a script acts on them, after Ctrl+C for example.
+void Launcher::say_goodbye() {
+  for (Member& member : members_) {
+    if (member.node.role == Role::Worker && !member.ended && coordinator().said) {
+      node::tell(member, to_line(Order{.stop = roles::StopRequested{0, coordinator().said->why}}));
+    }
+    member.child.in.reset();
+  }
 }
 
 // After its training it may upload a model, say.

@@ -59,6 +59,7 @@ class Launcher {
   bool is_being_saved() const;
   void end_frozen_servers();
   void end_frozen_coordinator();
+  void say_goodbye();
   void await_the_script();
   void tell_who_is_gone();
   Member& coordinator();  // the last one
