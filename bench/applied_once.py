@@ -5,6 +5,7 @@ A PyTorch script trains a model that counts: sample i lowers parameter i by 1, a
 servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL); the last
 complete copy of a shard is spared. With local steps a push counts 1/n while n workers are in. So only one worker is away at a
 time: else a push of one of two workers would look like a push of one of four that was applied twice.
+The servers' journals are a second witness: each push that all servers held is in one update, or was dropped with its worker.
 
     bench/applied_once.py
     bench/applied_once.py --sync asp asp,4 --kills 100        the second with 4 local steps
@@ -48,11 +49,29 @@ def count(samples):
         optimizer.step()
 
 
+def read_journals(folder):
+    """Counts what the servers say: `pushes` and `samples` that were applied, pushes that all held and then `dropped`, and what is `wrong`."""
+    shards = collections.defaultdict(lambda: collections.defaultdict(set))
+    for path in folder.glob("logs/journal-*.jsonl"):  # of all processes that have held a shard
+        said = shards[path.name.split("-")[1]]
+        for line in map(json.loads, path.read_text().splitlines()):
+            what = next(iter(line))
+            pushes = tuple(map(tuple, line[what]))
+            said[what].update([(line["version"], pushes, line["samples"])] if what == "applied" else pushes)
+    first, *others = shards.values()
+    applied = collections.Counter(push for _, pushes, _ in first["applied"] for push in pushes)
+    held = first["held"].intersection(*(other["held"] for other in others))
+    wrong = sum(len(other["applied"] ^ first["applied"]) for other in others)
+    wrong += sum(applied[push] + (push in first["dropped"]) != 1 or push not in held for push in held | applied.keys())
+    return {"pushes": len(applied), "samples": sum(samples for _, _, samples in first["applied"]),
+            "dropped": len(held & first["dropped"]), "wrong": wrong}
+
+
 def run_under_fire(args, policy, local_steps, base):
-    """By how much each sample has moved its parameter: float32 [samples]. And who was killed."""
+    """By how much each sample has moved its parameter: float32 [samples]. Who was killed, and what the journals say."""
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
     settings = {"run.dir": base, "cluster.replicas": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update",
-                "outer.lr": 1, "outer.momentum": 0}
+                "outer.lr": 1, "outer.momentum": 0, "cluster.journal": "true"}
     command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy, "--local-steps", local_steps,
                "--step-floor-ms", 1000 * _FLOOR, *words_of(settings), __file__, "--count", samples]
     errors = base / "errors"
@@ -76,7 +95,7 @@ def run_under_fire(args, policy, local_steps, base):
         sys.exit(f"{policy}: the run failed: {errors.read_text()}")
     summary = json.loads((folder / "summary.json").read_text())
     (parameters,) = safetensors.numpy.load_file(folder / summary["model_file"]).values()
-    return -parameters.reshape(-1), kills
+    return -parameters.reshape(-1), kills, read_journals(folder)
 
 
 def main():
@@ -94,7 +113,7 @@ def main():
     for sync in args.sync:
         policy, _, local_steps = sync.partition(",")
         with tempfile.TemporaryDirectory() as base:
-            moved, kills = run_under_fire(args, policy, int(local_steps or 1), pathlib.Path(base))
+            moved, kills, journals = run_under_fire(args, policy, int(local_steps or 1), pathlib.Path(base))
         sizes = collections.Counter()  # of updates: samples that were applied in one of so many pushes
         strange = 0
         for by, samples in collections.Counter(moved.round(4).tolist()).items():
@@ -105,8 +124,8 @@ def main():
             sizes[size] += samples * is_once
             strange += samples * (not is_once)
         print(f"{sync:<18} {kills.total()} kills {dict(kills)}: {sizes.total()} samples applied once {dict(sorted(sizes.items()))}, "
-              f"{strange} otherwise", flush=True)
-        is_wrong |= strange > 0 or kills.total() < args.kills
+              f"{strange} otherwise; journals: {journals}", flush=True)
+        is_wrong |= strange > 0 or kills.total() < args.kills or journals["wrong"] > 0 or journals["samples"] != len(moved)
     sys.exit(is_wrong)
 
 

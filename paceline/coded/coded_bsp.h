@@ -36,7 +36,6 @@ class CodedBSP final : public sync::PolicyBase {
   sync::Decision left(WorkerId worker, Time now) override;
 
   std::shared_ptr<const coding::GradientCode> code_;
-  std::uint64_t superstep_ = 1;
   std::map<WorkerId, bool> waits_;      // of who is in: has it pushed in this superstep?
   std::map<WorkerId, PushId> pushes_;   // of this superstep; also of who has left since
   std::vector<std::uint32_t> present_;  // its keys

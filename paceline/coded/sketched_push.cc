@@ -173,13 +173,15 @@ class SketchMerger final : public roles::PushMerger {
     return worker.released && worker.version == view.version;
   }
 
-  // Of a worker that was here before, in an earlier life, the first one: they are the same.
+  // Of a worker that was here before, in an earlier life, the first one: they are the same. A push
+  // of an older version may be held too, until a coordinator that has taken over hears of it.
   static Sketches first_sketches(const roles::ServerView& view) {
     Sketches sketches;
     view.workers.for_each([&](const roles::WorkerPushes& worker) {
-      if (worker.held.empty()) return;
-      sketches.workers.push_back(worker.held.front().push.worker.value);
-      sketches.payloads.push_back(floats(worker.held.front().payload));
+      const auto held = std::ranges::find(worker.held, view.version, &roles::HeldPush::version);
+      if (held == worker.held.end()) return;
+      sketches.workers.push_back(held->push.worker.value);
+      sketches.payloads.push_back(floats(held->payload));
     });
     return sketches;
   }

@@ -39,6 +39,9 @@ class Membership {
   // in. A member that is still in is taken to have left if the request is a new one.
   Admission admit(WorkerId worker, std::uint64_t life, std::uint64_t attempt, Time now);
 
+  // A worker that was just admitted goes on in the life that an earlier coordinator gave it.
+  void keep(WorkerId worker, Incarnation earlier) { places_[worker.value].incarnation = earlier; }
+
   // False if it was not in.
   bool leave(WorkerId worker);
 

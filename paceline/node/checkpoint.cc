@@ -30,13 +30,15 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Tensor, name, shape, kind, saved_as, aliases,
 }  // namespace paceline
 namespace paceline::wire {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Range, begin, count)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, transfer_nanoseconds, staleness, behind)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Rule, name, momentum, nesterov, weight_decay, beta1, beta2, eps)
 }  // namespace paceline::wire
 namespace paceline::roles {
 // Without the numbers.
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, samples_set_aside,
                                                 settled, seed, dataset_size, local_steps, inputs,
-                                                start, tensors, rules, scalars)
+                                                start, tensors, rules, scalars, policy,
+                                                policy_state)
 }  // namespace paceline::roles
 
 namespace paceline::node {
@@ -313,7 +315,8 @@ bool is_sound(const roles::Checkpoint& checkpoint) {
   }
   return checkpoint.samples <= settled && checkpoint.samples_set_aside <= settled &&
          checkpoint.samples + checkpoint.samples_set_aside == settled &&
-         checkpoint.dataset_size > 0 && checkpoint.local_steps > 0;
+         checkpoint.dataset_size > 0 && checkpoint.local_steps > 0 &&
+         checkpoint.policy_state.staleness >= 0 && checkpoint.policy_state.behind >= 0;
 }
 
 // The file NAME.json.

@@ -194,6 +194,8 @@ void each_key(C& config, const Visit& visit) {
         cluster.replicas);
   visit(Key{"cluster.transport", "unix (sockets on one host) or tcp."}, cluster.transport);
   visit(Key{"cluster.tls", "With tcp: TLS, by the run's secret."}, cluster.tls);
+  visit(Key{"cluster.journal", "Each server writes down which pushes it holds, applies and drops."},
+        cluster.journal);
   visit(Key{"cluster.listen", "With tcp: address and port. Port 0: any free one."}, cluster.listen);
   visit(Key{"cluster.batch_sizes",
             "For unequal workers: the batch size of each, instead of `train.batch_size`.",
@@ -220,6 +222,11 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"cluster.server_timeout",
             "Seconds that a run waits for a server, or a process for the coordinator.", kSeconds},
         cluster.server_timeout);
+  visit(Key{"cluster.minority_timeout",
+            "Seconds that the first machine waits if it has lost half or more of three or more "
+            "machines at once. Then it trains on. 0: it does not wait.",
+            {0, 1e6}},
+        cluster.minority_timeout);
   visit(Key{"cluster.restarts",
             "How often in a row a worker that crashes is started again, after growing pauses. One "
             "that was killed from outside is started more often. 0: never.",

@@ -96,6 +96,7 @@ struct Config {
     std::uint32_t replicas = 0;  // of each server
     Transport transport = Transport::Unix;
     bool tls = false;
+    bool journal = false;
     std::string listen = "127.0.0.1:0";
     std::vector<std::uint64_t> batch_sizes;  // [workers], or empty: train.batch_size for all
     std::vector<double> step_floor_ms;       // [workers], or empty: none
@@ -104,6 +105,7 @@ struct Config {
     double lost_after = 15;
     double give_up_after = 60;
     double server_timeout = 300;
+    double minority_timeout = 43200;
     std::uint32_t restarts = 5;  // of a worker that crashes, in a row
     bool operator==(const Cluster&) const = default;
   } cluster;

@@ -173,6 +173,13 @@ void Driver::carry_out(roles::MakeInitial&& initial) {
 
 void Driver::carry_out(roles::Log&& log) { effects_.log(log.level, log.text); }
 
+// The recorder has the others. A journal is written before anybody hears of what it says.
+void Driver::carry_out(roles::Record&& record) {
+  if (effects_.journal == nullptr) return;
+  effects_.journal->append(record.line);
+  effects_.journal->flush();
+}
+
 void Driver::carry_out(roles::ReadOptimizer&& read) {
   compute_->submit(
       [this, job = std::move(read)] { post(roles::carry_out(job, *effects_.source)); });

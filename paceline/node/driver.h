@@ -25,6 +25,7 @@ struct Effects {
   Payload optimizer;                        // the same: OptimizerStart::vectors
   roles::Evaluation* evaluation = nullptr;  // an evaluator's
   Recorder* recorder = nullptr;             // the coordinator's
+  LineFile* journal = nullptr;              // a server's
   std::function<void(roles::Level, const std::string&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const roles::Save&)> save;
@@ -80,7 +81,7 @@ class Driver {
   void carry_out(roles::Measure&& measure);
   void carry_out(roles::MakeInitial&& initial);
   void carry_out(roles::Log&& log);
-  void carry_out(roles::Record&&) {}  // the recorder has it
+  void carry_out(roles::Record&& record);
   void carry_out(roles::ReadOptimizer&& read);
   void carry_out(roles::WriteOptimizer&& write);
   void carry_out(roles::Save&& save);

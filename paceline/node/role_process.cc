@@ -203,12 +203,20 @@ struct Watched {
 };
 
 Result<int> serve(RunProcess& process) {
+  constexpr std::uint64_t kJournalMost = 256U << 20U;  // bytes
+  const std::uint64_t life = draw_life();
+  std::optional<LineFile> journal;
+  if (process.config().cluster.journal) {
+    journal.emplace(process.folder().journal(process.self().index, life).string(), kJournalMost,
+                    LineFile::Full::KeepFirst);
+  }
   const auto make_driver = [&] {
-    return process.make_driver({.replicated = [&](bool is_replicated) {
-      process.say({.is_replicated = is_replicated});
-      process.log(roles::Level::Info, is_replicated ? "its replica has all that it has"
-                                                    : "nobody could take its place now");
-    }});
+    return process.make_driver(
+        {.journal = journal ? &*journal : nullptr, .replicated = [&](bool is_replicated) {
+           process.say({.is_replicated = is_replicated});
+           process.log(roles::Level::Info, is_replicated ? "its replica has all that it has"
+                                                         : "nobody could take its place now");
+         }});
   };
   if (auto made = make_driver(); !made) return fail(made.error());
   const std::string& follows = process.job().follows;
@@ -217,9 +225,10 @@ Result<int> serve(RunProcess& process) {
   roles::ReplicatedServer server({.index = process.self().index,
                                   .coordinator = process.job().coordinator,
                                   .address = *address,
-                                  .life = draw_life(),
+                                  .life = life,
                                   .codes = process.codes(),
-                                  .give_up = process.give_up()},
+                                  .give_up = process.give_up(),
+                                  .keeps_journal = journal.has_value()},
                                  process.pool(), follows);
   const roles::Stop stop = process.run(server);
   if (follows.empty() || server.follows()) return process.end(stop);

@@ -28,6 +28,11 @@ struct RunFolder {
   std::filesystem::path kept() const { return path / "kept"; }
   std::filesystem::path gate() const { return path / "gate"; }  // while it runs: net::GateKey
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
+  // Of one process that has held this shard, as its server or as a replica.
+  std::filesystem::path journal(std::uint32_t shard, std::uint64_t life) const {
+    return path / "logs" /
+           ("journal-" + std::to_string(shard) + "-" + std::to_string(life) + ".jsonl");
+  }
 };
 
 // Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and

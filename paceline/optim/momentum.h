@@ -58,6 +58,10 @@ inline constexpr double kBackdating = 3;
 class MeanStaleness {
  public:
   static constexpr std::uint64_t kMeanPushes = 100;
+  MeanStaleness() = default;
+  // After so many pushes with that mean.
+  MeanStaleness(double mean, std::uint64_t pushes)
+      : mean_(mean), count_(pushes < kMeanPushes ? pushes : kMeanPushes) {}
   void note(double staleness) {
     count_ += count_ < kMeanPushes ? 1 : 0;
     mean_ += (staleness - mean_) / static_cast<double>(count_);

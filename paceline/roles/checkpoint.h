@@ -44,6 +44,10 @@ struct Checkpoint {
   std::uint64_t samples_set_aside = 0;
   std::vector<wire::Range> settled;  // positions of the run's stream: applied or set aside
   std::uint64_t local_steps = 1;
+  std::string policy;  // SyncPolicy::spec(); empty: not known
+  wire::PolicyState policy_state;
+
+  wire::Standing standing() const { return {samples, samples_set_aside, settled, policy_state}; }
 };
 
 // Can a run with this model and training set go on from there? The error names the difference.

@@ -18,7 +18,7 @@ constexpr std::uint64_t kReadsAheadMost = 1U << 20U;
 constexpr std::uint64_t kLocalStepsMost = 1'000'000;
 constexpr std::uint64_t kFirstGuess = 8;  // local steps of scripts, before anything is measured
 constexpr Duration kForOthers = std::chrono::seconds(10);
-constexpr Duration kRejoin = std::chrono::seconds(1);  // workers, a new coordinator
+constexpr Duration kRejoin = std::chrono::milliseconds(1500);  // workers, a new coordinator
 constexpr std::uint32_t kRefusalsMost = 2;  // of what one worker is sent, without a push between
 
 std::shared_ptr<const CodePlan> plan_of(const CoordinatorOptions& options) {
@@ -176,6 +176,7 @@ void Coordinator::on(const PeerUp& up) {
 void Coordinator::on(const PeerDown& down) {
   roster_.disconnected(down.node, now_);
   if (is_worker(down.node)) {
+    left_.joins.erase(WorkerId{down.node.index});
     if (workers_[down.node.index].leaves_since) return;
     leave(WorkerId{down.node.index}, failure_of(down.node, "connection", down.why));
     if (!down.refused || ++workers_[down.node.index].refusals < kRefusalsMost) return;
@@ -198,6 +199,7 @@ void Coordinator::on(const ProcessDied& died) {
   if (is_worker(died.node)) {
     const WorkerId worker{died.node.index};
     if (!died.returns) roster_.ended(worker);
+    left_.workers.erase(worker);
     if (workers_[worker.value].leaves_since) {
       leave(worker, std::nullopt, true);
     } else if (roster_.is_in(worker)) {
@@ -245,6 +247,8 @@ void Coordinator::take(NodeId from, const wire::Register& message) {
   configure(from.index);
   resend(from.index, log_.missing(from.index, now_));
   if (is_new) welcome_all();
+  if (!roster_.all_registered()) return;
+  for (const auto& [worker, join] : std::exchange(left_.joins, {})) take(worker_node(worker), join);
 }
 
 void Coordinator::take(NodeId from, const wire::Join& join) {
@@ -254,6 +258,11 @@ void Coordinator::take(NodeId from, const wire::Join& join) {
   if (join.life == 0 || (!is_worker(from) && from != kEvaluator)) return;
   const bool is_over = state_ == State::Saving || state_ == State::Measuring;
   if (is_over && is_worker(from)) return;  // it is told when the model is saved
+  if (is_worker(from) && is_taking_over() && !roster_.all_registered()) {
+    wire::Join& waiting = left_.joins[WorkerId{from.index}];
+    if (join.life != waiting.life || join.attempt > waiting.attempt) waiting = join;
+    return;
+  }
   const bool is_first = roster_.tensors().empty();
   // The run's model and data are those of its first host. It asks again.
   const bool is_far = is_worker(from) && roster_.is_far(WorkerId{from.index});
@@ -298,11 +307,17 @@ void Coordinator::take(NodeId from, const wire::Join& join) {
     // A script that has only lost its coordinator has a newer optimizer than the checkpoint.
     const bool is_newer = join.has_trained && options_.saved_optimizer;
     if (is_newer) workers_[worker.value].knows_optimizer = incarnation;
-    log(Level::Info, cat(to_string(from), " is in (life ", incarnation, ")"));
+    const bool goes_on = keep_life(worker, join.underway);
+    log(Level::Info, cat(to_string(from), " is in (life ", roster_.incarnation(worker), ")",
+                         goes_on ? ", and goes on with its steps" : ""));
   }
-  if (is_first) return welcome_all();
-  roster_.choose_initialiser();
-  welcome(from);
+  if (is_first) {
+    welcome_all();
+  } else {
+    roster_.choose_initialiser();
+    welcome(from);
+  }
+  if (is_taking_over()) start_if_ready();
 }
 
 // A script may say how it wants to train. Nobody has been told anything yet.
@@ -370,6 +385,7 @@ void Coordinator::take(NodeId from, const wire::Ready& ready) {
   const WorkerId worker{from.index};
   if (roster_.is_ready(worker)) return;
   roster_.ready(worker);
+  left_.workers.erase(worker);
   if (state_ == State::Starting) return start_if_ready();
   if (state_ != State::Training) return;
   if (workers_[worker.value].place == Place::Away) --away_;
@@ -381,6 +397,7 @@ void Coordinator::take(NodeId from, const wire::Ask& ask) {
   if (!is_current(from, ask.incarnation)) return;
   WorkerState& worker = workers_[from.index];
   if (!roster_.is_ready(WorkerId{from.index})) return take(from, wire::Ready{ask.incarnation});
+  if (state_ == State::Starting) return;
   const WorkerId id{from.index};
   if (has_streams() && (worker.place == Place::Released || worker.next)) {
     note_local_steps(id, ask.step, ask.local_steps, ask.samples, {});
@@ -403,6 +420,7 @@ void Coordinator::take(NodeId from, const wire::Ask& ask) {
 
 void Coordinator::start_if_ready() {
   if (state_ != State::Starting || !roster_.all_initialised()) return;
+  if (!left_.workers.empty() && now_ - waits_since_ < kRejoin) return;  // their steps may count
   const std::uint32_t ready = roster_.ready_count();
   const bool enough = options_.start_workers != 0 && ready >= options_.start_workers;
   if (enough || (roster_.awaited_count() == 0 && ready > 0)) start();
@@ -418,7 +436,8 @@ void Coordinator::start() {
   if (options_.term == 0) stats_.started = stats_.last_applied = now_;
   const bool has_new_servers = log_.last() == 0;  // they have carried out nothing
   (has_new_servers ? stats_.again.server : stats_.again.coordinator) +=
-      left_.leased + std::max(left_.samples, stats_.samples) - stats_.samples;
+      left_.leased - std::min(left_.leased, ledger_.leased_count()) +
+      std::max(left_.samples, stats_.samples) - stats_.samples;
   recorded_ = now_;
   stuck_since_ = now_;
   if (options_.samples == 0 && ledger_.samples() == 0) extend_ledger();
@@ -436,8 +455,12 @@ void Coordinator::start() {
     if (roster_.is_ready(WorkerId{w})) workers_[w].place = Place::Held;
   }
   window_ = {.since = now_};
+  plan_kept_samples();
+  if (resumed_) feed(sync::Resumed{*std::exchange(resumed_, std::nullopt)});
   if (adapts_local_steps()) feed(sync::Planned{local_steps_});
-  if (stops_later_) return begin_end(stops_later_->exit_code, stops_later_->why);
+  const std::optional<StopRequested> stop = stops_later_;
+  const bool has_kept_steps = has_local_steps() && ledger_.leased_count() > 0;
+  if (stop && !has_kept_steps) return begin_end(stop->exit_code, stop->why);
   if (options_.stop_at_target && stats_.target_reached) {  // with the coordinator before
     return begin_end(0, "the target accuracy is reached");
   }
@@ -445,6 +468,8 @@ void Coordinator::start() {
   for (std::uint32_t w = 0; w < workers_.size(); ++w) {
     if (workers_[w].place == Place::Held) feed(sync::Joined{WorkerId{w}});
   }
+  count_postponed();
+  if (stop && state_ == State::Training) begin_last_merge(*stop);
 }
 
 void Coordinator::watch_the_start() {
@@ -463,7 +488,7 @@ void Coordinator::watch_the_start() {
   const bool is_first = options_.term == 0;
   const Duration rejoin = has_local_steps() ? kRejoin : options_.silence;
   if (waited < (is_first ? options_.start_deadline : rejoin)) return;
-  if (!roster_.all_initialised() || roster_.ready_count() == 0) {
+  if (!roster_.all_initialised() || (roster_.ready_count() == 0 && !stops_later_)) {
     if (waited < options_.start_deadline) return;
     return end(4, cat("not all were there after ", seconds_text(options_.start_deadline), ": ",
                       roster_.missing(), " missing; see logs/ of the run"));
@@ -479,7 +504,21 @@ void Coordinator::watch_the_start() {
 
 // ---- the end, and messages ----
 
+void Coordinator::on(const Minority& minority) {
+  const bool was_minority = std::exchange(is_minority_, minority.is_minority && !stops_later_);
+  if (!was_minority || is_minority_ || state_ != State::Training) return;
+  count_postponed();
+  for (std::uint32_t w = 0; w < workers_.size() && has_streams(); ++w) {
+    workers_[w].was_idle = true;
+    if (workers_[w].place != Place::Released && !workers_[w].next) continue;
+    lease_for_reading(WorkerId{w});
+    keep_busy(WorkerId{w});
+    send_samples(WorkerId{w});
+  }
+}
+
 void Coordinator::on(const StopRequested& stop) {
+  on(Minority{false});  // the last steps are saved too
   const bool is_saving = state_ == State::Saving || (state_ == State::Measuring && writing_ > 0);
   const bool is_merging = state_ == State::Training && last_merge_until_;
   const int first = is_saving ? end_code_ : is_merging ? stops_later_->exit_code : 0;

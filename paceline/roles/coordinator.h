@@ -171,7 +171,10 @@ class Coordinator {
     std::optional<Time> leaves_since;  // it has said goodbye, and its last push is on the servers
     std::optional<Time> named_silent;  // to the user, last
     std::string problem;               // why its last push stands for no samples
-    std::uint32_t refusals = 0;        // links that broke on what was sent, since its last push
+    // The first push that counts of a life which an earlier coordinator began. Incarnation 0: none.
+    PushId kept;
+    bool goes_on = false;        // it computes that push, and the policy has not released it yet
+    std::uint32_t refusals = 0;  // links that broke on what was sent, since its last push
   };
 
   // coordinator.cc, coordinator_leave.cc: who comes and goes
@@ -185,6 +188,7 @@ class Coordinator {
   void on(const StopRequested& stop);
   void on(const Saved& saved);
   void on(const SaveNow&);
+  void on(const Minority& minority);
   template <typename Other>
   void on(const Other&) {}  // not for a coordinator
 
@@ -240,10 +244,19 @@ class Coordinator {
 
   // coordinator_takeover.cc: after another coordinator
   void begin_after_another(RunStats before);
+  bool is_taking_over() const { return options_.term > 0 && !left_.servers.empty(); }
+  const wire::Register& furthest_server() const;
+  void read_the_servers();
+  bool keep_life(WorkerId worker, const wire::Underway& underway);
+  void end_kept_life(WorkerId worker);
+  bool is_kept(const PushId& push) const;
+  void plan_kept_samples();
   bool take_over();
   void drop_stray(const PushId& push);
 
   // coordinator_decide.cc: the life of a push
+  void count(std::uint32_t server, const wire::Held& held);
+  void count_postponed();
   void feed(decltype(sync::Event::what) what);
   void carry_out(const sync::Event& event, const sync::Decision& decision);
   void apply(const sync::Apply& apply, wire::Decide& decide);
@@ -280,6 +293,7 @@ class Coordinator {
   std::uint64_t sample_count(WorkerId worker) const;
   std::uint64_t steps_in(WorkerId worker, std::uint64_t after) const;
   void lease_samples(WorkerId worker, std::uint64_t count);
+  void lease_for_reading(WorkerId worker);
   void begin_local_steps(WorkerId worker);
   void lease_ahead(WorkerId worker);
   void send_samples(WorkerId worker);
@@ -314,8 +328,9 @@ class Coordinator {
   void begin_checkpoint(wire::Decide& decide);
   void save_if_collected();
   void save_the_model(Checkpoint checkpoint);
+  wire::PolicyState policy_state() const;
   void go_on_from_checkpoint();
-  void ledger_go_on_from(const std::vector<wire::Range>& settled, std::uint64_t set_aside);
+  void go_on_from(const wire::Standing& standing, bool with_policy);
   void give_back(std::uint32_t server, const wire::Configure& configure);
 
   // coordinator_finish.cc: the end, and what is said of the run
@@ -377,7 +392,13 @@ class Coordinator {
     std::set<PushId> pushes;                          // held, and never to be applied
     std::uint64_t samples = 0;                        // applied, as it said last
     std::uint64_t leased = 0;                         // as it said last
+    std::set<WorkerId> workers;                       // that were in, and are not back yet
+    std::map<WorkerId, wire::Join> joins;             // answered once all servers are there
+    bool is_read = false;                             // where the servers stand
   } left_;
+  std::optional<sync::State> resumed_;  // of the policy, which has not been told yet
+  bool is_minority_ = false;
+  std::map<std::pair<PushId, std::uint32_t>, wire::Held> postponed_;  // by push and server
   Time nobody_since_{};
   Time reminded_{};
   Time ticked_{};

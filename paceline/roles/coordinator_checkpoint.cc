@@ -4,6 +4,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/roles/coordinator.h"
+#include "paceline/sync/limits.h"
 
 // Checkpoints. One is the state after a numbered decision: each server sends its part as soon as it
 // has carried that one out, while the others train on. A run that goes on from a checkpoint gives
@@ -29,6 +30,12 @@ bool Coordinator::is_checkpoint_due() const {
   return is_time || (samples > 0 && stats_.samples - checkpointed_.samples >= samples);
 }
 
+wire::PolicyState Coordinator::policy_state() const {
+  const sync::State state = resumed_.value_or(policy_->state());
+  return {state.superstep, static_cast<std::uint64_t>(state.transfer.count()), staleness_.value(),
+          behind_.value()};
+}
+
 // The state after all that `decide` does.
 void Coordinator::begin_checkpoint(wire::Decide& decide) {
   const std::uint64_t number = ++checkpoint_number_;
@@ -44,7 +51,9 @@ void Coordinator::begin_checkpoint(wire::Decide& decide) {
                             .samples = stats_.samples,
                             .samples_set_aside = stats_.samples_set_aside,
                             .settled = ledger_.settled(),
-                            .local_steps = local_steps_};
+                            .local_steps = local_steps_,
+                            .policy = policy_->spec(),
+                            .policy_state = policy_state()};
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     collected_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
   }
@@ -162,16 +171,24 @@ void Coordinator::go_on_from_checkpoint() {
   const auto checkpoint = std::exchange(options_.resume, nullptr);
   given_.clear();
   if (!checkpoint) return;
-  ledger_go_on_from(checkpoint->settled, checkpoint->samples_set_aside);
+  go_on_from(checkpoint->standing(),
+             checkpoint->policy.empty() || checkpoint->policy == policy_->spec());
   log(Level::Info, cat("it goes on after ", checkpoint->samples, " samples"));
 }
 
-void Coordinator::ledger_go_on_from(const std::vector<wire::Range>& settled,
-                                    std::uint64_t set_aside) {
+// with_policy: it is the same one as then.
+void Coordinator::go_on_from(const wire::Standing& standing, bool with_policy) {
+  const std::vector<wire::Range>& settled = standing.settled;
   const std::uint64_t end = settled.empty() ? 0 : settled.back().begin + settled.back().count;
   while (options_.samples == 0 && ledger_.samples() < end) extend_ledger();
-  ledger_.go_on_from(settled, set_aside);
+  ledger_.go_on_from(settled, standing.samples_set_aside);
   if (options_.samples == 0 && ledger_.is_done()) extend_ledger();
+  if (!with_policy) return;
+  const wire::PolicyState& state = standing.policy;
+  const auto longest = static_cast<std::uint64_t>(sync::kMaxInterval.count());
+  resumed_ = {state.superstep, Duration{std::min(state.transfer_nanoseconds, longest)}};
+  staleness_ = {state.staleness, stats_.version};
+  behind_ = {state.behind, stats_.version};
 }
 
 // Once on each link, and again if it was lost.
@@ -188,7 +205,8 @@ void Coordinator::give_back(std::uint32_t server, const wire::Configure& configu
     log(Level::Warning, "the optimizer is another one than in the checkpoint, and starts afresh");
   }
   send(server_node(server),
-       wire::Initialise{checkpoint.version, has_state ? checkpoint.scalars : std::vector<float>()},
+       wire::Initialise{checkpoint.version, has_state ? checkpoint.scalars : std::vector<float>(),
+                        checkpoint.standing()},
        part);
 }
 

@@ -21,11 +21,23 @@ void Coordinator::take(NodeId from, const wire::Held& message) {
   if (state_ == State::Rehearsing && message.push.worker.value < workers_.size()) {
     return rehearsed(message, from.index);
   }
+  count(from.index, message);
+}
+
+void Coordinator::count_postponed() {
+  for (const auto& [key, held] : std::exchange(postponed_, {})) count(key.second, held);
+}
+
+void Coordinator::count(std::uint32_t server, const wire::Held& message) {
   Pending* const pending = pending_of(message.push);
   if (pending == nullptr) drop_stray(message.push);
+  const bool is_early =
+      is_taking_over() || (pending && workers_[message.push.worker.value].goes_on);
+  if (is_early || (pending && is_minority_))
+    return void(postponed_[{message.push, server}] = message);
   if (state_ != State::Training) return;
   if (pending == nullptr || pending->complete) return;  // decided, or counted already
-  pending->held.insert(from.index);
+  pending->held.insert(server);
   pending->samples =
       has_streams() ? message.samples : std::min(message.samples, pending->batch.count);
   if (!pending->held.has_all()) return;
@@ -130,9 +142,8 @@ void Coordinator::carry_out(const sync::Event& event, const sync::Decision& deci
   if (undecided_ == 0) ledger_.begin_superstep();  // nobody owes a push: a barrier
   std::vector<WorkerId> released;
   for (const WorkerId worker : decision.release) {
-    const std::size_t before = decide.recipients.size();
     release(worker, decide);
-    if (decide.recipients.size() != before) released.push_back(worker);
+    if (workers_[worker.value].place == Place::Released) released.push_back(worker);
   }
   if (!decision.apply.empty()) evaluate_if_due(decide);
   if (!decision.apply.empty() && is_checkpoint_due()) begin_checkpoint(decide);
@@ -355,6 +366,14 @@ void Coordinator::release(WorkerId id, wire::Decide& decide) {
   WorkerState& worker = workers_[id.value];
   PACELINE_CHECK(worker.place == Place::Held, "a policy releases a worker that it holds");
   WorkerStats& stats = stats_.workers[id.value];
+  if (std::exchange(worker.goes_on, false)) {  // it has its samples and its parameters
+    worker.place = Place::Released;
+    stats.state = WorkerStats::State::Computing;
+    if (!has_streams()) return;
+    lease_for_reading(id);
+    keep_busy(id);
+    return;
+  }
   std::optional<Batch> batch;
   if (last_merge_until_ && !(worker.next && has_unpushed_steps(id))) {
     take_back_samples(id);
@@ -457,9 +476,10 @@ void Coordinator::take(NodeId from, const wire::Evaluated& evaluated) {
 // ---- numbered decisions ----
 
 void Coordinator::issue(wire::Decide decide) {
-  if (decide.updates.empty() && decide.drop.empty() && decide.recipients.empty()) return;
+  const bool is_empty = decide.updates.empty() && decide.drop.empty() && decide.recipients.empty();
+  if (is_empty && !is_taking_over()) return;  // else it tells the servers that they are led
   decide.done = log_.done();
-  decide.standing = {stats_.samples, stats_.samples_set_aside, ledger_.settled()};
+  decide.standing = {stats_.samples, stats_.samples_set_aside, ledger_.settled(), policy_state()};
   const wire::Decide& numbered = log_.add(std::move(decide), now_);
   for (std::uint32_t s = 0; s < options_.servers; ++s) send(server_node(s), numbered);
   for (const wire::Recipient& each : numbered.recipients) {

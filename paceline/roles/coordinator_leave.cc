@@ -29,13 +29,14 @@ void Coordinator::depart(WorkerId id, bool for_good, bool died) {
   worker.waits_since.reset();
   stats_.workers[id.value].state = WorkerStats::State::Out;
   if (roster_.count() > 0) losses_.forget(id);
+  if (is_taking_over()) end_kept_life(id);
   if (state_ != State::Training) return;
   wire::Decide decide;
   const std::uint64_t leased = ledger_.leased_count();
   const std::uint64_t has = sample_count(id);
   const bool is_in_a_batch = died && (place == Place::Released || worker.next);
   const std::uint64_t begun = std::min(has, worker.used + (is_in_a_batch ? batch_size_of(id) : 0));
-  if (place == Place::Released) {
+  if (std::exchange(worker.goes_on, false) || place == Place::Released) {
     if (!code_ && has_begun) ++stats_.leases_lost;
     drop({id, worker.lease.incarnation, worker.lease.step}, decide);
   }

@@ -51,6 +51,15 @@ void Coordinator::lease_samples(WorkerId id, std::uint64_t count) {
   }
 }
 
+// After a time in which it could get none. A script that reads ahead waits for more as long as it
+// hears that some are free.
+void Coordinator::lease_for_reading(WorkerId id) {
+  const WorkerState& worker = workers_[id.value];
+  const std::uint64_t size = batch_size_of(id);
+  if (worker.reads_ahead == 0) return;
+  lease_samples(id, std::max(worker.used + size, worker.lease.local_steps * size));
+}
+
 // It is released, and has samples.
 void Coordinator::begin_local_steps(WorkerId id) {
   WorkerState& worker = workers_[id.value];
@@ -193,6 +202,7 @@ bool Coordinator::keep_busy(WorkerId id) {
   WorkerState& worker = workers_[id.value];
   const bool is_in = worker.place == Place::Released || worker.next;
   const wire::Lease& lease = worker.next ? *worker.next : worker.lease;
+  if (state_ == State::Starting || is_minority_) return false;
   if (!is_in || !policy_->calls() || lease.local_steps != 0) return false;
   if (worker.next && is_far_ahead()) return false;
   const Duration step = stats_.workers[id.value].compute;

@@ -7,9 +7,23 @@
 #include "paceline/roles/coordinator.h"
 
 // A coordinator that comes after another one. It reads from the servers which decisions they have
-// carried out, and how far the run's samples are. The workers join anew, and steps that were under
-// way are computed again.
+// carried out, and how far the run's samples are. The workers say what they compute, and go on with
+// it unless it was decided or given to another. Those that come late begin a new life.
 namespace paceline::roles {
+
+namespace {
+
+// Whatever a peer sends: one step, or with local steps two that follow each other in one life.
+bool is_sound(const wire::Underway& underway) {
+  const std::vector<wire::Lease>& steps = underway.steps;
+  if (steps.size() == 1) {
+    return underway.is_local || (steps[0].merge_after == 0 && underway.samples.size() == 1);
+  }
+  return steps.size() == 2 && underway.is_local && steps[1].incarnation == steps[0].incarnation &&
+         steps[1].step == steps[0].step + 1;
+}
+
+}  // namespace
 
 // What was said of the run stays; where it stands is yet to be seen.
 void Coordinator::begin_after_another(RunStats before) {
@@ -21,7 +35,10 @@ void Coordinator::begin_after_another(RunStats before) {
   stats_.version = stats_.samples = stats_.samples_set_aside = 0;
   stats_.server_silence.clear();
   stats_.saved.reset();
-  for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
+  for (std::uint32_t w = 0; w < stats_.workers.size(); ++w) {
+    const auto state = std::exchange(stats_.workers[w].state, WorkerStats::State::Out);
+    if (state != WorkerStats::State::Out) left_.workers.insert(WorkerId{w});
+  }
   // Those of other hosts may come, or not.
   const auto workers = static_cast<std::uint32_t>(stats_.workers.size());
   if (workers > options_.workers) on(PlacesAdded{workers - options_.workers});
@@ -32,10 +49,113 @@ void Coordinator::take(NodeId from, const wire::Decide& decide) {
   if (is_server(from) && state_ == State::Starting) left_.decisions[decide.number] = decide;
 }
 
+const wire::Register& Coordinator::furthest_server() const {
+  return *std::ranges::max_element(left_.servers, {}, &wire::Register::decided);
+}
+
+// Once all of them are there, and a worker has said how long an epoch is.
+void Coordinator::read_the_servers() {
+  if (std::exchange(left_.is_read, true)) return;
+  const wire::Register& server = furthest_server();
+  stats_.version = server.version;
+  stats_.samples = server.standing.samples;
+  stats_.samples_set_aside = server.standing.samples_set_aside;
+  go_on_from(server.standing, true);
+}
+
+// ---- steps that were under way ----
+
+// False: the worker begins the new life that it was just given.
+bool Coordinator::keep_life(WorkerId id, const wire::Underway& underway) {
+  WorkerState& worker = workers_[id.value];
+  if (!is_taking_over() || !is_sound(underway) || worker.kept.incarnation != 0) return false;
+  const Incarnation life = underway.steps.front().incarnation;
+  const std::vector<wire::Given>& all = furthest_server().given;
+  const auto given = std::ranges::find_if(all, [&](const wire::Given& each) {
+    return each.recipient.node == worker_node(id) && each.recipient.incarnation == life;
+  });
+  if (given == all.end() || given->is_over || underway.is_local != has_streams()) return false;
+  // If its last push is decided, it may have begun the next step without the merged model.
+  const Step step = given->recipient.step + (given->is_decided ? 1 : 0);
+  const auto first = std::ranges::find(underway.steps, step, &wire::Lease::step);
+  if (first == underway.steps.end() || (given->is_decided && first->merge_after == 0)) return false;
+  read_the_servers();
+  const bool is_late = given->version < stats_.version && policy_->drops_late_pushes();
+  const std::vector<wire::Range> samples =
+      slice(underway.samples, first->used - underway.steps.front().used);
+  if (is_late || given->version > stats_.version || samples.empty()) return false;
+  const Batch batch{samples.front().begin, samples.front().count};
+  if (superstep_ ? batch != *superstep_ : !ledger_.lease_these(samples)) return false;
+  if (code_) superstep_ = batch;
+
+  roster_.keep(id, life);
+  roster_.ready(id);
+  left_.workers.erase(id);
+  worker.kept = {id, life, step};
+  worker.knows_optimizer = life;
+  worker.next_step = step;
+  worker.lease = *first;
+  if (has_streams()) {
+    for (const wire::Range& range : samples) worker.samples.push_back({range.begin, range.count});
+    worker.pushed = first->used;
+    worker.used = std::min(underway.used - std::min(underway.used, first->used), count_of(samples));
+  }
+  const auto next = given->is_decided ? first : first + 1;
+  if (next != underway.steps.end()) {
+    worker.next = *next;
+    worker.next->further.clear();
+  }
+  worker.lease.further.clear();
+  if (given->is_decided) return true;
+  worker.goes_on = true;
+  worker.pending.push_back({.push = worker.kept,
+                            .batch = has_streams() ? Batch{} : batch,
+                            .samples_then = stats_.samples,
+                            .version = given->version,
+                            .held = ServerSet(options_.servers)});
+  ++undecided_;
+  return true;
+}
+
+// It has left again before training went on.
+void Coordinator::end_kept_life(WorkerId id) {
+  WorkerState& worker = workers_[id.value];
+  if (!is_kept(worker.kept)) return;
+  wire::Decide unused;  // the first decision drops all that is left
+  drop(worker.kept, unused);
+  take_back_samples(id);
+  left_.pushes.insert(worker.kept);
+  worker.goes_on = false;
+  worker.kept.step = ~Step{0};
+}
+
+bool Coordinator::is_kept(const PushId& push) const {
+  if (push.worker.value >= workers_.size() || push.incarnation == 0) return false;
+  const PushId& kept = workers_[push.worker.value].kept;
+  return push.incarnation == kept.incarnation && push.step >= kept.step && kept.step != ~Step{0};
+}
+
+// Now it is known who takes part, and so how large a superstep is.
+void Coordinator::plan_kept_samples() {
+  if (ledger_.leased_count() == 0) return;
+  const Batch plan = ledger_.plan_with_the_leased(local_steps_ * whole_superstep());
+  const auto put_in = [&](Batch& batch) {
+    batch.planned = plan.planned;
+    batch.superstep = plan.superstep;
+  };
+  if (superstep_) put_in(*superstep_);
+  for (WorkerState& worker : workers_) {
+    std::ranges::for_each(worker.samples, put_in);
+    for (Pending& pending : worker.pending) put_in(pending.batch);
+  }
+}
+
+// ---- what does not go on ----
+
 // It belongs to a life of before, and no policy knows of it.
 void Coordinator::drop_stray(const PushId& push) {
   if (options_.term == 0 || push.incarnation > first_life(options_.term)) return;
-  if (!left_.pushes.insert(push).second || state_ != State::Training) return;
+  if (is_kept(push) || !left_.pushes.insert(push).second || state_ != State::Training) return;
   wire::Decide decide;
   decide.drop.push_back(push);
   issue(std::move(decide));
@@ -45,13 +165,13 @@ void Coordinator::drop_stray(const PushId& push) {
 bool Coordinator::take_over() {
   std::vector<std::uint64_t> done;
   for (const wire::Register& server : left_.servers) done.push_back(server.decided);
-  const auto most = std::ranges::max_element(left_.servers, {}, &wire::Register::decided);
-  if (most->decided == 0) {  // nothing has happened yet
+  const std::uint64_t most = furthest_server().decided;
+  if (most == 0 && (options_.resume || furthest_server().version == 0)) {  // nothing has happened
     left_ = {.samples = left_.samples, .leased = left_.leased};
     return true;
   }
   std::vector<wire::Decide> missing;
-  for (std::uint64_t number = std::ranges::min(done) + 1; number <= most->decided; ++number) {
+  for (std::uint64_t number = std::ranges::min(done) + 1; number <= most; ++number) {
     const auto found = left_.decisions.find(number);
     if (found == left_.decisions.end()) return false;
     missing.push_back(found->second);
@@ -64,21 +184,18 @@ bool Coordinator::take_over() {
       decided.insert(update.pushes.begin(), update.pushes.end());
     }
   }
-  log_.take_over(most->decided, done, std::move(missing), now_);
+  log_.take_over(most, done, std::move(missing), now_);
   for (std::uint32_t s = 0; s < options_.servers; ++s) resend(s, log_.missing(s, now_));
-  const wire::Standing& standing = most->standing;
-  stats_.version = most->version;
-  stats_.samples = standing.samples;
-  stats_.samples_set_aside = standing.samples_set_aside;
-  ledger_go_on_from(standing.settled, standing.samples_set_aside);
-  checkpoint_number_ = most->decided;
-  left_.servers.clear();
-  left_.decisions.clear();
-  log(Level::Info, cat("took the run over after ", standing.samples, " samples"));
+  read_the_servers();
+  checkpoint_number_ = most;
+  log(Level::Info, cat("took the run over after ", stats_.samples, " samples"));
+  std::erase_if(left_.pushes, [&](const PushId& push) { return is_kept(push); });
   wire::Decide decide;
   std::ranges::set_difference(left_.pushes, decided, std::back_inserter(decide.drop));
   left_.pushes.merge(decided);
   issue(std::move(decide));
+  left_.servers.clear();
+  left_.decisions.clear();
   return true;
 }
 

@@ -33,6 +33,7 @@ void Coordinator::on(const TimerFired& fired) {
   if (state_ == State::Training) watch_the_superstep();
   if (state_ == State::Starting) watch_the_start();
   if (state_ == State::Rehearsing) choose_if_rehearsed();
+  if (is_minority_ && checkpointed_.samples < stats_.samples) on(SaveNow{});
   save_if_collected();
   if (state_ == State::Measuring) finish_if_measured();
   if (state_ == State::Training && now_ - recorded_ >= options_.metrics_every) record_metrics();

@@ -101,6 +101,9 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
     out += ",\"event\":\"waited\"";
   } else if (const auto* planned = std::get_if<sync::Planned>(&event.what)) {
     append(out, ",\"event\":\"planned\",\"local_steps\":", planned->local_steps);
+  } else if (const auto* resumed = std::get_if<sync::Resumed>(&event.what)) {
+    append(out, ",\"event\":\"resumed\",\"superstep\":", resumed->state.superstep,
+           ",\"transfer\":", resumed->state.transfer.count());
   } else {
     out += ",\"event\":\"pushed\",\"push\":";
     write(out, std::get<sync::Pushed>(event.what).push);
@@ -151,6 +154,9 @@ Result<DecisionLine> parse_decision(std::string_view text) {
       line.event.what = sync::Waited{};
     } else if (event == "planned") {
       line.event.what = sync::Planned{whole<std::uint64_t>(json.at("local_steps"))};
+    } else if (event == "resumed") {
+      line.event.what = sync::Resumed{{whole<std::uint64_t>(json.at("superstep")),
+                                       Duration{whole<std::int64_t>(json.at("transfer"))}}};
     } else {
       return fail(Code::Corruption, "unknown event \"" + event + "\"");
     }

@@ -118,6 +118,12 @@ struct PlacesAdded {
   std::uint32_t workers = 0;
 };
 
+// To the coordinator: this host reaches half of the run's hosts at most, and the others may train
+// on without it. So it saves the model and applies nothing, until that is over.
+struct Minority {
+  bool is_minority = false;
+};
+
 // To a server's replica: the server is dead, go on in its place.
 struct TakeOver {};
 
@@ -131,7 +137,7 @@ struct StopRequested {
 
 using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
                            Measured, ProcessDied, PlacesAdded, StopRequested, MoreComputed,
-                           OptimizerRead, Saved, TakeOver, SaveNow>;
+                           OptimizerRead, Saved, TakeOver, SaveNow, Minority>;
 
 // ---- outputs ----
 
@@ -214,9 +220,9 @@ struct Log {
   std::string text;
 };
 
-// Coordinator: one line for a file of the run's folder.
+// Coordinator, or a server with a journal: one line for a file of the run's folder.
 struct Record {
-  enum class File : std::uint8_t { Decisions, Metrics };
+  enum class File : std::uint8_t { Decisions, Metrics, Journal };
   File file = File::Decisions;
   std::string line;  // JSON, without the end of line
 };

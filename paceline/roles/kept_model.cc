@@ -53,7 +53,8 @@ std::optional<Checkpoint> KeptModel::checkpoint() const {
                         .samples = standing.samples,
                         .samples_set_aside = standing.samples_set_aside,
                         .settled = standing.settled,
-                        .local_steps = kept_->milestone.local_steps};
+                        .local_steps = kept_->milestone.local_steps,
+                        .policy_state = standing.policy};
   for (std::size_t s = 0; s < kept_->parts.size(); ++s) {
     const wire::Shard& shard = kept_->welcome.shards[s];
     const auto packing =

@@ -7,6 +7,31 @@
 
 namespace paceline::roles {
 
+std::vector<wire::Range> ranges_of(const wire::Lease& lease) {
+  std::vector<wire::Range> ranges = lease.further;
+  if (lease.count > 0) ranges.insert(ranges.begin(), {lease.begin, lease.count});
+  return ranges;
+}
+
+std::uint64_t count_of(const std::vector<wire::Range>& ranges) {
+  std::uint64_t count = 0;
+  for (const wire::Range& range : ranges) count += range.count;
+  return count;
+}
+
+std::vector<wire::Range> slice(const std::vector<wire::Range>& ranges, std::uint64_t skip,
+                               std::uint64_t count) {
+  std::vector<wire::Range> part;
+  for (const wire::Range& range : ranges) {
+    const std::uint64_t skipped = std::min(skip, range.count);
+    const std::uint64_t taken = std::min(count, range.count - skipped);
+    skip -= skipped;
+    count -= taken;
+    if (taken > 0) part.push_back({range.begin + skipped, taken});
+  }
+  return part;
+}
+
 Ledger::Returned::const_iterator Ledger::returned_for(WorkerId worker, bool others) const {
   return std::ranges::find_if(
       returned_, [&](const auto& each) { return !others || each.second.failed != worker; });
@@ -120,6 +145,44 @@ void Ledger::go_on_from(const std::vector<wire::Range>& settled, std::uint64_t s
   set_aside_ = set_aside;
   applied_ -= set_aside;
   samples_ = std::max(samples_, next_);
+}
+
+// ---- after another coordinator ----
+
+bool Ledger::take_out(wire::Range range) {
+  const std::uint64_t end = range.begin + range.count;
+  if (end > samples_) return false;
+  if (end > next_) put_back({.begin = next_, .count = end - next_});
+  next_ = std::max(next_, end);
+  for (std::uint64_t at = range.begin; at < end;) {
+    auto found = returned_.upper_bound(at);
+    if (found == returned_.begin()) return false;
+    const Batch free = (--found)->second;
+    const std::uint64_t free_end = free.begin + free.count;
+    if (free_end <= at) return false;
+    returned_.erase(found);
+    returned_count_ -= free.count;
+    put_back({.begin = free.begin, .count = at - free.begin});
+    at = std::min(end, free_end);
+    put_back({.begin = at, .count = free_end - at});
+  }
+  leased_ += range.count;
+  return true;
+}
+
+bool Ledger::lease_these(const std::vector<wire::Range>& ranges) {
+  Ledger tried = *this;
+  if (!std::ranges::all_of(ranges, [&](wire::Range each) { return tried.take_out(each); })) {
+    return false;
+  }
+  *this = std::move(tried);
+  return true;
+}
+
+Batch Ledger::plan_with_the_leased(std::uint64_t whole) {
+  planned_ = std::min(whole, free_count() + leased_);
+  plan_left_ = planned_ - std::min(planned_, leased_);
+  return {.planned = planned_, .superstep = ++superstep_};
 }
 
 }  // namespace paceline::roles

@@ -20,6 +20,13 @@ struct Batch {
   bool operator==(const Batch&) const = default;
 };
 
+// The samples of a lease, in order.
+std::vector<wire::Range> ranges_of(const wire::Lease& lease);
+std::uint64_t count_of(const std::vector<wire::Range>& ranges);
+// At most `count` samples, after the first `skip`.
+std::vector<wire::Range> slice(const std::vector<wire::Range>& ranges, std::uint64_t skip,
+                               std::uint64_t count = ~std::uint64_t{0});
+
 // Which samples of the run's stream are where (promise 6). Each is free, leased, applied or set
 // aside.
 //
@@ -59,6 +66,11 @@ class Ledger {
   std::vector<wire::Range> settled() const;
   // Of a new ledger. set_aside: samples of these.
   void go_on_from(const std::vector<wire::Range>& settled, std::uint64_t set_aside);
+  // For workers that got their samples from an earlier coordinator. False: some are not free, and
+  // nothing has changed.
+  bool lease_these(const std::vector<wire::Range>& ranges);
+  // Begins a superstep that has all samples which are leased. Returns an empty batch of it.
+  Batch plan_with_the_leased(std::uint64_t whole);
 
   std::uint64_t samples() const { return samples_; }
   std::uint64_t applied_count() const { return applied_; }
@@ -69,6 +81,7 @@ class Ledger {
  private:
   using Returned = std::map<std::uint64_t, Batch>;  // by first position
   Returned::const_iterator returned_for(WorkerId worker, bool others) const;
+  bool take_out(wire::Range range);
   void end_lease(const Batch& batch);
   void put_back(const Batch& batch);
   void settle(std::uint64_t begin, std::uint64_t count);

@@ -93,6 +93,7 @@ struct HeldPush {
   Payload payload;
   std::vector<float> rates;  // as wire::Push
   std::uint64_t failed = 0;  // as wire::Push
+  Version version = 0;       // that its worker was released with
   Time reported{};           // when the server last told the coordinator of it
   Duration wait{};           // until the server tells it again; 0: it has not told it yet
 };
@@ -109,6 +110,7 @@ struct WorkerPushes {
   std::optional<PushId> last_come;          // the newest that arrived; it may arrive again
   std::optional<wire::Recipient> released;  // the step that the worker last got parameters for
   Version version = 0;                      // of these parameters
+  bool is_over = false;                     // as wire::Given
 
   HeldPush* find(const PushId& push);
   const HeldPush* find(const PushId& push) const;

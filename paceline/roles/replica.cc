@@ -152,7 +152,9 @@ void ReplicatedServer::follow(Time now, const Input& input, Outputs& outputs) {
   has_copy_ = has_copy_ || std::holds_alternative<wire::Copy>(received->message);
   if (!has_copy_) return;
   for (Output& output : server_.step(now, original)) {  // the server answers
-    if (std::holds_alternative<Stop>(output)) outputs.push_back(std::move(output));
+    const bool is_its_own =
+        std::holds_alternative<Stop>(output) || std::holds_alternative<Record>(output);
+    if (is_its_own) outputs.push_back(std::move(output));
   }
 }
 

@@ -91,6 +91,7 @@ class Roster {
 
   // ---- workers
   membership::Membership::Admission admit(WorkerId worker, const wire::Join& join, Time now);
+  void keep(WorkerId worker, Incarnation earlier) { members_.keep(worker, earlier); }
   bool leave(WorkerId worker);
   void ended(WorkerId worker);            // its process
   void add_workers(std::uint32_t count);  // that may come, or not

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include <nlohmann/json.hpp>
+
 #include "paceline/base/text.h"
 
 namespace paceline::roles {
@@ -128,7 +130,10 @@ void Server::take(NodeId from, const wire::Initialise& initialise, const Payload
       return;
     }
     std::ranges::copy(values.first(size), parameters_.begin());
-    if (is_checkpoint) version_ = initialise.version;
+    if (is_checkpoint) {
+      version_ = initialise.version;
+      first_standing_ = initialise.standing;
+    }
     initialised_ = true;
   }
   if (!is_checkpoint) send(from, wire::Initialised{});
@@ -147,6 +152,21 @@ void Server::forget(const PushId& push) {
   WorkerPushes& worker = workers_[push.worker];
   held_count_ -= std::erase_if(worker.held, [&](const HeldPush& h) { return h.push == push; });
   worker.last_decided = std::max(worker.last_decided.value_or(push), push);
+  worker.is_over = worker.is_over || (worker.released && push > push_of(*worker.released));
+}
+
+// In the journal, while they are held.
+void Server::note(std::string_view what, const std::vector<PushId>& pushes) {
+  if (!options_.keeps_journal || pushes.empty()) return;
+  std::uint64_t samples = 0;
+  nlohmann::ordered_json line;
+  for (const PushId& push : pushes) {
+    line[what].push_back({push.worker.value, push.incarnation, push.step});
+    if (const HeldPush* const held = find(push)) samples += held->samples;
+  }
+  line["samples"] = samples;
+  line["version"] = version_;
+  out_.emplace_back(Record{Record::File::Journal, line.dump()});
 }
 
 std::vector<HeldPush*> Server::held_in_order() {
@@ -176,8 +196,9 @@ void Server::take(NodeId from, const wire::Push& message, const Payload& payload
   }
   const std::uint64_t weight = message.weight > 0 ? message.weight : message.samples;
   worker->held.push_back({push, message.samples, message.samples > 0 ? weight : 0, payload,
-                          message.rates, message.failed});
+                          message.rates, message.failed, worker->version});
   ++held_count_;
+  if (options_.keeps_journal) note("held", {push});
   unreported_.push_back(push);
   follow();
 }
@@ -253,12 +274,14 @@ bool Server::carry_out(const wire::Decide& decide) {
     const bool is_sent = i + 1 == decide.updates.size() && !decide.recipients.empty();
     if (!apply(decide.updates[i], is_sent)) return false;
   }
+  note("dropped", decide.drop);
   for (const PushId& push : decide.drop) forget(push);
   for (const wire::Recipient& recipient : decide.recipients) {
     if (recipient.node.role == Role::Worker) {
       WorkerPushes& worker = workers_[{recipient.node.index}];
       worker.released = recipient;
       worker.version = version_;
+      worker.is_over = false;
     } else {
       recipients_[recipient.node] = recipient;
     }
@@ -277,11 +300,18 @@ void Server::introduce() {
 }
 
 wire::Register Server::registration() const {
-  return {.life = options_.life,
-          .address = options_.address,
-          .decided = decided_,
-          .version = version_,
-          .standing = last_.empty() ? wire::Standing() : last_.back().standing};
+  wire::Register server{.life = options_.life,
+                        .address = options_.address,
+                        .decided = decided_,
+                        .version = version_,
+                        .standing = last_.empty() ? first_standing_ : last_.back().standing};
+  workers_.for_each([&](const WorkerPushes& worker) {
+    if (!worker.released) return;
+    server.given.push_back({*worker.released, worker.version,
+                            worker.is_decided(push_of(*worker.released)), worker.is_over});
+  });
+  for (const auto& [node, recipient] : recipients_) server.given.push_back({recipient});
+  return server;
 }
 
 // Merges, moves and copies in one pass over memory, in blocks that stay in the cache. is_sent: the
@@ -317,6 +347,7 @@ bool Server::apply(const wire::Update& update, bool is_sent) {
     snapshot_ = copy;
     packed_ = nullptr;
   }
+  note("applied", update.pushes);
   for (const PushId& push : update.pushes) forget(push);
   return true;
 }
@@ -380,12 +411,6 @@ std::pair<wire::Copy, Payload> Server::copy() {
                   .configure = configure_,
                   .scalars = optimizer_->scalars(),
                   .last = {last_.begin(), last_.end()}};
-  workers_.for_each([&](const WorkerPushes& worker) {
-    if (!worker.released) return;
-    copy.given.push_back(
-        {*worker.released, worker.version, worker.is_decided(push_of(*worker.released))});
-  });
-  for (const auto& [node, recipient] : recipients_) copy.given.push_back({recipient});
   return {std::move(copy), parameters_and_state()};
 }
 
@@ -401,13 +426,14 @@ void Server::take(NodeId from, const wire::Copy& copy, const Payload& payload) {
   recipients_.clear();
   snapshot_ = packed_ = nullptr;
   take(kCoordinator, copy.configure);
-  take(kCoordinator, wire::Initialise{copy.server.version, copy.scalars}, payload);
+  take(kCoordinator, wire::Initialise{copy.server.version, copy.scalars, copy.server.standing},
+       payload);
   if (!initialised_) return fail(1, "the copy of its server does not fit together");
   options_.life = copy.server.life;
   options_.address = copy.server.address;
   decided_ = told_ = copy.server.decided;
   last_ = {copy.last.begin(), copy.last.end()};
-  for (const wire::Given& given : copy.given) {
+  for (const wire::Given& given : copy.server.given) {
     const wire::Recipient& recipient = given.recipient;
     if (recipient.node.role != Role::Worker) {
       recipients_[recipient.node] = recipient;
@@ -416,6 +442,7 @@ void Server::take(NodeId from, const wire::Copy& copy, const Payload& payload) {
     WorkerPushes& worker = workers_[{recipient.node.index}];
     worker.released = recipient;
     worker.version = given.version;
+    worker.is_over = given.is_over;
     if (given.is_decided) worker.last_decided = push_of(recipient);
   }
 }

@@ -8,6 +8,7 @@
 #include <set>
 #include <span>
 #include <string>
+#include <string_view>
 #include <utility>
 #include <vector>
 
@@ -27,6 +28,7 @@ struct ServerOptions {
   const CodeLibrary* codes = nullptr;  // outlives the server; null: a run with a code is refused
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);  // without the coordinator
+  bool keeps_journal = false;  // a Record for each push that it holds, applies or drops
 };
 
 // Owns a shard of the model and its optimizer state; keeps pushes until the coordinator has decided
@@ -89,6 +91,7 @@ class Server {
   void forget(const PushId& push);
   bool carry_out(const wire::Decide& decide);
   bool apply(const wire::Update& update, bool is_sent);
+  void note(std::string_view what, const std::vector<PushId>& pushes);
   void serve(const wire::Recipient& recipient);
   void give_checkpoint(Step number);
   Payload parameters_and_state();
@@ -122,6 +125,7 @@ class Server {
   std::uint64_t decided_ = 0;
   std::uint64_t told_ = 0;         // the coordinator, of decisions carried out
   std::deque<wire::Decide> last_;  // carried out here, and perhaps not yet by others
+  wire::Standing first_standing_;  // before the first decision
   std::uint64_t repeated_ = 0;
 
   WorkerTable<WorkerPushes> workers_;  // those that got parameters

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/roles/ledger.h"
 #include "paceline/roles/packing.h"
 #include "paceline/roles/shards.h"
 
@@ -58,7 +59,7 @@ void Worker::on(const Started&) {
 }
 
 void Worker::join() {
-  abandon();
+  is_welcome_ = false;
   ++attempt_;
   progressed();
   send_join();
@@ -69,7 +70,27 @@ void Worker::send_join() {
        wire::Join{options_.life, attempt_, options_.parameter_count, options_.dataset_size,
                   options_.tensors, options_.inputs, options_.reads_ahead, options_.untrained,
                   options_.rules, options_.policy, options_.local_steps, options_.start,
-                  options_.max_steps, options_.own_steps && pushed_.push.incarnation != 0});
+                  options_.max_steps, options_.own_steps && pushed_.push.incarnation != 0,
+                  underway()});
+}
+
+void Worker::do_without_coordinator() {
+  is_welcome_ = false;
+  if (begun_.empty()) return abandon();
+  std::erase_if(leases_, [&](const wire::Lease& lease) { return lease.step >= next_step_; });
+  keeps_.reset();
+}
+
+wire::Underway Worker::underway() const {
+  if (begun_.empty()) return {};
+  if (!maker_->makes_local_steps()) return {{begun_.back()}, ranges_of(begun_.back())};
+  if (used_ < samples_.used) return {};  // the run has taken its samples back
+  wire::Underway underway{begun_, stream_, std::max(computed_, samples_.used), true};
+  for (wire::Lease& step : underway.steps) {  // it may have been called since
+    const auto newest = std::ranges::find(leases_, step.step, &wire::Lease::step);
+    if (newest != leases_.end()) step.local_steps = newest->local_steps;
+  }
+  return underway;
 }
 
 // Forgets this life: nothing of it may reach the next one.
@@ -83,6 +104,9 @@ void Worker::abandon() {
   unpushed_ = 0;
   has_model_ = false;
   leases_.clear();
+  begun_.clear();
+  stream_.clear();
+  before_stream_ = computed_ = 0;
   maker_ = nullptr;
   is_wanted_ = false;
   done_.reset();
@@ -98,6 +122,7 @@ void Worker::abandon() {
 
 void Worker::take(NodeId from, const wire::Welcome& welcome) {
   if (from != kCoordinator || welcome.attempt != attempt_) return;
+  if (!std::exchange(is_welcome_, true) && welcome.incarnation != incarnation_) abandon();
   if (incarnation_ == 0) {
     incarnation_ = welcome.incarnation;
     options_.start = welcome.start;  // another coordinator may hear of it from this worker first
@@ -200,6 +225,7 @@ void Worker::take(NodeId from, const wire::Expelled& expelled) {
   if (expelled.incarnation == 0) return fail(4, expelled.why);
   if (expelled.incarnation != incarnation_) return;
   out_.emplace_back(Log{Level::Warning, cat("out of the run: ", expelled.why, "; joining again")});
+  abandon();
   join();
 }
 
@@ -207,6 +233,7 @@ void Worker::on(const PeerUp& up) {
   if (up.node == kCoordinator) {
     coordinator_up_ = true;
     coordinator_heard_ = now_;
+    do_without_coordinator();
     return join();
   }
   Server* server = server_of(up.node);
@@ -222,7 +249,7 @@ void Worker::on(const PeerDown& down) {
   if (down.node == kCoordinator) {
     coordinator_up_ = false;
     out_.emplace_back(Log{Level::Warning, cat("lost the coordinator: ", down.why)});
-    return abandon();  // the coordinator counts us out as soon as it notices, and it does at once
+    return do_without_coordinator();
   }
   if (Server* server = server_of(down.node); server != nullptr && server->up) {
     server->up = false;
@@ -264,7 +291,7 @@ void Worker::on(const TimerFired& fired) {
 }
 
 void Worker::ask_again() {
-  if (coordinator_up_ && incarnation_ == 0) return send_join();
+  if (coordinator_up_ && (incarnation_ == 0 || !is_welcome_)) send_join();
   if (incarnation_ == 0) return;
   for (std::uint32_t s = 0; s < servers_.size(); ++s) ask_again_from(s, false);
   ask_for_samples();
@@ -325,6 +352,11 @@ void Worker::leave_if_drained() {
 void Worker::leave(bool has_pushed) {
   const StopRequested stop = *std::exchange(leaving_, std::nullopt);
   if (stop.stays && !has_model_) return;  // it is still joining a coordinator
+  if (stop.stays && !is_welcome_) {       // the same, and it has no steps to go on with
+    abandon();
+    if (coordinator_up_) join();
+    return;
+  }
   if (coordinator_up_) send(kCoordinator, wire::Goodbye{has_pushed});
   if (stop.stays) return abandon();
   out_.emplace_back(Stop{stop.exit_code, stop.why});

@@ -44,6 +44,9 @@ struct WorkerOptions {
 // With local steps it computes several batches of a step, as many as the lease says. Each tick
 // repeats what is still unanswered, so any message may be lost.
 //
+// Without its coordinator it finishes the steps that it has begun, and begins no others. The next
+// Welcome says whether they count.
+//
 // Invariants:
 //   (1) at most one push is being made, at most one is unanswered;
 //   (2) a push is kept until every server has it or the run has moved past it. The parameters of
@@ -116,6 +119,10 @@ class Worker {
   }
   void join();
   void send_join();
+  void do_without_coordinator();
+  wire::Underway underway() const;
+  void note_samples(const wire::Lease& lease);
+  void note_begun(wire::Lease lease, std::uint64_t used);
   void abandon();
   bool settle(const wire::Welcome& welcome);
   void initialise();
@@ -156,6 +163,7 @@ class Worker {
   std::uint64_t attempt_ = 0;
   Incarnation incarnation_ = 0;  // 0: not in the run
   bool coordinator_up_ = false;
+  bool is_welcome_ = false;  // its last Join is answered
   Time coordinator_heard_{};
   std::vector<Server> servers_;
   std::shared_ptr<PushMaker> maker_;  // of this life
@@ -184,6 +192,12 @@ class Worker {
   Duration held_{};                       // how long the last step waited for the floor
   wire::Push pushed_;                     // the last push
   std::optional<std::uint64_t> keeps_;    // its optimizer's state is asked for, for that checkpoint
+
+  // For a coordinator that takes over, as wire::Underway has them.
+  std::vector<wire::Lease> begun_;
+  std::vector<wire::Range> stream_;  // with local steps
+  std::uint64_t before_stream_ = 0;  // samples of this life
+  std::uint64_t computed_ = 0;       // the same
 
   std::optional<Time> idle_since_;  // it has computed in this life, and has nothing to compute
   Duration waited_{};               // idle, since the last Progress

@@ -2,6 +2,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/roles/ledger.h"
 #include "paceline/roles/worker.h"
 
 // The life of a gradient: samples and parameters come, the step is computed, and pushed until every
@@ -35,9 +36,34 @@ void Worker::take(NodeId from, const wire::Lease& lease) {
     return old.step == lease.step || (is_over && !is_in_use);
   });
   leases_.insert(std::ranges::upper_bound(leases_, lease.step, {}, &wire::Lease::step), lease);
-  if (lease.used >= samples_.used) samples_ = lease;
+  if (lease.used >= samples_.used) note_samples(lease);
   progressed();
   go_on();
+}
+
+// Leases may overtake each other, so the longest knowledge of the stream stays.
+void Worker::note_samples(const wire::Lease& lease) {
+  samples_ = lease;
+  if (!maker_ || !maker_->makes_local_steps()) return;
+  const std::uint64_t known = before_stream_ + count_of(stream_);
+  if (lease.used > known) {  // the run has taken samples back of which this worker never heard
+    begun_.clear();
+    stream_.clear();
+    before_stream_ = lease.used;
+  }
+  for (const wire::Range& range : slice(ranges_of(lease), known - std::min(known, lease.used))) {
+    stream_.push_back(range);
+  }
+}
+
+// used: samples of this life before that step. The push of the one before may be undecided.
+void Worker::note_begun(wire::Lease lease, std::uint64_t used) {
+  lease.used = used;
+  if (begun_.size() == 2) begun_.erase(begun_.begin());
+  begun_.push_back(std::move(lease));
+  if (stream_.empty()) return;
+  stream_ = slice(stream_, begun_.front().used - before_stream_);
+  before_stream_ = begun_.front().used;
 }
 
 // A server sends the next parameters only when every server has dealt with the last push of this
@@ -98,6 +124,7 @@ std::optional<Compute> Worker::next_compute() {
     const wire::Range samples =
         is_local ? next_local_batch(size) : batch_at(lease, (next_step_ - lease.step) * size, size);
     if (samples.count == 0) break;
+    note_begun(lease, is_local ? used_ - samples.count : 0);
     Compute compute{.step = next_step_++,
                     .begin = samples.begin,
                     .count = samples.count,
@@ -200,6 +227,7 @@ void Worker::finish_batch() {
   progressed();
   if (!computed.problem.empty()) local_.is_cut_short = true;
   const LocalSteps local = local_;
+  computed_ = used_;
   const Duration took =
       computed.took > Duration{} ? std::max(computed.took, floor_ - began_) : now_ - began_;
   if (is_last_) push(computed);
@@ -286,7 +314,7 @@ void Worker::take(NodeId from, const wire::KeepOptimizer& keep) {
 
 void Worker::on(const OptimizerRead& read) {
   computing_ = false;
-  if (std::exchange(is_wanted_, false)) {
+  if (std::exchange(is_wanted_, false) && is_welcome_) {
     send(kCoordinator, wire::OptimizerState{incarnation_, read.number}, read.state);
   }
   go_on();
@@ -318,6 +346,7 @@ void Worker::take(NodeId from, const wire::PushMissing& missing) {
 
 void Worker::take(NodeId from, const wire::PushRefused& refused) {
   if (server_that_lacks(refused.push, from) == nullptr) return;
+  if (!is_welcome_) return;  // the run may have gone on without this life
   fail(1, cat(to_string(from), " refuses our gradient: ", refused.why));
 }
 
@@ -331,6 +360,7 @@ void Worker::take(NodeId from, const wire::Dropped& dropped) {
     return;
   }
   out_.emplace_back(Log{Level::Debug, cat("cancelled: step ", dropped.push.step)});
+  if (dropped.push.step + 1 >= next_step_) begun_.clear();
   if (dropped.push.step == next_step_) {  // it has not begun
     for (Server& server : servers_) server.parameters = nullptr;
     ++next_step_;
@@ -347,7 +377,7 @@ void Worker::take(NodeId from, const wire::Dropped& dropped) {
 
 // It waits for the next step, or for more samples of the step that it is in.
 void Worker::ask_for_samples() {
-  if (!is_idle()) return;
+  if (!is_idle() || !is_welcome_) return;
   if (!local_.is_open) return send(kCoordinator, wire::Ask{incarnation_, next_step_});
   send(kCoordinator, wire::Ask{incarnation_, next_step_ - 1, local_.made, used_});
 }

@@ -345,7 +345,7 @@ TEST_F(AskedWorkerTest, ALifeThatEndedTellsNothing) {
   begin(0);
   computed(0);
   ask(0, 0);
-  step(PeerDown{kCoordinator});
+  step(from(kCoordinator, wire::Expelled{1, "silence"}));
   EXPECT_THAT(told(0, 0, "no room"), IsEmpty());
   EXPECT_THAT(ask(0, 0), IsEmpty());
 }

@@ -92,8 +92,15 @@ class UpdateChecker {
   // Its replica has taken its place, and may be a decision behind.
   void replaced(std::uint32_t server) { decided_[server] = 0; }
   // Another coordinator leads the run. What the last one decided and no server has carried out
-  // never was, and who was computing begins again.
-  void taken_over() { is_new_coordinator_ = had_takeover_ = true; }
+  // never was, and who was computing begins again, unless it goes on.
+  void taken_over() {
+    is_new_coordinator_ = had_takeover_ = true;
+    going_on_.clear();
+  }
+  void goes_on(WorkerId worker, const wire::Underway& underway) { going_on_[worker] = underway; }
+  // A checkpoint of that version is written. The run may go back to it, with new servers.
+  void saved(Version version);
+  void rolled_back(Version version);
   std::string at_end(const roles::RunStats& stats, const std::vector<float>& parameters) const;
 
   const std::set<PushId>& dropped() const { return dropped_; }
@@ -109,7 +116,9 @@ class UpdateChecker {
     std::vector<Payload> gradient;       // [servers] as pushed
     std::vector<bool> arrived;           // [servers]
     bool is_told = false;                // the policy, of its push
-    bool is_applied = false;
+    Version applied_in = 0;              // the version that it made; 0: it is not applied
+    bool is_pushed = false;
+    bool is_void = false;  // the run has gone back to before it
     bool is_dropped = false;
   };
   struct Moment {  // after a decision
@@ -137,6 +146,8 @@ class UpdateChecker {
   std::string apply(const wire::Update& update);
   Moment now() const;
   void go_back_to(std::uint64_t decisions);
+  void go_back_to(const Moment& then);
+  std::string let_go_on(WorkerId worker, const wire::Underway& underway);
   std::string check_rate(const wire::Update& update) const;
   std::string decode(const wire::Update& update, std::vector<float>& mean);
   std::string check_sum(const wire::Update& update, std::vector<float>& mean);
@@ -164,7 +175,9 @@ class UpdateChecker {
   std::uint64_t pushes_ = 0;     // applied
   std::map<Version, std::vector<float>> versions_;
   std::vector<Moment> moments_;  // by decision number, from 0
+  std::map<Version, Moment> saved_;
   std::vector<wire::Decide> decides_;
+  std::map<WorkerId, wire::Underway> going_on_;
   std::map<PushId, Step> steps_;
   std::map<std::pair<WorkerId, Incarnation>, Life> lives_;
   std::vector<Place> places_;  // [samples of the run]

@@ -262,7 +262,7 @@ void Cluster::carry_out(Pid pid, roles::Output& output) {
   } else if (auto* record = std::get_if<roles::Record>(&output)) {
     carry_out(*record);
   } else if (auto* save = std::get_if<roles::Save>(&output)) {
-    carry_out(*save);
+    carry_out(pid, *save);
   } else if (auto* read = std::get_if<roles::ReadOptimizer>(&output)) {
     deliver(pid, roles::carry_out(*read, source_));
   } else if (auto* write = std::get_if<roles::WriteOptimizer>(&output)) {
@@ -419,7 +419,7 @@ void Cluster::carry_out(const roles::Record& record) {
   }
   const auto* left = std::get_if<sync::Left>(&line->event.what);
   if (left != nullptr && left->may_return) updates_->lost_a_worker();
-  if (sync_) fail(sync_->check(*line));
+  if (sync_ && !std::holds_alternative<sync::Resumed>(line->event.what)) fail(sync_->check(*line));
   const bool may_be_silent = std::holds_alternative<sync::Stepped>(line->event.what) ||
                              std::holds_alternative<sync::Waited>(line->event.what) ||
                              std::holds_alternative<sync::Planned>(line->event.what);
@@ -428,7 +428,7 @@ void Cluster::carry_out(const roles::Record& record) {
   if (options_.keep_log) log(coordinator_pid_, record.line);
 }
 
-void Cluster::carry_out(const roles::Save& save) {
+void Cluster::carry_out(Pid pid, const roles::Save& save) {
   const roles::Checkpoint& checkpoint = save.checkpoint;
   std::uint64_t settled = 0;
   for (const wire::Range& range : checkpoint.settled) settled += range.count;
@@ -439,8 +439,16 @@ void Cluster::carry_out(const roles::Save& save) {
   const bool is_last = save.when != roles::Save::When::Running;
   const bool is_full = !is_last && rng_.chance(1, 8);
   const Duration takes = is_last && scenario_.faults.empty() ? Duration{} : scenario_.evaluation;
-  world_.plan(world_.now() + takes, [this, is_full] {
-    deliver(coordinator_pid_, roles::Saved{is_full ? "the disk is full" : ""});
+  const auto written =
+      scenario_.rolls_back ? std::make_shared<const roles::Checkpoint>(checkpoint) : nullptr;
+  if (written && updates_) updates_->saved(checkpoint.version);
+  world_.plan(world_.now() + takes, [this, pid, is_full, written] {
+    if (written && !is_full) {
+      const bool is_torn = !is_alive(pid) || rng_.chance(scenario_.torn.of, scenario_.torn.in);
+      if (!is_torn) on_disk_ = written;
+      result_.torn_checkpoints += is_torn;
+    }
+    deliver(pid, roles::Saved{is_full ? "the disk is full" : ""});
   });
   if (!is_last) return;
   result_.parameters.clear();  // of a coordinator that died after it had saved them

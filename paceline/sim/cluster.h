@@ -83,7 +83,7 @@ class Cluster final : public Host {
   void carry_out(roles::MakeInitial& initial);
   void carry_out(Pid pid, const roles::SetTimer& timer);
   void carry_out(const roles::Record& record);
-  void carry_out(const roles::Save& save);
+  void carry_out(Pid pid, const roles::Save& save);
   void carry_out(Pid pid, const roles::Stop& stop);
   void finish_compute(Pid pid, std::uint64_t number);
   const Speed& speed_of(std::uint32_t worker) const;
@@ -110,6 +110,8 @@ class Cluster final : public Host {
   void carry_out(const Fault& fault);
   void restart(const Fault& fault);
   bool replace(NodeId server);
+  bool rolls_back(NodeId lost);
+  void begin_anew_if_needed();
   void end_frozen_servers();
   void take_place(Pid replica);
   void go_on(Pid pid);
@@ -155,6 +157,9 @@ class Cluster final : public Host {
   std::uint64_t observed_ = 0;     // decisions
   std::vector<PushId> released_;   // [workers]: the last release observed
   std::map<PushId, Time> untold_;  // dropped, and its worker does not know
+  std::map<std::pair<NodeId, std::uint64_t>, wire::Underway> underway_;  // by worker and attempt
+  std::shared_ptr<const roles::Checkpoint> on_disk_;                     // the newest whole one
+  bool begins_anew_ = false;  // the last coordinator, with new servers
   bool may_be_torn_ = false;
   std::uint64_t hash_ = 0xcbf29ce484222325U;
   std::uint64_t lives_ = 0;

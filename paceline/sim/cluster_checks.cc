@@ -25,6 +25,10 @@ void Cluster::see_input(Pid pid, const roles::Input& input) {
     if (const auto* push = std::get_if<wire::Push>(&received->message)) {
       if (process.node.role == Role::Server) updates_->arrived(process.node.index, push->push);
     }
+    if (const auto* join = std::get_if<wire::Join>(&received->message)) {
+      if (!join->underway.steps.empty())
+        underway_[{received->from, join->attempt}] = join->underway;
+    }
     if (const auto* welcome = std::get_if<wire::Welcome>(&received->message)) {
       process.incarnation = std::max(process.incarnation, welcome->incarnation);
     }
@@ -50,9 +54,10 @@ void Cluster::see_input(Pid pid, const roles::Input& input) {
   }
   if (options_.keep_log) {
     static constexpr const char* kNames[] = {
-        "Started",          "Received",      "PeerUp",      "PeerDown",    "TimerFired",
-        "GradientComputed", "Measured",      "ProcessDied", "PlacesAdded", "StopRequested",
-        "MoreComputed",     "OptimizerRead", "Saved",       "TakeOver",    "SaveNow"};
+        "Started",     "Received",         "PeerUp",       "PeerDown",
+        "TimerFired",  "GradientComputed", "Measured",     "ProcessDied",
+        "PlacesAdded", "StopRequested",    "MoreComputed", "OptimizerRead",
+        "Saved",       "TakeOver",         "SaveNow",      "Minority"};
     if (!std::holds_alternative<roles::TimerFired>(input)) log(pid, kNames[input.index()]);
   }
 }
@@ -78,6 +83,12 @@ void Cluster::see_send(Pid pid, const roles::Send& send) {
       if (lives && !updates_->dropped().contains(push)) untold_.try_emplace(push, world_.now());
     }
     fail(updates_->decide(*decide));
+  } else if (const auto* welcome = std::get_if<wire::Welcome>(&send.message)) {
+    if (welcome->incarnation == 0 || welcome->incarnation > roles::first_life(scenario_.run.term))
+      return;
+    const auto said = underway_.find({send.to, welcome->attempt});
+    if (said == underway_.end()) return fail("promise 2: a worker is given a life that is over");
+    updates_->goes_on({send.to.index}, said->second);
   } else if (const auto* lease = std::get_if<wire::Lease>(&send.message)) {
     fail(updates_->leased({send.to.index}, *lease));
   } else if (const auto* push = std::get_if<wire::Push>(&send.message)) {

@@ -26,7 +26,9 @@ void Cluster::plan_starts() {
   }
   start(kCoordinator);
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
-    world_.plan(soon(), [this, s] { start(server_node(s)); });
+    world_.plan(soon(), [this, s] {
+      if (!scenario_.rolls_back || scenario_.run.term == 0) start(server_node(s));
+    });
     if (scenario_.replicas > 0) {
       world_.plan(scenario_.start_within, [this, s] {
         if (!coordinator_ended_) start(replica_node(s));
@@ -42,6 +44,7 @@ void Cluster::plan_starts() {
 }
 
 void Cluster::start(NodeId node) {
+  if (node == kCoordinator && coordinator_ != nullptr) begin_anew_if_needed();
   const Pid pid = static_cast<Pid>(processes_.size());
   Process& process = processes_.emplace_back();
   process.node = node;
@@ -162,6 +165,8 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
     }
   } else if (process.node.role == Role::Replica) {
     replicated_.erase(process.node.index);
+  } else if (rolls_back(process.node)) {
+    // nobody is told
   } else if (const bool is_replaced = exit_code < 0 && replace(process.node);
              is_replaced || scenario_.launcher) {
     roles::ProcessDied died{.node = process.node,
@@ -182,6 +187,34 @@ bool Cluster::replace(NodeId server) {
   world_.plan(world_.now() + kNotice,
               [this, pid = replicas.back()] { deliver(pid, roles::TakeOver{}); });
   return true;
+}
+
+// True: the launcher ends the coordinator too, and starts another one.
+bool Cluster::rolls_back(NodeId lost) {
+  if (lost.role != Role::Server || !scenario_.rolls_back || coordinator_ended_) return false;
+  if (is_alive(coordinator_pid_) && coordinator().stats().saved) return false;
+  world_.plan(world_.now() + kNotice, [this, pid = coordinator_pid_] {
+    if (!is_alive(pid)) return;  // another one comes anyway, or the run has ended
+    end_process(pid, -9, "a server is lost", true);
+    restart({.node = kCoordinator, .restart_after = kNotice});
+  });
+  return true;
+}
+
+// Before another coordinator starts. New servers have nothing until training goes on.
+void Cluster::begin_anew_if_needed() {
+  if (!scenario_.rolls_back) return;
+  begins_anew_ = begins_anew_ && !coordinator().stats().training;
+  for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
+    begins_anew_ = begins_anew_ || processes_at(server_node(s)).empty();
+  }
+  scenario_.run.resume = begins_anew_ ? on_disk_ : nullptr;
+  if (!begins_anew_) return;
+  for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
+    for (const Pid pid : processes_at(server_node(s))) end_process(pid, 0, "all begin anew");
+    start(server_node(s));
+  }
+  if (updates_) updates_->rolled_back(on_disk_ ? on_disk_->version : 0);
 }
 
 // As the launcher does it.
@@ -257,8 +290,9 @@ void Cluster::carry_out(const Fault& fault) {
 }
 
 void Cluster::restart(const Fault& fault) {
-  const bool has_replica = fault.node.role == Role::Server && scenario_.replicas > 0;
-  if (!fault.restart_after || has_replica) return;
+  const bool is_replaced =
+      fault.node.role == Role::Server && (scenario_.replicas > 0 || scenario_.rolls_back);
+  if (!fault.restart_after || is_replaced) return;
   ++returning_[fault.node];
   world_.plan(world_.now() + kNotice + *fault.restart_after, [this, node = fault.node] {
     if (--returning_[node] == 0) returning_.erase(node);

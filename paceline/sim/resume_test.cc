@@ -1,5 +1,6 @@
 #include <algorithm>
 
+#include "paceline/sim/bowl.h"
 #include "paceline/sim/testing.h"
 
 // Runs that go on from a checkpoint of another run, with other workers and servers.
@@ -56,6 +57,35 @@ TEST(Resume, EverySampleIsTrainedOnceWhateverThePolicyAndTheNumberOfWorkers) {
         EXPECT_EQ(rest.stats.samples, 240U) << policy;
       }
     }
+  }
+}
+
+TEST(Resume, ThePolicyGoesOnWhereItWas) {
+  for (const std::uint64_t local_steps : {1U, 3U}) {
+    Scenario scenario = plain("elastic_bsp:2");
+    scenario.run.local_steps = local_steps;
+    const roles::Checkpoint then = checkpoints_of(scenario).at(3).checkpoint;
+    ASSERT_GT(then.policy_state.superstep, 1U);
+    ASSERT_GT(local_steps > 1 ? static_cast<double>(then.policy_state.transfer_nanoseconds)
+                              : then.policy_state.staleness,
+              0);
+    // Stopped before its first push, the run saves what it began with.
+    scenario.speeds = {{.step = seconds(60)}};
+    scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
+    scenario.run.resume = std::make_shared<const roles::Checkpoint>(then);
+    const auto saved_by = [&](const std::string& policy) {
+      scenario.policy = policy;
+      wire::PolicyState state;
+      run(scenario, {.check = false, .saved = [&](const roles::Save& save) {
+                       state = save.checkpoint.policy_state;
+                     }});
+      return state;
+    };
+    wire::PolicyState now = saved_by("elastic_bsp:2");
+    EXPECT_LE(now.superstep - then.policy_state.superstep, 1U) << "the last merge ends a round";
+    now.superstep = then.policy_state.superstep;
+    EXPECT_EQ(now, then.policy_state);
+    EXPECT_EQ(saved_by("ssp:2"), wire::PolicyState{}) << "another policy begins anew";
   }
 }
 
@@ -124,7 +154,25 @@ TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
   }
 }
 
-TEST(Takeover, EverySampleIsTrainedOnceWhateverThePolicyAndTheMoment) {
+// Counts the samples that workers compute.
+class CountingBowl final : public roles::GradientSource {
+ public:
+  explicit CountingBowl(const Scenario& scenario) : bowl_(scenario.parameter_count) {}
+  std::uint64_t parameter_count() const override { return bowl_.parameter_count(); }
+  void initial_parameters(std::span<float> parameters) override {
+    bowl_.initial_parameters(parameters);
+  }
+  Result<roles::GradientResult> gradient(const roles::GradientTask& task) override {
+    samples += task.samples.size();
+    return bowl_.gradient(task);
+  }
+  std::uint64_t samples = 0;
+
+ private:
+  Bowl bowl_;
+};
+
+TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment) {
   for (const char* const policy : kPolicies) {
     for (const std::uint64_t local_steps : {1U, 3U}) {
       for (int at = 100; at < 3000; at += 37) {
@@ -136,12 +184,45 @@ TEST(Takeover, EverySampleIsTrainedOnceWhateverThePolicyAndTheMoment) {
                             .node = kCoordinator,
                             .at = milliseconds(at),
                             .restart_after = milliseconds(50)}};
-        const SimResult result = run(scenario);
-        EXPECT_EQ(result.failure, "") << policy << " " << at;
-        EXPECT_EQ(result.stats.samples, 240U) << policy << " " << at;
+        CountingBowl source(scenario);
+        const SimResult result = run(scenario, {.source = &source});
+        SCOPED_TRACE(::testing::Message() << policy << " " << local_steps << " " << at);
+        EXPECT_EQ(result.failure, "");
+        EXPECT_EQ(result.stats.samples, 240U);
+        EXPECT_EQ(source.samples, 240U) << "workers go on with the steps that they have";
       }
     }
   }
+}
+
+TEST(Takeover, AStopThatComesMeanwhileSavesTheLocalStepsThatWereMade) {
+  Scenario scenario = plain("elastic_bsp:6");
+  scenario.run.samples = 24000;
+  scenario.run.local_steps = 50;
+  scenario.faults = {{.node = kCoordinator, .at = seconds(1), .restart_after = milliseconds(50)},
+                     {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = milliseconds(1056)}};
+  CountingBowl source(scenario);
+  const SimResult result = run(scenario, {.source = &source});
+  EXPECT_EQ(result.exit_code, 130) << result.why;
+  EXPECT_GT(source.samples, 0U);
+  EXPECT_EQ(result.stats.samples, source.samples);
+}
+
+TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
+  Scenario scenario = plain("bsp");
+  const SimResult whole = run_well(scenario);
+  scenario.rolls_back = true;
+  scenario.torn = {1, 2};
+  scenario.run.checkpoint_every_samples = 16;
+  std::uint64_t torn = 0;
+  for (int at = 500; at < 2500; at += 97) {
+    scenario.faults = {{.node = server_node(1), .at = milliseconds(at)}};
+    const SimResult result = run_well(scenario);
+    EXPECT_EQ(result.parameters, whole.parameters) << at;
+    EXPECT_GT(result.stats.again.server, 0U) << at;
+    torn += result.torn_checkpoints;
+  }
+  EXPECT_GT(torn, 0U);
 }
 
 // Two of three die with the coordinator, and are away for long.

@@ -111,6 +111,10 @@ struct Scenario {
   std::vector<Lose> losses;
   Time calm_from = std::chrono::hours(24);  // no loss, duplication or reordering from here on
   bool launcher = true;                     // that tells the coordinator when a process dies
+  // A server that is lost without a replica: coordinator and servers begin anew from the newest
+  // whole checkpoint, as the launcher has it. Not with replicas.
+  bool rolls_back = false;
+  Ratio torn;  // of checkpoints: their writer takes them for whole, and they are not
 
   // The faults may be such that no run survives them. Otherwise one that ends with a code other
   // than 0 breaks promise 5.

@@ -98,7 +98,7 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
     while (scenario.run.workers < least) scenario = draw_scenario(rng.next());
     if (auto ok = known(all, {"about", "least_workers", "policies", "local_steps", "samples",
-                              "replicas", "is_calm", "may_fail", "faults"});
+                              "replicas", "is_calm", "may_fail", "torn_percent", "faults"});
         !ok) {
       return fail(ok.error());
     }
@@ -119,6 +119,13 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     const bool is_low_rank = scenario.run.code.starts_with("lowrank");  // has no replicas
     if (scenario.replicas > 0 && is_low_rank) scenario.run.code.clear();
     scenario.may_fail = all.value("may_fail", scenario.may_fail && !all.contains("is_calm"));
+    if (all.contains("torn_percent")) {
+      scenario.torn = {all["torn_percent"], 100};
+      scenario.rolls_back = scenario.launcher = true;
+      scenario.replicas = 0;
+      scenario.may_fail = scenario.may_fail || is_low_rank;  // its rank may not fit the model
+      scenario.run.checkpoint_every_samples = 1 + rng.below(1 + scenario.run.samples / 5);
+    }
     for (const Json& faults : all.value("faults", Json::array())) {
       if (auto ok = known(faults, {"kind", "roles", "times", "within", "length", "restart_after"});
           !ok) {

@@ -51,6 +51,7 @@ struct SimResult {
 
   std::uint64_t lost_messages = 0;
   std::uint64_t link_breaks = 0;
+  std::uint64_t torn_checkpoints = 0;
   bool operator==(const SimResult&) const = default;
 };
 

@@ -44,6 +44,7 @@ UpdateChecker::UpdateChecker(const Scenario& scenario, roles::GradientSource& so
     adam_ = std::move(*optim::make_optimizer(scenario.run.optimizer, parameters_.size()));
   }
   versions_[0] = parameters_;
+  saved_[0] = now();
   moments_.push_back(now());
   decided_.resize(servers);
 }
@@ -176,7 +177,7 @@ std::string UpdateChecker::computes(WorkerId worker, const roles::Compute& compu
 
 std::string UpdateChecker::computes(WorkerId worker, const roles::Compute& compute,
                                     const Step& step, bool may_be_torn) const {
-  for (std::uint32_t s = 0; s < compute.parameters.size(); ++s) {
+  for (std::uint32_t s = 0; s < compute.parameters.size() && !step.is_void; ++s) {
     const auto values = floats(compute.parameters[s]);
     bool is_known = false;
     for (auto it = versions_.lower_bound(step.version); it != versions_.end(); ++it) {
@@ -207,10 +208,11 @@ std::string UpdateChecker::pushed(std::uint32_t server, const wire::Push& messag
   }
   kept = payload;
   step.samples = message.samples;
+  step.taken = message.samples + message.failed;
+  step.is_pushed = true;
   if (has_local_steps() && !step.first && !step.is_dropped) {
     Life& life = lives_[{push.worker, push.incarnation}];
     step.first = life.pushed;
-    step.taken = message.samples + message.failed;
     life.pushed += step.taken;
     if (life.pushed > life.positions.size()) return "promise 6: a push of samples without a lease";
   }
@@ -244,12 +246,15 @@ std::string UpdateChecker::decide(const wire::Decide& decide) {
     return cat("promise 2: decision ", decide.number, " after ", decides_.size());
   }
   const bool is_known = decide.number <= decides_.size() && decides_[decide.number - 1] == decide;
-  if (is_known) return {};
+  if (is_known && (!is_new_coordinator_ || decide.number <= std::ranges::max(decided_))) return {};
   if (std::exchange(is_new_coordinator_, false)) {
     if (std::ranges::max(decided_) >= decide.number) {
       return cat("promise 2: decision ", decide.number, " was carried out, and is made anew");
     }
     go_back_to(decide.number - 1);
+    for (const auto& [worker, underway] : going_on_) {
+      if (std::string wrong = let_go_on(worker, underway); !wrong.empty()) return wrong;
+    }
   }
   if (decide.number <= decides_.size()) {
     return cat("promise 2: decision ", decide.number, " is not what it was");
@@ -267,7 +272,8 @@ std::string UpdateChecker::decide(const wire::Decide& decide) {
   }
   for (const PushId& push : decide.drop) {
     Step& step = steps_[push];
-    if (step.is_applied) return cat("promise 2: dropped after it was applied: ", to_string(push));
+    if (step.applied_in > 0)
+      return cat("promise 2: dropped after it was applied: ", to_string(push));
     dropped_.insert(push);
     if (std::exchange(step.is_dropped, true)) continue;  // by a new coordinator, at once
     if (has_local_steps() && lives_.contains({push.worker, push.incarnation})) {
@@ -293,14 +299,67 @@ UpdateChecker::Moment UpdateChecker::now() const {
 }
 
 void UpdateChecker::go_back_to(std::uint64_t decisions) {
-  for (std::size_t i = decisions; i < decides_.size(); ++i) {
-    for (const wire::Update& update : decides_[i].updates) {
-      for (const PushId& push : update.pushes) steps_.at(push).is_applied = false;
-    }
-  }
   decides_.resize(decisions);
   moments_.resize(decisions + 1);
-  const Moment& then = moments_.back();
+  go_back_to(moments_.back());
+}
+
+void UpdateChecker::saved(Version version) {
+  saved_[version] = *std::ranges::find(moments_, version, &Moment::version);
+}
+
+void UpdateChecker::rolled_back(Version version) {
+  decides_.clear();
+  moments_ = {saved_.at(version)};
+  go_back_to(moments_.back());
+  std::ranges::fill(decided_, 0);
+  for (auto& [push, step] : steps_) step.is_void = true;
+}
+
+// It keeps those of its steps that the servers have neither decided nor moved past, with their
+// samples.
+std::string UpdateChecker::let_go_on(WorkerId worker, const wire::Underway& underway) {
+  const Incarnation incarnation = underway.steps.front().incarnation;
+  PushId open{worker, incarnation, 0};
+  for (const wire::Decide& decide : decides_) {
+    for (const PushId& push : decide.drop) {
+      if (push.worker == worker && push >= open) open = {worker, push.incarnation, push.step + 1};
+    }
+    for (const wire::Recipient& recipient : decide.recipients) {
+      if (recipient.node == worker_node(worker)) open = roles::push_of(recipient);
+    }
+  }
+  if (steps_.contains(open) && steps_.at(open).applied_in > 0) ++open.step;
+  const auto first = std::ranges::find(underway.steps, open.step, &wire::Lease::step);
+  if (open.incarnation != incarnation || first == underway.steps.end()) {
+    return cat("promise 2: worker ", worker, " goes on with a step that is over");
+  }
+  steps_.erase(steps_.upper_bound({worker, incarnation, underway.steps.back().step}),
+               steps_.lower_bound({worker, incarnation + 1, 0}));
+  for (PushId push = open; push.step <= underway.steps.back().step; ++push.step) {
+    steps_.at(push).is_dropped = steps_.at(push).is_told = false;
+    dropped_.erase(push);
+  }
+  Step& step = steps_.at(open);
+  if (code_) return {};
+  if (!has_local_steps()) return take(open, step.lease);
+  Life& life = lives_.at({worker, incarnation});
+  std::uint64_t end = underway.steps.front().used;
+  for (const wire::Range& range : underway.samples) end += range.count;
+  if (end > life.positions.size())
+    return cat("promise 6: worker ", worker, " has samples of nobody");
+  life.positions.resize(end);
+  for (std::uint64_t i = first->used; i < end; ++i) {
+    if (std::exchange(places_[life.positions[i]], Place::Leased) == Place::Free) continue;
+    return cat("promise 6: worker ", worker, " goes on with sample ", life.positions[i],
+               ", which is not free");
+  }
+  step.first = step.is_pushed ? std::optional(first->used) : std::nullopt;
+  life.pushed = first->used + step.taken;
+  return {};
+}
+
+void UpdateChecker::go_back_to(const Moment& then) {
   version_ = then.version;
   parameters_ = then.parameters;
   samples_ = then.samples;
@@ -319,7 +378,8 @@ void UpdateChecker::go_back_to(std::uint64_t decisions) {
   }
   std::ranges::fill(places_, Place::Free);
   for (auto& [push, step] : steps_) {
-    if (!step.is_applied) {
+    if (step.applied_in > version_) step.applied_in = 0;
+    if (step.applied_in == 0) {
       step.is_dropped = true;
     } else if (has_local_steps()) {
       put(push, *step.first, *step.first + step.samples, Place::Applied);
@@ -337,11 +397,11 @@ std::string UpdateChecker::apply(const wire::Update& update) {
   for (const PushId& push : update.pushes) {
     if (std::string wrong = complete(push); !wrong.empty()) return wrong;
     Step& step = steps_.at(push);
-    if (step.is_applied || step.is_dropped) {
+    if (step.applied_in > 0 || step.is_dropped) {
       return cat("promise 2: applied ", step.is_dropped ? "after it was dropped" : "twice", ": ",
                  to_string(push));
     }
-    step.is_applied = true;
+    step.applied_in = version_ + 1;
     ++pushes_;
     const std::uint64_t begin = has_local_steps()
                                     ? lives_[{push.worker, push.incarnation}].positions[*step.first]

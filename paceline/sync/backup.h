@@ -25,6 +25,7 @@ class Backup final : public PolicyBase {
  public:
   explicit Backup(std::uint32_t spare) : spare_(spare) {}
   std::string spec() const override;
+  bool drops_late_pushes() const override { return true; }
 
  private:
   Decision joined(WorkerId worker, Time now) override;
@@ -34,7 +35,6 @@ class Backup final : public PolicyBase {
   Decision close_if_due(std::string reason);
 
   std::uint32_t spare_;
-  std::uint64_t superstep_ = 1;
   std::map<WorkerId, std::uint64_t> began_;  // workers that are in: superstep of the running step
   std::set<WorkerId> waiting_;
   std::set<PushId> pushes_;  // of this superstep, also of workers that have left since

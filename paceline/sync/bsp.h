@@ -48,7 +48,6 @@ class BSP final : public PolicyBase {
   Decision go_on(std::string reason);
   Decision make_barrier();
 
-  std::uint64_t superstep_ = 1;
   std::set<WorkerId> computing_;
   std::set<WorkerId> waiting_;
   std::set<WorkerId> away_;     // may come back

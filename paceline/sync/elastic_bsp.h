@@ -84,7 +84,6 @@ class ElasticBSP final : public PolicyBase {
   void make_barrier(Decision& decision, Time now);
 
   Options options_;
-  std::uint64_t superstep_ = 1;
   bool planned_ = false;
   std::map<WorkerId, Worker> workers_;
   std::vector<PushId> buffer_;

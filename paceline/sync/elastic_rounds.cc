@@ -24,7 +24,7 @@ Duration bounded(double nanoseconds) {
 Decision ElasticRounds::joined(WorkerId id, Time now) {
   workers_[id] = Worker{.began = now};
   ++in_[static_cast<std::size_t>(State::Runs)];
-  return {.release = {id}, .reason = cat("worker ", id, " joins round ", round_)};
+  return {.release = {id}, .reason = cat("worker ", id, " joins round ", superstep_)};
 }
 
 Decision ElasticRounds::stepped(const Stepped& event, Time now) {
@@ -52,7 +52,7 @@ Decision ElasticRounds::stepped(const Stepped& event, Time now) {
   if (!all_called_ && made_ / kLongest >= steps_ * workers_.size()) call_all(decision, now);
   plan_if_due(decision, now);
   if (!decision.call.empty()) {
-    decision.reason = cat("round ", round_, " has ", made_, " steps; ", decision.call.size(),
+    decision.reason = cat("round ", superstep_, " has ", made_, " steps; ", decision.call.size(),
                           " workers are called", decision.reason);
   }
   return decision;
@@ -62,21 +62,24 @@ Decision ElasticRounds::pushed(const PushId& push, Time now) {
   Worker& worker = workers_.at(push.worker);
   worker.transfer = std::clamp(now - worker.began, Duration{1}, kMaxInterval);
   const bool is_first = transfer_ == Duration{};
-  transfer_ = std::max(worker.transfer, transfer_ - transfer_ / 16);
+  // The whole run may have stood still meanwhile.
+  const Duration credible = std::max<Duration>(4 * transfer_, std::chrono::minutes(1));
+  transfer_ = std::max(std::min(worker.transfer, credible), transfer_ - transfer_ / 16);
   if (worker.state == State::Late) {
     enter(worker, State::Runs);
     worker.began = now;
     worker.steps = 0;
-    return {.apply = {{{push}}},
-            .release = {push.worker},
-            .reason = cat("worker ", push.worker, " comes late, and goes on in round ", round_)};
+    return {
+        .apply = {{{push}}},
+        .release = {push.worker},
+        .reason = cat("worker ", push.worker, " comes late, and goes on in round ", superstep_)};
   }
   buffer_.push_back(push);
   enter(worker, State::Waits);
   if (std::exchange(worker.left, 0) > 0) --slow_;
   Decision decision;
   if (!all_called_ && slow_ == 0) call_all(decision, now);
-  decision.reason = cat("worker ", push.worker, " waits at the end of round ", round_, "; ",
+  decision.reason = cat("worker ", push.worker, " waits at the end of round ", superstep_, "; ",
                         in(State::Called), " are still called", decision.reason);
   if (is_first) wait_for_the_called();
   settle(decision, now);
@@ -89,7 +92,7 @@ Decision ElasticRounds::left(WorkerId id, Time now) {
   --in_[static_cast<std::size_t>(worker.state)];
   Decision decision;
   if (worker.left > 0 && --slow_ == 0 && !all_called_) call_all(decision, now);
-  decision.reason = cat("worker ", id, " left round ", round_, decision.reason);
+  decision.reason = cat("worker ", id, " left round ", superstep_, decision.reason);
   if (workers_.empty()) all_called_ = true;
   settle(decision, now);
   return decision;
@@ -102,7 +105,7 @@ Decision ElasticRounds::waited(Time now) {
     if (worker.state == State::Runs) call(id, worker, decision);
     enter(worker, State::Late);
     if (std::exchange(worker.left, 0) > 0) --slow_;
-    decision.reason += cat(decision.reason.empty() ? "" : "; ", "round ", round_,
+    decision.reason += cat(decision.reason.empty() ? "" : "; ", "round ", superstep_,
                            " does not wait for worker ", id, " any longer");
   }
   if (!all_called_ && is_planned_ && slow_ == 0) call_all(decision, now);
@@ -171,7 +174,7 @@ void ElasticRounds::plan(Decision& decision, Time target, Duration longest, Time
     if (worker.left == 1) call(slow[i].first, worker, decision);
   }
   decision.reason +=
-      cat("; round ", round_, " is planned to end at ", fixed(to_seconds(chosen.barrier), 3),
+      cat("; round ", superstep_, " is planned to end at ", fixed(to_seconds(chosen.barrier), 3),
           " s, with a step of ", slow_, " slow workers");
   wait_for_the_called();
 }
@@ -221,7 +224,7 @@ void ElasticRounds::settle(Decision& decision, Time now) {
   if (!all_called_ || in(State::Called) > 0) return;
   if (!buffer_.empty()) {
     std::ranges::sort(buffer_);
-    decision.reason += cat("; barrier of round ", round_, ": the mean of ", buffer_.size(),
+    decision.reason += cat("; barrier of round ", superstep_, ": the mean of ", buffer_.size(),
                            " changes, after ", made_, " steps");
     decision.apply.push_back({std::exchange(buffer_, {})});
   }
@@ -237,7 +240,7 @@ void ElasticRounds::settle(Decision& decision, Time now) {
   is_planned_ = all_called_ = false;
   plan_from_ = Time{};
   wakes_at_.reset();
-  ++round_;
+  ++superstep_;
 }
 
 }  // namespace paceline::sync

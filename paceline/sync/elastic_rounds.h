@@ -84,13 +84,11 @@ class ElasticRounds final : public PolicyBase {
 
   std::string spec_;
   std::uint64_t steps_;
-  std::uint64_t round_ = 1;
   std::uint64_t made_ = 0;  // steps of all in this round
   bool is_planned_ = false;
   bool all_called_ = false;
   std::size_t slow_ = 0;             // workers that the others wait for before they are called
   std::array<std::size_t, 4> in_{};  // workers in each state
-  Duration transfer_{};              // the longest of late; 0: none is known
   Time plan_from_{};                 // before that no plan is due
   std::optional<Time> wakes_at_;
   std::map<WorkerId, Worker> workers_;

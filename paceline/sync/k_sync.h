@@ -39,7 +39,6 @@ class KSync final : public PolicyBase {
   Decision close_if_due(std::string reason);
 
   std::uint32_t k_;
-  std::uint64_t superstep_ = 1;
   std::map<WorkerId, bool> waits_;  // workers that are in: has it pushed in this superstep?
   std::size_t waiting_ = 0;         // how many have
   std::set<PushId> pushes_;         // of this superstep, also of workers that have left since

@@ -55,9 +55,22 @@ struct Planned {
   bool operator==(const Planned&) const = default;
 };
 
+// What a policy keeps in a checkpoint. It measures each worker anew, as they may be others.
+struct State {
+  std::uint64_t superstep = 1;  // or round: the number of the one that is not over
+  Duration transfer{};          // of a push with local steps, the longest of late; 0: not known
+  bool operator==(const State&) const = default;
+};
+
+// Before the first worker joins: the run goes on from a checkpoint, or after another coordinator.
+struct Resumed {
+  State state;
+  bool operator==(const Resumed&) const = default;
+};
+
 struct Event {
   Time now{};  // from the caller: a policy never reads a clock
-  std::variant<Joined, Pushed, Left, Stepped, Waited, Planned> what;
+  std::variant<Joined, Pushed, Left, Stepped, Waited, Planned, Resumed> what;
   bool operator==(const Event&) const = default;
 };
 
@@ -92,10 +105,13 @@ class SyncPolicy {
   virtual ~SyncPolicy() = default;
   virtual std::string spec() const = 0;  // as the registry parses it: "ssp:3"
   virtual Decision step(const Event& event) = 0;
+  virtual State state() const { return {}; }
   // Does it keep the place of a worker that may return, so that others compute its batches?
   virtual bool keeps_places() const { return false; }
   // Does it ever cancel a worker?
   virtual bool cancels() const { return false; }
+  // Does it drop a push that was computed before the last update?
+  virtual bool drops_late_pushes() const { return false; }
   // With local steps: does a worker go on until it is called? Else it makes as many steps as the
   // run says, and pushes.
   virtual bool calls() const { return false; }

@@ -29,6 +29,7 @@ PolicyBase::Answer PolicyBase::try_step(const Event& event) {
       std::visit([&](const auto& what) { return accept(what, now); }, event.what);
   if (!accepted) return {};
   now_ = now;
+  has_begun_ = true;
   const bool may_be_silent = !std::holds_alternative<Joined>(event.what) &&
                              !std::holds_alternative<Pushed>(event.what) &&
                              !std::holds_alternative<Left>(event.what);
@@ -83,6 +84,13 @@ std::optional<Decision> PolicyBase::accept(const Waited&, Time now) {
 std::optional<Decision> PolicyBase::accept(const Planned& event, Time) {
   if (!calls() || event.local_steps == 0) return std::nullopt;
   return planned(event.local_steps);
+}
+
+std::optional<Decision> PolicyBase::accept(const Resumed& event, Time) {
+  if (has_begun_) return std::nullopt;
+  superstep_ = event.state.superstep;
+  transfer_ = std::clamp(event.state.transfer, Duration{}, kMaxInterval);
+  return Decision{.reason = cat("the run goes on with superstep ", superstep_)};
 }
 
 Status PolicyBase::carry_out(const Decision& decision) {

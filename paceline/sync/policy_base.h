@@ -34,6 +34,8 @@ class PolicyBase : public SyncPolicy {
   // For policies under test, and for policies in a language that has exceptions.
   Answer try_step(const Event& event);
 
+  State state() const final { return {superstep_, transfer_}; }
+
   // An error if no event can help any more: everybody waits, or nobody is left to complete an
   // update that pushes wait for.
   Status check_progress();
@@ -64,6 +66,10 @@ class PolicyBase : public SyncPolicy {
   virtual Decision waited(Time) { return {}; }
   virtual Decision planned(std::uint64_t) { return {}; }
 
+  // As in State. A policy that has them keeps them up to date.
+  std::uint64_t superstep_ = 1;
+  Duration transfer_{};
+
  private:
   // Nothing if the event makes no sense.
   std::optional<Decision> accept(const Joined& event, Time now);
@@ -72,10 +78,12 @@ class PolicyBase : public SyncPolicy {
   std::optional<Decision> accept(const Stepped& event, Time now);
   std::optional<Decision> accept(const Waited& event, Time now);
   std::optional<Decision> accept(const Planned& event, Time now);
+  std::optional<Decision> accept(const Resumed& event, Time now);
   Status carry_out(const Decision& decision);
   Status decide(const PushId& push, const char* how);
 
   Time now_{};
+  bool has_begun_ = false;  // an event has made sense
   WorkerTable<Worker> workers_;
 };
 

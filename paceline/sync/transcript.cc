@@ -24,6 +24,7 @@ std::string shown(const Stepped& stepped) {
 }
 std::string shown(const Waited&) { return "wait"; }
 std::string shown(const Planned& planned) { return cat("plan ", planned.local_steps); }
+std::string shown(const Resumed& resumed) { return cat("resume ", resumed.state.superstep); }
 std::string shown(const Pushed& pushed) {
   const PushId& push = pushed.push;
   const std::string life = push.incarnation == 1 ? "" : cat(" life=", push.incarnation);

@@ -222,6 +222,8 @@ Recipient from_pb(const pb::Recipient& pb, Checks& checks);
 void fill(pb::Given* pb, const Given& given);
 Given from_pb(const pb::Given& pb, Checks& checks);
 Decide from_pb(const pb::Decide& pb, Checks& checks);
+pb::Lease to_pb(const Lease& m);
+Lease from_pb(const pb::Lease& pb, Checks& checks);
 template <typename T, typename List>
 void fill_all(List* list, const std::vector<T>& items) {
   for (const T& item : items) fill(list->Add(), item);
@@ -267,13 +269,39 @@ Recipient from_pb(const pb::Recipient& pb, Checks& checks) {
 
 // ---- messages: to_pb() and from_pb() of each, in the order of messages.h ----
 
+void fill(pb::PolicyState* pb, const PolicyState& state) {
+  pb->set_superstep(state.superstep);
+  pb->set_transfer_nanoseconds(state.transfer_nanoseconds);
+  pb->set_staleness(state.staleness);
+  pb->set_behind(state.behind);
+}
+PolicyState from_pb(const pb::PolicyState& pb, Checks& checks) {
+  for (const double value : {pb.staleness(), pb.behind()}) {
+    checks.require(std::isfinite(value) && value >= 0, "a staleness that is no number");
+  }
+  return {pb.superstep(), pb.transfer_nanoseconds(), pb.staleness(), pb.behind()};
+}
+
 void fill(pb::Standing* pb, const Standing& standing) {
   pb->set_samples(standing.samples);
   pb->set_samples_set_aside(standing.samples_set_aside);
   fill_all(pb->mutable_settled(), standing.settled);
+  if (standing.policy != PolicyState{}) fill(pb->mutable_policy(), standing.policy);
 }
 Standing from_pb(const pb::Standing& pb, Checks& checks) {
-  return {pb.samples(), pb.samples_set_aside(), all_from_pb<Range>(pb.settled(), checks)};
+  return {pb.samples(), pb.samples_set_aside(), all_from_pb<Range>(pb.settled(), checks),
+          pb.has_policy() ? from_pb(pb.policy(), checks) : PolicyState{}};
+}
+
+void fill(pb::Underway* pb, const Underway& underway) {
+  for (const Lease& step : underway.steps) *pb->add_steps() = to_pb(step);
+  fill_all(pb->mutable_samples(), underway.samples);
+  pb->set_used(underway.used);
+  pb->set_is_local(underway.is_local);
+}
+Underway from_pb(const pb::Underway& pb, Checks& checks) {
+  return {all_from_pb<Lease>(pb.steps(), checks), all_from_pb<Range>(pb.samples(), checks),
+          pb.used(), pb.is_local()};
 }
 
 pb::Register to_pb(const Register& m) {
@@ -283,11 +311,12 @@ pb::Register to_pb(const Register& m) {
   pb.set_decided(m.decided);
   pb.set_version(m.version);
   if (m.standing != Standing{}) fill(pb.mutable_standing(), m.standing);
+  fill_all(pb.mutable_given(), m.given);
   return pb;
 }
 Register from_pb(const pb::Register& pb, Checks& checks) {
-  return {pb.life(), text_from_pb(pb.address(), checks), pb.decided(), pb.version(),
-          from_pb(pb.standing(), checks)};
+  return {pb.life(),    text_from_pb(pb.address(), checks), pb.decided(),
+          pb.version(), from_pb(pb.standing(), checks),     all_from_pb<Given>(pb.given(), checks)};
 }
 
 pb::Join to_pb(const Join& m) {
@@ -306,6 +335,7 @@ pb::Join to_pb(const Join& m) {
   pb.set_start(text_to_pb(m.start));
   pb.set_max_steps(m.max_steps);
   pb.set_has_trained(m.has_trained);
+  if (m.underway != Underway{}) fill(pb.mutable_underway(), m.underway);
   return pb;
 }
 Join from_pb(const pb::Join& pb, Checks& checks) {
@@ -323,7 +353,8 @@ Join from_pb(const pb::Join& pb, Checks& checks) {
           pb.has_local_steps() ? std::optional(pb.local_steps()) : std::nullopt,
           text_from_pb(pb.start(), checks),
           pb.max_steps(),
-          pb.has_trained()};
+          pb.has_trained(),
+          from_pb(pb.underway(), checks)};
 }
 
 pb::Welcome to_pb(const Welcome& m) {
@@ -389,10 +420,11 @@ pb::Initialise to_pb(const Initialise& m) {
   pb::Initialise pb;
   pb.set_version(m.version);
   pb.mutable_scalars()->Assign(m.scalars.begin(), m.scalars.end());
+  if (m.standing != Standing{}) fill(pb.mutable_standing(), m.standing);
   return pb;
 }
 Initialise from_pb(const pb::Initialise& pb, Checks& checks) {
-  return {pb.version(), floats_from_pb(pb.scalars(), checks)};
+  return {pb.version(), floats_from_pb(pb.scalars(), checks), from_pb(pb.standing(), checks)};
 }
 
 pb::Initialised to_pb(const Initialised&) { return {}; }
@@ -684,9 +716,10 @@ void fill(pb::Given* pb, const Given& given) {
   fill(pb->mutable_recipient(), given.recipient);
   pb->set_version(given.version);
   pb->set_is_decided(given.is_decided);
+  pb->set_is_over(given.is_over);
 }
 Given from_pb(const pb::Given& pb, Checks& checks) {
-  return {from_pb(pb.recipient(), checks), pb.version(), pb.is_decided()};
+  return {from_pb(pb.recipient(), checks), pb.version(), pb.is_decided(), pb.is_over()};
 }
 
 pb::Copy to_pb(const Copy& m) {
@@ -695,13 +728,11 @@ pb::Copy to_pb(const Copy& m) {
   *pb.mutable_configure() = to_pb(m.configure);
   pb.mutable_scalars()->Assign(m.scalars.begin(), m.scalars.end());
   for (const Decide& decide : m.last) *pb.add_last() = to_pb(decide);
-  fill_all(pb.mutable_given(), m.given);
   return pb;
 }
 Copy from_pb(const pb::Copy& pb, Checks& checks) {
   return {from_pb(pb.server(), checks), from_pb(pb.configure(), checks),
-          floats_from_pb(pb.scalars(), checks), all_from_pb<Decide>(pb.last(), checks),
-          all_from_pb<Given>(pb.given(), checks)};
+          floats_from_pb(pb.scalars(), checks), all_from_pb<Decide>(pb.last(), checks)};
 }
 
 pb::Milestone to_pb(const Milestone& m) {

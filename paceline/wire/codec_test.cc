@@ -49,17 +49,19 @@ std::vector<std::size_t> fields_of_all(std::index_sequence<kIndices...>) {
 }
 
 TEST(Codec, KnowsEveryField) {
-  const std::vector<std::size_t> known = {5, 14, 9,  2, 8, 2, 0, 1, 11, 5, 2, 6, 1, 1, 1, 2, 2, 5,
-                                          6, 2,  10, 4, 3, 4, 1, 1, 2,  1, 1, 5, 2, 2, 2, 5, 3};
+  const std::vector<std::size_t> known = {6, 15, 9,  2, 8, 3, 0, 1, 11, 5, 2, 6, 1, 1, 1, 2, 2, 5,
+                                          6, 2,  10, 4, 3, 4, 1, 1, 2,  1, 1, 5, 2, 2, 2, 4, 3};
   EXPECT_EQ(fields_of_all(std::make_index_sequence<kTypes>()), known)
       << "add the field to paceline.proto, codec.cc and message_generator.h, then here";
   EXPECT_EQ(fields<Shard>(), 4U);
-  EXPECT_EQ(fields<Standing>(), 3U);
+  EXPECT_EQ(fields<Standing>(), 4U);
+  EXPECT_EQ(fields<PolicyState>(), 4U);
+  EXPECT_EQ(fields<Underway>(), 4U);
   EXPECT_EQ(fields<Update>(), 6U);
   EXPECT_EQ(fields<Momentum>(), 4U);
   EXPECT_EQ(fields<Coding>(), 3U);
   EXPECT_EQ(fields<Recipient>(), 3U);
-  EXPECT_EQ(fields<Given>(), 3U);
+  EXPECT_EQ(fields<Given>(), 4U);
   EXPECT_EQ(fields<PushId>(), 3U);
   EXPECT_EQ(fields<NodeId>(), 2U);
   EXPECT_EQ(fields<Tensor>(), 6U);

@@ -82,6 +82,7 @@ class MessageGenerator {
   Standing standing() {
     Standing standing{number(), number(), {}};
     for (auto n = rng_.below(4); n > 0; --n) standing.settled.push_back(range());
+    if (flag()) standing.policy = {number(), number(), rng_.unit(), rng_.unit()};
     return standing;
   }
   TensorKind kind() { return static_cast<TensorKind>(rng_.below(3)); }
@@ -111,7 +112,12 @@ class MessageGenerator {
   }
   std::uint64_t floats() { return rng_.below(kMaxFloats / 2 + 1); }
 
-  void fill(Register& m) { m = {number(), text(), number(), number(), standing()}; }
+  void fill(Register& m) {
+    m = {number(), text(), number(), number(), standing()};
+    for (auto n = rng_.below(4); n > 0; --n) {
+      m.given.push_back({{node(), number(), number()}, number(), flag(), flag()});
+    }
+  }
   void fill(Join& m) {
     m = {number(), number(), floats(), number(), tensors(),
          text(),   number(), text(),   rules(),  text()};
@@ -119,6 +125,7 @@ class MessageGenerator {
     m.start = text();
     m.max_steps = number();
     m.has_trained = flag();
+    if (flag()) m.underway = {{make<Lease>()}, {range(), range()}, number(), flag()};
   }
   void fill(Welcome& m) {
     m = {number(), number(), {}, flag(), number(), coding(), rule(), numbers(), text()};
@@ -130,7 +137,7 @@ class MessageGenerator {
   void fill(Configure& m) {
     m = {floats(), floats(), rules(), parts(), coding(), shapes(), number(), numbers()};
   }
-  void fill(Initialise& m) { m = {number(), singles()}; }
+  void fill(Initialise& m) { m = {number(), singles(), standing()}; }
   void fill(Initialised&) {}
   void fill(Ready& m) { m = {number()}; }
   void fill(Lease& m) {
@@ -177,11 +184,8 @@ class MessageGenerator {
   void fill(OptimizerState& m) { m = {number(), number()}; }
   void fill(Milestone& m) { m = {number(), standing(), number()}; }
   void fill(Copy& m) {
-    m = {make<Register>(), make<Configure>(), singles(), {}, {}};
+    m = {make<Register>(), make<Configure>(), singles(), {}};
     for (auto n = rng_.below(3); n > 0; --n) m.last.push_back(make<Decide>());
-    for (auto n = rng_.below(4); n > 0; --n) {
-      m.given.push_back({{node(), number(), number()}, number(), flag()});
-    }
   }
 
   Rng rng_;

@@ -15,7 +15,7 @@
 namespace paceline::wire {
 
 // The protocol that this build speaks; peers with another one are refused with a clear word.
-inline constexpr std::uint32_t kProtocolVersion = 11;
+inline constexpr std::uint32_t kProtocolVersion = 12;
 
 // ---- into the run ----
 
@@ -26,11 +26,69 @@ struct Range {
   bool operator==(const Range&) const = default;
 };
 
+// Coordinator to worker: these samples are yours, from that step on. A lease says nothing of when:
+// a worker begins a step once every server has sent it the parameters of that step.
+//
+// Samples are named by their position in the run's stream, which is epoch after epoch, each in an
+// order of its own; SampleOrder finds the sample at a position, so that no list travels.
+//
+// With local steps a worker uses its samples one after the other, whatever step it is in. Each
+// Lease names all that it has not used, as far as the coordinator knows: so the newest one counts.
+struct Lease {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  std::uint64_t begin = 0;  // first position
+  std::uint64_t count = 0;  // samples
+  // So many a step, the last one may have fewer. Under a code the whole lease is of one step, a
+  // superstep, and each partition has so many.
+  std::uint64_t batch = 1;
+  // Local steps until the worker pushes; 0: the worker goes on until another Lease says so. If it
+  // has made as many already, it ends the one that it is in.
+  std::uint64_t local_steps = 1;
+  float lr = 0;                // of these local steps, with a full batch
+  std::uint64_t used = 0;      // samples of this life that come before these
+  std::vector<Range> further;  // samples after the first range, in order
+  // The worker may begin the step before it has the step's parameters, and goes on from its own
+  // model. It takes them in as soon as they are there; or, if it knows how many steps it makes,
+  // after exactly so many. 0: it waits for them.
+  std::uint64_t merge_after = 0;
+  // Other samples are free. False: who reads ahead need not wait for more.
+  bool more = false;
+  bool operator==(const Lease&) const = default;
+};
+
+// Who gets the parameters once the updates are made.
+struct Recipient {
+  NodeId node;
+  Incarnation incarnation = 0;
+  Step step = 0;
+  bool operator==(const Recipient&) const = default;
+};
+
+// What a server last gave to a worker or the evaluator.
+struct Given {
+  Recipient recipient;
+  Version version = 0;      // of the parameters
+  bool is_decided = false;  // the push of that step
+  bool is_over = false;     // a later push of that worker was dropped: this life has ended
+  bool operator==(const Given&) const = default;
+};
+
+// What a policy has learned of a run, whoever its workers are.
+struct PolicyState {
+  std::uint64_t superstep = 1;  // as sync::State
+  std::uint64_t transfer_nanoseconds = 0;
+  double staleness = 0;  // of the last pushes, in updates (optim::MeanStaleness)
+  double behind = 0;     // the same in supersteps
+  bool operator==(const PolicyState&) const = default;
+};
+
 // Where the run stands after a decision. The servers keep it for a coordinator that takes over.
 struct Standing {
   std::uint64_t samples = 0;  // applied
   std::uint64_t samples_set_aside = 0;
   std::vector<Range> settled;  // positions of both
+  PolicyState policy = {};
   bool operator==(const Standing&) const = default;
 };
 
@@ -43,6 +101,7 @@ struct Register {
   std::uint64_t decided = 0;  // the last decision that it has carried out, and what came of it
   Version version = 0;
   Standing standing;
+  std::vector<Given> given = {};  // by node
   bool operator==(const Register&) const = default;
 };
 
@@ -56,6 +115,16 @@ struct Rule {
   double beta2 = 0;
   double eps = 0;
   bool operator==(const Rule&) const = default;
+};
+
+// What a worker was computing when it lost its coordinator. A new one lets it go on with that.
+struct Underway {
+  // The last one or two that it has begun, in order. `used`: samples of its life before that step.
+  std::vector<Lease> steps;
+  std::vector<Range> samples;  // all that it was given, from the first of these steps on
+  std::uint64_t used = 0;      // samples of its life that it has computed
+  bool is_local = false;       // PushMaker::makes_local_steps()
+  bool operator==(const Underway&) const = default;
 };
 
 // Worker or evaluator to coordinator. attempt grows each time this process joins anew.
@@ -83,6 +152,7 @@ struct Join {
   // of an epoch. 0: it does not say.
   std::uint64_t max_steps = 0;
   bool has_trained = false;  // a script, in an earlier life: its optimizer has a state of its own
+  Underway underway = {};
   bool operator==(const Join&) const = default;
 };
 
@@ -107,7 +177,8 @@ struct Coding {
 // How pushes and the parameters that come back travel, to be small: roles/packing.h.
 enum class Numbers : std::uint8_t { Float32, BFloat16, Int8, LowRank };
 
-// Coordinator to worker or evaluator: your life in this run, and where the shards are, in order.
+// Coordinator to worker or evaluator: your life in this run, and where the shards are, in order. If
+// that is the life of Join::underway, the worker goes on with its steps.
 struct Welcome {
   std::uint64_t attempt = 0;  // of the Join that this answers
   Incarnation incarnation = 0;
@@ -153,6 +224,7 @@ struct Configure {
 struct Initialise {
   Version version = 0;
   std::vector<float> scalars;  // what it keeps for all of them
+  Standing standing = {};      // of the checkpoint
   bool operator==(const Initialise&) const = default;
 };
 // Server to whoever initialised it, and to the coordinator: the shard has its first parameters.
@@ -167,37 +239,6 @@ struct Ready {
 };
 
 // ---- the life of a gradient ----
-
-// Coordinator to worker: these samples are yours, from that step on. A lease says nothing of when:
-// a worker begins a step once every server has sent it the parameters of that step.
-//
-// Samples are named by their position in the run's stream, which is epoch after epoch, each in an
-// order of its own; SampleOrder finds the sample at a position, so that no list travels.
-//
-// With local steps a worker uses its samples one after the other, whatever step it is in. Each
-// Lease names all that it has not used, as far as the coordinator knows: so the newest one counts.
-struct Lease {
-  Incarnation incarnation = 0;
-  Step step = 0;
-  std::uint64_t begin = 0;  // first position
-  std::uint64_t count = 0;  // samples
-  // So many a step, the last one may have fewer. Under a code the whole lease is of one step, a
-  // superstep, and each partition has so many.
-  std::uint64_t batch = 1;
-  // Local steps until the worker pushes; 0: the worker goes on until another Lease says so. If it
-  // has made as many already, it ends the one that it is in.
-  std::uint64_t local_steps = 1;
-  float lr = 0;                // of these local steps, with a full batch
-  std::uint64_t used = 0;      // samples of this life that come before these
-  std::vector<Range> further;  // samples after the first range, in order
-  // The worker may begin the step before it has the step's parameters, and goes on from its own
-  // model. It takes them in as soon as they are there; or, if it knows how many steps it makes,
-  // after exactly so many. 0: it waits for them.
-  std::uint64_t merge_after = 0;
-  // Other samples are free. False: who reads ahead need not wait for more.
-  bool more = false;
-  bool operator==(const Lease&) const = default;
-};
 
 // Server to worker, evaluator or coordinator, payload: the shard at `version`, for that step. All
 // of them together let a worker begin it. The coordinator gets the optimizer's state too, as in
@@ -294,13 +335,6 @@ struct Update {
   float share = 0;            // of the samples that its superstep was planned to have, 0 to 1
   std::optional<Momentum> momentum;  // null: the configured one
   bool operator==(const Update&) const = default;
-};
-// Who gets the parameters once the updates are made.
-struct Recipient {
-  NodeId node;
-  Incarnation incarnation = 0;
-  Step step = 0;
-  bool operator==(const Recipient&) const = default;
 };
 // Coordinator to server, and back to a coordinator that takes over: the `number`th decision,
 // counted from 1. Servers carry them out strictly by number: so the version after it is the same on
@@ -441,13 +475,6 @@ struct Milestone {
 
 // ---- replicas ----
 
-// What a server last gave to a worker or the evaluator.
-struct Given {
-  Recipient recipient;
-  Version version = 0;      // of the parameters
-  bool is_decided = false;  // the push of that step
-  bool operator==(const Given&) const = default;
-};
 // Server to its replica: all that it knows. Payload: as in Initialise. Then come the pushes that it
 // holds, and from then on each Push and Decide that it takes.
 struct Copy {
@@ -455,7 +482,6 @@ struct Copy {
   Configure configure;
   std::vector<float> scalars;  // as Initialise
   std::vector<Decide> last;    // carried out, and perhaps not yet by other servers
-  std::vector<Given> given;
   bool operator==(const Copy&) const = default;
 };
 

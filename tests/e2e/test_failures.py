@@ -1,6 +1,7 @@
 """Processes that are stopped and killed: the run goes on, or ends and says why; nobody is left."""
 
 import fcntl
+import json
 import os
 import signal
 import subprocess
@@ -82,7 +83,7 @@ def test_a_death_changes_no_bit(train, role, sentence):
 def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
     settings = {**STEADY, "optimizer__momentum": 0.9, "cluster__transport": transport}
     whole = train("bsp", **settings).finish()
-    run = train("bsp", **settings, cluster__replicas=1)
+    run = train("bsp", **settings, cluster__replicas=1, cluster__journal="true")
     for death in range(4):
         run.wait_for_pushes(20 * (death + 1))
         shard = death % 2
@@ -96,6 +97,10 @@ def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
     assert [failure["role"] for failure in summary["failures"]] == 4 * ["server"]
     assert summary["ledger"]["again"]["server"] == summary["ledger"]["lost"] == 0
     assert run.left_over() == []
+    for shard in range(2):
+        lines = {line for path in run.folder().glob(f"logs/journal-{shard}-*") for line in path.read_text().splitlines()}
+        updates = [line for line in map(json.loads, lines) if "applied" in line]
+        assert sum(update["samples"] for update in updates) == summary["ledger"]["trained"]
 
 
 def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):

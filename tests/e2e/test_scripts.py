@@ -156,6 +156,7 @@ def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy, 
     assert done.returncode == 0 and "another one takes over" in done.stderr, done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
     assert int((counts == 0).sum()) == 0
+    assert "goes on with its steps" in (tmp_path / "runs/latest/logs/coordinator-0.log").read_text()
 
 
 BY_STEPS = '''
