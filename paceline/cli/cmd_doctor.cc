@@ -1,7 +1,6 @@
 // doctor: what is wrong on this machine, or between it and a run.
 
 #include <algorithm>
-#include <chrono>
 #include <cstdio>
 #include <string>
 #include <thread>
@@ -59,30 +58,19 @@ Finding look_at_python() {
               found.value("gpus", 0), " GPUs, Paceline in ", found.value("paceline", ""))};
 }
 
-// Measures latency with a short question and bandwidth with a long one.
 std::vector<Finding> look_at_run(const net::GateKey& gate) {
-  using Clock = std::chrono::steady_clock;
-  const auto ask = [&](std::size_t bytes) -> Result<double> {
-    const auto began = Clock::now();
-    const auto answer = net::ask(gate, cat("{\"ignored\": \"", std::string(bytes, 'x'), "\"}"),
-                                 std::chrono::seconds(30));
-    if (!answer) return fail(answer.error());
-    return std::chrono::duration<double>(Clock::now() - began).count();
-  };
-  constexpr std::size_t kLong = 900'000;
   const auto status = node::ask_for_status(gate);
   if (!status) return {{false, status.error().what, status.error().fix}};
-  const auto quick = ask(0);
-  const auto slow = ask(kLong);
-  if (!quick || !slow) return {{false, to_string(quick ? slow.error() : quick.error())}};
+  const auto way = node::measure_way(gate);
+  if (!way) return {{false, to_string(way.error())}};
   std::vector<Finding> findings{
       {true, cat("the run ", status->value("run", ""), " at ", gate.address,
                  " answers: ", status->value("phase", ""))}};
-  const double rate = kLong / std::max(*slow - *quick, 1e-4);  // bytes a second
+  const double rate = way->bytes_per_second;
   findings.push_back(
-      {true, cat("an answer takes ", fixed(1000 * *quick, 0), " ms, and the network carries about ",
-                 fixed(8 * rate / 1e6, 0), " Mbit a second: a model of 100 MB travels in ",
-                 fixed(1e8 / rate, 0), " s")});
+      {true, cat("an answer takes ", fixed(1000 * way->answer_seconds, 0),
+                 " ms, and the network carries about ", fixed(8 * rate / 1e6, 0),
+                 " Mbit a second: a model of 100 MB travels in ", fixed(1e8 / rate, 0), " s")});
   if (status->value("protocol", 0U) != wire::kProtocolVersion) {
     findings.push_back(
         {false, "the run has another version of Paceline", "install the same on both"});

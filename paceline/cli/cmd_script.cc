@@ -194,13 +194,32 @@ int help(const ScriptArgs& args, const Script& script, Result<node::Admission> a
   return result.exit_code;
 }
 
+// Two networks may connect the machines, and the name of a host may lead to the slow one.
+void warn_of_a_slow_way(const net::GateKey& gate) {
+  constexpr double kLargeBytes = 4e6;
+  constexpr double kLongSeconds = 5;
+  const auto status = node::ask_for_status(gate);
+  if (!status || !status->contains("parameter_count")) return;
+  const auto& count = status->at("parameter_count");
+  const double bytes = count.is_number() ? sizeof(float) * count.get<double>() : 0;
+  if (bytes < kLargeBytes) return;
+  const auto way = node::measure_way(gate);
+  if (!way || bytes / way->bytes_per_second < kLongSeconds) return;
+  say(cat("the connection to ", gate.address, " carries about ",
+          fixed(8e-6 * way->bytes_per_second, 1), " Mbit a second, so the model of ",
+          fixed(1e-6 * bytes, 0), " MB travels for ", fixed(bytes / way->bytes_per_second, 0),
+          " s. If a faster network connects both machines, join with that address"));
+}
+
 int join_run(const JoinArgs& args, pid_t guard) {
   const auto key = gate_key(args);
   if (!key) return report_error(key.error(), false);
   forget_engine({});
   const auto script = look_at(args);
   if (!script) return report_error(script.error(), false);
-  return help(args, *script, ask_for_places({*key}, *script), guard);
+  auto admission = ask_for_places({*key}, *script);
+  if (admission) warn_of_a_slow_way(*key);
+  return help(args, *script, std::move(admission), guard);
 }
 
 // ---- run ----
@@ -404,7 +423,9 @@ std::vector<std::string> settings_of(const node::Config& config, const Script& s
                                             "cluster.start_timeout",
                                             "cluster.lost_after",
                                             "cluster.give_up",
-                                            "cluster.server_t"};
+                                            "cluster.server_t",
+                                            "cluster.minority_",
+                                            "cluster.journal"};
   ConfigArgs nothing_else;
   nothing_else.set = script.settings;
   const auto plain = load_config_text(kScriptRun, nothing_else);

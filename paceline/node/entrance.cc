@@ -130,6 +130,26 @@ void Entrance::close(const roles::RunStats& last) {
 void Entrance::update(const roles::RunStats& stats) {
   const MutexLock lock(mutex_);
   pace_.update(stats);
+  if (!is_stopping_ && stats.phase == "training") watch_the_hosts();
+}
+
+// A cut network must not make two runs of one: only the side with more than half of the hosts
+// trains.
+void Entrance::watch_the_hosts() {
+  const auto now = Helpers::Clock::now();
+  const Duration waited = now - minority_since_.value_or(now);
+  const bool is_over = waited >= from_seconds(options_.config.cluster.minority_timeout);
+  if (is_over && helpers_.is_minority(now)) helpers_.forget_the_lost(now);
+  const bool is_minority = helpers_.is_minority(now);
+  if (is_minority == minority_since_.has_value()) return;
+  minority_since_ = is_minority ? std::optional(now) : std::nullopt;
+  options_.post(roles::Minority{is_minority});
+  options_.on_notice(!is_minority
+                         ? "this machine trains on"
+                         : "half or more of the machines cannot be reached, and may train on by "
+                           "themselves. This one saves the model and waits for them. "
+                           "If they are gone, press Ctrl+C, and then `paceline run --open --resume "
+                           "latest SCRIPT`");
 }
 
 std::string Entrance::pace() {
@@ -174,6 +194,8 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
   }
   Json status{{"run", RunFolder{options_.job.folder}.name()}, {"protocol", wire::kProtocolVersion}};
   status.update(pace_.json(hosts_));
+  status["parameter_count"] = pace_.stats().parameter_count;
+  if (minority_since_ && !is_stopping_) status["phase"] = "waiting";
   return dump(status);
 }
 
@@ -201,8 +223,8 @@ Status Entrance::scale(std::uint32_t servers) {
   return {};
 }
 
-// A cut network has made two runs of one. The one that has trained less is dropped, and its hosts
-// help the other one. Nothing: this run is not to be compared now.
+// The network was cut, and another host leads the run too. This one gives way if it was in the
+// minority, or else if it has trained less. Nothing: this run is not to be compared now.
 Json Entrance::meet(const Json& other, const std::string& from) {
   Json told{{"run", RunFolder{options_.job.folder}.name()}, {"gives_way", false}};
   if (get<std::string>(other, "run", "") != told["run"]) return told;
@@ -217,15 +239,16 @@ Json Entrance::meet(const Json& other, const std::string& from) {
     if (leader_ == there) return told;
     const roles::RunStats& stats = pace_.stats();
     if (is_stopping_ || !leader_.empty() || stats.phase != "training") return Json::object();
-    if (get<std::uint64_t>(other, "samples", 0) <= stats.samples) return told;
+    if (get<std::uint64_t>(other, "samples", 0) <= (minority_since_ ? 0 : stats.samples))
+      return told;
     alone = stats.samples - std::min(get<std::uint64_t>(other, "begun", 0), stats.samples);
   }
   const bool is_reached = !!net::ask({there, options_.job.token}, "{}", kBriefly);
   const MutexLock lock(mutex_);
   // If a firewall is in the way, the other one has to come here.
   if (!is_reached) return ++unreached_ < kTries ? Json::object() : told;
-  options_.on_notice(cat("the others have trained more since they lost this machine. Its last ",
-                         alone, " batches do not count"));
+  options_.on_notice(cat("the others have gone on since they lost this machine. Its last ", alone,
+                         " batches do not count"));
   options_.on_leader(there);
   leader_ = there;
   told["gives_way"] = true;
@@ -339,6 +362,23 @@ Meeting meet(const FormerRun& former, std::uint64_t samples, std::uint64_t begun
 
 Result<Json> ask_for_status(const net::GateKey& gate, bool saves) {
   return ask(gate, {{saves ? "save" : "status", true}});
+}
+
+// The latency with a short question, the bandwidth with a long one.
+Result<Way> measure_way(const net::GateKey& gate) {
+  constexpr std::size_t kLong = 900'000;
+  const auto seconds_for = [&](std::size_t bytes) -> Result<double> {
+    const auto began = std::chrono::steady_clock::now();
+    const auto answer =
+        net::ask(gate, dump({{"ignored", std::string(bytes, 'x')}}), std::chrono::seconds(30));
+    if (!answer) return fail(answer.error());
+    return to_seconds(std::chrono::steady_clock::now() - began);
+  };
+  const auto quick = seconds_for(0);
+  if (!quick) return fail(quick.error());
+  const auto slow = seconds_for(kLong);
+  if (!slow) return fail(slow.error());
+  return Way{*quick, kLong / std::max(*slow - *quick, 1e-4)};
 }
 
 Status ask_to_scale(const net::GateKey& gate, std::uint32_t servers) {

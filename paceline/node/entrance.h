@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -51,6 +52,7 @@ class Entrance {
   explicit Entrance(Options options);
   std::string answer(const std::string& question, const std::string& from)
       PACELINE_EXCLUDES(mutex_);
+  void watch_the_hosts() PACELINE_REQUIRES(mutex_);
   Status scale(std::uint32_t servers) PACELINE_EXCLUDES(mutex_);
   nlohmann::ordered_json meet(const nlohmann::ordered_json& other, const std::string& from)
       PACELINE_EXCLUDES(mutex_);
@@ -64,6 +66,7 @@ class Entrance {
   Pace pace_ PACELINE_GUARDED_BY(mutex_);
   std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);  // of each worker
   Helpers helpers_ PACELINE_GUARDED_BY(mutex_);
+  std::optional<Helpers::Clock::time_point> minority_since_ PACELINE_GUARDED_BY(mutex_);
   net::Address here_ PACELINE_GUARDED_BY(mutex_);   // the gate's
   int unreached_ PACELINE_GUARDED_BY(mutex_) = 0;   // how often the other run's host was
   std::string leader_ PACELINE_GUARDED_BY(mutex_);  // as on_leader; empty: this run leads
@@ -97,6 +100,12 @@ Meeting meet(const FormerRun& former, std::uint64_t samples, std::uint64_t begun
 
 // What `paceline status --json` prints. saves: the run writes a checkpoint now, or soon.
 Result<nlohmann::ordered_json> ask_for_status(const net::GateKey& gate, bool saves = false);
+// How fast the network is between this host and the run's. Sends about a megabyte.
+struct Way {
+  double answer_seconds = 0;
+  double bytes_per_second = 0;
+};
+Result<Way> measure_way(const net::GateKey& gate);
 // The run moves its parameters to so many servers.
 Status ask_to_scale(const net::GateKey& gate, std::uint32_t servers);
 // The run saves its model, and ends.

@@ -173,6 +173,48 @@ TEST_F(EntranceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
   EXPECT_TRUE(helper.ends());
 }
 
+// Each host asks every five seconds, until it is cut off. Returns the seconds of the first two
+// minutes in which the first host is in a minority.
+std::vector<int> seconds_in_a_minority(const std::vector<int>& cut_at, int back_at = 1000) {
+  Helpers helpers("nowhere");
+  std::vector<int> seconds;
+  for (int second = 0; second < 120; ++second) {
+    const Helpers::Clock::time_point now{std::chrono::seconds(second)};
+    for (std::size_t host = 0; host < cut_at.size(); ++host) {
+      const bool is_cut = second >= cut_at[host] && second < back_at;
+      if (is_cut || static_cast<std::size_t>(second) % 5 != host) continue;
+      helpers.answer({{"first", host + 1}}, cat("203.0.113.", host + 2), false, now);
+    }
+    if (helpers.is_minority(now)) seconds.push_back(second);
+  }
+  return seconds;
+}
+
+TEST(Majority, TheFirstHostWaitsIfItLosesHalfOfTheHostsAtOnce) {
+  constexpr int kNever = 1000;
+  for (int at = 10; at < 15; ++at) {
+    for (const std::vector<int>& cut_at : std::vector<std::vector<int>>{
+             {at, at}, {at, kNever, at}, {at, at, kNever, at}, {kNever, at, at, at}}) {
+      EXPECT_THAT(seconds_in_a_minority(cut_at), ::testing::IsSupersetOf({35, 119})) << at;
+      EXPECT_THAT(seconds_in_a_minority(cut_at, 60), ::testing::Each(::testing::Lt(65))) << at;
+    }
+  }
+  EXPECT_THAT(seconds_in_a_minority({10}), ElementsAre()) << "of two hosts both go on";
+  EXPECT_THAT(seconds_in_a_minority({10, kNever}), ElementsAre());
+  EXPECT_THAT(seconds_in_a_minority({10, 10, kNever, kNever}), ElementsAre());
+  EXPECT_THAT(seconds_in_a_minority({10, 40, 70}), ElementsAre()) << "one lid after the other";
+}
+
+TEST(Majority, CountsMachinesAndNotProcesses) {
+  Helpers helpers("nowhere");
+  Json answer;
+  int first = 0;
+  for (const char* const from : {"127.0.0.1", "203.0.113.2", "203.0.113.2", "203.0.113.3"}) {
+    answer = helpers.answer({{"first", ++first}}, from, false);
+  }
+  EXPECT_EQ(answer["host_count"], 3);
+}
+
 TEST(Successor, ListensBeyondThisHostOnlyIfTheRunDid) {
   EXPECT_EQ(successor_address("192.168.1.20:7077"), "0.0.0.0:7077");
   EXPECT_EQ(successor_address("127.0.0.1:7000"), "127.0.0.1:7000");

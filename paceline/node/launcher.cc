@@ -359,7 +359,7 @@ void Launcher::handle_time() {
     if (is_late && !member.ended) kill(member.child.pid, SIGKILL);
   }
   if (gives_way_to_ && !stopping_ && now >= gives_way_at_) {
-    stop(kStopped, "another machine leads this run by now, and has trained more");
+    stop(kStopped, "another machine leads this run by now");
     leader_ = gives_way_to_;
   }
   if (now - logs_looked_at_ >= kLookAtLogs) {
@@ -387,7 +387,7 @@ void Launcher::meet_former_run() {
     stop(kStopped, cat("the run's first machine is back, and has trained more. The last ",
                        stats_.samples - stats_.samples_before, " batches here do not count"));
   } else if (meeting == Meeting::ItGivesWay) {
-    notice("the run's first machine is back. It has trained less, and helps from now on");
+    notice("the run's first machine is back, and helps from now on");
   }
 }
 

@@ -3,8 +3,11 @@
 #include <algorithm>
 #include <array>
 #include <fstream>
+#include <set>
 #include <utility>
 
+#include <ifaddrs.h>
+#include <netdb.h>
 #include <openssl/evp.h>
 
 #include "paceline/base/text.h"
@@ -19,10 +22,9 @@ using Json = nlohmann::ordered_json;
 using namespace std::chrono_literals;
 
 constexpr auto kAskEvery = 5s;
-constexpr auto kLost = 20s;  // without a word of the first host
+constexpr auto kLost = 20s;  // without a word of a host
 constexpr auto kMeetEvery = 3s;
-constexpr auto kForget = 60s;  // a helper that has said nothing
-constexpr int kAgreed = 3;     // rounds, so that everybody has seen that the first host is lost
+constexpr int kAgreed = 3;  // rounds, so that everybody has seen that the first host is lost
 constexpr Duration kAnswer = 5s;
 constexpr Duration kShort = 1s;
 constexpr std::uint64_t kPieceLeast = 16U << 10U;  // bytes
@@ -50,6 +52,24 @@ std::string decode(const std::string& text) {
       std::count(text.end() - std::min<std::ptrdiff_t>(2, std::ssize(text)), text.end(), '='));
   bytes.resize(size < 0 ? 0 : static_cast<std::size_t>(size) - padding);
   return bytes;
+}
+
+// host: an address in numbers.
+bool is_this_host(const std::string& host) {
+  ifaddrs* all = nullptr;
+  if (getifaddrs(&all) != 0) return false;
+  bool is_found = false;
+  for (const ifaddrs* each = all; each != nullptr && !is_found; each = each->ifa_next) {
+    char text[NI_MAXHOST] = {};
+    if (each->ifa_addr == nullptr) continue;
+    const socklen_t size =
+        each->ifa_addr->sa_family == AF_INET ? sizeof(sockaddr_in) : sizeof(sockaddr_in6);
+    is_found =
+        getnameinfo(each->ifa_addr, size, text, sizeof text, nullptr, 0, NI_NUMERICHOST) == 0 &&
+        host == text;
+  }
+  freeifaddrs(all);
+  return is_found;
 }
 
 Json ask(const net::GateKey& gate, const Json& question, Duration timeout) {
@@ -91,25 +111,45 @@ Json Helpers::piece_of(const std::string& name, std::uint64_t offset, std::uint6
   return {{"data", encode(data)}, {"is_last", file.eof()}};
 }
 
-Json Helpers::answer(const Json& question, const std::string& from, bool ends) {
+Json Helpers::answer(const Json& question, const std::string& from, bool ends,
+                     Clock::time_point now) {
   try {
     if (question.contains("file")) {
       return piece_of(question.at("file"), question.at("offset"), question.at("bytes"));
     }
-    const auto now = Clock::now();
     const std::uint64_t first = question.at("first");
-    helpers_[first] = {from, now, question.value("workers", std::uint64_t{1}), ends};
-    std::erase_if(helpers_, [&](const auto& each) { return now - each.second.heard > kForget; });
+    helpers_[first] = {from, now, question.value("workers", std::uint64_t{1}), ends,
+                       is_this_host(from)};
+    // Hosts that one cut has silenced were last heard of within kAskEvery of each other.
+    if (2 * host_count(now, kLost / 2) > host_count()) forget_the_lost(now);
     Json hosts = Json::array();
     for (const auto& [number, helper] : helpers_) hosts.push_back(helper.address);
     const auto self = std::distance(helpers_.begin(), helpers_.find(first));
+    if (helpers_.at(first).workers == 0) helpers_.erase(first);  // it leaves
     return {{"hosts", std::move(hosts)},
             {"self", self},
+            {"host_count", host_count()},
             {"ends", ends},
             {"checkpoint", self == 0 ? newest_checkpoint(checkpoints_) : ""}};
   } catch (const nlohmann::json::exception&) {
     return {{"error", "this is no question"}};
   }
+}
+
+std::size_t Helpers::host_count(Clock::time_point now, Clock::duration silence) const {
+  std::set<std::string> hosts;
+  for (const auto& [first, helper] : helpers_) {
+    if (!helper.is_here && now - helper.heard <= silence) hosts.insert(helper.address);
+  }
+  return 1 + hosts.size();
+}
+
+bool Helpers::is_minority(Clock::time_point now) const {
+  return host_count() > 2 && 2 * host_count(now, kLost) <= host_count();
+}
+
+void Helpers::forget_the_lost(Clock::time_point now) {
+  std::erase_if(helpers_, [&](const auto& each) { return now - each.second.heard > kLost; });
 }
 
 Helpers::Clock::time_point Helpers::awaited_until(const roles::RunStats& stats) const {
@@ -173,6 +213,7 @@ void Standby::ask_first_host(Clock::time_point now) {
   try {
     hosts_ = answer.at("hosts").get<std::vector<std::string>>();
     self_ = answer.at("self");
+    host_count_ = answer.at("host_count");
     leader_ = {answer.value("leader", ""), run_.token};
     ends_ = answer.value("ends", false);
     const std::string newest = answer.at("checkpoint");
@@ -234,7 +275,7 @@ Standby::End Standby::meet() {
          .address_of = [](NodeId) { return std::string(); }});
     if (opened) meeting_ = std::move(*opened);
   }
-  std::size_t here = 1;
+  std::set<std::string> here{*own};
   bool is_first = meeting_ != nullptr;
   for (std::size_t i = 0; i < hosts_.size(); ++i) {
     if (i == self_) continue;
@@ -245,10 +286,10 @@ Standby::End Standby::meet() {
       meeting_.reset();
       return End::Moves;
     }
-    ++here;
+    here.insert(hosts_[i]);
     is_first = is_first && i > self_;
   }
-  const bool is_enough = 2 * here > hosts_.size() + 1 || hosts_.size() == 1;
+  const bool is_enough = 2 * here.size() > host_count_ || host_count_ <= 2;
   agreed_ = is_first && is_enough ? agreed_ + 1 : 0;
   return agreed_ < kAgreed ? End::None : End::Leads;  // the others still find this host
 }

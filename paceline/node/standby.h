@@ -30,10 +30,14 @@ class Helpers {
   explicit Helpers(std::filesystem::path checkpoints) : checkpoints_(std::move(checkpoints)) {}
   // from: the host that asks, as seen from here. ends: the run is about to end.
   nlohmann::ordered_json answer(const nlohmann::ordered_json& question, const std::string& from,
-                                bool ends);
+                                bool ends, Clock::time_point now = Clock::now());
   // Workers hear of the run's end at once. A host with a worker that is out, because its script is
   // still starting, hears of it only when it asks. Returns when the last such host will have asked.
   Clock::time_point awaited_until(const roles::RunStats& stats) const;
+  // Of three or more hosts, half or more have fallen silent together. They may train on as a run of
+  // their own. Hosts that are lost one after the other do not count, as the run forgets each.
+  bool is_minority(Clock::time_point now) const;
+  void forget_the_lost(Clock::time_point now);
 
  private:
   struct Helper {
@@ -41,7 +45,11 @@ class Helpers {
     Clock::time_point heard;
     std::uint64_t workers = 0;
     bool knows_end = false;
+    bool is_here = false;  // on the first host: engines start a process for each GPU
   };
+  // With this one. `silence`: only those that were heard of so recently.
+  std::size_t host_count(Clock::time_point now, Clock::duration silence) const;
+  std::size_t host_count() const { return host_count({}, Clock::duration::max()); }
   nlohmann::ordered_json piece_of(const std::string& name, std::uint64_t offset,
                                   std::uint64_t bytes);
 
@@ -96,6 +104,7 @@ class Standby {
   Clock::time_point next_question_;
   std::vector<std::string> hosts_;  // that help, in the order in which they came
   std::size_t self_ = 0;            // among those
+  std::size_t host_count_ = 0;      // different ones, with the first
   // The checkpoint that is on its way, a piece at a time.
   std::string wanted_;
   std::string have_;

@@ -230,7 +230,9 @@ class _Machine:
         self._storage = pathlib.Path(folder)
         self._storage.mkdir(parents=True, exist_ok=True)
         self._reports = pathlib.Path(tempfile.mkdtemp(prefix="reports-", dir=folder))
-        self._start("run", "-np", "1", f"--open={address}:0", "--set", f"run.dir={folder}", *options)
+        # No other machine leads a run on Ray, so the first one need not wait for a majority.
+        self._start("run", "-np", "1", f"--open={address}:0", "--set", f"run.dir={folder}",
+                    "--set", "cluster.minority_timeout=0", *options)
 
     def join(self, key: str) -> None:
         # The Trainer counts failures, and restarts. The key is not on the command line, where others see it.

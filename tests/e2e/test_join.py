@@ -125,9 +125,9 @@ def hosts():
 
 
 @contextlib.contextmanager
-def open_run(hosts, folder, epochs=1000, workers=1, floor="5", options=()):
+def open_run(hosts, folder, epochs=1000, workers=1, floor="5", options=(), script=SCRIPT):
     """A run on host 0: its process, and what the others have to type."""
-    (folder / "train.py").write_text(SCRIPT)
+    (folder / "train.py").write_text(script)
     run = hosts.start(0, folder / "0", BIN / "paceline", "run", "-np", workers, "--open", "--step-floor-ms", floor,
                       *options, folder / "train.py", folder, epochs)
     line = wait_for("an invitation", lambda: re.search(
@@ -149,6 +149,11 @@ def trained(folder, rank):
     return path.read_text().splitlines() if path.exists() else []
 
 
+def status_of(hosts, i, folder):
+    return json.loads(subprocess.run(["ip", "netns", "exec", hosts.names[i], BIN / "paceline", "status", "--json"],
+                                     cwd=folder / str(i), check=True, capture_output=True, text=True).stdout)
+
+
 def test_hosts_join_leave_and_come_back(hosts, tmp_path):
     with open_run(hosts, tmp_path) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
@@ -156,9 +161,7 @@ def test_hosts_join_leave_and_come_back(hosts, tmp_path):
         wait_for("the second host", lambda: trained(tmp_path, 2))
         third = join(hosts, 2, tmp_path, key)
         wait_for("all of them", lambda: all(len(trained(tmp_path, rank)) > 200 for rank in range(4)))
-        status = json.loads(subprocess.run(
-            ["ip", "netns", "exec", hosts.names[2], BIN / "paceline", "status", "--json"], cwd=tmp_path / "2",
-            check=True, capture_output=True, text=True).stdout)
+        status = status_of(hosts, 2, tmp_path)
         assert [worker["rank"] for worker in status["workers"]] == [0, 1, 2, 3]
         assert status["phase"] == "training"
 
@@ -221,12 +224,13 @@ def trained_alone(epochs):
     return model.state_dict()
 
 
-@pytest.mark.parametrize("returns, floor, is_killed", [(False, 10, False), (False, 10, True), (True, 10, False), (True, 400, False)],
-                         ids=["for good", "with all its processes", "for a while", "and has trained less when it returns"])
-def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, floor, is_killed):
+@pytest.mark.parametrize("returns, is_killed", [(False, False), (False, True), (True, False)],
+                         ids=["for good", "with all its processes", "for a while"])
+def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, is_killed):
+    """If it returns, it has trained more than they have. But they are the majority."""
     every = 3 if returns else 60
     options = ["--set", f"run.checkpoint_every={every}", *["--local-steps", "1"] * is_killed]
-    with open_run(hosts, tmp_path, floor=floor, options=options) as (run, key):
+    with open_run(hosts, tmp_path, floor="10", options=options) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key, floor="10")
         wait_for("the second host", lambda: trained(tmp_path, 1))
@@ -241,20 +245,14 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
                  in (tmp_path / "1/err").read_text())
         (tmp_path / "seen-1").unlink()
         wait_for("the third host to follow", lambda: trained(tmp_path, 1))
-        if floor > 10:
-            trained_then = len(trained(tmp_path, 1))
-            wait_for("the others to be ahead", lambda: len(trained(tmp_path, 1)) > trained_then + 1000)
+        if returns:
+            wait_for("the first host to wait", lambda: "This one saves the model and waits" in (tmp_path / "0/err").read_text())
             (tmp_path / "seen-2").unlink()
             hosts.plug(0, "up")
             wait_for("the first host to help", lambda: trained(tmp_path, 2))
-            assert "It has trained less, and helps from now on" in (tmp_path / "1/err").read_text()
+            assert "is back, and helps from now on" in (tmp_path / "1/err").read_text()
             (tmp_path / "enough").touch()
             assert run.wait(300) == 0, (tmp_path / "0/err").read_text()
-        elif returns:
-            hosts.plug(0, "up")
-            wait_for("both to help again", lambda: trained(tmp_path, 3) and trained(tmp_path, 4))
-            run.send_signal(signal.SIGINT)
-            assert run.wait(300) == 130
         else:
             wait_for("eight epochs", lambda: int(trained(tmp_path, 0)[-1].split()[0]) >= 8)
             (tmp_path / "enough").touch()
@@ -283,6 +281,25 @@ def test_of_two_hosts_both_go_on_when_the_cable_is_pulled(hosts, tmp_path):
         run.send_signal(signal.SIGINT)
         assert run.wait(300) == 130
         assert second.wait(300) == 0, (tmp_path / "1/err").read_text()
+
+
+def test_the_first_host_saves_and_waits_while_it_reaches_no_majority(hosts, tmp_path):
+    with open_run(hosts, tmp_path) as (run, key):
+        wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
+        second, third = join(hosts, 1, tmp_path, key), join(hosts, 2, tmp_path, key)
+        wait_for("the other hosts to know of each other", lambda: all(len(trained(tmp_path, rank)) > 1200 for rank in (1, 2)))
+        hosts.plug(1, "down")
+        hosts.plug(2, "down")
+        wait_for("it to wait", lambda: status_of(hosts, 0, tmp_path)["phase"] == "waiting")
+        wait_for("it to stand still", lambda: status_of(hosts, 0, tmp_path)["steps_per_second"] == 0)
+        status = status_of(hosts, 0, tmp_path)
+        assert (tmp_path / f"0/runs/latest/checkpoints/update-{status['version']:09}.json").exists()
+        hosts.plug(1, "up")  # two of three
+        wait_for("it to go on", lambda: status_of(hosts, 0, tmp_path)["samples"] > status["samples"] + 240)
+        third.terminate()
+        (tmp_path / "enough").touch()
+        assert run.wait(300) == 0
+        assert (second.wait(300), third.wait(300)) == (0, 143), (tmp_path / "1/err").read_text()
 
 
 def test_a_host_that_is_cut_off_for_long_waits_and_helps_again(hosts, tmp_path):
@@ -361,3 +378,15 @@ def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
         near, far = len(trained(tmp_path, 0)), len(trained(tmp_path, 1))
         wait_for("both", lambda: len(trained(tmp_path, 0)) > near + 500)
         assert len(trained(tmp_path, 1)) - far > 160, "with an exchange after each batch it would be 80"
+
+
+def test_a_slow_way_for_a_large_model_is_named_with_its_rate(hosts, tmp_path):
+    inside(hosts.names[1], "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "4mbit", "burst", "16kb", "latency", "100ms")
+    large = SCRIPT.replace("optimizer = torch", "model.large = torch.nn.Parameter(torch.zeros(1_100_000))\noptimizer = torch")
+    with open_run(hosts, tmp_path, floor="20", script=large) as (_, key):
+        wait_for("training", lambda: status_of(hosts, 0, tmp_path)["samples"] > 0)
+        second = join(hosts, 1, tmp_path, key)
+        wait_for("the second host", lambda: trained(tmp_path, 1))
+        said = re.search(r"carries about ([\d.]+) Mbit a second, so the model of 4 MB", (tmp_path / "1/err").read_text())
+        assert 0 < float(said.group(1)) < 5
+        second.kill()
