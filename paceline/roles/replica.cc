@@ -54,6 +54,9 @@ void ReplicatedServer::lead(Time now, const Input& input, Outputs& outputs) {
   } else if (!is_linked_) {
     return server_.step(now, input, outputs);
   } else {
+    if (up != nullptr) {  // what was said on an earlier link would mislead a new coordinator
+      std::erase_if(waiting_, [&](const Waiting& each) { return each.send.to == up->node; });
+    }
     if (relay(input, outputs)) ask(outputs);
     Outputs of_server = server_.step(now, input);
     const bool ends = std::ranges::any_of(
