@@ -179,7 +179,11 @@ bool Coordinator::note_local_steps(WorkerId id, Step step, std::uint64_t steps, 
   worker.used = std::max(worker.used, now);
   const bool is_released = worker.place == Place::Released && step == worker.lease.step;
   if (is_released && policy_->calls()) feed(sync::Stepped{id, steps, took});
-  if (keep_busy(id)) send_samples(id);
+  const bool was_called = is_released && worker.next;
+  if (!keep_busy(id)) return true;
+  // One that has missed its call would never ask for it: it always has samples.
+  if (was_called) send_samples(id, worker.lease);
+  send_samples(id);
   return true;
 }
 

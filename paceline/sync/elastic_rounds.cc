@@ -127,7 +127,7 @@ Decision ElasticRounds::planned(std::uint64_t local_steps) {
 // Has the round nearly as many steps as planned? Asked at each step, so it mostly only looks at the
 // clock.
 void ElasticRounds::plan_if_due(Decision& decision, Time now) {
-  if (is_planned_ || all_called_ || now < plan_from_) return;
+  if (is_planned_ || all_called_ || now < plan_from_ || in(State::Late) == workers_.size()) return;
   double rate = 0;  // steps of all in a nanosecond
   double made = static_cast<double>(made_);
   Duration longest{1};

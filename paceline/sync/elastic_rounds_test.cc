@@ -106,7 +106,7 @@ class PlainRounds {
 
   void plan() {
     const auto is_new = [](const Worker& w) { return !w.is_late && w.measured == 0; };
-    if (count(is_new) > 0) return;
+    if (count(is_new) > 0 || count([](const Worker& w) { return !w.is_late; }) == 0) return;
     double rate = 0, made = static_cast<double>(made_);
     Duration longest{1};
     for (const auto& [id, worker] : workers_) {
@@ -403,6 +403,21 @@ TEST(ElasticRounds, ALateChangeStillCountsWhenItComes) {
   const Decision late = policy.step(push(0, 0, 100));
   EXPECT_EQ(late.apply, (std::vector<Apply>{{{id(0, 0)}}}));
   EXPECT_EQ(late.release, workers({0}));
+}
+
+TEST(ElasticRounds, ARoundIsPlannedAlthoughAllWereLateForAWhile) {
+  ElasticRounds policy("elastic_bsp", 10);
+  policy.step(join(0));
+  policy.step(join(1));
+  policy.step(step(0, 1, 5));
+  policy.step(push(1, 0, 6));
+  policy.step({*policy.wakes_at(), Waited{}});  // worker 0 is late
+  policy.step(leave(1, 90));
+  policy.step({Time{95}, Stepped{WorkerId{0}, 2, Duration{5}}});
+  policy.step(push(0, 0, 100));
+  std::uint64_t steps = 0;
+  for (std::int64_t at = 105; policy.step(step(0, ++steps, at)).call.empty();) at += 5;
+  EXPECT_LE(steps, 10U);
 }
 
 TEST(ElasticRounds, TheLastOneWhoLeavesEndsTheRound) {
