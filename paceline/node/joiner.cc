@@ -17,6 +17,7 @@
 #include "paceline/node/checkpoint.h"
 #include "paceline/node/member.h"
 #include "paceline/node/summary.h"
+#include "paceline/roles/run_stats.h"
 
 namespace paceline::node {
 namespace {
@@ -66,6 +67,12 @@ class Joiner {
     if (end_ != Standby::End::None && leaving_ == 0) {
       const net::GateKey& leader = standby_.leader();
       return {4, end_, leader.address.empty() ? gate() : leader};
+    }
+    for (const Member& member : members_) {
+      if (leaving_ != 0 || !member.said || !member.said->why.starts_with(roles::kHasFailed))
+        continue;
+      options_.on_notice(member.said->why);
+      return {4};
     }
     const auto is_good = [](const Member& member) {
       return member.ended_well() || (member.said && member.said->exit_code == 0);

@@ -15,6 +15,8 @@ namespace {
 constexpr Duration kAfterTheScript = std::chrono::seconds(60);
 constexpr Duration kAfterAStop = std::chrono::seconds(5);  // a person waits, or a machine goes away
 
+constexpr int kBySignal = 128;  // exit codes from here on: somebody has stopped the run
+
 }  // namespace
 
 // Local steps are in no model but the worker's until they are pushed. So all workers are called in
@@ -138,8 +140,9 @@ void Coordinator::end(int exit_code, const std::string& why) {
   state_ = State::Done;
   stats_.phase = "done";
   events_.clear();
+  const bool has_failed = exit_code > 0 && exit_code < kBySignal;
   const auto tell = [&](NodeId node) {
-    if (roster_.is_up(node)) send(node, wire::Finish{why});
+    if (roster_.is_up(node)) send(node, wire::Finish{has_failed ? cat(kHasFailed, why) : why});
   };
   for (std::uint32_t w = 0; w < options_.workers; ++w) tell(worker_node({w}));
   tell(kEvaluator);

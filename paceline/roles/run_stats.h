@@ -4,12 +4,16 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
 
 namespace paceline::roles {
+
+// What wire::Finish begins with if the run is neither complete nor stopped on purpose.
+inline constexpr std::string_view kHasFailed = "the run has failed: ";
 
 // A process that the run lost and went on without, or not.
 struct Failure {

@@ -338,6 +338,15 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
         assert sorted(epochs[epoch]) == list(range(960)), f"epoch {epoch}"
 
 
+def test_a_host_that_helps_hears_that_the_run_has_failed(hosts, tmp_path):
+    with open_run(hosts, tmp_path) as (run, key):
+        second = join(hosts, 1, tmp_path, key)
+        wait_for("the second host", lambda: trained(tmp_path, 1))
+        (tmp_path / "fails-0").touch()
+        assert (run.wait(300), second.wait(300)) == (4, 4)
+    assert "the run has failed: the script has failed" in (tmp_path / "1/err").read_text()
+
+
 def test_one_open_port_is_enough_and_each_trouble_is_named(hosts, tmp_path):
     inside(hosts.names[0], "nft", "add table inet t; add chain inet t in { type filter hook input priority 0; }; "
            "add rule inet t in tcp dport 7077 accept; add rule inet t in ct state established accept; "
