@@ -120,6 +120,7 @@ void Entrance::close(const roles::RunStats& last) {
   is_stopping_ = true;
   {
     const MutexLock lock(mutex_);
+    pace_.update(last);
     while (Helpers::Clock::now() < helpers_.awaited_until(last)) {
       helper_asked_.wait_until(mutex_, helpers_.awaited_until(last));
     }
@@ -189,6 +190,7 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
     const bool ends = is_stopping_ || pace_.stats().phase == "finishing";
     Json told = helpers_.answer(asked["standby"], from, ends);
     if (!leader_.empty()) told["leader"] = leader_;
+    if (!pace_.stats().failure.empty()) told["failure"] = pace_.stats().failure;
     helper_asked_.notify_all();
     return dump(told);
   }

@@ -35,7 +35,7 @@ class Entrance {
     std::function<std::string(NodeId)> address_of;      // as net::GateOptions
     std::function<void(roles::Input)> post;             // to the coordinator
     std::function<void(const std::string&)> on_notice;  // for the user
-    // Another host leads the run, at that address, and has trained more: this one gives way.
+    // Another host leads the run, at that address, and this one gives way.
     std::function<void(const std::string&)> on_leader;
     std::function<void(std::uint32_t)> on_scale = {};  // to so many servers
   };

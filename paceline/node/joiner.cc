@@ -64,24 +64,31 @@ class Joiner {
       options_.on_notice(to_string(*problem_));
       return {exit_code(*problem_)};
     }
-    if (end_ != Standby::End::None && leaving_ == 0) {
+    if (leaving_ != 0) return {leaving_};
+    if (end_ != Standby::End::None) {
       const net::GateKey& leader = standby_.leader();
       return {4, end_, leader.address.empty() ? gate() : leader};
     }
-    for (const Member& member : members_) {
-      if (leaving_ != 0 || !member.said || !member.said->why.starts_with(roles::kHasFailed))
-        continue;
-      options_.on_notice(member.said->why);
+    if (const std::string why = failure(); !why.empty()) {
+      options_.on_notice(why);
       return {4};
     }
     const auto is_good = [](const Member& member) {
       return member.ended_well() || (member.said && member.said->exit_code == 0);
     };
     const bool is_complete = has_ended_ || std::ranges::any_of(members_, is_good);
-    return {leaving_ != 0 ? leaving_ : is_complete ? 0 : 4};
+    return {is_complete ? 0 : 4};
   }
 
  private:
+  // Of the run. A worker that was in it has heard of it; else this host has, when it asked.
+  std::string failure() const {
+    for (const Member& member : members_) {
+      if (member.said && member.said->why.starts_with(roles::kHasFailed)) return member.said->why;
+    }
+    return standby_.failure();
+  }
+
   void start(std::uint32_t local) {
     const NodeId node = worker_node({options_.admission.first + local});
     const std::string folder = options_.folder.path.string();
@@ -185,7 +192,9 @@ class Joiner {
       auto said = parse_report(line);
       if (said && said->failed) member.said = {exit_code(*said->failed), to_string(*said->failed)};
       if (said && said->script_ended) member.has_thrown = true;
-      if (said && said->stopped && !member.has_thrown) member.said = said->stopped;
+      if (!said || !said->stopped) continue;
+      const bool has_run_failed = said->stopped->why.starts_with(roles::kHasFailed);
+      if (!member.has_thrown || has_run_failed) member.said = said->stopped;
     }
     const auto has_left = [](const Member& each) { return each.said || each.ended; };
     if (returns() || !std::ranges::all_of(members_, has_left)) return;

@@ -26,7 +26,7 @@ struct JoinOptions {
 };
 
 struct JoinResult {
-  int exit_code = 0;  // 0: the run has ended; 130: after Ctrl+C, which ends the workers here alone
+  int exit_code = 0;  // 0: the run has ended; 4: it has failed; 130: Ctrl+C, for this host alone
   // The workers here have ended, as the run's first host was lost. How the run goes on:
   Standby::End end = Standby::End::None;
   net::GateKey leader;

@@ -31,8 +31,8 @@ struct LaunchOptions {
   // host.
   std::string gate = std::string(kLocalGate);
   std::string token = {};  // of the gate; empty: drawn
-  // This host leads the run because another one was lost. If that one is back, the one that has
-  // trained less helps the other.
+  // This host leads the run because another one was lost. If that one is back, one of the two
+  // gives way.
   std::optional<FormerRun> former = {};
   // Once another machine helps, each server has a replica. For users who did not set the number.
   bool replicates_when_helped = false;
@@ -51,7 +51,7 @@ struct LaunchResult {
   std::optional<Error> error;           // why it did not end well
   Kept kept;                            // says always where the model is, or why there is none
   std::uint32_t servers = 0;            // at the end
-  std::optional<net::GateKey> leader;   // this host is to help there: it has trained less
+  std::optional<net::GateKey> leader;   // this host is to help there
 };
 
 // A whole run on this host: starts coordinator, servers, workers and evaluator as processes, tells

@@ -216,6 +216,7 @@ void Standby::ask_first_host(Clock::time_point now) {
     host_count_ = answer.at("host_count");
     leader_ = {answer.value("leader", ""), run_.token};
     ends_ = answer.value("ends", false);
+    failure_ = answer.value("failure", "");
     const std::string newest = answer.at("checkpoint");
     if (!wanted_.empty() || newest == have_ || newest.find('/') != newest.npos) return;
     wanted_ = newest;

@@ -88,6 +88,7 @@ class Standby {
   bool is_refused() const { return refused_since_.has_value(); }
   // The run was about to end when it last answered.
   bool ends() const { return ends_; }
+  const std::string& failure() const { return failure_; }  // as roles::RunStats has it
 
  private:
   void ask_first_host(Clock::time_point now);
@@ -115,6 +116,7 @@ class Standby {
   std::unique_ptr<net::Gate> meeting_;              // open while the first host is lost
   std::optional<Clock::time_point> refused_since_;  // the first host is there, and nobody listens
   bool ends_ = false;
+  std::string failure_;
   int agreed_ = 0;       // how often in a row this host was to lead
   net::GateKey leader_;  // no address: the first host, or nobody
 };

@@ -15,7 +15,10 @@ namespace {
 constexpr Duration kAfterTheScript = std::chrono::seconds(60);
 constexpr Duration kAfterAStop = std::chrono::seconds(5);  // a person waits, or a machine goes away
 
-constexpr int kBySignal = 128;  // exit codes from here on: somebody has stopped the run
+std::string why_it_failed(int exit_code, const std::string& why) {
+  constexpr int kBySignal = 128;  // from here on, somebody has stopped the run
+  return exit_code > 0 && exit_code < kBySignal ? cat(kHasFailed, why) : "";
+}
 
 }  // namespace
 
@@ -90,6 +93,7 @@ void Coordinator::begin_end(int exit_code, const std::string& why) {
   if (state_ != State::Training) return;
   state_ = State::Saving;
   stats_.phase = "finishing";
+  stats_.failure = why_it_failed(exit_code, why);
   ending_since_ = now_;
   end_code_ = exit_code;
   end_why_ = why;
@@ -140,9 +144,10 @@ void Coordinator::end(int exit_code, const std::string& why) {
   state_ = State::Done;
   stats_.phase = "done";
   events_.clear();
-  const bool has_failed = exit_code > 0 && exit_code < kBySignal;
+  stats_.failure = why_it_failed(exit_code, why);
   const auto tell = [&](NodeId node) {
-    if (roster_.is_up(node)) send(node, wire::Finish{has_failed ? cat(kHasFailed, why) : why});
+    if (roster_.is_up(node))
+      send(node, wire::Finish{stats_.failure.empty() ? why : stats_.failure});
   };
   for (std::uint32_t w = 0; w < options_.workers; ++w) tell(worker_node({w}));
   tell(kEvaluator);

@@ -181,7 +181,7 @@ bool Coordinator::note_local_steps(WorkerId id, Step step, std::uint64_t steps, 
   if (is_released && policy_->calls()) feed(sync::Stepped{id, steps, took});
   const bool was_called = is_released && worker.next;
   if (!keep_busy(id)) return true;
-  // One that has missed its call would never ask for it: it always has samples.
+  // Repeat the call. A worker that missed it never runs out of samples, so it never asks.
   if (was_called) send_samples(id, worker.lease);
   send_samples(id);
   return true;

@@ -74,7 +74,8 @@ struct RunStats {
   std::uint64_t local_steps = 1;   // between two merges, on average
   std::string local_steps_reason;  // if the coordinator chose them
   std::string start;               // as wire::Welcome
-  std::string phase;  // "starting", "measuring" the network, "training", "finishing", "done"
+  std::string phase;    // "starting", "measuring" the network, "training", "finishing", "done"
+  std::string failure;  // why it ends, with kHasFailed; empty if it has not failed
   bool training = false;
   Time started{};       // first release
   Time last_applied{};  // last update; `seconds` is the span between the two

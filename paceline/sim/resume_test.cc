@@ -133,7 +133,7 @@ TEST(LastMerge, GoesOnWithoutAWorkerThatIsFrozenOrDead) {
   }
 }
 
-// Another coordinator takes over from the servers; steps that were under way are computed again.
+// Another coordinator takes over from the servers.
 TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
   Scenario scenario = plain("bsp");
   scenario.run.optimizer.momentum = 0.9;

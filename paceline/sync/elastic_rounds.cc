@@ -42,6 +42,7 @@ Decision ElasticRounds::stepped(const Stepped& event, Time now) {
     worker.step += (took - worker.step) / kNewWeightInverse;
   }
   Decision decision;
+  if (in(State::Late) == workers_.size()) return decision;  // nobody to plan for, or to call
   if (worker.left > 0 && worker.state == State::Called) {
     worker.left = 0;
     if (--slow_ == 0) call_all(decision, now);
@@ -127,7 +128,7 @@ Decision ElasticRounds::planned(std::uint64_t local_steps) {
 // Has the round nearly as many steps as planned? Asked at each step, so it mostly only looks at the
 // clock.
 void ElasticRounds::plan_if_due(Decision& decision, Time now) {
-  if (is_planned_ || all_called_ || now < plan_from_ || in(State::Late) == workers_.size()) return;
+  if (is_planned_ || all_called_ || now < plan_from_) return;
   double rate = 0;  // steps of all in a nanosecond
   double made = static_cast<double>(made_);
   Duration longest{1};

@@ -100,13 +100,14 @@ class PlainRounds {
       worker.left -= std::min(made, worker.left - 1);
       if (worker.left == 1) call(event.worker);
     }
+    if (count([](const Worker& w) { return !w.is_late; }) == 0) return;
     if (!is_closing_ && made_ / ElasticRounds::kLongest >= steps_ * workers_.size()) call_all();
     if (!is_planned_ && !is_closing_ && now_ >= look_again_) plan();
   }
 
   void plan() {
     const auto is_new = [](const Worker& w) { return !w.is_late && w.measured == 0; };
-    if (count(is_new) > 0 || count([](const Worker& w) { return !w.is_late; }) == 0) return;
+    if (count(is_new) > 0) return;
     double rate = 0, made = static_cast<double>(made_);
     Duration longest{1};
     for (const auto& [id, worker] : workers_) {
@@ -405,19 +406,21 @@ TEST(ElasticRounds, ALateChangeStillCountsWhenItComes) {
   EXPECT_EQ(late.release, workers({0}));
 }
 
-TEST(ElasticRounds, ARoundIsPlannedAlthoughAllWereLateForAWhile) {
-  ElasticRounds policy("elastic_bsp", 10);
-  policy.step(join(0));
-  policy.step(join(1));
-  policy.step(step(0, 1, 5));
-  policy.step(push(1, 0, 6));
-  policy.step({*policy.wakes_at(), Waited{}});  // worker 0 is late
-  policy.step(leave(1, 90));
-  policy.step({Time{95}, Stepped{WorkerId{0}, 2, Duration{5}}});
-  policy.step(push(0, 0, 100));
-  std::uint64_t steps = 0;
-  for (std::int64_t at = 105; policy.step(step(0, ++steps, at)).call.empty();) at += 5;
-  EXPECT_LE(steps, 10U);
+TEST(ElasticRounds, ARoundEndsAlthoughAllWereLateForAWhile) {
+  for (const std::uint64_t late_steps : {2U, 40U}) {
+    ElasticRounds policy("elastic_bsp", 10);
+    policy.step(join(0));
+    policy.step(join(1));
+    policy.step(step(0, 1, 5));
+    policy.step(push(1, 0, 6));
+    policy.step({*policy.wakes_at(), Waited{}});  // worker 0 is late
+    policy.step(leave(1, 90));
+    policy.step({Time{95}, Stepped{WorkerId{0}, late_steps + 1, Duration{5}}});
+    policy.step(push(0, 0, 100));
+    std::uint64_t steps = 0;
+    for (int at = 105; steps < 100 && policy.step(step(0, ++steps, at)).call.empty();) at += 5;
+    EXPECT_LE(steps, 10U) << late_steps;
+  }
 }
 
 TEST(ElasticRounds, TheLastOneWhoLeavesEndsTheRound) {

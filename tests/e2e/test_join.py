@@ -338,10 +338,14 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
         assert sorted(epochs[epoch]) == list(range(960)), f"epoch {epoch}"
 
 
-def test_a_host_that_helps_hears_that_the_run_has_failed(hosts, tmp_path):
+@pytest.mark.parametrize("starts_again", [False, True], ids=["while it trains", "while its script starts again"])
+def test_a_host_that_helps_hears_that_the_run_has_failed(hosts, tmp_path, starts_again):
     with open_run(hosts, tmp_path) as (run, key):
         second = join(hosts, 1, tmp_path, key)
         wait_for("the second host", lambda: trained(tmp_path, 1))
+        if starts_again:
+            (tmp_path / "fails-1").touch()
+            wait_for("its exception", lambda: "it is started again" in (tmp_path / "1/err").read_text())
         (tmp_path / "fails-0").touch()
         assert (run.wait(300), second.wait(300)) == (4, 4)
     assert "the run has failed: the script has failed" in (tmp_path / "1/err").read_text()
