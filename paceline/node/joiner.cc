@@ -81,7 +81,7 @@ class Joiner {
   }
 
  private:
-  // Of the run. A worker that was in it has heard of it; else this host has, when it asked.
+  // Why the run has failed; empty if it has not. Workers hear it, and so does the standby.
   std::string failure() const {
     for (const Member& member : members_) {
       if (member.said && member.said->why.starts_with(roles::kHasFailed)) return member.said->why;

@@ -175,7 +175,7 @@ class CountingBowl final : public roles::GradientSource {
 TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment) {
   for (const char* const policy : kPolicies) {
     for (const std::uint64_t local_steps : {1U, 3U}) {
-      for (int at = 100; at < 3000; at += 111) {
+      for (int at = 100; at < 3000; at += 37) {
         Scenario scenario = plain(policy);
         scenario.run.local_steps = local_steps;
         scenario.run.background = true;
