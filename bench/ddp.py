@@ -107,7 +107,7 @@ def train(rank, meeting, model, steps):
     torch.set_num_threads(1)
     torch.manual_seed(1)
     x = torch.randint(256, (60000, 1, 28, 28), dtype=torch.uint8)
-    if model == "cnn":  # as paceline/train/catalog.cc has it
+    if model == "cnn":  # as paceline/trainers/catalog/catalog.cc has it
         net = nn.Sequential(
             nn.Conv2d(1, 16, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2),
             nn.Conv2d(16, 32, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2),

@@ -1,6 +1,6 @@
 // A worker that trains a network of 25 million parameters on random points: ddp.py times it beside
 // the same network under PyTorch.
-#include "paceline/train/worker_main.h"
+#include "paceline/trainers/libtorch/worker_main.h"
 
 using namespace paceline::train;
 

@@ -19,12 +19,12 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/load_config.h"
+#include "paceline/lab/advise.h"
+#include "paceline/lab/cluster_spec.h"
+#include "paceline/lab/compare.h"
+#include "paceline/lab/compare_json.h"
 #include "paceline/lab/run_counter.h"
 #include "paceline/lab/training.h"
-#include "paceline/sim/advise.h"
-#include "paceline/sim/cluster_spec.h"
-#include "paceline/sim/compare.h"
-#include "paceline/sim/compare_json.h"
 #include "python/errors.h"
 #include "python/module.h"
 #include "python/policy.h"
@@ -120,8 +120,8 @@ sim::Training training_of(const cli::ConfigArgs& args) {
     if (error.where.starts_with(kOption)) error.where.replace(0, kOption.size(), "train: ");
     raise(error);
   }
-  auto training = lab::training_of(*loaded, args, [](const node::Config& its) {
-    return Result<roles::SourcesFactory>(
+  auto training = lab::training_of(*loaded, args, [](const runtime::Config& its) {
+    return Result<core::SourcesFactory>(
         fail(Code::InvalidArgument,
              cat(its.model.name, " needs LibTorch, which the laboratory in Python lacks"),
              "take softmax, mlp_small or mlp, or `paceline sim --train` with a policy in C++",

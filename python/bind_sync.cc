@@ -9,11 +9,11 @@
 #include <nanobind/stl/unique_ptr.h>
 #include <nanobind/stl/vector.h>
 
+#include "paceline/algo/sync/contract.h"
+#include "paceline/algo/sync/registry.h"
+#include "paceline/algo/sync/transcript.h"
+#include "paceline/algo/sync/zipline.h"
 #include "paceline/base/text.h"
-#include "paceline/sync/contract.h"
-#include "paceline/sync/registry.h"
-#include "paceline/sync/transcript.h"
-#include "paceline/sync/zipline.h"
 #include "python/errors.h"
 #include "python/module.h"
 #include "python/policy.h"
@@ -68,8 +68,8 @@ DecisionTuple to_python(const sync::Decision& decision) {
 
 Time time_of(double seconds) {
   if (std::isnan(seconds)) throw nb::value_error("now is not a number; give seconds");
-  constexpr double kMost = 9.2e9;  // the range of int64 nanoseconds
-  return from_seconds(std::clamp(seconds, -kMost, kMost));
+  constexpr double kMax = 9.2e9;  // the range of int64 nanoseconds
+  return from_seconds(std::clamp(seconds, -kMax, kMax));
 }
 
 // Divided, not multiplied by 1e-9: 5.01 and not 5.010000000000001.

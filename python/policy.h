@@ -7,7 +7,7 @@
 
 #include <nanobind/nanobind.h>
 
-#include "paceline/sync/policy_base.h"
+#include "paceline/algo/sync/policy_base.h"
 
 namespace paceline::python {
 

@@ -10,50 +10,54 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 
-PURE = {"base", "sync", "optim", "membership", "wire"}
-LIVE = PURE | {"roles", "net", "node"}
-CODES = {"coding", "coded"}  # linear algebra: whatever a plain run links may not need it
+ALGO = {"algo/sync", "algo/optim", "algo/compression"}
+PURE = ALGO | {"base", "protocol", "core"}
+LIVE = PURE | {"net", "store", "report", "runtime"}
+CODES = {"algo/coding", "core/push/coded"}  # linear algebra: whatever a plain run links may not need it
 MAY_INCLUDE = {
     "base": set(),
-    "sync": {"base"},
-    "coding": {"base"},
-    "optim": {"base"},
-    "membership": {"base"},
-    "wire": {"base"},
-    "roles": PURE,
-    "coded": PURE | {"roles", "coding"},
-    "sim": PURE | {"roles"} | CODES,
-    "net": {"base", "wire"},
-    "node": PURE | {"roles", "net"},
-    "script": LIVE,
-    "train": LIVE,
-    "cli": LIVE | {"train"},
-    "lab": LIVE | {"train", "cli", "sim"} | CODES,
+    **{folder: {"base"} for folder in ALGO | {"algo/coding", "protocol"}},
+    "core": PURE,
+    "core/push/coded": PURE | CODES,
+    "sim": PURE | CODES,
+    "net": {"base", "protocol"},
+    "store": PURE | {"runtime"},
+    "report": PURE | {"store", "runtime"},
+    "runtime": LIVE,
+    "trainers": LIVE,
+    "cli": LIVE | {"trainers"},
+    "lab": LIVE | {"trainers", "cli", "sim"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
-OURS = re.compile(r'#include\s*"paceline/([a-z_]+)/')
+OURS = re.compile(r'#include\s*"paceline/([a-z_/]+)/')
 # LibTorch's wheel carries its own protobuf and fmt: a file that sees it sees neither of Debian's.
 FORBIDDEN_IN_TRAIN = re.compile(r'#include\s*[<"](fmt|google/protobuf)/')
+
+
+def layer_of(folder):
+    """The longest entry of the table that contains this folder."""
+    return max((name for name in MAY_INCLUDE if f"{folder}/".startswith(f"{name}/")), key=len, default=folder)
 
 
 def problems(root):
     for path in sorted((root / "paceline").rglob("*")):
         if path.suffix not in {".h", ".cc"}:
             continue
-        folder = path.relative_to(root / "paceline").parts[0]
+        folder = layer_of(path.parent.relative_to(root / "paceline").as_posix())
+        sees_torch = path.parent.name == "libtorch"
         name = path.relative_to(root)
         if folder not in MAY_INCLUDE:
             yield f"{name}: folder {folder} is not in the table"
             continue
         for number, line in enumerate(path.read_text().splitlines(), 1):
             if ours := OURS.match(line):
-                other = ours.group(1)
+                other = layer_of(ours.group(1))
                 if other != folder and other not in MAY_INCLUDE[folder]:
                     yield f"{name}:{number}: {folder} may not include {other}"
-            if TORCH.match(line) and folder != "train":
-                yield f"{name}:{number}: LibTorch is seen by train/ alone"
-            if folder == "train" and FORBIDDEN_IN_TRAIN.match(line):
-                yield f"{name}:{number}: train/ may not see Debian's fmt or protobuf"
+            if TORCH.match(line) and not sees_torch:
+                yield f"{name}:{number}: LibTorch is seen by trainers/libtorch/ alone"
+            if sees_torch and FORBIDDEN_IN_TRAIN.match(line):
+                yield f"{name}:{number}: trainers/libtorch/ may not see Debian's fmt or protobuf"
 
 
 def main():

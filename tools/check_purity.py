@@ -9,7 +9,7 @@ import re
 import subprocess
 import sys
 
-PURE = ["base", "sync", "coding", "optim", "membership", "wire", "roles", "coded", "sim"]
+PURE = ["base", "algo/sync", "algo/coding", "algo/optim", "algo/compression", "protocol", "core", "core/push/coded", "sim"]
 # Undefined symbols that a pure archive must not ask for.
 IMPURE = re.compile(
     r"steady_clock::now|system_clock::now|high_resolution_clock::now|std::random_device"
@@ -39,7 +39,7 @@ def main():
     found = []
     seen = 0
     for folder in PURE:
-        archive = build / "paceline" / folder / f"libpaceline_{folder}.a"
+        archive = build / "paceline" / folder / f"libpaceline_{pathlib.Path(folder).name}.a"
         if not archive.exists():
             continue
         for member, symbol in undefined(archive):

@@ -16,8 +16,8 @@ OFF = re.compile(r"\b(GTEST_SKIP|DISABLED_\w+)|pytest\.mark\.(skip|xfail)|pytest
 def problems(root):
     for pattern in ("*_test.cc", "*_fuzz.cc"):
         for path in sorted((root / "paceline").rglob(pattern)):
-            listed = path.parent / "CMakeLists.txt"
-            if not listed.exists() or path.name not in re.split(r"[\s()]+", listed.read_text()):
+            listed = next((up / "CMakeLists.txt" for up in path.parents if (up / "CMakeLists.txt").exists()), None)
+            if not listed or str(path.relative_to(listed.parent)) not in re.split(r"[\s()]+", listed.read_text()):
                 yield f"{path.relative_to(root)}: named by no CMakeLists.txt"
     for path in sorted((root / "tests").rglob("test_*.py")):
         listed = path.parent / "CMakeLists.txt"

@@ -2,7 +2,7 @@
 """Local steps under `asp`: what should the servers do with a change that comes late?
 
 Each worker makes 16 steps on its own and pushes what has changed. The laboratory says which version of the model it began with,
-and PyTorch trains `mlp`. Compared are Paceline's rule (`momentum_scale = "backdated"`, paceline/optim/momentum.h) and delayed
+and PyTorch trains `mlp`. Compared are Paceline's rule (`momentum_scale = "backdated"`, paceline/algo/optim/momentum.h) and delayed
 Nesterov (Liu et al. 2024, arXiv 2401.09135). Prints the mean accuracy of the seeds.
 
     PYTHONPATH=build/release/python bench/learning/late_changes.py       about two minutes

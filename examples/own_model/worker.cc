@@ -1,5 +1,5 @@
 // A worker with a model and data of its own: does a point lie in the circle? run.toml names it.
-#include "paceline/train/worker_main.h"
+#include "paceline/trainers/libtorch/worker_main.h"
 
 using namespace paceline::train;
 
@@ -15,7 +15,7 @@ Task make(const RunInfo& run) {
                                      y.index_select(0, rows));
   });
   // The others are the evaluator's.
-  task.evaluate = [=]() mutable -> paceline::roles::EvaluationResult {
+  task.evaluate = [=]() mutable -> paceline::core::EvaluationResult {
     const torch::Tensor out = net->forward(x.slice(0, 16000)), truth = y.slice(0, 16000);
     return {.accuracy = (out.argmax(1) == truth).to(torch::kDouble).mean().item<double>(),
             .loss = torch::cross_entropy_loss(out, truth).item<double>()};

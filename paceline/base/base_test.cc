@@ -113,10 +113,10 @@ TEST(Text, PartsOfAPath) {
 }
 
 TEST(Finite, ACopyOfAnySizeAndPlaceIsWholeAndSaysWhetherItIsFinite) {
-  constexpr std::size_t kMost = (1 << 20) + 100;  // large ones are copied in another way
-  std::vector<float> from(kMost), to(kMost + 1);
-  for (std::size_t i = 0; i < kMost; ++i) from[i] = static_cast<float>(i) - 50;
-  for (const std::size_t size : {0UL, 1UL, 1000UL, kMost - 33, kMost}) {
+  constexpr std::size_t kMax = (1 << 20) + 100;  // large ones are copied in another way
+  std::vector<float> from(kMax), to(kMax + 1);
+  for (std::size_t i = 0; i < kMax; ++i) from[i] = static_cast<float>(i) - 50;
+  for (const std::size_t size : {0UL, 1UL, 1000UL, kMax - 33, kMax}) {
     for (std::size_t at = 0; at < 16; ++at) {
       const auto source = std::span(from).first(size - std::min(size, at));
       const auto target = std::span(to).subspan(at, source.size());

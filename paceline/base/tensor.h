@@ -16,7 +16,7 @@ struct TensorShape {
 };
 
 // How much of a matrix a sketch of it holds: so many columns and rows of it, mixed
-// (coding/ranks.h). None: nothing.
+// (algo/coding/ranks.h). None: nothing.
 struct Ranks {
   std::uint32_t columns = 0;
   std::uint32_t rows = 0;
@@ -59,5 +59,8 @@ struct ShardPart {
   std::uint32_t group = 0;  // as Tensor
   bool operator==(const ShardPart&) const = default;
 };
+
+// How pushes and parameters are encoded on the wire (algo/compression).
+enum class Compression : std::uint8_t { Float32, BFloat16, Int8, LowRank };
 
 }  // namespace paceline

@@ -2,7 +2,7 @@
 add_library(paceline_cli STATIC app.cc environment.cc load_config.cc output.cc python.cc)
 set_target_properties(paceline_cli PROPERTIES POSITION_INDEPENDENT_CODE ON)  # Python's module has it, too
 target_compile_definitions(paceline_cli PRIVATE PACELINE_VERSION="${PROJECT_VERSION}")
-target_link_libraries(paceline_cli PUBLIC paceline::node paceline::catalog)
+target_link_libraries(paceline_cli PUBLIC paceline::runtime paceline::catalog)
 
 # paceline_program(paceline main.cc): a program that `paceline --help` speaks of, with jemalloc.
 function(paceline_program name)

@@ -49,8 +49,8 @@ std::string take(const std::string& text, OptionalValue& value) {
 template <std::unsigned_integral T>
 std::string take(const std::string& text, T& value) {
   const auto number = parse_uint(text);
-  constexpr T kMost = std::numeric_limits<T>::max();
-  if (!number || *number > kMost) return cat(text, " is no whole number from 0 to ", kMost);
+  constexpr T kMax = std::numeric_limits<T>::max();
+  if (!number || *number > kMax) return cat(text, " is no whole number from 0 to ", kMax);
   value = static_cast<T>(*number);
   return "";
 }

@@ -4,15 +4,15 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
-#include "paceline/node/load_codes.h"
-#include "paceline/node/summary.h"
-#include "paceline/sync/registry.h"
-#include "paceline/train/catalog.h"
-#include "paceline/train/data.h"
+#include "paceline/report/summary.h"
+#include "paceline/store/load_codes.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
 
 namespace paceline::cli {
 namespace {
@@ -30,7 +30,7 @@ struct Plan {
   std::uint64_t worker_bytes = 0;  // each, without LibTorch itself and what a batch needs
   const train::DataSource* data = nullptr;  // null: a program of one's own knows it
   const sync::PolicyEntry* policy = nullptr;
-  std::unique_ptr<roles::CodePlan> code;  // null: none
+  std::unique_ptr<core::CodePlan> code;  // null: none
 };
 
 std::uint64_t optimizer_vectors(const optim::OptimizerConfig& rule) {
@@ -38,7 +38,7 @@ std::uint64_t optimizer_vectors(const optim::OptimizerConfig& rule) {
   return rule.momentum > 0 ? 1 : 0;
 }
 
-Plan make_plan(const node::Config& config) {
+Plan make_plan(const runtime::Config& config) {
   Plan plan;
   const std::uint64_t samples = config.train.samples.value_or(0);
   plan.pushes = (samples + config.train.batch_size - 1) / config.train.batch_size;
@@ -48,7 +48,7 @@ Plan make_plan(const node::Config& config) {
   }
   if (config.code.scheme != "none") {  // which can be made, else the configuration is refused
     plan.code =
-        std::move(*(*node::load_codes())
+        std::move(*(*runtime::load_codes())
                        ->plan({config.code.scheme, config.cluster.workers, config.run.seed}));
   }
   if (!config.model.program.empty()) return plan;
@@ -70,7 +70,7 @@ std::string count(std::uint64_t number, std::string_view noun) {
 }
 
 // What only the catalogue knows.
-std::string catalogue_in_words(const node::Config& config, const Plan& plan) {
+std::string catalogue_in_words(const runtime::Config& config, const Plan& plan) {
   if (plan.data == nullptr) {
     return cat("program     ", config.model.program, ", with its own model and data\n",
                "budget      ", *config.train.samples, " samples: ", plan.pushes,
@@ -90,7 +90,7 @@ std::string catalogue_in_words(const node::Config& config, const Plan& plan) {
   return out;
 }
 
-std::string in_words(const node::Config& config, const Plan& plan) {
+std::string in_words(const runtime::Config& config, const Plan& plan) {
   std::string out;
   out += cat("processes   1 coordinator, ", count(config.cluster.servers, "server"), ", ",
              count(config.cluster.workers, "worker"),
@@ -116,7 +116,7 @@ std::string as_comments(std::string_view text) {
   return out;
 }
 
-Json data_json(const node::Config& config, const train::DataSource* data) {
+Json data_json(const runtime::Config& config, const train::DataSource* data) {
   if (data == nullptr) return nullptr;
   Json files = Json::array();
   for (const auto* half : {&data->train, &data->test}) {
@@ -131,18 +131,18 @@ Json data_json(const node::Config& config, const train::DataSource* data) {
           {"files", std::move(files)}};
 }
 
-Json code_json(const roles::CodePlan* code) {
+Json code_json(const core::CodePlan* code) {
   if (code == nullptr) return nullptr;
   return {{"spec", code->spec()},
           {"partitions", code->partitions()},
           {"stragglers", code->stragglers()}};
 }
 
-Json to_json(const node::Config& config, const Plan& plan) {
+Json to_json(const runtime::Config& config, const Plan& plan) {
   const bool own = plan.data == nullptr;
   return {
-      {"config", node::config_json(config)},
-      {"toml", node::to_toml(config)},
+      {"config", runtime::config_json(config)},
+      {"toml", runtime::to_toml(config)},
       {"processes",
        {{"coordinator", 1},
         {"servers", config.cluster.servers},
@@ -165,11 +165,11 @@ Json to_json(const node::Config& config, const Plan& plan) {
 
 int print_keys(bool json) {
   if (!json) {
-    print(node::config_keys_markdown());
+    print(runtime::config_keys_markdown());
     return 0;
   }
   Json out = Json::array();
-  for (const node::KeyDoc& key : node::config_keys()) {
+  for (const runtime::KeyDoc& key : runtime::config_keys()) {
     const Json value = key.value.empty() ? Json(nullptr) : Json::parse(key.value);
     out.push_back({{"key", key.key}, {"type", key.type}, {"default", value}, {"doc", key.doc}});
   }
@@ -189,7 +189,7 @@ int cmd_check(const CheckArgs& args) {
   const auto config = load_config(args);
   if (!config) return report_error(config.error(), args.json);
   const Plan plan = make_plan(*config);
-  if (!args.json) print(cat(node::to_toml(*config), "\n", as_comments(in_words(*config, plan))));
+  if (!args.json) print(cat(runtime::to_toml(*config), "\n", as_comments(in_words(*config, plan))));
   // Last, so that what is missing does not hide what is configured.
   if (auto ok = load_config(args, true); !ok) return report_error(ok.error(), args.json);
   if (args.json) print_json(to_json(*config, plan));

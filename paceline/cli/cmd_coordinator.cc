@@ -1,8 +1,8 @@
 #include "paceline/cli/commands.h"
-#include "paceline/node/role_process.h"
+#include "paceline/runtime/role_process.h"
 
 namespace paceline::cli {
 
-int cmd_coordinator(const RoleArgs& args) { return node::run_coordinator(args.folder); }
+int cmd_coordinator(const RoleArgs& args) { return runtime::run_coordinator(args.folder); }
 
 }  // namespace paceline::cli

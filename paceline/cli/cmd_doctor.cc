@@ -12,13 +12,13 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
 #include "paceline/cli/python.h"
-#include "paceline/node/entrance.h"
-#include "paceline/node/summary.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/entrance.h"
 
 namespace paceline::cli {
 namespace {
 
-using node::Json;
+using runtime::Json;
 
 // Prints the versions that a script would use, as a line of JSON.
 constexpr const char* kLook = R"(
@@ -59,9 +59,9 @@ Finding look_at_python() {
 }
 
 std::vector<Finding> look_at_run(const net::GateKey& gate) {
-  const auto status = node::ask_for_status(gate);
+  const auto status = runtime::ask_for_status(gate);
   if (!status) return {{false, status.error().what, status.error().fix}};
-  const auto way = node::measure_way(gate);
+  const auto way = runtime::measure_way(gate);
   if (!way) return {{false, to_string(way.error())}};
   std::vector<Finding> findings{
       {true, cat("the run ", status->value("run", ""), " at ", gate.address,
@@ -71,7 +71,7 @@ std::vector<Finding> look_at_run(const net::GateKey& gate) {
       {true, cat("an answer takes ", fixed(1000 * way->answer_seconds, 0),
                  " ms, and the network carries about ", fixed(8 * rate / 1e6, 0),
                  " Mbit a second: a model of 100 MB travels in ", fixed(1e8 / rate, 0), " s")});
-  if (status->value("protocol", 0U) != wire::kProtocolVersion) {
+  if (status->value("protocol", 0U) != protocol::kProtocolVersion) {
     findings.push_back(
         {false, "the run has another version of Paceline", "install the same on both"});
   }

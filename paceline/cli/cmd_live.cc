@@ -10,11 +10,11 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
-#include "paceline/node/entrance.h"
-#include "paceline/node/pace.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/node/summary.h"
-#include "paceline/node/table.h"
+#include "paceline/report/pace.h"
+#include "paceline/report/summary.h"
+#include "paceline/report/table.h"
+#include "paceline/runtime/entrance.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
 namespace {
@@ -22,9 +22,9 @@ namespace {
 // args.run: as for `show`, or ADDRESS:PORT/TOKEN.
 Result<net::GateKey> gate_of(const ShowArgs& args) {
   if (auto key = net::parse_gate_key(args.run)) return key;
-  const auto run = node::find_run(args.dir, args.run);
+  const auto run = runtime::find_run(args.dir, args.run);
   if (!run) return fail(run.error());
-  return node::read_gate_key(*run);
+  return runtime::read_gate_key(*run);
 }
 
 // Once the coordinator has died, another one answers after a moment.
@@ -43,21 +43,21 @@ auto ask_run(const ShowArgs& args, const Ask& ask) -> decltype(ask(net::GateKey{
   }
 }
 
-std::string status_text(const node::Json& status) {
-  using node::Table;
+std::string status_text(const runtime::Json& status) {
+  using runtime::Table;
   Table table({{"worker", Table::Align::Right},
                {"host"},
                {"state"},
                {"steps", Table::Align::Right},
                {"a second", Table::Align::Right},
                {"alone", Table::Align::Right}});
-  for (const node::Json& worker : status.at("workers")) {
+  for (const runtime::Json& worker : status.at("workers")) {
     table.add({cat(worker.value("rank", 0)), worker.value("host", ""), worker.value("state", ""),
                cat(worker.value("steps", 0)), fixed(worker.value("steps_per_second", 0.0), 1),
                fixed(worker.value("steps_per_second_alone", 0.0), 1)});
   }
   return cat(status.value("run", ""), ": ", status.value("phase", ""), " for ",
-             fixed(status.value("seconds", 0.0), 0), " s\n", node::pace_text(status), "\n\n",
+             fixed(status.value("seconds", 0.0), 0), " s\n", runtime::pace_text(status), "\n\n",
              table.text());
 }
 
@@ -65,15 +65,15 @@ std::string status_text(const node::Json& status) {
 
 int cmd_status(const ShowArgs& args) {
   const auto status =
-      ask_run(args, [](const net::GateKey& run) { return node::ask_for_status(run); });
+      ask_run(args, [](const net::GateKey& run) { return runtime::ask_for_status(run); });
   if (!status) return report_error(status.error(), args.json);
   args.json ? print_json(*status) : print(status_text(*status));
   return 0;
 }
 
 int cmd_scale(const ScaleArgs& args) {
-  const auto told =
-      ask_run(args, [&](const net::GateKey& run) { return node::ask_to_scale(run, args.servers); });
+  const auto told = ask_run(
+      args, [&](const net::GateKey& run) { return runtime::ask_to_scale(run, args.servers); });
   if (!told) return report_error(told.error(), args.json);
   args.json ? print_json({{"servers", args.servers}})
             : print(cat("the run moves its parameters to ", args.servers,
@@ -82,7 +82,7 @@ int cmd_scale(const ScaleArgs& args) {
 }
 
 int cmd_stop(const ShowArgs& args) {
-  const auto told = ask_run(args, node::ask_to_stop);
+  const auto told = ask_run(args, runtime::ask_to_stop);
   if (!told) return report_error(told.error(), args.json);
   args.json ? print_json({{"stopping", true}}) : print("the run saves its model, and ends\n");
   return 0;

@@ -7,22 +7,22 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
-#include "paceline/node/table.h"
-#include "paceline/sync/registry.h"
-#include "paceline/train/catalog.h"
-#include "paceline/train/data.h"
+#include "paceline/report/table.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
 
 namespace paceline::cli {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using node::Table;
+using runtime::Table;
 
-constexpr std::string_view kCatalogFile = "paceline/train/catalog.cc";
-constexpr std::string_view kDataFile = "paceline/train/data.cc";
+constexpr std::string_view kCatalogFile = "paceline/trainers/catalog/catalog.cc";
+constexpr std::string_view kDataFile = "paceline/trainers/catalog/data.cc";
 
 // Thousands apart, for people.
 std::string grouped(std::uint64_t value) {

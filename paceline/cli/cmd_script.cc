@@ -18,6 +18,7 @@
 #include <nlohmann/json.hpp>
 #include <unistd.h>
 
+#include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
@@ -26,10 +27,9 @@
 #include "paceline/cli/output.h"
 #include "paceline/cli/prepared.h"
 #include "paceline/cli/python.h"
-#include "paceline/node/checkpoint.h"
-#include "paceline/node/joiner.h"
-#include "paceline/node/process.h"
-#include "paceline/sync/registry.h"
+#include "paceline/runtime/joiner.h"
+#include "paceline/runtime/process.h"
+#include "paceline/store/checkpoint.h"
 
 namespace paceline::cli {
 namespace {
@@ -75,7 +75,7 @@ Result<Script> look_at(const ScriptArgs& args) {
                 "name it last, and behind it its words", "SCRIPT");
   }
   const std::string& name = args.script.front();
-  const auto text = node::read_file(name);
+  const auto text = runtime::read_file(name);
   if (!text) return fail(Code::NotFound, cat("there is no file ", name), "mend the path", "SCRIPT");
   auto python = find_python();
   if (!python) return fail(python.error());
@@ -84,7 +84,7 @@ Result<Script> look_at(const ScriptArgs& args) {
   Script script{.python = std::move(*python),
                 .sha256 = hash.hex(),
                 .workers = args.workers.value_or(
-                    std::max(1U, static_cast<std::uint32_t>(node::visible_gpus().size())))};
+                    std::max(1U, static_cast<std::uint32_t>(runtime::visible_gpus().size())))};
   if (script.workers == 0) {
     return fail(Code::InvalidArgument, "nobody trains with 0 workers", "take 1 or more", "-np");
   }
@@ -116,26 +116,27 @@ Result<net::GateKey> gate_key(const JoinArgs& args) {
 }
 
 // keys: of one gate, which may be reached at several addresses.
-Result<node::Admission> ask_for_places(const std::vector<net::GateKey>& keys,
-                                       const Script& script) {
-  Result<node::Admission> admission = fail(Code::NotFound, "there is no run");
+Result<runtime::Admission> ask_for_places(const std::vector<net::GateKey>& keys,
+                                          const Script& script) {
+  Result<runtime::Admission> admission = fail(Code::NotFound, "there is no run");
   for (const net::GateKey& key : keys) {
-    admission = node::ask_for_places(key, script.workers, script.sha256);
+    admission = runtime::ask_for_places(key, script.workers, script.sha256);
     if (admission || admission.error().code == Code::InvalidArgument) break;  // the run has spoken
   }
   return admission;
 }
 
-int lead(const ScriptArgs& args, const Script& script, const node::Config& before,
-         const node::RunFolder& folder, const node::FormerRun& former, pid_t guard);
+int lead(const ScriptArgs& args, const Script& script, const runtime::Config& before,
+         const runtime::RunFolder& folder, const runtime::FormerRun& former, pid_t guard);
 int help_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
                const std::string& run, int exit_code, pid_t guard);
-std::vector<std::string> settings_of(const node::Config& config, const Script& script);
+std::vector<std::string> settings_of(const runtime::Config& config, const Script& script);
 
 // Another host leads the run from now on. It may still be starting.
-Result<node::Admission> await_leader(const net::GateKey& leader, const Script& script) {
+Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script& script) {
   const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(2);
-  const sigset_t stops = node::stop_signals();  // they are blocked since the workers were started
+  const sigset_t stops =
+      runtime::stop_signals();  // they are blocked since the workers were started
   while (true) {
     auto admission = ask_for_places({leader}, script);
     if (admission || std::chrono::steady_clock::now() > until) return admission;
@@ -147,7 +148,7 @@ Result<node::Admission> await_leader(const net::GateKey& leader, const Script& s
 }
 
 // before: checkpoints that this host has copied from an earlier leader; empty: none.
-int help(const ScriptArgs& args, const Script& script, Result<node::Admission> admission,
+int help(const ScriptArgs& args, const Script& script, Result<runtime::Admission> admission,
          pid_t guard, const std::filesystem::path& before = {}) {
   if (!admission) return report_error(admission.error(), false);
   const net::GateKey key{admission->job.gate, admission->job.token};
@@ -158,31 +159,31 @@ int help(const ScriptArgs& args, const Script& script, Result<node::Admission> a
   settings.set.insert(settings.set.end(), args.set.begin(), args.set.end());
   const auto config = load_config_text(admission->config, settings);
   if (!config) return report_error(config.error(), false);
-  node::block_stop_signals();  // this process must live to remove its key file
-  const auto folder = node::make_run_folder(*config, std::chrono::system_clock::now(), run);
+  runtime::block_stop_signals();  // this process must live to remove its key file
+  const auto folder = runtime::make_run_folder(*config, std::chrono::system_clock::now(), run);
   if (!folder) return report_error(folder.error(), false);
-  if (auto ok = node::write_gate_key(*folder, key); !ok) say(to_string(ok.error()));
-  if (!before.empty()) (void)node::adopt_checkpoints(before, folder->checkpoints());
+  if (auto ok = runtime::write_gate_key(*folder, key); !ok) say(to_string(ok.error()));
+  if (!before.empty()) (void)runtime::adopt_checkpoints(before, folder->checkpoints());
   set_environment(script.workers);
   say(cat("joined the run ", admission->run, " at ", key.address, " with ", script.workers,
           script.workers == 1 ? " worker" : " workers", "; their output is in ",
           (folder->path / "logs").string()));
-  const node::JoinResult result =
-      node::join({.admission = std::move(*admission),
-                  .workers = script.workers,
-                  .seed = config->run.seed,
-                  .local_steps = config->sync.local_steps.count,
-                  .restarts = config->cluster.restarts,
-                  .folder = *folder,
-                  .script = command_of(script, args),
-                  .patience = from_seconds(config->cluster.server_timeout),
-                  .guard = guard,
-                  .on_notice = say});
-  node::remove_gate_key(*folder);
-  if (result.end == node::Standby::End::Leads) {
+  const runtime::JoinResult result =
+      runtime::join({.admission = std::move(*admission),
+                     .workers = script.workers,
+                     .seed = config->run.seed,
+                     .local_steps = config->sync.local_steps.count,
+                     .restarts = config->cluster.restarts,
+                     .folder = *folder,
+                     .script = command_of(script, args),
+                     .patience = from_seconds(config->cluster.server_timeout),
+                     .guard = guard,
+                     .on_notice = say});
+  runtime::remove_gate_key(*folder);
+  if (result.end == runtime::Standby::End::Leads) {
     return lead(args, script, *config, *folder, {key, run}, guard);
   }
-  if (result.end == node::Standby::End::Moves) {
+  if (result.end == runtime::Standby::End::Moves) {
     const bool is_back = result.leader.address == key.address;
     say(is_back ? "this machine helps the run again"
                 : cat("another machine leads the run now: it goes on at ", result.leader.address));
@@ -199,12 +200,12 @@ int help(const ScriptArgs& args, const Script& script, Result<node::Admission> a
 void warn_of_a_slow_way(const net::GateKey& gate) {
   constexpr double kLargeBytes = 4e6;
   constexpr double kLongSeconds = 5;
-  const auto status = node::ask_for_status(gate);
+  const auto status = runtime::ask_for_status(gate);
   if (!status || !status->contains("parameter_count")) return;
   const auto& count = status->at("parameter_count");
   const double bytes = count.is_number() ? sizeof(float) * count.get<double>() : 0;
   if (bytes < kLargeBytes) return;
-  const auto way = node::measure_way(gate);
+  const auto way = runtime::measure_way(gate);
   if (!way || bytes / way->bytes_per_second < kLongSeconds) return;
   say(cat("the connection to ", gate.address, " carries about ",
           fixed(8e-6 * way->bytes_per_second, 1), " Mbit a second, so the model of ",
@@ -225,7 +226,7 @@ int join_run(const JoinArgs& args, pid_t guard) {
 
 // ---- run ----
 
-Result<node::Config> configure(const RunArgs& args, const Script& script) {
+Result<runtime::Config> configure(const RunArgs& args, const Script& script) {
   ConfigArgs settings = args;
   settings.set.insert(settings.set.begin(), script.settings.begin(), script.settings.end());
   auto config = load_config_text(kScriptRun, settings);
@@ -298,9 +299,9 @@ void invite(const net::GateKey& gate, const std::vector<std::string>& script) {
 }
 
 // "3 workers trained 1200 batches in 45.2 s (500, 500, 200), and 8 again"
-std::string who_did_what(const roles::RunStats& stats) {
+std::string who_did_what(const core::RunStats& stats) {
   std::vector<std::string> steps;
-  for (const roles::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
+  for (const core::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
   return cat(steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ",
              stats.samples - stats.samples_before, " batches in ",
              fixed(to_seconds(stats.last_applied - stats.started), 1), " s (", join(steps), ")",
@@ -308,8 +309,8 @@ std::string who_did_what(const roles::RunStats& stats) {
 }
 
 // The run that the first process of the engine's job has started, or starts soon.
-Result<node::Admission> await_places(const Engine& engine, const std::string& folder,
-                                     const Script& script) {
+Result<runtime::Admission> await_places(const Engine& engine, const std::string& folder,
+                                        const Script& script) {
   const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(5);
   while (true) {
     const auto keys = await_run(engine, folder, script.python);
@@ -321,7 +322,7 @@ Result<node::Admission> await_places(const Engine& engine, const std::string& fo
   }
 }
 
-int run_script(RunArgs args, pid_t guard, const std::optional<node::FormerRun>& former = {}) {
+int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun>& former = {}) {
   const auto began = std::chrono::steady_clock::now();
   const auto found = find_engine();
   if (!found) return report_error(found.error(), false);
@@ -339,7 +340,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<node::FormerRun>& 
   if (!args.resume.empty() && engine.rank == 0) {
     const auto before = resume_from(args);
     if (!before) return report_error(before.error(), false);
-    const auto old = node::parse_config(before->config().string());
+    const auto old = runtime::parse_config(before->config().string());
     if (!old) return report_error(old.error(), false);
     const std::vector<std::string> kept = settings_of(*old, *script);
     args.set.insert(args.set.begin(), kept.begin(), kept.end());
@@ -365,10 +366,10 @@ int run_script(RunArgs args, pid_t guard, const std::optional<node::FormerRun>& 
   if (!made) return report_error(made.error(), false);
   const Prepared run{std::move(*config), std::move(*made), script->python};
   set_environment(script->workers);
-  node::LaunchOptions options{
+  runtime::LaunchOptions options{
       .config = run.config,
       .folder = run.folder,
-      .paceline = node::program_folder() + "/paceline",
+      .paceline = runtime::program_folder() + "/paceline",
       .script = command_of(*script, args),
       .script_sha256 = script->sha256,
       .token = *token,
@@ -392,9 +393,9 @@ int run_script(RunArgs args, pid_t guard, const std::optional<node::FormerRun>& 
       if (args.open.is_given) invite(key, args.script);
     };
   }
-  const node::LaunchResult result = node::launch(options);
+  const runtime::LaunchResult result = runtime::launch(options);
   if (engine.size > 1) withdraw(engine, meeting);
-  const node::Json summary = summary_of(run, result);
+  const runtime::Json summary = summary_of(run, result);
   if (auto written = write_results(run, summary, {}); !written) say(to_string(written.error()));
   if (result.error) report_error(*result.error, false);
   if (result.leader) {
@@ -414,13 +415,13 @@ int run_script(RunArgs args, pid_t guard, const std::optional<node::FormerRun>& 
 // The run's first machine may be back, and lead again. Else the run is over.
 int help_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
                const std::string& run, int exit_code, pid_t guard) {
-  if (node::meet({key, run}, 0) != node::Meeting::ItLeads) return exit_code;
+  if (runtime::meet({key, run}, 0) != runtime::Meeting::ItLeads) return exit_code;
   auto admission = ask_for_places({key}, script);
   return admission ? help(args, script, std::move(admission), guard) : exit_code;
 }
 
 // What the run was told when it was started, and is to know again where it goes on.
-std::vector<std::string> settings_of(const node::Config& config, const Script& script) {
+std::vector<std::string> settings_of(const runtime::Config& config, const Script& script) {
   constexpr std::string_view kOfTheRun[] = {"sync.",
                                             "outer.",
                                             "run.seed",
@@ -437,8 +438,8 @@ std::vector<std::string> settings_of(const node::Config& config, const Script& s
   ConfigArgs nothing_else;
   nothing_else.set = script.settings;
   const auto plain = load_config_text(kScriptRun, nothing_else);
-  const auto usual = plain ? node::config_keys(*plain) : node::config_keys();
-  const auto keys = node::config_keys(config);
+  const auto usual = plain ? runtime::config_keys(*plain) : runtime::config_keys();
+  const auto keys = runtime::config_keys(config);
   std::vector<std::string> settings;
   for (std::size_t i = 0; i < keys.size(); ++i) {
     const bool is_of_the_run = std::ranges::any_of(
@@ -450,13 +451,13 @@ std::vector<std::string> settings_of(const node::Config& config, const Script& s
 }
 
 // The run's first machine is lost, and this one takes its part. The others come here by themselves.
-int lead(const ScriptArgs& args, const Script& script, const node::Config& before,
-         const node::RunFolder& folder, const node::FormerRun& former, pid_t guard) {
+int lead(const ScriptArgs& args, const Script& script, const runtime::Config& before,
+         const runtime::RunFolder& folder, const runtime::FormerRun& former, pid_t guard) {
   RunArgs run;
   static_cast<ScriptArgs&>(run) = args;
-  const std::string here = node::successor_address(former.gate.address);
+  const std::string here = runtime::successor_address(former.gate.address);
   run.open = {true, here};
-  const bool has_checkpoint = !node::newest_checkpoint(folder.checkpoints()).empty();
+  const bool has_checkpoint = !runtime::newest_checkpoint(folder.checkpoints()).empty();
   if (has_checkpoint) run.resume = folder.path.string();
   const std::vector<std::string> settings = settings_of(before, script);
   run.set.insert(run.set.begin(), settings.begin(), settings.end());
@@ -471,11 +472,11 @@ int lead(const ScriptArgs& args, const Script& script, const node::Config& befor
 }  // namespace
 
 int cmd_run(const RunArgs& args) {
-  return node::guarded([&](pid_t guard) { return run_script(args, guard); });
+  return runtime::guarded([&](pid_t guard) { return run_script(args, guard); });
 }
 
 int cmd_join(const JoinArgs& args) {
-  return node::guarded([&](pid_t guard) { return join_run(args, guard); });
+  return runtime::guarded([&](pid_t guard) { return join_run(args, guard); });
 }
 
 }  // namespace paceline::cli

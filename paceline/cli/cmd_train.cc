@@ -16,11 +16,11 @@
 #include "paceline/cli/output.h"
 #include "paceline/cli/prepared.h"
 #include "paceline/cli/progress.h"
-#include "paceline/node/launcher.h"
-#include "paceline/node/process.h"
-#include "paceline/node/report.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/node/summary.h"
+#include "paceline/report/report.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/launcher.h"
+#include "paceline/runtime/process.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
 namespace {
@@ -28,15 +28,16 @@ namespace {
 namespace fs = std::filesystem;
 
 // One's own, or the one beside this program, as in a build folder and in an installation.
-Result<std::string> worker_program(const node::Config& config) {
+Result<std::string> worker_program(const runtime::Config& config) {
   if (const std::string& own = config.model.program; !own.empty()) {
     if (access(own.c_str(), X_OK) == 0) return fs::absolute(own).string();
     return fail(Code::NotFound, cat("there is no program ", own, " that can be run"),
                 "build it, or mend the path", "model.program");
   }
-  const std::string path = node::program_folder() + "/paceline-worker";
+  const std::string path = runtime::program_folder() + "/paceline-worker";
   if (access(path.c_str(), X_OK) == 0) return path;
-  return fail(Code::Refused, cat("there is no program paceline-worker in ", node::program_folder()),
+  return fail(Code::Refused,
+              cat("there is no program paceline-worker in ", runtime::program_folder()),
               "it needs LibTorch: configure with -DPACELINE_TORCH=ON (tools/setup fetches it) and "
               "build the target paceline-worker");
 }
@@ -72,21 +73,21 @@ int train(const TrainArgs& args, pid_t guard) {
   progress.note(cat(run->config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ",
                     run->config.cluster.workers, " workers, ", run->config.cluster.servers,
                     " servers; ", run->folder.path.string()));
-  const node::LaunchResult result =
-      node::launch({.config = run->config,
-                    .folder = run->folder,
-                    .paceline = node::program_folder() + "/paceline",
-                    .worker_program = run->worker,
-                    .guard = guard,
-                    .began = began,
-                    .on_figures = [&](const roles::RunStats& stats) { progress.update(stats); },
-                    .on_notice = [&](const std::string& text) { progress.note(text); }});
+  const runtime::LaunchResult result =
+      runtime::launch({.config = run->config,
+                       .folder = run->folder,
+                       .paceline = runtime::program_folder() + "/paceline",
+                       .worker_program = run->worker,
+                       .guard = guard,
+                       .began = began,
+                       .on_figures = [&](const core::RunStats& stats) { progress.update(stats); },
+                       .on_notice = [&](const std::string& text) { progress.note(text); }});
   progress.finish();
   if (!std::isfinite(result.stats.train_loss)) {
     progress.note("the loss is not finite: training has diverged; a smaller optimizer.lr may help");
   }
 
-  const node::Json summary = summary_of(*run, result);
+  const runtime::Json summary = summary_of(*run, result);
   if (auto written = write_results(*run, summary, args.report); !written) {
     progress.note(to_string(written.error()));
   }
@@ -95,8 +96,8 @@ int train(const TrainArgs& args, pid_t guard) {
   } else if (args.json) {
     print_json(summary);
   } else {
-    const std::vector<node::ReportRun> runs{{summary, {}}};
-    print(cat(node::report_text(runs), "report  ", run->folder.report().string(), "\n"));
+    const std::vector<runtime::ReportRun> runs{{summary, {}}};
+    print(cat(runtime::report_text(runs), "report  ", run->folder.report().string(), "\n"));
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
@@ -107,7 +108,7 @@ int train(const TrainArgs& args, pid_t guard) {
 }  // namespace
 
 int cmd_train(const TrainArgs& args) {
-  return node::guarded([&](pid_t guard) { return train(args, guard); });
+  return runtime::guarded([&](pid_t guard) { return train(args, guard); });
 }
 
 }  // namespace paceline::cli

@@ -14,8 +14,8 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/python.h"
-#include "paceline/node/process.h"
-#include "paceline/node/run_folder.h"
+#include "paceline/runtime/process.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
 namespace {
@@ -164,7 +164,7 @@ Status publish(const Engine& engine, const std::string& folder, const std::strin
   fs::create_directories(folder, error);
   const fs::path place = meeting_place(engine, folder);
   const auto old = umask(0077);
-  Status written = node::write_file(place, text);
+  Status written = runtime::write_file(place, text);
   umask(old);
   return written;
 }
@@ -179,7 +179,7 @@ Result<std::vector<net::GateKey>> await_run(const Engine& engine, const std::str
     if (!text) return fail(text.error());
   }
   while (!text && std::chrono::steady_clock::now() < until) {
-    text = node::read_file(place);
+    text = runtime::read_file(place);
     if (!text) poll(nullptr, 0, 200);
   }
   if (!text) {
@@ -204,7 +204,7 @@ void withdraw(const Engine& engine, const std::string& folder) {
 }
 
 void forget_engine(const Engine& engine) {
-  if (const std::string gpu = node::gpu_of(engine.local); engine.locals > 1 && !gpu.empty()) {
+  if (const std::string gpu = runtime::gpu_of(engine.local); engine.locals > 1 && !gpu.empty()) {
     setenv("CUDA_VISIBLE_DEVICES", gpu.c_str(), 1);
   }
   constexpr std::array<std::string_view, 14> kNames{

@@ -3,12 +3,12 @@
 #include <span>
 #include <utility>
 
+#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/node/load_codes.h"
-#include "paceline/sync/registry.h"
-#include "paceline/train/catalog.h"
-#include "paceline/train/data.h"
-#include "paceline/wire/messages.h"
+#include "paceline/protocol/messages.h"
+#include "paceline/store/load_codes.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
 
 namespace paceline::cli {
 namespace {
@@ -19,7 +19,7 @@ Status at(Error error, std::string_view key) {
 }
 
 // A program of one's own has its own model and data: only it knows them.
-Status check_own_program(const node::Config& config) {
+Status check_own_program(const runtime::Config& config) {
   if (config.train.samples) return {};
   return fail(Code::InvalidArgument,
               cat("only ", config.model.program, " knows how long an epoch is"),
@@ -27,7 +27,7 @@ Status check_own_program(const node::Config& config) {
 }
 
 // Can the model be cut over the servers?
-Status check_shards(const node::Config& config, std::span<const Tensor> tensors) {
+Status check_shards(const runtime::Config& config, std::span<const Tensor> tensors) {
   const std::uint64_t servers = config.cluster.servers;
   std::uint64_t floats = 0;
   for (const Tensor& tensor : tensors) floats += tensor.size();
@@ -38,15 +38,15 @@ Status check_shards(const node::Config& config, std::span<const Tensor> tensors)
         cat("set cluster.servers to ", pieces, " at most"), "cluster.servers");
   };
   if (floats < servers) return too_many(floats, "parameters");
-  constexpr std::uint64_t kShardMost = wire::Limits{}.payload_bytes / sizeof(float);
-  if (floats / servers >= kShardMost) {
+  constexpr std::uint64_t kMaxShard = protocol::Limits{}.payload_bytes / sizeof(float);
+  if (floats / servers >= kMaxShard) {
     return fail(Code::InvalidArgument,
                 cat("a shard of ", floats / servers, " numbers is more than a message holds"),
-                cat("set cluster.servers to ", floats / kShardMost + 1, " or more"),
+                cat("set cluster.servers to ", floats / kMaxShard + 1, " or more"),
                 "cluster.servers");
   }
   if (config.code.scheme == "none") return {};
-  const auto codes = node::load_codes();
+  const auto codes = runtime::load_codes();
   if (!codes) return at(codes.error(), "code.scheme");
   const auto plan = (*codes)->plan({config.code.scheme, config.cluster.workers, config.run.seed});
   if (!plan) return at(plan.error(), "code.scheme");
@@ -55,7 +55,7 @@ Status check_shards(const node::Config& config, std::span<const Tensor> tensors)
   return fits ? Status{} : too_many(tensors.size(), "tensors");
 }
 
-Status check_names(const node::Config& config) {
+Status check_names(const runtime::Config& config) {
   if (!config.model.program.empty()) return check_own_program(config);
   const auto model = train::find_model(config.model.name);
   if (!model) return at(model.error(), "model.name");
@@ -73,10 +73,10 @@ Status check_names(const node::Config& config) {
 }
 
 template <typename Parse>
-Result<node::Config> completed(const ConfigArgs& args, const Parse& parse) {
-  std::vector<node::Override> overrides;
+Result<runtime::Config> completed(const ConfigArgs& args, const Parse& parse) {
+  std::vector<runtime::Override> overrides;
   for (const std::string& text : args.set) {
-    auto setting = node::parse_override(text);
+    auto setting = runtime::parse_override(text);
     if (!setting) return fail(setting.error());
     overrides.push_back(std::move(*setting));
   }
@@ -84,18 +84,18 @@ Result<node::Config> completed(const ConfigArgs& args, const Parse& parse) {
   if (args.local_steps)
     overrides.push_back({"sync.local_steps", *args.local_steps, "--local-steps"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
-  Result<node::Config> config = parse(overrides);
+  Result<runtime::Config> config = parse(overrides);
   if (!config || !config->model.program.empty()) return config;
   const train::DataSource& data = **train::find_data(config->data.name);
   if (config->data.path.empty()) config->data.path = data.default_path;
-  node::complete(*config, data.train_samples);
+  runtime::complete(*config, data.train_samples);
   return config;
 }
 
 }  // namespace
 
-Result<node::Config> load_config(const ConfigArgs& args, bool with_data) {
-  const auto check = [&](const node::Config& config) {
+Result<runtime::Config> load_config(const ConfigArgs& args, bool with_data) {
+  const auto check = [&](const runtime::Config& config) {
     const Status ok = check_names(config);
     // Not for a script's run, which other machines may join.
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
@@ -103,17 +103,17 @@ Result<node::Config> load_config(const ConfigArgs& args, bool with_data) {
     return ok && with_data ? check_data(config) : ok;
   };
   return completed(args, [&](const auto& overrides) {
-    return node::parse_config(args.config, overrides, check);
+    return runtime::parse_config(args.config, overrides, check);
   });
 }
 
-Result<node::Config> load_config_text(std::string_view text, const ConfigArgs& args) {
+Result<runtime::Config> load_config_text(std::string_view text, const ConfigArgs& args) {
   return completed(args, [&](const auto& overrides) {
-    return node::parse_config_text(text, "the built-in task", overrides, check_names);
+    return runtime::parse_config_text(text, "the built-in task", overrides, check_names);
   });
 }
 
-Status check_data(const node::Config& config) {
+Status check_data(const runtime::Config& config) {
   if (!config.model.program.empty()) return {};
   const train::DataSource& data = **train::find_data(config.data.name);
   const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;

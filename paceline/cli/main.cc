@@ -14,7 +14,7 @@
 #include "paceline/cli/app.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
-#include "paceline/node/process.h"
+#include "paceline/runtime/process.h"
 
 namespace paceline::cli {
 namespace {
@@ -47,7 +47,7 @@ std::vector<Option> script_options(ScriptArgs& args) {
 
 // This process becomes paceline-lab, with the same words.
 int start_laboratory(char** argv) {
-  const std::string program = node::program_folder() + "/paceline-lab";
+  const std::string program = runtime::program_folder() + "/paceline-lab";
   execv(program.c_str(), argv);
   bool json = false;
   for (char** word = argv; *word != nullptr; ++word) json |= std::string_view(*word) == "--json";

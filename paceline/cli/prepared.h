@@ -3,31 +3,31 @@
 #include <string>
 
 #include "paceline/cli/commands.h"
-#include "paceline/node/config.h"
-#include "paceline/node/launcher.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/node/summary.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/launcher.h"
+#include "paceline/store/config.h"
+#include "paceline/store/run_folder.h"
 
 // What `train` and `run` have in common: a run that can begin, and what is left of it.
 namespace paceline::cli {
 
 struct Prepared {
-  node::Config config;
-  node::RunFolder folder;
+  runtime::Config config;
+  runtime::RunFolder folder;
   std::string worker;  // the program
 };
 
 // The run that --resume names, below the folder of runs that --set names. Its name and its seed go
 // into the settings, before the user's own.
-Result<node::RunFolder> resume_from(ConfigArgs& args);
+Result<runtime::RunFolder> resume_from(ConfigArgs& args);
 // The folder of a run that can begin, with the checkpoint that it goes on from.
-Result<node::RunFolder> make_folder(const node::Config& config);
+Result<runtime::RunFolder> make_folder(const runtime::Config& config);
 
-node::Json summary_of(const Prepared& run, const node::LaunchResult& result);
+runtime::Json summary_of(const Prepared& run, const runtime::LaunchResult& result);
 // The summary and the page. That a run has trained does not depend on them. report: another place
 // for the page; empty: none.
-Status write_results(const Prepared& run, const node::Json& summary, const std::string& report);
+Status write_results(const Prepared& run, const runtime::Json& summary, const std::string& report);
 // The last line of the screen.
-std::string where_the_model_is(const Prepared& run, const node::Kept& kept);
+std::string where_the_model_is(const Prepared& run, const runtime::Kept& kept);
 
 }  // namespace paceline::cli

@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
-#include "paceline/node/table.h"
+#include "paceline/report/table.h"
 
 namespace paceline::cli {
 namespace {
@@ -18,18 +18,18 @@ constexpr std::chrono::seconds kLineEvery{5};
 constexpr int kBar = 24;
 
 // Of training: since the first release, and up to the last update once there are no more.
-double seconds_of(const roles::RunStats& stats) {
+double seconds_of(const core::RunStats& stats) {
   if (!stats.training && stats.applied == 0) return 0;
   const bool over = stats.phase == "finishing" || stats.phase == "done";
   return to_seconds((over ? stats.last_applied : stats.now) - stats.started);
 }
 
-double share_done(const roles::RunStats& stats) {
+double share_done(const core::RunStats& stats) {
   const auto budget = static_cast<double>(std::max<std::uint64_t>(stats.samples_budget, 1));
   return std::min(1.0, static_cast<double>(stats.samples) / budget);
 }
 
-std::string run_text(const roles::RunStats& stats) {
+std::string run_text(const core::RunStats& stats) {
   std::string text = stats.phase.empty() ? "starting" : stats.phase;
   if (text == "finishing") text = stats.saved ? "measuring the saved model" : "saving the model";
   if (stats.applied == 0) return text;
@@ -50,21 +50,22 @@ std::string run_text(const roles::RunStats& stats) {
   return text;
 }
 
-std::string waited(const roles::RunStats& stats, const roles::WorkerStats& worker) {
+std::string waited(const core::RunStats& stats, const core::WorkerStats& worker) {
   const double seconds = seconds_of(stats);
   const double share = seconds > 0 ? std::min(1.0, to_seconds(worker.waited) / seconds) : 0;
   return cat("waited ", fixed(100 * share, 0), " %");
 }
 
 // A row a worker. The bar's length: how far the run is, times its steps over the most steps of any.
-std::string workers_table(const roles::RunStats& stats, std::size_t most) {
+std::string workers_table(const core::RunStats& stats, std::size_t most) {
   constexpr const char* kStates[] = {"out", "waits", "computes", "done"};
-  using Align = node::Table::Align;
-  node::Table table({{""}, {""}, {"", Align::Right}, {"", Align::Right}, {"", Align::Right}, {""}});
+  using Align = runtime::Table::Align;
+  runtime::Table table(
+      {{""}, {""}, {"", Align::Right}, {"", Align::Right}, {"", Align::Right}, {""}});
   std::uint64_t steps = 1;
   for (const auto& worker : stats.workers) steps = std::max(steps, worker.steps);
   for (std::size_t rank = 0; rank < std::min(stats.workers.size(), most); ++rank) {
-    const roles::WorkerStats& worker = stats.workers[rank];
+    const core::WorkerStats& worker = stats.workers[rank];
     const double share = static_cast<double>(worker.steps) / static_cast<double>(steps);
     const auto full = std::lround(share_done(stats) * share * kBar);
     std::string bar;
@@ -95,7 +96,7 @@ void Progress::clear() {
   drawn_ = 0;
 }
 
-void Progress::draw(const roles::RunStats& stats) {
+void Progress::draw(const core::RunStats& stats) {
   winsize size{};
   const bool known = ioctl(fileno(out_), TIOCGWINSZ, &size) == 0 && size.ws_col > 0;
   const std::size_t columns = known ? size.ws_col - 1U : 79U;
@@ -109,7 +110,7 @@ void Progress::draw(const roles::RunStats& stats) {
   std::fflush(out_);
 }
 
-void Progress::update(const roles::RunStats& stats) {
+void Progress::update(const core::RunStats& stats) {
   if (terminal_) return draw(stats);
   const auto now = Clock::now();
   if (last_line_ && now - *last_line_ < kLineEvery && stats.phase == last_phase_) return;

@@ -6,7 +6,7 @@
 #include <optional>
 #include <string>
 
-#include "paceline/roles/run_stats.h"
+#include "paceline/core/run_stats.h"
 
 namespace paceline::cli {
 
@@ -19,7 +19,7 @@ class Progress {
   Progress(const Progress&) = delete;
   Progress& operator=(const Progress&) = delete;
 
-  void update(const roles::RunStats& stats);
+  void update(const core::RunStats& stats);
   // A line that stays.
   void note(const std::string& text);
   // Leaves the last state standing.
@@ -27,7 +27,7 @@ class Progress {
 
  private:
   void clear();
-  void draw(const roles::RunStats& stats);
+  void draw(const core::RunStats& stats);
 
   std::FILE* out_;
   bool terminal_;

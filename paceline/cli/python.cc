@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
-#include "paceline/node/process.h"
+#include "paceline/runtime/process.h"
 
 namespace paceline::cli {
 
@@ -33,7 +33,7 @@ Result<std::string> find_python() {
 }
 
 void set_package_path() {
-  const std::string package = node::program_folder() + "/../python";
+  const std::string package = runtime::program_folder() + "/../python";
   if (!fs::exists(package + "/paceline")) return;
   const char* const before = std::getenv("PYTHONPATH");
   const std::string path = fs::canonical(package).string();

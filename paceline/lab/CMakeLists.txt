@@ -1,9 +1,20 @@
 # The laboratory: `paceline sim` and the other commands that need the simulator or linear algebra.
 
+# Cluster files, comparisons and advice. This part is as pure as the simulator.
+paceline_module(compare DEPS sim
+  HEADERS advise.h cluster_spec.h compare.h replay.h
+  SOURCES advise.cc cluster_file.cc cluster_spec.cc compare.cc compare_json.cc decision_reader.cc profiles.cc replay.cc traces.cc
+  LINK nlohmann_json::nlohmann_json
+  TESTS cluster_fuzz.cc cluster_spec_test.cc compare_test.cc simulate_test.cc
+  FUZZERS cluster_fuzz.cc)
+if(TARGET compare_test)
+  target_compile_definitions(compare_test PRIVATE PACELINE_CORPUS="${PROJECT_SOURCE_DIR}/tests/corpus")
+endif()
+
 # What trains in the simulator: the commands', and Python's.
 add_library(paceline_training STATIC run_counter.cc training.cc)
 set_target_properties(paceline_training PROPERTIES POSITION_INDEPENDENT_CODE ON)
-target_link_libraries(paceline_training PUBLIC paceline_cli paceline::native paceline::sim)
+target_link_libraries(paceline_training PUBLIC paceline_cli paceline::native paceline::compare)
 
 add_library(paceline_lab STATIC barrier_searches.cc cmd_advise.cc cmd_code.cc cmd_codes.cc cmd_replay.cc cmd_sim.cc cmd_zipline.cc
             code_dump.cc code_question.cc comparison_report.cc laboratory.cc program.cc)

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/sync/zipline.h"
+#include "paceline/algo/sync/zipline.h"
 
 // The ways to choose a barrier that ElasticBSP's papers print, as printed, beside sync::zipline(),
 // which runs use.

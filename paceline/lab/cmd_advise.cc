@@ -11,19 +11,19 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/output.h"
 #include "paceline/cli/python.h"
+#include "paceline/lab/advise.h"
 #include "paceline/lab/commands.h"
 #include "paceline/lab/comparison_report.h"
 #include "paceline/lab/laboratory.h"
 #include "paceline/lab/run_counter.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/node/table.h"
-#include "paceline/sim/advise.h"
+#include "paceline/report/table.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::lab {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using node::Table;
+using runtime::Table;
 using sim::Advice;
 using sim::Ranked;
 
@@ -70,7 +70,7 @@ Result<Advised> advised(const AdviseArgs& args, const Laboratory& laboratory) {
   if (!advice) return fail(advice.error());
   if (!args.report.empty()) {
     const std::string html = comparison_html(advice->comparison);
-    if (auto ok = node::write_file(args.report, html); !ok) return fail(ok.error());
+    if (auto ok = runtime::write_file(args.report, html); !ok) return fail(ok.error());
   }
   return Advised{std::move(*advice), experiment->training->run.workers};
 }

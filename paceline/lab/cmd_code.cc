@@ -11,14 +11,14 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/coding/encode.h"
+#include "paceline/algo/coding/trial.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/output.h"
-#include "paceline/coding/encode.h"
-#include "paceline/coding/trial.h"
 #include "paceline/lab/code_dump.h"
 #include "paceline/lab/code_question.h"
 #include "paceline/lab/commands.h"
-#include "paceline/node/table.h"
+#include "paceline/report/table.h"
 
 namespace paceline::lab {
 namespace {
@@ -79,7 +79,7 @@ std::optional<coding::Trial> try_out(const CodeQuestion& question, const CodeArg
   const bool dumps_vectors = !args.dump.empty() && (args.size || question.layer);
   const std::size_t size =
       dumps_vectors ? question.size : std::min<std::size_t>(question.size, kTried);
-  if (size * question.code->shape().partitions > kDumpedMost) return std::nullopt;
+  if (size * question.code->shape().partitions > kMaxDumped) return std::nullopt;
   return coding::try_code(*question.code, size, kSets, args.seed);
 }
 
@@ -223,7 +223,7 @@ std::string text_of(const CodeQuestion& question, const std::optional<coding::Tr
   out += drawn(code);
   const std::uint64_t sent = numbers_sent(question);
   const double share = static_cast<double>(sent) / static_cast<double>(question.size);
-  node::Table table({{""}, {"", node::Table::Align::Right}});
+  runtime::Table table({{""}, {"", runtime::Table::Align::Right}});
   table.add(
       {"a worker computes, at most", cat(shape.load, " of ", shape.partitions, " partitions")});
   table.add(

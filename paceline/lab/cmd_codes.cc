@@ -2,7 +2,7 @@
 
 #include <vector>
 
-#include "paceline/coding/registry.h"
+#include "paceline/algo/coding/registry.h"
 #include "paceline/lab/commands.h"
 
 namespace paceline::lab {

@@ -7,13 +7,13 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/output.h"
-#include "paceline/coded/coded_bsp.h"
+#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/push/coded/coded_bsp.h"
 #include "paceline/lab/commands.h"
-#include "paceline/node/config.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/node/summary.h"
-#include "paceline/roles/coordinator.h"
-#include "paceline/sim/replay.h"
+#include "paceline/lab/replay.h"
+#include "paceline/report/summary.h"
+#include "paceline/store/config.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::lab {
 namespace {
@@ -21,20 +21,20 @@ namespace {
 using Json = nlohmann::ordered_json;
 
 Result<Json> replayed(const ReplayArgs& args) {
-  const auto folder = node::find_run(args.dir, args.run);
+  const auto folder = runtime::find_run(args.dir, args.run);
   if (!folder) return fail(folder.error());
-  const auto config = node::parse_config(folder->config().string());
+  const auto config = runtime::parse_config(folder->config().string());
   if (!config) return fail(config.error());
   std::ifstream file(folder->decisions());
   if (!file) {
     return fail(Code::NotFound, "there is no such file", "was the run's folder copied whole?",
                 folder->decisions().string());
   }
-  const roles::CoordinatorOptions options = node::coordinator_options(*config);
+  const core::CoordinatorOptions options = runtime::coordinator_options(*config);
   std::uint64_t local_steps = options.local_steps;
   std::string spec = config->sync.policy;
   // The run may have chosen its local steps, and its script the policy.
-  const auto summary = node::read_summary(*folder);
+  const auto summary = runtime::read_summary(*folder);
   if (summary) {
     local_steps = summary->value("local_steps", std::uint64_t{1});
     spec = summary->value("policy", spec);
@@ -42,7 +42,7 @@ Result<Json> replayed(const ReplayArgs& args) {
     return fail(summary.error());
   }
   const auto policy =
-      coded::make_run_policy(spec, options.code, options.workers, options.seed, local_steps);
+      core::coded::make_run_policy(spec, options.code, options.workers, options.seed, local_steps);
   if (!policy) return fail(policy.error());
   const auto result = sim::replay(file, **policy, folder->decisions().string());
   if (!result) return fail(result.error());

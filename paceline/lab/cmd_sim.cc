@@ -13,18 +13,18 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/output.h"
 #include "paceline/lab/commands.h"
+#include "paceline/lab/compare_json.h"
 #include "paceline/lab/comparison_report.h"
 #include "paceline/lab/laboratory.h"
 #include "paceline/lab/run_counter.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/node/table.h"
-#include "paceline/sim/compare_json.h"
+#include "paceline/report/table.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::lab {
 namespace {
 
 namespace fs = std::filesystem;
-using node::Table;
+using runtime::Table;
 using sim::Outcome;
 using sim::PolicyOutcome;
 using sim::Spread;
@@ -65,7 +65,7 @@ std::string staleness_text(const PolicyOutcome& policy) {
   std::string text;
   for (const double share : {0.5, 0.95, 1.0}) {
     const Spread spread = spread_of(policy, [&](const Outcome& outcome) {
-      return static_cast<double>(roles::quantile(outcome.staleness, share));
+      return static_cast<double>(core::quantile(outcome.staleness, share));
     });
     text += cat(text.empty() ? "" : " / ", fixed(spread.mean, 0));
   }
@@ -177,7 +177,7 @@ Result<sim::Comparison> simulate(const SimArgs& args, const Laboratory& laborato
   if (comparison->policies.empty()) return fail(comparison->failed.front().error);
   if (auto ok = check_files(); !ok) return fail(ok.error());
   if (args.report.empty()) return comparison;
-  if (auto ok = node::write_file(args.report, comparison_html(*comparison)); !ok) {
+  if (auto ok = runtime::write_file(args.report, comparison_html(*comparison)); !ok) {
     return fail(ok.error());
   }
   return comparison;

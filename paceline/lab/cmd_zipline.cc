@@ -9,25 +9,25 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/sync/zipline.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/output.h"
 #include "paceline/lab/barrier_searches.h"
 #include "paceline/lab/commands.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/node/table.h"
-#include "paceline/sync/zipline.h"
+#include "paceline/report/table.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::lab {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using node::Table;
+using runtime::Table;
 
 Result<std::string> read(const std::string& file) {
   if (file == "-") {
     return std::string(std::istreambuf_iterator<char>(std::cin), std::istreambuf_iterator<char>());
   }
-  return node::read_file(file);
+  return runtime::read_file(file);
 }
 
 struct Answer {

@@ -6,7 +6,7 @@
 #include <system_error>
 
 #include "paceline/base/text.h"
-#include "paceline/node/run_folder.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::lab {
 namespace {
@@ -48,7 +48,7 @@ Status dump_code(const std::string& folder, coding::GradientCode& code, const co
   const std::uint64_t coefficients =
       std::uint64_t{shape.components} *
       (shape.workers * shape.partitions + shape.workers * trial.survivor_sets.size());
-  if (coefficients > kDumpedMost) {
+  if (coefficients > kMaxDumped) {
     return fail(Code::InvalidArgument, cat(coefficients, " coefficients are too much for text"),
                 "take fewer workers, or a code with d - s smaller", "--dump");
   }
@@ -60,7 +60,7 @@ Status dump_code(const std::string& folder, coding::GradientCode& code, const co
   }
   Status ok;
   const auto write = [&](const std::string& name, const std::string& text) {
-    if (ok) ok = node::write_file(fs::path(folder) / name, text);
+    if (ok) ok = runtime::write_file(fs::path(folder) / name, text);
   };
   write("encode.csv", encode_matrix(code));
   std::string sets;

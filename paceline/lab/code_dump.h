@@ -2,12 +2,12 @@
 
 #include <string>
 
+#include "paceline/algo/coding/trial.h"
 #include "paceline/base/result.h"
-#include "paceline/coding/trial.h"
 
 namespace paceline::lab {
 
-inline constexpr std::uint64_t kDumpedMost = 10'000'000;  // numbers that a dump writes, as text
+inline constexpr std::uint64_t kMaxDumped = 10'000'000;  // numbers that a dump writes, as text
 
 // Writes a code's coefficients as CSV files into a new folder (docs/reference/json.md, code
 // --dump), with vectors also the trial's gradients and payloads.

@@ -4,14 +4,14 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/algo/coding/low_rank.h"
+#include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/coding/low_rank.h"
-#include "paceline/coding/registry.h"
 
 namespace paceline::lab {
 namespace {
 
-constexpr std::uint64_t kNumbersMost = std::uint64_t{1} << 32U;  // of a gradient
+constexpr std::uint64_t kMaxNumbers = std::uint64_t{1} << 32U;  // of a gradient
 
 auto wrong(const char* option, std::string what, std::string fix) {
   return fail(Code::InvalidArgument, std::move(what), std::move(fix), option);
@@ -22,7 +22,7 @@ Result<TensorShape> parse_shape(const std::string& text) {
   const std::vector<std::string_view> parts = split(text, ',');
   const auto p = parts.size() == 2 ? parse_uint(trim(parts[0])) : std::nullopt;
   const auto q = parts.size() == 2 ? parse_uint(trim(parts[1])) : std::nullopt;
-  if (p && q && *p > 0 && *q > 0 && *p <= kSide && *q <= kSide && *p <= kNumbersMost / *q) {
+  if (p && q && *p > 0 && *q > 0 && *p <= kSide && *q <= kSide && *p <= kMaxNumbers / *q) {
     return TensorShape{*p, *q};
   }
   return wrong("--shape", cat("'", text, "' is no shape of a matrix"),
@@ -80,7 +80,7 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
     question.layer = *layer;
     question.size = layer->size();
   }
-  if (question.size == 0 || question.size > kNumbersMost) {
+  if (question.size == 0 || question.size > kMaxNumbers) {
     return wrong("--size", cat("a gradient of ", question.size, " numbers"), "from 1 to 2^32");
   }
   if (!question.rank) return question;

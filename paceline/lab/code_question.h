@@ -5,8 +5,8 @@
 #include <optional>
 #include <string>
 
+#include "paceline/algo/coding/trial.h"
 #include "paceline/base/result.h"
-#include "paceline/coding/trial.h"
 #include "paceline/lab/commands.h"
 
 namespace paceline::lab {

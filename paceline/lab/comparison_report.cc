@@ -5,15 +5,15 @@
 #include <vector>
 
 #include "paceline/base/text.h"
-#include "paceline/node/chart.h"
-#include "paceline/node/report.h"
-#include "paceline/sim/compare_json.h"
+#include "paceline/lab/compare_json.h"
+#include "paceline/report/chart.h"
+#include "paceline/report/report.h"
 
 namespace paceline::lab {
 namespace {
 
-using node::escape_html;
-using node::Json;
+using runtime::escape_html;
+using runtime::Json;
 using sim::Comparison;
 using sim::PolicyOutcome;
 
@@ -27,7 +27,7 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
   summary["seed"] = comparison.first_seed;
   if (comparison.target_accuracy) summary["target_accuracy"] = *comparison.target_accuracy;
   summary["pushes"] = {{"applied", summary["pushes"]}};
-  for (const roles::EvaluationStats& each : policy.outcomes.front().evaluations) {
+  for (const core::EvaluationStats& each : policy.outcomes.front().evaluations) {
     summary["accuracy"].push_back({{"seconds", to_seconds(each.at)},
                                    {"samples", each.samples},
                                    {"accuracy", each.accuracy},
@@ -94,7 +94,7 @@ std::string timelines_of(const Comparison& comparison) {
 }  // namespace
 
 std::string comparison_html(const Comparison& comparison) {
-  std::vector<node::ReportRun> runs;
+  std::vector<runtime::ReportRun> runs;
   for (const PolicyOutcome& policy : comparison.policies) {
     runs.push_back({summary_of(comparison, policy), {}});
   }
@@ -103,7 +103,7 @@ std::string comparison_html(const Comparison& comparison) {
     more += cat("<p>No figures of ", escape_html(each.policy), ": ",
                 escape_html(to_string(each.error)), "</p>\n");
   }
-  return node::report_html(runs, more);
+  return runtime::report_html(runs, more);
 }
 
 }  // namespace paceline::lab

@@ -2,7 +2,7 @@
 
 #include <string>
 
-#include "paceline/sim/compare.h"
+#include "paceline/lab/compare.h"
 
 namespace paceline::lab {
 

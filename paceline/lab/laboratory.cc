@@ -14,12 +14,12 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/load_config.h"
+#include "paceline/lab/cluster_spec.h"
 #include "paceline/lab/training.h"
-#include "paceline/node/process.h"
-#include "paceline/node/run_folder.h"
-#include "paceline/sim/cluster_spec.h"
-#include "paceline/train/catalog.h"
-#include "paceline/train/data.h"
+#include "paceline/runtime/process.h"
+#include "paceline/store/run_folder.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
 
 namespace paceline::lab {
 namespace {
@@ -28,23 +28,23 @@ namespace fs = std::filesystem;
 
 constexpr std::uint32_t kDefaultWorkers = 4;
 constexpr std::uint64_t kDefaultSteps = 1000;
-constexpr std::uint64_t kMostSeeds = 1000;
-constexpr std::uint64_t kMostPushes = std::uint64_t{1} << 40U;
-constexpr double kMostSeconds = 1e8;
+constexpr std::uint64_t kMaxSeeds = 1000;
+constexpr std::uint64_t kMaxPushes = std::uint64_t{1} << 40U;
+constexpr double kMaxSeconds = 1e8;
 
 // ---- the cluster ----
 
 Result<sim::ClusterSpec> cluster_of_folder(const fs::path& path) {
   std::error_code error;
   const fs::path there = fs::canonical(path, error);  // `latest` is a link; a run has a name
-  const node::RunFolder folder{error ? path : there};
+  const runtime::RunFolder folder{error ? path : there};
   std::ifstream decisions(folder.decisions());
   if (!decisions) {
     return fail(Code::NotFound, "this folder has no decisions.jsonl",
                 "give the folder of a run that `paceline train` made", path.string());
   }
   auto cluster = sim::cluster_of_run(decisions, folder.decisions().string());
-  const auto config = node::parse_config(folder.config().string());
+  const auto config = runtime::parse_config(folder.config().string());
   if (!cluster || !config) return cluster;
   cluster->servers = config->cluster.servers;
   const train::DataSource* data = train::find_data(config->data.name).value_or(nullptr);
@@ -58,7 +58,7 @@ Result<sim::ClusterSpec> cluster_of_folder(const fs::path& path) {
 Result<sim::ClusterSpec> cluster_of_file(const std::string& name) {
   std::error_code error;
   if (fs::is_directory(name, error)) return cluster_of_folder(name);
-  const auto text = node::read_file(name);
+  const auto text = runtime::read_file(name);
   if (!text) return fail(text.error());
   if (fs::path(name).extension() == ".jsonl") {
     std::ifstream decisions(name);
@@ -84,25 +84,25 @@ Result<sim::ClusterSpec> named_cluster(const std::string& name) {
 }
 
 // As a run of that configuration would have them on machines that are fast enough.
-sim::ClusterSpec cluster_of_config(const node::Config& config) {
+sim::ClusterSpec cluster_of_config(const runtime::Config& config) {
   sim::ClusterSpec cluster = sim::equal_cluster(config.cluster.workers);
   cluster.servers = config.cluster.servers;
   if (config.cluster.step_floor_ms.empty()) return cluster;
   cluster.name = "of the configuration";
   for (std::uint32_t w = 0; w < config.cluster.workers; ++w) {
-    cluster.workers[w] = {.speed = {.step = node::step_floor(config, {w})}};
+    cluster.workers[w] = {.speed = {.step = runtime::step_floor(config, {w})}};
   }
   return cluster;
 }
 
-Result<sim::ClusterSpec> load_cluster(const LabArgs& args, const node::Config* config) {
+Result<sim::ClusterSpec> load_cluster(const LabArgs& args, const runtime::Config* config) {
   if (!args.cluster.empty() && args.workers) {
     return fail(Code::InvalidArgument, "--cluster and --workers exclude each other",
                 "a cluster says how many workers it has", "--workers");
   }
-  if (args.workers && (*args.workers == 0 || *args.workers > sim::kMostWorkers)) {
+  if (args.workers && (*args.workers == 0 || *args.workers > sim::kMaxWorkers)) {
     return fail(Code::InvalidArgument, cat(*args.workers, " workers"),
-                cat("1 to ", sim::kMostWorkers), "--workers");
+                cat("1 to ", sim::kMaxWorkers), "--workers");
   }
   if (!args.cluster.empty()) return named_cluster(args.cluster);
   if (args.workers) return sim::equal_cluster(*args.workers);
@@ -113,7 +113,7 @@ Result<sim::ClusterSpec> load_cluster(const LabArgs& args, const node::Config* c
 
 // Becomes paceline-lab-torch, with the same words.
 Error hand_over(const Laboratory& laboratory) {
-  const std::string program = node::program_folder() + "/paceline-lab-torch";
+  const std::string program = runtime::program_folder() + "/paceline-lab-torch";
   std::vector<std::string> words{program};
   words.insert(words.end(), laboratory.words.begin(), laboratory.words.end());
   std::vector<char*> argv;
@@ -139,7 +139,7 @@ Status check_set(const LabArgs& args) {
   const bool config_is_cluster =
       !args.train.config.empty() && args.cluster.empty() && !args.workers;
   for (const std::string& text : args.train.set) {
-    const auto set = node::parse_override(text);
+    const auto set = runtime::parse_override(text);
     if (!set) return fail(set.error());
     const auto refuse = [&](std::string fix) {
       return wrong(cat(set->key, " sets nothing here"), std::move(fix), "--set");
@@ -158,8 +158,8 @@ Status check_set(const LabArgs& args) {
 }
 
 Status check(const LabArgs& args, bool trains) {
-  if (args.seeds == 0 || args.seeds > kMostSeeds) {
-    return wrong(cat(args.seeds, " seeds"), cat("1 to ", kMostSeeds), "--seeds");
+  if (args.seeds == 0 || args.seeds > kMaxSeeds) {
+    return wrong(cat(args.seeds, " seeds"), cat("1 to ", kMaxSeeds), "--seeds");
   }
   if (args.seed && *args.seed > std::numeric_limits<std::uint64_t>::max() - args.seeds) {
     return wrong(cat("seeds from ", *args.seed, " on"), "choose a smaller first one", "--seed");
@@ -168,8 +168,8 @@ Status check(const LabArgs& args, bool trains) {
     return wrong("--steps and --seconds exclude each other", "leave one of them out", "--seconds");
   }
   if (args.steps && *args.steps == 0) return wrong("0 steps", "at least 1", "--steps");
-  if (args.seconds && !(*args.seconds > 0 && *args.seconds <= kMostSeconds)) {
-    return wrong(cat(*args.seconds, " seconds"), cat("above 0, at most ", kMostSeconds),
+  if (args.seconds && !(*args.seconds > 0 && *args.seconds <= kMaxSeconds)) {
+    return wrong(cat(*args.seconds, " seconds"), cat("above 0, at most ", kMaxSeconds),
                  "--seconds");
   }
   if (!trains && !args.train.set.empty()) {
@@ -199,7 +199,7 @@ Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& l
                                         bool always_trains) {
   const bool is_told = !args.train.config.empty();
   if (auto ok = check(args, is_told || always_trains); !ok) return fail(ok.error());
-  std::optional<node::Config> config;
+  std::optional<runtime::Config> config;
   if (is_told || always_trains) {
     auto loaded = is_told ? cli::load_config(args.train) : example_config(args.train);
     if (!loaded) return fail(loaded.error());
@@ -213,7 +213,7 @@ Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& l
                              .first_seed = args.seed.value_or(config ? config->run.seed : 1),
                              .seeds = args.seeds};
   if (config) {
-    auto training = training_of(*config, args.train, [&](const node::Config& its) {
+    auto training = training_of(*config, args.train, [&](const runtime::Config& its) {
       return laboratory.torch_sources ? laboratory.torch_sources(its) : fail(hand_over(laboratory));
     });
     if (!training) return fail(training.error());
@@ -221,7 +221,7 @@ Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& l
   } else if (!args.steps && !args.seconds) {
     experiment.steps = kDefaultSteps;
   }
-  const std::uint64_t most = kMostPushes / experiment.cluster.workers.size();
+  const std::uint64_t most = kMaxPushes / experiment.cluster.workers.size();
   if (experiment.steps && *experiment.steps > most) {
     return fail(Code::InvalidArgument, cat(*experiment.steps, " steps a worker are too many"),
                 cat("at most ", most, " for this cluster"), "--steps");

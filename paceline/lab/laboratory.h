@@ -10,9 +10,9 @@
 
 #include "paceline/base/result.h"
 #include "paceline/lab/commands.h"
+#include "paceline/lab/compare.h"
 #include "paceline/lab/training.h"
-#include "paceline/node/config.h"
-#include "paceline/sim/compare.h"
+#include "paceline/store/config.h"
 
 // What `sim` and `advise` have in common: the cluster and the training of a command line, the
 // machine that simulates, and the way to LibTorch.

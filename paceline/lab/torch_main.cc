@@ -2,13 +2,13 @@
 // LibTorch.
 
 #include "paceline/lab/laboratory.h"
-#include "paceline/train/builtin.h"
-#include "paceline/train/worker_program.h"
+#include "paceline/trainers/libtorch/builtin.h"
+#include "paceline/trainers/libtorch/worker_program.h"
 
 int main(int argc, char** argv) {
   using namespace paceline;
   train::prepare_process();
-  const auto torch_sources = [](const node::Config& config) {
+  const auto torch_sources = [](const runtime::Config& config) {
     return train::torch_sources(
         {.model = config.model.name, .data = config.data.name, .path = config.data.path});
   };

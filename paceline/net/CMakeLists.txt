@@ -1,4 +1,4 @@
-paceline_module(net ONE_UNIT DEPS wire base
+paceline_module(net ONE_UNIT DEPS protocol base
   HEADERS event_loop.h fd.h gate.h pool.h tls.h transport.h
   SOURCES address.cc connection.cc event_loop.cc gate.cc pool.cc shared_memory.cc stream.cc tls.cc transport.cc
   LINK OpenSSL::SSL OpenSSL::Crypto Threads::Threads

@@ -8,7 +8,7 @@ namespace paceline::net {
 namespace {
 
 constexpr std::string_view kUnix = "unix:";
-constexpr std::size_t kNameMost = sizeof(sockaddr_un::sun_path) - 1;  // after the byte 0
+constexpr std::size_t kMaxName = sizeof(sockaddr_un::sun_path) - 1;  // after the byte 0
 
 }  // namespace
 
@@ -20,7 +20,7 @@ Result<Address> parse_address(std::string_view text) {
   if (text.starts_with(kUnix)) {
     const std::string_view name = text.substr(kUnix.size());
     if (name.empty()) return wrong("names no socket");
-    if (name.size() > kNameMost) return wrong(cat("is longer than ", kNameMost, " characters"));
+    if (name.size() > kMaxName) return wrong(cat("is longer than ", kMaxName, " characters"));
     return Address{Address::Kind::Unix, {}, 0, std::string(name)};
   }
   const std::size_t colon = text.rfind(':');

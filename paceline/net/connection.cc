@@ -12,12 +12,12 @@ namespace paceline::net {
 namespace {
 
 using Clock = std::chrono::steady_clock;
-constexpr std::size_t kBuffersMost = 64;  // what one writev takes from us
+constexpr std::size_t kMaxBuffers = 64;  // what one writev takes from us
 
 }  // namespace
 
 Connection::Connection(std::uint64_t id, Owner& owner, const Setup& setup,
-                       std::unique_ptr<Stream> stream, wire::Handshake handshake, bool called)
+                       std::unique_ptr<Stream> stream, protocol::Handshake handshake, bool called)
     : id_(id),
       owner_(&owner),
       setup_(setup),
@@ -138,8 +138,8 @@ void Connection::send(std::string head, Payload payload) {
 // A loan goes with the next write. That write must hold the frame too, or loans would pile up at
 // the peer.
 bool Connection::lend(const Payload& payload) {
-  constexpr std::size_t kAheadMost = 4096;  // bytes
-  const bool is_next = queued_bytes_ <= kAheadMost && 2 * outbox_.size() < kBuffersMost;
+  constexpr std::size_t kMaxAhead = 4096;  // bytes
+  const bool is_next = queued_bytes_ <= kMaxAhead && 2 * outbox_.size() < kMaxBuffers;
   return size_of(payload) > 0 && is_next && stream_->lend(*payload);
 }
 
@@ -153,7 +153,7 @@ void Connection::write_next() {
     if (size > n) gathered_.emplace_back(static_cast<const std::byte*>(data) + n, size - n);
   };
   for (const Outgoing& next : outbox_) {
-    if (gathered_.size() + 2 > kBuffersMost) break;
+    if (gathered_.size() + 2 > kMaxBuffers) break;
     gather(next.head.data(), next.head.size());
     if (next.payload) gather(next.payload->bytes().data(), next.payload->bytes().size());
   }
@@ -194,7 +194,7 @@ void Connection::on_written(const std::error_code& error, std::size_t n) {
 // ---- the end ----
 
 void Connection::refuse(const std::string& what) {
-  send(wire::encode_refusal(what), nullptr);
+  send(protocol::encode_refusal(what), nullptr);
   leave({Code::Corruption, cat("sent ", what)});
 }
 

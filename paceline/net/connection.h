@@ -21,8 +21,8 @@
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
 #include "paceline/net/stream.h"
-#include "paceline/wire/frame.h"
-#include "paceline/wire/handshake.h"
+#include "paceline/protocol/frame.h"
+#include "paceline/protocol/handshake.h"
 
 namespace paceline::net {
 
@@ -44,12 +44,12 @@ class Connection : public std::enable_shared_from_this<Connection> {
    public:
     virtual ~Owner() = default;
     virtual void on_proven(Connection& connection) = 0;
-    virtual void on_frame(Connection& connection, wire::Frame frame) = 0;
+    virtual void on_frame(Connection& connection, protocol::Frame frame) = 0;
     // It broke, by itself or by break_later(). Not after abandon().
     virtual void on_closed(Connection& connection, const Error& why) = 0;
   };
   struct Setup {
-    const wire::Limits& limits;
+    const protocol::Limits& limits;
     BufferPool& pool;
     AtomicCounters& counters;
     Duration handshake_timeout;
@@ -58,7 +58,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
 
   // id: unique in the transport, grows. called: we opened it.
   Connection(std::uint64_t id, Owner& owner, const Setup& setup, std::unique_ptr<Stream> stream,
-             wire::Handshake handshake, bool called);
+             protocol::Handshake handshake, bool called);
 
   void start();
 
@@ -117,15 +117,15 @@ class Connection : public std::enable_shared_from_this<Connection> {
   Owner* owner_;  // null: abandoned
   Setup setup_;
   std::unique_ptr<Stream> stream_;
-  std::optional<wire::Handshake> handshake_;
+  std::optional<protocol::Handshake> handshake_;
   bool called_;
   NodeId peer_;
   State state_ = State::Securing;
   asio::steady_timer deadline_;
   Error leaving_because_;
 
-  std::array<std::byte, 128> small_;         // before it is up, and for what nobody reads
-  std::optional<wire::FrameReader> reader_;  // from then on
+  std::array<std::byte, 128> small_;             // before it is up, and for what nobody reads
+  std::optional<protocol::FrameReader> reader_;  // from then on
   std::deque<Outgoing> outbox_;
   std::size_t queued_bytes_ = 0;
   std::size_t front_written_ = 0;  // bytes of outbox_.front()

@@ -30,7 +30,7 @@
 #include "paceline/net/stream.h"
 #include "paceline/net/tls.h"
 #include "paceline/net/tls_context.h"
-#include "paceline/wire/handshake.h"
+#include "paceline/protocol/handshake.h"
 
 namespace paceline::net {
 namespace {
@@ -43,8 +43,8 @@ constexpr auto kFirstWord = 5s;  // from the first byte to a question or a hello
 constexpr auto kLastWord = 5s;   // after one side has said its last
 constexpr auto kGone = 15s;      // a host that does not answer for so long
 constexpr auto kFarewell = 2s;
-constexpr std::size_t kGuestsMost = 64;  // that have not said their first word
-constexpr std::size_t kLineMost = 1U << 20U;
+constexpr std::size_t kMaxGuests = 64;  // that have not said their first word
+constexpr std::size_t kMaxLine = 1U << 20U;
 constexpr std::size_t kRelayed = 256U << 10U;  // bytes at once
 
 auto into(std::error_code& error) { return asio::redirect_error(asio::use_awaitable, error); }
@@ -204,7 +204,7 @@ void Gate::Impl::add(Socket socket) {
   keep_from_children(socket.native_handle());
   tune_tcp(socket, kGone);
   std::erase_if(silent_, [](const auto& guest) { return guest.expired(); });
-  if (silent_.size() >= kGuestsMost) {
+  if (silent_.size() >= kMaxGuests) {
     if (const auto oldest = silent_.front().lock()) oldest->close();
     silent_.pop_front();
   }
@@ -232,7 +232,7 @@ asio::awaitable<void> Gate::Impl::answer(std::shared_ptr<Guest> guest) {
   std::string question = "{";
   std::error_code error;
   const std::size_t size = co_await asio::async_read_until(
-      guest->outside, asio::dynamic_buffer(question, kLineMost), '\n', into(error));
+      guest->outside, asio::dynamic_buffer(question, kMaxLine), '\n', into(error));
   if (error) co_return;
   question.resize(size - 1);
   const auto from = guest->outside.next_layer().remote_endpoint(error);
@@ -250,11 +250,11 @@ asio::awaitable<void> Gate::Impl::answer(std::shared_ptr<Guest> guest) {
 }
 
 asio::awaitable<void> Gate::Impl::lead_in(std::shared_ptr<Guest> guest) {
-  std::array<std::byte, wire::kHelloBytes> hello{std::byte{'P'}};
+  std::array<std::byte, protocol::kHelloBytes> hello{std::byte{'P'}};
   std::error_code error;
   co_await asio::async_read(guest->outside, asio::buffer(hello) + 1, into(error));
   if (error) co_return;
-  const std::optional<NodeId> wanted = wire::wanted_in(hello);
+  const std::optional<NodeId> wanted = protocol::wanted_in(hello);
   const std::string text = wanted ? options_.address_of(*wanted) : "";
   const auto address = parse_address(text);
   if (!address || address->kind != Address::Kind::Unix) co_return;

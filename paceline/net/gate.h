@@ -11,7 +11,7 @@
 
 // Other machines reach a run through its gate: one port, with TLS by the run's token. A caller
 // either asks a question and gets an answer, one line of text each. Or it begins the handshake of
-// wire/handshake.h, and the gate connects it with the process that the handshake names.
+// protocol/handshake.h, and the gate connects it with the process that the handshake names.
 namespace paceline::net {
 
 // Where a gate is, and what opens it.

@@ -74,9 +74,9 @@ TEST_F(GateTest, LeadsToTheProcessThatIsWanted) {
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   const MutablePayload payload = worker.pool.take(20'000'000);
   std::ranges::fill(payload->bytes(), std::byte{7});
-  worker.send(kServer, wire::Initialise{}, payload);
+  worker.send(kServer, protocol::Initialise{}, payload);
   server.wait_for_event("up worker 3");
-  server.send(kWorker, wire::Initialise{}, payload);
+  server.send(kWorker, protocol::Initialise{}, payload);
   ASSERT_TRUE(server.wait_for_messages(1));
   ASSERT_TRUE(worker.wait_for_messages(1));
   for (Node* node : {&server, &worker}) {

@@ -77,7 +77,7 @@ class UnixStream final : public PlainStream {
     Fd loan = Pool::lend(buffer);
     int unread = 0;
     if (!loan.is_open() || ioctl(socket().native_handle(), TIOCOUTQ, &unread) != 0 ||
-        unread > kUnreadMost) {
+        unread > kMaxUnread) {
       return false;
     }
     outgoing_ = std::move(loan);
@@ -92,8 +92,8 @@ class UnixStream final : public PlainStream {
   }
 
  private:
-  static constexpr int kUnreadMost = 4096;      // bytes of the kernel's memory: about five writes
-  static constexpr std::size_t kLoansMost = 4;  // that have come before their frames
+  static constexpr int kMaxUnread = 4096;      // bytes of the kernel's memory: about five writes
+  static constexpr std::size_t kMaxLoans = 4;  // that have come before their frames
 
   // A message for the kernel, with room for exactly one descriptor.
   struct Envelope {
@@ -150,7 +150,7 @@ class UnixStream final : public PlainStream {
     } else if (was_sent) {
       loans_.push_back(std::move(file));
     }
-    if (loans_.size() <= kLoansMost) return n;
+    if (loans_.size() <= kMaxLoans) return n;
     errno = EPROTO;
     return -1;
   }

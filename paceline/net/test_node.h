@@ -26,8 +26,8 @@ namespace paceline::net::testing {
 // Far above what anything takes, also under a sanitizer on a busy machine.
 inline constexpr auto kDeadline = std::chrono::seconds(60);
 
-inline wire::Secret secret_of(unsigned char first) {
-  wire::Secret secret{};
+inline protocol::Secret secret_of(unsigned char first) {
+  protocol::Secret secret{};
   secret[0] = std::byte{first};
   return secret;
 }
@@ -50,7 +50,7 @@ inline std::string unix_address() {
 
 struct Got {
   NodeId from;
-  wire::Message message;
+  protocol::Message message;
   Payload payload;
 };
 
@@ -58,7 +58,7 @@ class Node {
  public:
   explicit Node(TransportOptions options) {
     Handlers handlers;
-    handlers.on_message = [this](NodeId from, wire::Message message, Payload payload) {
+    handlers.on_message = [this](NodeId from, protocol::Message message, Payload payload) {
       if (on_message) on_message(from, message, payload);
       note([&] { got_.push_back({from, std::move(message), std::move(payload)}); });
     };
@@ -104,7 +104,7 @@ class Node {
     const auto connected = on_loop([&](Transport& t) { return t.connect(peer, address); });
     EXPECT_TRUE(connected) << to_string(connected.error());
   }
-  void send(NodeId peer, const wire::Message& message, Payload payload = nullptr) {
+  void send(NodeId peer, const protocol::Message& message, Payload payload = nullptr) {
     on_loop([&](Transport& t) { t.send(peer, message, std::move(payload)); });
   }
 
@@ -150,7 +150,7 @@ class Node {
   EventLoop loop;
   Pool pool;
   // On the loop, before the message is written down. Set before anybody connects.
-  std::function<void(NodeId, const wire::Message&, const Payload&)> on_message;
+  std::function<void(NodeId, const protocol::Message&, const Payload&)> on_message;
 
  private:
   template <typename F>

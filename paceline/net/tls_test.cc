@@ -72,7 +72,8 @@ bool is_answered(const std::string& address, int version) {
   BIO* bio = BIO_new_ssl_connect(context);
   BIO_set_conn_hostname(bio, address.c_str());
   const std::string hello =
-      wire::Handshake::initiator({kWorker, "job-1", testing::secret_of(1)}, kServer, {}).begin();
+      protocol::Handshake::initiator({kWorker, "job-1", testing::secret_of(1)}, kServer, {})
+          .begin();
   char first = 0;
   const bool is_good = BIO_do_connect(bio) == 1 && BIO_do_handshake(bio) == 1 &&
                        BIO_write(bio, hello.data(), static_cast<int>(hello.size())) > 0 &&

@@ -23,8 +23,8 @@
 #include "paceline/base/text.h"
 #include "paceline/net/address.h"
 #include "paceline/net/connection.h"
-#include "paceline/wire/codec.h"
-#include "paceline/wire/frame.h"
+#include "paceline/protocol/codec.h"
+#include "paceline/protocol/frame.h"
 
 namespace paceline::net {
 namespace {
@@ -34,10 +34,10 @@ using Local = asio::local::stream_protocol;
 using Clock = std::chrono::steady_clock;
 
 constexpr Duration kAcceptPause = std::chrono::milliseconds(100);
-constexpr std::size_t kWarningsMost = 64;  // different ones that are said aloud
+constexpr std::size_t kMaxWarnings = 64;  // different ones that are said aloud
 
-wire::Nonce fresh_nonce() {
-  wire::Nonce nonce;
+protocol::Nonce fresh_nonce() {
+  protocol::Nonce nonce;
   const int drawn =
       RAND_bytes(reinterpret_cast<unsigned char*>(nonce.data()), static_cast<int>(nonce.size()));
   PACELINE_CHECK(drawn == 1, "the system gives random bytes");
@@ -98,13 +98,13 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   Result<std::string> listen(const std::string& text);
   Status connect(NodeId peer, const std::string& text);
   void disconnect(NodeId peer);
-  void send(NodeId to, const wire::Message& message, Payload payload);
+  void send(NodeId to, const protocol::Message& message, Payload payload);
   bool linked(NodeId peer) const;
   void flush(Duration deadline, std::function<void()> done);
   Counters counters() const;
 
   void on_proven(Connection& connection) override;
-  void on_frame(Connection& connection, wire::Frame frame) override;
+  void on_frame(Connection& connection, protocol::Frame frame) override;
   void on_closed(Connection& connection, const Error& why) override;
 
  private:
@@ -146,7 +146,8 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   template <typename Protocol>
   void accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>> listener);
   void accepted_on_loop(Socket socket, bool is_tcp);
-  ConnectionPtr make_connection(Socket socket, bool is_tcp, wire::Handshake handshake, bool called);
+  ConnectionPtr make_connection(Socket socket, bool is_tcp, protocol::Handshake handshake,
+                                bool called);
 
   void call_on_loop(NodeId peer);
   void call_tcp_on_loop(NodeId peer, Calling& calling);
@@ -164,7 +165,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   EventLoop& loop_;
   TransportOptions options_;
   Handlers handlers_;
-  wire::HandshakeIdentity identity_;
+  protocol::HandshakeIdentity identity_;
   AtomicCounters counters_;
   Connection::Setup setup_;
   asio::steady_timer sweep_;
@@ -236,7 +237,7 @@ void Transport::Impl::accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>>
 }
 
 Transport::Impl::ConnectionPtr Transport::Impl::make_connection(Socket socket, bool is_tcp,
-                                                                wire::Handshake handshake,
+                                                                protocol::Handshake handshake,
                                                                 bool called) {
   keep_from_children(socket.native_handle());
   tune_tcp(socket, std::chrono::ceil<std::chrono::milliseconds>(options_.link_timeout));
@@ -254,7 +255,7 @@ void Transport::Impl::accepted_on_loop(Socket socket, bool is_tcp) {
     unproven_.erase(unproven_.begin());
   }
   auto connection = make_connection(std::move(socket), is_tcp,
-                                    wire::Handshake::acceptor(identity_, fresh_nonce()), false);
+                                    protocol::Handshake::acceptor(identity_, fresh_nonce()), false);
   unproven_.emplace(connection->id(), connection);
   connection->start();
 }
@@ -354,7 +355,7 @@ void Transport::Impl::reached_on_loop(NodeId peer, std::uint64_t attempt,
   const bool tcp = calling->address.kind == Address::Kind::Tcp;
   Socket socket = tcp ? Socket(std::move(calling->tcp)) : Socket(std::move(calling->local));
   calling->proving = make_connection(
-      std::move(socket), tcp, wire::Handshake::initiator(identity_, peer, fresh_nonce()), true);
+      std::move(socket), tcp, protocol::Handshake::initiator(identity_, peer, fresh_nonce()), true);
   calling->proving->start();
 }
 
@@ -419,15 +420,15 @@ void Transport::Impl::on_proven(Connection& connection) {
   if (proven->up() && handlers_.on_up) handlers_.on_up(peer);
 }
 
-void Transport::Impl::on_frame(Connection& connection, wire::Frame frame) {
+void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame) {
   const NodeId peer = connection.peer();
-  if (frame.type == wire::kRefusal) {
+  if (frame.type == protocol::kRefusal) {
     const auto* why = reinterpret_cast<const char*>(frame.head.data());
     return connection.break_later(
         {Code::Corruption,
          cat("could not read what it was sent: ", std::string_view(why, frame.head.size()))});
   }
-  auto message = wire::decode(frame.type, frame.head);
+  auto message = protocol::decode(frame.type, frame.head);
   if (!message) return connection.refuse(message.error().what);
   if (handlers_.on_message) {
     handlers_.on_message(peer, std::move(*message), std::move(frame.payload));
@@ -474,15 +475,15 @@ bool Transport::Impl::linked(NodeId peer) const {
   return found != peers_.end() && found->second.link && found->second.link->up();
 }
 
-void Transport::Impl::send(NodeId to, const wire::Message& message, Payload payload) {
+void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload payload) {
   if (!linked(to)) return;
   Connection& link = *peers_.at(to).link;
   const std::size_t payload_bytes = size_of(payload);
-  std::string head = wire::encode_frame(message, payload_bytes);
-  if (head.size() - wire::kFrameHeaderBytes > options_.limits.head_bytes ||
+  std::string head = protocol::encode_frame(message, payload_bytes);
+  if (head.size() - protocol::kFrameHeaderBytes > options_.limits.head_bytes ||
       payload_bytes > options_.limits.payload_bytes) {
     return link.break_later(
-        {Code::InvalidArgument, cat("cannot be sent a ", wire::name_of(message), " of ",
+        {Code::InvalidArgument, cat("cannot be sent a ", protocol::name_of(message), " of ",
                                     bytes_text(static_cast<double>(head.size() + payload_bytes)),
                                     ": more than the protocol's limits")});
   }
@@ -498,14 +499,14 @@ void Transport::Impl::send(NodeId to, const wire::Message& message, Payload payl
   ++counters_.messages_out;
   counters_.payload_bytes_out += payload_bytes;
   if (link.lend(payload))
-    return link.send(wire::encode_frame(message, payload_bytes, true), nullptr);
+    return link.send(protocol::encode_frame(message, payload_bytes, true), nullptr);
   link.send(std::move(head), payload_bytes > 0 ? std::move(payload) : nullptr);
 }
 
 // ---- the rest ----
 
 void Transport::Impl::warn_once(const std::string& text) {
-  const bool first = warned_.size() < kWarningsMost && warned_.insert(text).second;
+  const bool first = warned_.size() < kMaxWarnings && warned_.insert(text).second;
   log(first ? LogLevel::Warning : LogLevel::Debug, text);
 }
 
@@ -585,7 +586,7 @@ Status Transport::connect(NodeId peer, const std::string& address) {
   return impl_->connect(peer, address);
 }
 void Transport::disconnect(NodeId peer) { impl_->disconnect(peer); }
-void Transport::send(NodeId peer, const wire::Message& message, Payload payload) {
+void Transport::send(NodeId peer, const protocol::Message& message, Payload payload) {
   impl_->send(peer, message, std::move(payload));
 }
 bool Transport::linked(NodeId peer) const { return impl_->linked(peer); }

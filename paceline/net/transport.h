@@ -13,20 +13,20 @@
 #include "paceline/base/time.h"
 #include "paceline/net/event_loop.h"
 #include "paceline/net/tls.h"
-#include "paceline/wire/handshake.h"
-#include "paceline/wire/messages.h"
+#include "paceline/protocol/handshake.h"
+#include "paceline/protocol/messages.h"
 
 namespace paceline::net {
 
 struct TransportOptions {
   NodeId self;
   std::string job;  // name of the run; a process of another one is refused
-  wire::Secret secret{};
+  protocol::Secret secret{};
   std::shared_ptr<TlsContext> tls;  // null: none. Over TCP only; Unix sockets stay as they are
   // Of the run's gate (gate.h), if this process is on another host than the others: they are all
   // reached there, whatever address they have. Empty: there is a way to each.
   std::string gate = {};
-  wire::Limits limits;
+  protocol::Limits limits;
 
   // A link that has bytes to move and moves none for so long is broken.
   Duration link_timeout = std::chrono::seconds(15);
@@ -48,7 +48,7 @@ enum class LogLevel : std::uint8_t { Debug, Info, Warning, Error };
 
 // Called on the loop's thread, and never inside a call of Transport's. None may destroy it.
 struct Handlers {
-  std::function<void(NodeId from, wire::Message message, Payload payload)> on_message;
+  std::function<void(NodeId from, protocol::Message message, Payload payload)> on_message;
   std::function<void(NodeId peer)> on_up;
   // refused: one side could not read what the other sent, or it was too large to be sent. The same
   // message would break the next link too.
@@ -96,7 +96,7 @@ class Transport {
 
   // Sends to the peer if there is a link, in order; else drops it silently. payload: null for none;
   // it is not copied.
-  void send(NodeId peer, const wire::Message& message, Payload payload = nullptr);
+  void send(NodeId peer, const protocol::Message& message, Payload payload = nullptr);
 
   bool linked(NodeId peer) const;
 

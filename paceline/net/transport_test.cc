@@ -14,7 +14,7 @@
 #include "paceline/base/text.h"
 #include "paceline/net/raw_socket.h"
 #include "paceline/net/test_node.h"
-#include "paceline/wire/frame.h"
+#include "paceline/protocol/frame.h"
 
 namespace paceline::net {
 namespace {
@@ -80,7 +80,7 @@ TEST_P(TransportContract, DeliversMessagesInOrderBothWays) {
   constexpr std::uint64_t kMessages = 1000;
   const auto talk = [](NodeId to) {
     return [to](Transport& t) {
-      for (std::uint64_t i = 0; i < kMessages; ++i) t.send(to, wire::Ping{i});
+      for (std::uint64_t i = 0; i < kMessages; ++i) t.send(to, protocol::Ping{i});
     };
   };
   worker.on_loop(talk(kServer));
@@ -91,7 +91,7 @@ TEST_P(TransportContract, DeliversMessagesInOrderBothWays) {
     const auto got = node->got();
     ASSERT_EQ(got.size(), kMessages);
     for (std::uint64_t i = 0; i < kMessages; ++i) {
-      ASSERT_EQ(got[i].message, wire::Message{wire::Ping{i}});
+      ASSERT_EQ(got[i].message, protocol::Message{protocol::Ping{i}});
       ASSERT_EQ(got[i].from, node == &server ? kWorker : kServer);
       ASSERT_EQ(got[i].payload, nullptr);
     }
@@ -117,7 +117,7 @@ TEST_P(TransportContract, CarriesPayloadsOfAnySizeWhole) {
   }
   const auto send_all = [&](NodeId to) {
     return [&sent, to](Transport& t) {
-      for (const Payload& payload : sent) t.send(to, wire::Initialise{}, payload);
+      for (const Payload& payload : sent) t.send(to, protocol::Initialise{}, payload);
     };
   };
   worker.on_loop(send_all(kServer));
@@ -147,13 +147,13 @@ TEST_P(TransportContract, NoticesADeadPeerAndReachesItsSuccessor) {
   ASSERT_TRUE(worker.wait_for_event("down server 0"));
   EXPECT_THAT(worker.reasons()[0], HasSubstr("server 0"));
 
-  worker.send(kServer, wire::Ping{1});  // nobody is there: gone without a word
+  worker.send(kServer, protocol::Ping{1});  // nobody is there: gone without a word
   server = std::make_unique<Node>(options(kServer));
   EXPECT_EQ(server->listen(address), address);
   ASSERT_TRUE(worker.wait_for_event("up server 0", 2));
-  worker.send(kServer, wire::Ping{2});
+  worker.send(kServer, protocol::Ping{2});
   ASSERT_TRUE(server->wait_for_messages(1));
-  EXPECT_EQ(server->got()[0].message, wire::Message{wire::Ping{2}});
+  EXPECT_EQ(server->got()[0].message, protocol::Message{protocol::Ping{2}});
 }
 
 // The caller may be there before the one it calls, and the caller may die too.
@@ -251,7 +251,7 @@ TEST_P(TransportContract, RandomBytesChangeNothingButACounter) {
   ASSERT_TRUE(server.wait_for_strangers(kStrangers));
   EXPECT_EQ(server.counters().strangers, kStrangers);
   EXPECT_THAT(server.events(), ElementsAre("up worker 3"));
-  worker.send(kServer, wire::Ping{1});
+  worker.send(kServer, protocol::Ping{1});
   EXPECT_TRUE(server.wait_for_messages(1));
   EXPECT_EQ(server.got().size(), 1U);
 }
@@ -265,7 +265,8 @@ TEST_P(TransportContract, AHalfHandshakeEndsInTime) {
   EXPECT_EQ(silent.rest(), "");
   RawSocket half = RawSocket::connected(address);
   const auto hello =
-      wire::Handshake::initiator({kWorker, "job-1", testing::secret_of(1)}, kServer, {}).begin();
+      protocol::Handshake::initiator({kWorker, "job-1", testing::secret_of(1)}, kServer, {})
+          .begin();
   half.write(std::string_view(hello).substr(0, 50));
   half.rest();
   ASSERT_TRUE(server.wait_for_strangers(2));
@@ -322,7 +323,7 @@ TEST_P(TransportContract, ANewerConnectionOfTheSameNodeTakesTheOldOnesPlace) {
   EXPECT_THAT(server.events(), ElementsAre("up worker 3", "down worker 3", "up worker 3"));
   EXPECT_THAT(server.reasons(), ElementsAre(HasSubstr("newer connection")));
   ASSERT_TRUE(old.wait_for_event("down server 0"));
-  server.send(kWorker, wire::Ping{5});
+  server.send(kWorker, protocol::Ping{5});
   EXPECT_TRUE(successor.wait_for_messages(1));
   EXPECT_TRUE(old.got().empty());
 }
@@ -341,9 +342,9 @@ TEST_P(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
     ASSERT_TRUE(server.wait_for_event("up worker 3"));
     const Payload payload = random_payload(server.pool, 1'000'000, 1);
     server.on_loop([&](Transport& t) {  // no turn of the loop between: nothing gets away
-      for (int i = 0; i < 40; ++i) t.send(kWorker, wire::Ping{}, payload);
+      for (int i = 0; i < 40; ++i) t.send(kWorker, protocol::Ping{}, payload);
       EXPECT_TRUE(t.linked(kWorker));
-      for (int i = 0; i < 40; ++i) t.send(kWorker, wire::Ping{}, payload);
+      for (int i = 0; i < 40; ++i) t.send(kWorker, protocol::Ping{}, payload);
       EXPECT_FALSE(t.linked(kWorker));
     });
     ASSERT_TRUE(server.wait_for_event("down worker 3"));
@@ -364,8 +365,8 @@ TEST_P(TransportContract, WhatIsWrittenNoLongerCountsForTheQueue) {
   const Payload payload = random_payload(server.pool, 400'000, 1);
   for (std::size_t i = 1; i <= 20; ++i) {
     server.on_loop([&](Transport& t) {
-      t.send(kWorker, wire::Ping{}, payload);
-      t.send(kWorker, wire::Ping{}, payload);
+      t.send(kWorker, protocol::Ping{}, payload);
+      t.send(kWorker, protocol::Ping{}, payload);
     });
     ASSERT_TRUE(worker.wait_for_messages(2 * i));
     ASSERT_TRUE(server.wait([&] { return server.counters().bytes_out > 800'000 * i; }));
@@ -382,9 +383,9 @@ TEST_P(TransportContract, OneMessageAlwaysFitsTheQueue) {
   worker.connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   ASSERT_TRUE(server.wait([&] {  // its own handshake has left the queue
-    return server.counters().bytes_out >= wire::kHelloBytes + wire::kProofBytes;
+    return server.counters().bytes_out >= protocol::kHelloBytes + protocol::kProofBytes;
   }));
-  server.send(kWorker, wire::Ping{}, random_payload(server.pool, 100'000, 1));
+  server.send(kWorker, protocol::Ping{}, random_payload(server.pool, 100'000, 1));
   EXPECT_TRUE(worker.wait_for_messages(1));
 }
 
@@ -395,7 +396,7 @@ TEST_P(TransportContract, RefusesToSendWhatNobodyWouldTake) {
   Node worker(options(kWorker));
   worker.connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
-  server.send(kWorker, wire::Ping{}, random_payload(server.pool, 1001, 1));
+  server.send(kWorker, protocol::Ping{}, random_payload(server.pool, 1001, 1));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("limits"));
 }
@@ -408,7 +409,7 @@ TEST_P(TransportContract, WhoCannotReadAMessageTellsItsSenderWhy) {
   Node worker(options(kWorker));
   worker.connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
-  worker.send(kServer, wire::Finish{std::string(500, 'x')});
+  worker.send(kServer, protocol::Finish{std::string(500, 'x')});
   ASSERT_TRUE(worker.wait_for_event("down server 0"));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(worker.reasons()[0], HasSubstr("refused: server 0 could not read"));
@@ -425,7 +426,7 @@ TEST_P(TransportContract, APayloadAboveTheLimitBreaksTheLink) {
   Node worker(options(kWorker));
   worker.connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
-  worker.send(kServer, wire::Ping{}, random_payload(worker.pool, 1001, 1));
+  worker.send(kServer, protocol::Ping{}, random_payload(worker.pool, 1001, 1));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("payload"));
   EXPECT_TRUE(server.got().empty());
@@ -440,16 +441,16 @@ TEST_P(TransportContract, DisconnectSendsWhatWasSaidAndStaysAway) {
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   const Payload payload = random_payload(worker.pool, 5'000'000, 1);
   worker.on_loop([&](Transport& t) {
-    t.send(kServer, wire::Ping{1}, payload);
-    t.send(kServer, wire::Goodbye{});
+    t.send(kServer, protocol::Ping{1}, payload);
+    t.send(kServer, protocol::Goodbye{});
     t.disconnect(kServer);
     EXPECT_FALSE(t.linked(kServer));
-    t.send(kServer, wire::Ping{2});
+    t.send(kServer, protocol::Ping{2});
   });
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   ASSERT_EQ(server.got().size(), 2U);
   EXPECT_TRUE(same_bytes(server.got()[0].payload, payload));
-  EXPECT_EQ(server.got()[1].message, wire::Message{wire::Goodbye{}});
+  EXPECT_EQ(server.got()[1].message, protocol::Message{protocol::Goodbye{}});
   EXPECT_THAT(worker.events(), ElementsAre("up server 0"));  // it asked for it
   EXPECT_EQ(server.counters().links, 1U);
 }
@@ -457,13 +458,13 @@ TEST_P(TransportContract, DisconnectSendsWhatWasSaidAndStaysAway) {
 TEST_P(TransportContract, DisconnectInTheMiddleOfWhatIsReceived) {
   Node server(options(kServer));
   Node worker(options(kWorker));
-  worker.on_message = [&](NodeId from, const wire::Message&, const Payload&) {
+  worker.on_message = [&](NodeId from, const protocol::Message&, const Payload&) {
     worker.on_loop_now([from](Transport& t) { t.disconnect(from); });
   };
   worker.connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   server.on_loop([](Transport& t) {
-    for (int i = 0; i < 10; ++i) t.send(kWorker, wire::Ping{});
+    for (int i = 0; i < 10; ++i) t.send(kWorker, protocol::Ping{});
   });
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   ASSERT_TRUE(worker.wait_for_messages(1));
@@ -493,7 +494,7 @@ TEST_P(TransportContract, FlushWaitsUntilAllIsWithTheSystem) {
   const Payload payload = random_payload(heap, 30'000'000, 1);
   std::promise<std::uint64_t> flushed;
   worker->on_loop([&](Transport& t) {
-    t.send(kServer, wire::Ping{1}, payload);
+    t.send(kServer, protocol::Ping{1}, payload);
     t.flush(testing::kDeadline, [&] { flushed.set_value(t.counters().bytes_out); });
   });
   EXPECT_GT(flushed.get_future().get(), size_of(payload));
@@ -515,7 +516,7 @@ TEST_P(TransportContract, FlushGivesUpAtItsDeadline) {
   const Payload payload = random_payload(heap, 50'000'000, 1);
   std::promise<bool> flushed;
   worker.on_loop([&](Transport& t) {
-    t.send(kServer, wire::Ping{1}, payload);
+    t.send(kServer, protocol::Ping{1}, payload);
     t.flush(std::chrono::milliseconds(20), [&] { flushed.set_value(t.linked(kServer)); });
   });
   EXPECT_TRUE(flushed.get_future().get());  // before the link is given up
@@ -564,8 +565,8 @@ TEST_P(TransportContract, StopsInTheMiddleOfEverything) {
       const NodeId worker = worker_node(WorkerId{i});
       ASSERT_TRUE(workers[i]->wait_for_event("up server 0"));
       const Payload payload = random_payload(server.pool, 3'000'000, 1);
-      workers[i]->send(kServer, wire::Initialise{}, payload);
-      server.on_loop([&](Transport& t) { t.send(worker, wire::Initialise{}, payload); });
+      workers[i]->send(kServer, protocol::Initialise{}, payload);
+      server.on_loop([&](Transport& t) { t.send(worker, protocol::Initialise{}, payload); });
     }
     if (round % 2 == 0) workers.clear();
     server.stop();
@@ -577,10 +578,10 @@ TEST_P(TransportContract, StopsInTheMiddleOfEverything) {
 // Plays a proven worker on a plain socket, up to the end of the handshake.
 RawSocket proven_worker(const std::string& address) {
   RawSocket socket = RawSocket::connected(address);
-  wire::Nonce nonce{};
+  protocol::Nonce nonce{};
   nonce[0] = std::byte{9};
   auto handshake =
-      wire::Handshake::initiator({kWorker, "job-1", testing::secret_of(1)}, kServer, nonce);
+      protocol::Handshake::initiator({kWorker, "job-1", testing::secret_of(1)}, kServer, nonce);
   socket.write(handshake.begin());
   while (handshake.wanted() > 0) {
     const std::string bytes = socket.read(handshake.wanted());
@@ -613,7 +614,7 @@ TEST_P(StalledPeer, ThatTakesNoBytesLosesItsLink) {
   Node server(hasty());
   const RawSocket worker = proven_worker(server.listen(any_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
-  server.send(kWorker, wire::Ping{}, random_payload(server.pool, 30'000'000, 1));
+  server.send(kWorker, protocol::Ping{}, random_payload(server.pool, 30'000'000, 1));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("worker 3"));
 }
@@ -621,7 +622,7 @@ TEST_P(StalledPeer, ThatTakesNoBytesLosesItsLink) {
 TEST_P(StalledPeer, ThatStopsWithinAMessageLosesItsLink) {
   Node server(hasty());
   RawSocket worker = proven_worker(server.listen(any_address()));
-  worker.write(wire::encode_frame(wire::Initialise{}, 1000) + "only a part");
+  worker.write(protocol::encode_frame(protocol::Initialise{}, 1000) + "only a part");
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("in the middle"));
 }
@@ -636,7 +637,7 @@ TEST_P(StalledPeer, ThatHasNothingToSayKeepsItsLink) {
                                   [&later] { later.set_value(); });
   });
   later.get_future().wait();
-  worker.write(wire::encode_frame(wire::Ping{7}, 0));
+  worker.write(protocol::encode_frame(protocol::Ping{7}, 0));
   EXPECT_TRUE(server.wait_for_messages(1));
   EXPECT_THAT(server.events(), ElementsAre("up worker 3"));
 }
@@ -650,7 +651,7 @@ TEST_P(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
   EXPECT_THAT(server.reasons()[0], HasSubstr("magic"));
   // A frame, but no message in it: field 15 is unknown.
   RawSocket again = proven_worker(address);
-  const auto header = wire::encode_header({25, 2, 0});
+  const auto header = protocol::encode_header({25, 2, 0});
   again.write(std::string(reinterpret_cast<const char*>(header.data()), header.size()) +
               "\x78\x01");
   ASSERT_TRUE(server.wait_for_event("down worker 3", 2));
@@ -662,7 +663,7 @@ TEST_P(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
 TEST_P(StalledPeer, ThatClaimsALoanLosesItsLink) {
   Node server(hasty());
   RawSocket worker = proven_worker(server.listen(any_address()));
-  worker.write(wire::encode_frame(wire::Initialise{}, 1000, true));
+  worker.write(protocol::encode_frame(protocol::Initialise{}, 1000, true));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("without its shared memory"));
 }
@@ -678,7 +679,7 @@ TEST(Loans, ToAFrozenPeerAreFewAndOutliveTheLender) {
   constexpr std::size_t kSize = 2'100'000;
   constexpr std::size_t kCount = 20;
   for (std::size_t i = 0; i < kCount; ++i) {
-    worker->send(kServer, wire::Ping{i}, random_payload(worker->pool, kSize, i));
+    worker->send(kServer, protocol::Ping{i}, random_payload(worker->pool, kSize, i));
   }
   go_on.set_value();
   ASSERT_TRUE(server.wait_for_messages(kCount));

@@ -8,12 +8,12 @@
 #include <string>
 #include <vector>
 
-#include "paceline/coding/code.h"
-#include "paceline/optim/optimizer.h"
-#include "paceline/roles/decision_json.h"
-#include "paceline/roles/gradient_source.h"
-#include "paceline/roles/io.h"
-#include "paceline/roles/server.h"
+#include "paceline/algo/coding/code.h"
+#include "paceline/algo/optim/optimizer.h"
+#include "paceline/core/decision_json.h"
+#include "paceline/core/io.h"
+#include "paceline/core/server/server.h"
+#include "paceline/core/worker/gradient_source.h"
 #include "paceline/sim/scenario.h"
 
 // What a run promises (ARCHITECTURE.md, Promises), recomputed from what can be seen of it:
@@ -28,7 +28,7 @@ class SyncChecker {
   explicit SyncChecker(const std::string& spec,
                        std::unique_ptr<coding::GradientCode> code = nullptr,
                        std::uint64_t local_steps = 1);
-  std::string check(const roles::DecisionLine& line);
+  std::string check(const core::DecisionLine& line);
 
  private:
   struct Worker {
@@ -42,16 +42,16 @@ class SyncChecker {
     bool called = false;          // since its release
   };
 
-  std::string check_event(const roles::DecisionLine& line);
+  std::string check_event(const core::DecisionLine& line);
   std::string check_barrier(const sync::Decision& decision);
-  std::string check_bsp(const roles::DecisionLine& line);
-  std::string check_coded(const roles::DecisionLine& line);
-  std::string check_quorum(const roles::DecisionLine& line);
+  std::string check_bsp(const core::DecisionLine& line);
+  std::string check_coded(const core::DecisionLine& line);
+  std::string check_quorum(const core::DecisionLine& line);
   std::string check_cancel(const sync::Decision& decision);
   bool can_decode(const std::set<PushId>& pushes) const;
-  std::string check_elastic(const roles::DecisionLine& line);
-  std::string check_rounds(const roles::DecisionLine& line);
-  std::string check_gap(const roles::DecisionLine& line);
+  std::string check_elastic(const core::DecisionLine& line);
+  std::string check_rounds(const core::DecisionLine& line);
+  std::string check_gap(const core::DecisionLine& line);
   std::string read_quotas(const std::string& reason);
   Step min_clock() const;
 
@@ -74,21 +74,22 @@ class SyncChecker {
 class UpdateChecker {
  public:
   // code: of the run, if it has one.
-  UpdateChecker(const Scenario& scenario, roles::GradientSource& source,
+  UpdateChecker(const Scenario& scenario, core::GradientSource& source,
                 std::unique_ptr<coding::GradientCode> code);
 
-  std::string decide(const wire::Decide& decide);
-  std::string leased(WorkerId worker, const wire::Lease& lease);
-  std::string computes(WorkerId worker, const roles::Compute& compute, bool may_be_torn);
+  std::string decide(const protocol::Decide& decide);
+  std::string leased(WorkerId worker, const protocol::Lease& lease);
+  std::string computes(WorkerId worker, const core::Compute& compute, bool may_be_torn);
   // made: what that worker computed last.
-  std::string pushed(std::uint32_t server, const wire::Push& push, const Payload& payload,
-                     const roles::GradientComputed& made);
+  std::string pushed(std::uint32_t server, const protocol::Push& push, const Payload& payload,
+                     const core::GradientComputed& made);
   void arrived(std::uint32_t server, const PushId& push);
   std::string complete(const PushId& push) const;  // is it?
   std::string told(const PushId& push);            // the policy, that it is complete
   void lost_a_worker() { is_calm_ = false; }       // also one whose answers were lost on the way
-  std::string served(std::uint32_t server, const wire::Parameters& head, const Payload& payload);
-  std::string stepped(const roles::Server& server, std::uint32_t index);
+  std::string served(std::uint32_t server, const protocol::Parameters& head,
+                     const Payload& payload);
+  std::string stepped(const core::Server& server, std::uint32_t index);
   // Its replica has taken its place, and may be a decision behind.
   void replaced(std::uint32_t server) { decided_[server] = 0; }
   // Another coordinator leads the run. What the last one decided and no server has carried out
@@ -97,17 +98,19 @@ class UpdateChecker {
     is_new_coordinator_ = had_takeover_ = true;
     going_on_.clear();
   }
-  void goes_on(WorkerId worker, const wire::Underway& underway) { going_on_[worker] = underway; }
+  void goes_on(WorkerId worker, const protocol::InFlight& underway) {
+    going_on_[worker] = underway;
+  }
   // A checkpoint of that version is written. The run may go back to it, with new servers.
   void saved(Version version);
   void rolled_back(Version version);
-  std::string at_end(const roles::RunStats& stats, const std::vector<float>& parameters) const;
+  std::string at_end(const core::RunStats& stats, const std::vector<float>& parameters) const;
 
   const std::set<PushId>& dropped() const { return dropped_; }
 
  private:
   struct Step {  // of one worker
-    wire::Lease lease;
+    protocol::Lease lease;
     std::optional<std::uint64_t> first;  // with local steps: of its samples, in Life::positions
     Version version = 0;                 // the newest when it was leased
     std::uint64_t samples = 0;           // as pushed
@@ -129,36 +132,36 @@ class UpdateChecker {
   };
   enum class Place : std::uint8_t { Free, Leased, Applied };
 
-  std::string computes(WorkerId worker, const roles::Compute& compute, const Step& step,
+  std::string computes(WorkerId worker, const core::Compute& compute, const Step& step,
                        bool may_be_torn) const;
-  std::string take(const PushId& push, const wire::Lease& lease);
+  std::string take(const PushId& push, const protocol::Lease& lease);
   // With local steps: all that was leased to a worker in that life, in order.
   struct Life {
     std::vector<std::uint64_t> positions;
     std::uint64_t pushed = 0;
   };
-  std::string take_more(const PushId& push, const wire::Lease& lease);
+  std::string take_more(const PushId& push, const protocol::Lease& lease);
   void put(const PushId& push, std::uint64_t begin, std::uint64_t end, Place place);
   void give_back(const PushId& push, const Step& step);
   bool has_local_steps() const { return scenario_.run.local_steps > 1; }
   std::uint64_t batch_of(WorkerId worker) const;
   void put(std::uint64_t begin, std::uint64_t count, Place place);
-  std::string apply(const wire::Update& update);
+  std::string apply(const protocol::Update& update);
   Moment now() const;
   void go_back_to(std::uint64_t decisions);
   void go_back_to(const Moment& then);
-  std::string let_go_on(WorkerId worker, const wire::Underway& underway);
-  std::string check_rate(const wire::Update& update) const;
-  std::string decode(const wire::Update& update, std::vector<float>& mean);
-  std::string check_sum(const wire::Update& update, std::vector<float>& mean);
-  std::string adopt(const roles::Server& server, std::uint32_t index, Moment& moment);
-  void move(const std::vector<float>& mean, const wire::Update& update);
+  std::string let_go_on(WorkerId worker, const protocol::InFlight& underway);
+  std::string check_rate(const protocol::Update& update) const;
+  std::string decode(const protocol::Update& update, std::vector<float>& mean);
+  std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
+  std::string adopt(const core::Server& server, std::uint32_t index, Moment& moment);
+  void move(const std::vector<float>& mean, const protocol::Update& update);
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
   // Samples of the first `workers` workers in a superstep.
   std::uint64_t batches_of(std::uint32_t workers) const;
 
   const Scenario& scenario_;
-  roles::GradientSource& source_;
+  core::GradientSource& source_;
   bool is_calm_;                                // so far
   std::unique_ptr<coding::GradientCode> code_;  // null: none
   // Sketches are put together by what a checker does not do again: then sums are looked at closely,
@@ -176,8 +179,8 @@ class UpdateChecker {
   std::map<Version, std::vector<float>> versions_;
   std::vector<Moment> moments_;  // by decision number, from 0
   std::map<Version, Moment> saved_;
-  std::vector<wire::Decide> decides_;
-  std::map<WorkerId, wire::Underway> going_on_;
+  std::vector<protocol::Decide> decides_;
+  std::map<WorkerId, protocol::InFlight> going_on_;
   std::map<PushId, Step> steps_;
   std::map<std::pair<WorkerId, Incarnation>, Life> lives_;
   std::vector<Place> places_;  // [samples of the run]

@@ -5,14 +5,14 @@
 #include <cmath>
 #include <utility>
 
+#include "paceline/algo/coding/registry.h"
+#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/coded/library.h"
-#include "paceline/coding/registry.h"
-#include "paceline/roles/decision_json.h"
-#include "paceline/roles/push.h"
-#include "paceline/sim/bowl.h"
-#include "paceline/sync/registry.h"
-#include "paceline/wire/codec.h"
+#include "paceline/core/decision_json.h"
+#include "paceline/core/push/coded/library.h"
+#include "paceline/core/push/push.h"
+#include "paceline/protocol/codec.h"
+#include "paceline/sim/quadratic.h"
 
 namespace paceline::sim {
 namespace {
@@ -22,7 +22,7 @@ constexpr std::uint64_t kTellEvery = 256;  // events
 // Unchecked: if nobody computes for so long, nobody ever will.
 constexpr Duration kStill = std::chrono::hours(1);
 // Nor does a run end whose policy drops so many pushes of each worker for one that it applies.
-constexpr std::uint64_t kMostDropped = 100;
+constexpr std::uint64_t kMaxDropped = 100;
 
 }  // namespace
 
@@ -33,14 +33,14 @@ std::unique_ptr<coding::GradientCode> code_of(const Scenario& scenario) {
   return std::move(code->linear);
 }
 
-Cluster::Cluster(const Scenario& scenario, const SimOptions& options, roles::GradientSource& source)
+Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source)
     : scenario_(scenario),
       options_(options),
       source_(source),
       rng_(Rng(scenario.seed).stream("cluster")),
       network_(world_, *this, scenario_, options.check) {
   const std::uint32_t workers = scenario_.run.workers;
-  scenario_.run.codes = &coded::library();
+  scenario_.run.codes = &core::coded::library();
   if (options_.policy) scenario_.policy.clear();
   if (options_.check) {
     updates_ = std::make_unique<UpdateChecker>(scenario_, source, code_of(scenario_));
@@ -109,8 +109,8 @@ void Cluster::give_up(const std::string& why) {
 
 void Cluster::look_for_life() {
   if (options_.check || coordinator_ == nullptr || coordinator_ended_) return;
-  const roles::RunStats& stats = coordinator().stats();
-  if (stats.dropped / (stats.applied + 1) > kMostDropped * scenario_.run.workers &&
+  const core::RunStats& stats = coordinator().stats();
+  if (stats.dropped / (stats.applied + 1) > kMaxDropped * scenario_.run.workers &&
       !scenario_.stop_at) {
     return give_up(cat("the policy has dropped ", stats.dropped, " pushes"));
   }
@@ -121,7 +121,7 @@ void Cluster::look_for_life() {
 
 double Cluster::share_done() const {
   if (coordinator_ == nullptr) return 0;
-  const roles::RunStats& stats = coordinator_->stats();
+  const core::RunStats& stats = coordinator_->stats();
   if (scenario_.stop_at) {
     return std::clamp(to_seconds(world_.now() - stats.started) / to_seconds(*scenario_.stop_at),
                       0.0, 1.0);
@@ -170,12 +170,12 @@ void Cluster::sum_up() {
 // ---- inputs ----
 
 // What happens at once to a process happens in an event of its own, after what it is doing now.
-void Cluster::deliver(Pid pid, roles::Input input) {
+void Cluster::deliver(Pid pid, core::Input input) {
   world_.plan(world_.now(),
               [this, pid, input = std::move(input)]() mutable { take_in(pid, input); });
 }
 
-void Cluster::take_in(Pid pid, roles::Input& input) {
+void Cluster::take_in(Pid pid, core::Input& input) {
   Process& process = processes_[pid];
   if (!process.is_alive) return;
   if (process.is_paused) {
@@ -186,15 +186,15 @@ void Cluster::take_in(Pid pid, roles::Input& input) {
 }
 
 // A server takes one push after the other. A question after a push waits behind it, as on a link.
-void Cluster::receive(Pid pid, roles::Input& input) {
+void Cluster::receive(Pid pid, core::Input& input) {
   const Process& process = processes_[pid];
   if (scenario_.service_time == Duration{} || process.node.role != Role::Server ||
       process.is_paused) {
     return take_in(pid, input);
   }
-  const wire::Message& message = std::get<roles::Received>(input).message;
-  const bool is_push = std::holds_alternative<wire::Push>(message);
-  if (!is_push && !std::holds_alternative<wire::PushQuery>(message)) return take_in(pid, input);
+  const protocol::Message& message = std::get<core::Received>(input).message;
+  const bool is_push = std::holds_alternative<protocol::Push>(message);
+  if (!is_push && !std::holds_alternative<protocol::PushQuery>(message)) return take_in(pid, input);
   Queue& queue = queues_[process.node.index];
   const Time begin = std::max(world_.now(), queue.free);
   if (is_push) {
@@ -207,13 +207,13 @@ void Cluster::receive(Pid pid, roles::Input& input) {
               [this, pid, later = std::move(input)]() mutable { take_in(pid, later); });
 }
 
-void Cluster::perform(Pid pid, const roles::Input& input) {
+void Cluster::perform(Pid pid, const core::Input& input) {
   Process& process = processes_[pid];
-  const bool is_event = std::holds_alternative<roles::Received>(input) ||
-                        std::holds_alternative<roles::TimerFired>(input) ||
-                        std::holds_alternative<roles::GradientComputed>(input) ||
-                        std::holds_alternative<roles::MoreComputed>(input) ||
-                        std::holds_alternative<roles::Measured>(input);
+  const bool is_event = std::holds_alternative<core::Received>(input) ||
+                        std::holds_alternative<core::TimerFired>(input) ||
+                        std::holds_alternative<core::GradientComputed>(input) ||
+                        std::holds_alternative<core::MoreComputed>(input) ||
+                        std::holds_alternative<core::Measured>(input);
   if (is_event) ++events_;
   if (options_.check) {
     fold(static_cast<std::uint64_t>(world_.now().count()));
@@ -230,13 +230,13 @@ void Cluster::perform(Pid pid, const roles::Input& input) {
       },
       process.role);
   if (options_.observer != nullptr && pid == coordinator_pid_) observe_pushed(input, steps);
-  const bool is_tick = std::holds_alternative<roles::TimerFired>(input);
+  const bool is_tick = std::holds_alternative<core::TimerFired>(input);
   if (is_tick && pid == coordinator_pid_ && !replicated_.empty()) end_frozen_servers();
   if (updates_ && process.node.role == Role::Server) {
-    const auto& server = std::get<std::unique_ptr<roles::ReplicatedServer>>(process.role);
+    const auto& server = std::get<std::unique_ptr<core::ReplicatedServer>>(process.role);
     fail(updates_->stepped(server->server(), process.node.index));
   }
-  for (roles::Output& output : outputs_) {
+  for (core::Output& output : outputs_) {
     if (!result_.failure.empty()) break;
     carry_out(pid, output);
   }
@@ -245,51 +245,51 @@ void Cluster::perform(Pid pid, const roles::Input& input) {
 
 // ---- outputs ----
 
-void Cluster::carry_out(Pid pid, roles::Output& output) {
-  if (auto* send = std::get_if<roles::Send>(&output)) {
+void Cluster::carry_out(Pid pid, core::Output& output) {
+  if (auto* send = std::get_if<core::Send>(&output)) {
     carry_out(pid, *send);
-  } else if (auto* connect = std::get_if<roles::Connect>(&output)) {
+  } else if (auto* connect = std::get_if<core::Connect>(&output)) {
     network_.connect(pid, connect->node, connect->address);
-  } else if (auto* disconnect = std::get_if<roles::Disconnect>(&output)) {
+  } else if (auto* disconnect = std::get_if<core::Disconnect>(&output)) {
     network_.disconnect(pid, disconnect->node);
-  } else if (auto* timer = std::get_if<roles::SetTimer>(&output)) {
+  } else if (auto* timer = std::get_if<core::SetTimer>(&output)) {
     carry_out(pid, *timer);
-  } else if (auto* compute = std::get_if<roles::Compute>(&output)) {
+  } else if (auto* compute = std::get_if<core::Compute>(&output)) {
     carry_out(pid, *compute);
-  } else if (const auto* more = std::get_if<roles::ComputeMore>(&output)) {
+  } else if (const auto* more = std::get_if<core::ComputeMore>(&output)) {
     carry_out(pid, *more);
-  } else if (const auto* cancel = std::get_if<roles::Cancel>(&output)) {
+  } else if (const auto* cancel = std::get_if<core::Cancel>(&output)) {
     carry_out(pid, *cancel);
-  } else if (auto* measure = std::get_if<roles::Measure>(&output)) {
+  } else if (auto* measure = std::get_if<core::Measure>(&output)) {
     carry_out(pid, *measure);
-  } else if (auto* initial = std::get_if<roles::MakeInitial>(&output)) {
+  } else if (auto* initial = std::get_if<core::MakeInitial>(&output)) {
     carry_out(*initial);
-  } else if (auto* line = std::get_if<roles::Log>(&output)) {
+  } else if (auto* line = std::get_if<core::Log>(&output)) {
     log(pid, line->text);
-  } else if (auto* record = std::get_if<roles::Record>(&output)) {
+  } else if (auto* record = std::get_if<core::Record>(&output)) {
     carry_out(*record);
-  } else if (auto* save = std::get_if<roles::Save>(&output)) {
+  } else if (auto* save = std::get_if<core::Save>(&output)) {
     carry_out(pid, *save);
-  } else if (auto* read = std::get_if<roles::ReadOptimizer>(&output)) {
-    deliver(pid, roles::carry_out(*read, source_));
-  } else if (auto* write = std::get_if<roles::WriteOptimizer>(&output)) {
-    roles::carry_out(*write, source_);
-  } else if (const auto* replicated = std::get_if<roles::Replicated>(&output)) {
+  } else if (auto* read = std::get_if<core::ReadOptimizer>(&output)) {
+    deliver(pid, core::carry_out(*read, source_));
+  } else if (auto* write = std::get_if<core::WriteOptimizer>(&output)) {
+    core::carry_out(*write, source_);
+  } else if (const auto* replicated = std::get_if<core::Replicated>(&output)) {
     const std::uint32_t server = processes_[pid].node.index;
     if (replicated->is_replicated) replicated_.insert(server);
     if (!replicated->is_replicated) replicated_.erase(server);
-  } else if (auto* stop = std::get_if<roles::Stop>(&output)) {
+  } else if (auto* stop = std::get_if<core::Stop>(&output)) {
     carry_out(pid, *stop);
   }
 }
 
-void Cluster::carry_out(Pid pid, roles::Send& send) {
+void Cluster::carry_out(Pid pid, core::Send& send) {
   if (updates_) see_send(pid, send);
   if (options_.observer != nullptr && pid == coordinator_pid_) observe(send);
   network_.send(pid, send);
 }
 
-void Cluster::carry_out(Pid pid, const roles::SetTimer& timer) {
+void Cluster::carry_out(Pid pid, const core::SetTimer& timer) {
   const std::uint64_t number = ++timers_set_;
   processes_[pid].timers.at(static_cast<std::size_t>(timer.id)) = number;
   world_.plan(std::max(timer.at, world_.now()), [this, pid, id = timer.id, number] {
@@ -297,12 +297,12 @@ void Cluster::carry_out(Pid pid, const roles::SetTimer& timer) {
     if (set != number) return;
     set = 0;
     look_for_life();
-    roles::Input fired = roles::TimerFired{id};
+    core::Input fired = core::TimerFired{id};
     take_in(pid, fired);
   });
 }
 
-void Cluster::carry_out(Pid pid, roles::Compute& compute) {
+void Cluster::carry_out(Pid pid, core::Compute& compute) {
   Process& process = processes_[pid];
   const std::uint32_t worker = process.node.index;
   if (std::exchange(process.computes, true)) return fail("a worker computes two gradients at once");
@@ -329,18 +329,18 @@ void Cluster::carry_out(Pid pid, roles::Compute& compute) {
               [this, pid, number = process.compute] { finish_compute(pid, number); });
 }
 
-void Cluster::carry_out(Pid pid, const roles::ComputeMore& more) {
+void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
   Process& process = processes_[pid];
   if (process.computes) return fail("a worker is asked for more while it computes");
-  world_.plan(world_.now() + process.batch_takes / 16, [this, pid, made = roles::carry_out(more)] {
+  world_.plan(world_.now() + process.batch_takes / 16, [this, pid, made = core::carry_out(more)] {
     if (!processes_[pid].is_alive) return;
-    roles::Input input = made;
+    core::Input input = made;
     take_in(pid, input);
   });
 }
 
 // It stops between two layers: at once, as far as virtual time can tell.
-void Cluster::carry_out(Pid pid, const roles::Cancel& cancel) {
+void Cluster::carry_out(Pid pid, const core::Cancel& cancel) {
   Process& process = processes_[pid];
   if (!process.computes || process.computing->step != cancel.step) return;
   process.is_cancelled = true;
@@ -354,8 +354,8 @@ void Cluster::finish_compute(Pid pid, std::uint64_t number) {
   process.computes = false;
   --computing_;
   moved_ = world_.now();
-  roles::GradientComputed computed =
-      roles::carry_out(*process.computing, source_, std::atomic<bool>(process.is_cancelled));
+  core::GradientComputed computed =
+      core::carry_out(*process.computing, source_, std::atomic<bool>(process.is_cancelled));
   process.computing.reset();
   if (options_.observer != nullptr) {
     options_.observer->computed({process.node.index}, since_release());
@@ -365,7 +365,7 @@ void Cluster::finish_compute(Pid pid, std::uint64_t number) {
     source_failed(pid, cat("no gradient: ", problem));
   }
   if (updates_ && !computed.parts.empty()) process.made = computed;
-  roles::Input input = std::move(computed);
+  core::Input input = std::move(computed);
   take_in(pid, input);
 }
 
@@ -384,14 +384,14 @@ const Speed& Cluster::speed_of(std::uint32_t worker) const {
   return speeds.empty() ? kDefault : speeds[std::min<std::size_t>(worker, speeds.size() - 1)];
 }
 
-void Cluster::carry_out(Pid pid, roles::Measure& measure) {
+void Cluster::carry_out(Pid pid, core::Measure& measure) {
   std::vector<float> all;
   for (const Payload& shard : measure.parameters) {
     all.insert(all.end(), floats(shard).begin(), floats(shard).end());
   }
-  roles::Measured measured{.number = measure.number};
+  core::Measured measured{.number = measure.number};
   if (options_.evaluation == nullptr) {
-    measured.accuracy = Bowl::accuracy(all);
+    measured.accuracy = Quadratic::accuracy(all);
   } else if (const auto result = options_.evaluation->evaluate(all)) {
     measured.accuracy = result->accuracy;
     measured.loss = result->loss;
@@ -403,7 +403,7 @@ void Cluster::carry_out(Pid pid, roles::Measure& measure) {
               [this, pid, measured] { deliver(pid, measured); });
 }
 
-void Cluster::carry_out(roles::MakeInitial& initial) {
+void Cluster::carry_out(core::MakeInitial& initial) {
   std::vector<float> all(scenario_.parameter_count);
   source_.initial_parameters(all);
   std::size_t at = 0;
@@ -412,13 +412,13 @@ void Cluster::carry_out(roles::MakeInitial& initial) {
   }
 }
 
-void Cluster::carry_out(const roles::Record& record) {
-  if (record.file != roles::Record::File::Decisions) return;
+void Cluster::carry_out(const core::Record& record) {
+  if (record.file != core::Record::File::Decisions) return;
   if (options_.decisions) options_.decisions(record.line);
   if (!options_.check) return;
   fold(record.line);
   result_.decisions.push_back(record.line);
-  const auto line = roles::parse_decision(record.line);
+  const auto line = core::parse_decision(record.line);
   if (!line) return fail(cat("decisions.jsonl: ", to_string(line.error())));
   if (to_json(*line) != record.line) return fail("decisions.jsonl: not read as it was written");
   if (const auto* pushed = std::get_if<sync::Pushed>(&line->event.what)) {
@@ -435,19 +435,19 @@ void Cluster::carry_out(const roles::Record& record) {
   if (options_.keep_log) log(coordinator_pid_, record.line);
 }
 
-void Cluster::carry_out(Pid pid, const roles::Save& save) {
-  const roles::Checkpoint& checkpoint = save.checkpoint;
+void Cluster::carry_out(Pid pid, const core::Save& save) {
+  const core::Checkpoint& checkpoint = save.checkpoint;
   std::uint64_t settled = 0;
-  for (const wire::Range& range : checkpoint.settled) settled += range.count;
-  if (settled != checkpoint.samples + checkpoint.samples_set_aside) {
+  for (const protocol::Range& range : checkpoint.settled) settled += range.count;
+  if (settled != checkpoint.samples + checkpoint.samples_skipped) {
     fail("promise 6: a checkpoint miscounts its samples");
   }
   if (options_.saved) options_.saved(save);
-  const bool is_last = save.when != roles::Save::When::Running;
+  const bool is_last = save.when != core::Save::When::Running;
   const bool is_full = !is_last && rng_.chance(1, 8);
   const Duration takes = is_last && scenario_.faults.empty() ? Duration{} : scenario_.evaluation;
   const auto written =
-      scenario_.rolls_back ? std::make_shared<const roles::Checkpoint>(checkpoint) : nullptr;
+      scenario_.rolls_back ? std::make_shared<const core::Checkpoint>(checkpoint) : nullptr;
   if (written && updates_) updates_->saved(checkpoint.version);
   world_.plan(world_.now() + takes, [this, pid, is_full, written] {
     if (written && !is_full) {
@@ -455,18 +455,18 @@ void Cluster::carry_out(Pid pid, const roles::Save& save) {
       if (!is_torn) on_disk_ = written;
       result_.torn_checkpoints += is_torn;
     }
-    deliver(pid, roles::Saved{is_full ? "the disk is full" : ""});
+    deliver(pid, core::Saved{is_full ? "the disk is full" : ""});
   });
   if (!is_last) return;
   result_.parameters.clear();  // of a coordinator that died after it had saved them
-  for (const roles::Checkpoint::Shard& shard : checkpoint.shards) {
+  for (const core::Checkpoint::Shard& shard : checkpoint.shards) {
     const auto values = shard.parameters();
     result_.parameters.insert(result_.parameters.end(), values.begin(), values.end());
   }
 }
 
-void Cluster::carry_out(Pid pid, const roles::Stop& stop) {
-  const auto* server = std::get_if<std::unique_ptr<roles::ReplicatedServer>>(&processes_[pid].role);
+void Cluster::carry_out(Pid pid, const core::Stop& stop) {
+  const auto* server = std::get_if<std::unique_ptr<core::ReplicatedServer>>(&processes_[pid].role);
   const bool is_replica = processes_[pid].node.role == Role::Replica;
   if (is_replica && !(*server)->follows()) return take_place(pid);
   end_process(pid, stop.exit_code, stop.why);
@@ -474,27 +474,27 @@ void Cluster::carry_out(Pid pid, const roles::Stop& stop) {
 
 // ---- the observer ----
 
-std::uint64_t Cluster::steps_of_held(Pid pid, const roles::Input& input) {
-  const auto* received = std::get_if<roles::Received>(&input);
+std::uint64_t Cluster::steps_of_held(Pid pid, const core::Input& input) {
+  const auto* received = std::get_if<core::Received>(&input);
   if (pid != coordinator_pid_ || received == nullptr) return 0;
-  const auto* held = std::get_if<wire::Held>(&received->message);
+  const auto* held = std::get_if<protocol::Held>(&received->message);
   return held == nullptr ? 0 : coordinator().stats().workers.at(held->push.worker.value).steps;
 }
 
-void Cluster::observe_pushed(const roles::Input& input, std::uint64_t steps_before) {
+void Cluster::observe_pushed(const core::Input& input, std::uint64_t steps_before) {
   if (steps_of_held(coordinator_pid_, input) == steps_before) return;
-  const auto& held = std::get<wire::Held>(std::get<roles::Received>(input).message);
+  const auto& held = std::get<protocol::Held>(std::get<core::Received>(input).message);
   options_.observer->pushed(held.push, since_release());
 }
 
-void Cluster::observe(const roles::Send& send) {
-  if (const auto* decide = std::get_if<wire::Decide>(&send.message)) {
+void Cluster::observe(const core::Send& send) {
+  if (const auto* decide = std::get_if<protocol::Decide>(&send.message)) {
     if (decide->number <= observed_) return;  // to another server, or again
     observed_ = decide->number;
-    for (const wire::Update& update : decide->updates) {
+    for (const protocol::Update& update : decide->updates) {
       options_.observer->updated(update.pushes, since_release());
     }
-  } else if (const auto* lease = std::get_if<wire::Lease>(&send.message)) {
+  } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
     const PushId push{{send.to.index}, lease->incarnation, lease->step};
     const PushId last = std::exchange(released_[send.to.index], push);
     if (last == push) return;  // again

@@ -10,10 +10,10 @@
 #include <variant>
 #include <vector>
 
-#include "paceline/roles/coordinator.h"
-#include "paceline/roles/evaluator.h"
-#include "paceline/roles/replica.h"
-#include "paceline/roles/worker.h"
+#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/server/replica.h"
+#include "paceline/core/worker/evaluator.h"
+#include "paceline/core/worker/worker.h"
 #include "paceline/sim/checkers.h"
 #include "paceline/sim/network.h"
 #include "paceline/sim/simulate.h"
@@ -28,7 +28,7 @@ std::unique_ptr<coding::GradientCode> code_of(const Scenario& scenario);
 // faults, and, if asked for, the checkers after each event.
 class Cluster final : public Host {
  public:
-  Cluster(const Scenario& scenario, const SimOptions& options, roles::GradientSource& source);
+  Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source);
   SimResult run();
 
   NodeId node_of(Pid pid) const override { return processes_[pid].node; }
@@ -37,28 +37,28 @@ class Cluster final : public Host {
     return processes_[pid].is_alive && !processes_[pid].is_paused;
   }
   std::optional<Pid> at(const std::string& address) const override;
-  void deliver(Pid pid, roles::Input input) override;
-  void receive(Pid pid, roles::Input& received) override;
+  void deliver(Pid pid, core::Input input) override;
+  void receive(Pid pid, core::Input& received) override;
   void fail(const std::string& what) override;
 
  private:
-  using Part = std::variant<std::monostate, std::unique_ptr<roles::Coordinator>,
-                            std::unique_ptr<roles::ReplicatedServer>,
-                            std::unique_ptr<roles::Worker>, std::unique_ptr<roles::Evaluator>>;
+  using Part = std::variant<std::monostate, std::unique_ptr<core::Coordinator>,
+                            std::unique_ptr<core::ReplicatedServer>, std::unique_ptr<core::Worker>,
+                            std::unique_ptr<core::Evaluator>>;
   struct alignas(64) Process {  // what each event needs comes first
     NodeId node;
     bool is_alive = true;
     bool is_paused = false;
     bool computes = false;
     Part role;
-    std::array<std::uint64_t, roles::kTimers> timers{};  // [TimerId]: which one is set; 0: none
+    std::array<std::uint64_t, core::kTimers> timers{};  // [TimerId]: which one is set; 0: none
     std::uint64_t life = 0;
-    std::optional<roles::Compute> computing;
-    roles::GradientComputed made;     // the last push, if checked
-    std::uint64_t compute = 0;        // its number; a plan to end another one is void
-    Duration batch_takes{};           // of that one
-    bool is_cancelled = false;        // that one
-    std::vector<roles::Input> inbox;  // while it is paused
+    std::optional<core::Compute> computing;
+    core::GradientComputed made;     // the last push, if checked
+    std::uint64_t compute = 0;       // its number; a plan to end another one is void
+    Duration batch_takes{};          // of that one
+    bool is_cancelled = false;       // that one
+    std::vector<core::Input> inbox;  // while it is paused
     Time progressed{};
     Incarnation incarnation = 0;  // as of its last Welcome
   };
@@ -72,19 +72,19 @@ class Cluster final : public Host {
 
   // cluster.cc: what goes into the roles and comes out
   std::unique_ptr<sync::SyncPolicy> make_policy() const;
-  void take_in(Pid pid, roles::Input& input);
-  void perform(Pid pid, const roles::Input& input);
-  void carry_out(Pid pid, roles::Output& output);
-  void carry_out(Pid pid, roles::Send& send);
-  void carry_out(Pid pid, roles::Compute& compute);
-  void carry_out(Pid pid, const roles::ComputeMore& more);
-  void carry_out(Pid pid, const roles::Cancel& cancel);
-  void carry_out(Pid pid, roles::Measure& measure);
-  void carry_out(roles::MakeInitial& initial);
-  void carry_out(Pid pid, const roles::SetTimer& timer);
-  void carry_out(const roles::Record& record);
-  void carry_out(Pid pid, const roles::Save& save);
-  void carry_out(Pid pid, const roles::Stop& stop);
+  void take_in(Pid pid, core::Input& input);
+  void perform(Pid pid, const core::Input& input);
+  void carry_out(Pid pid, core::Output& output);
+  void carry_out(Pid pid, core::Send& send);
+  void carry_out(Pid pid, core::Compute& compute);
+  void carry_out(Pid pid, const core::ComputeMore& more);
+  void carry_out(Pid pid, const core::Cancel& cancel);
+  void carry_out(Pid pid, core::Measure& measure);
+  void carry_out(core::MakeInitial& initial);
+  void carry_out(Pid pid, const core::SetTimer& timer);
+  void carry_out(const core::Record& record);
+  void carry_out(Pid pid, const core::Save& save);
+  void carry_out(Pid pid, const core::Stop& stop);
   void finish_compute(Pid pid, std::uint64_t number);
   const Speed& speed_of(std::uint32_t worker) const;
 
@@ -96,9 +96,9 @@ class Cluster final : public Host {
   void sum_up();
   void source_failed(Pid pid, const std::string& why);
 
-  void observe_pushed(const roles::Input& input, std::uint64_t steps_before);
-  void observe(const roles::Send& send);
-  std::uint64_t steps_of_held(Pid pid, const roles::Input& input);
+  void observe_pushed(const core::Input& input, std::uint64_t steps_before);
+  void observe(const core::Send& send);
+  std::uint64_t steps_of_held(Pid pid, const core::Input& input);
   Time since_release() { return world_.now() - coordinator().stats().started; }
 
   // cluster_processes.cc: how they begin and end, and what befalls them
@@ -118,28 +118,28 @@ class Cluster final : public Host {
   std::vector<Pid> processes_at(NodeId node) const;
 
   // cluster_checks.cc: the promises
-  void see_input(Pid pid, const roles::Input& input);
-  void see_send(Pid pid, const roles::Send& send);
+  void see_input(Pid pid, const core::Input& input);
+  void see_send(Pid pid, const core::Send& send);
   void told(const Process& process, Incarnation incarnation);
   void check_progress();
   void check_end();
   void fold(std::uint64_t word) { hash_ = (hash_ ^ word) * 0x100000001b3U; }
   void fold(std::string_view text);
   void log(Pid pid, const std::string& text);
-  roles::Coordinator& coordinator() { return *coordinator_; }
+  core::Coordinator& coordinator() { return *coordinator_; }
 
   Scenario scenario_;
   SimOptions options_;
-  roles::GradientSource& source_;
+  core::GradientSource& source_;
   HeapPool pool_;
   World world_;
   Rng rng_;
   std::vector<StepClock> step_clocks_;  // [workers]
   std::vector<Process> processes_;
   std::map<std::string, std::vector<Pid>> at_address_;  // those that live, the last one last
-  roles::Coordinator* coordinator_ = nullptr;           // the last one
+  core::Coordinator* coordinator_ = nullptr;            // the last one
   Pid coordinator_pid_ = 0;
-  roles::Outputs outputs_;  // of the role that has just stepped
+  core::Outputs outputs_;  // of the role that has just stepped
   std::uint64_t computes_ = 0;
   Network network_;
   std::unique_ptr<SyncChecker> sync_;                   // null: unchecked, or a policy of one's own
@@ -157,9 +157,10 @@ class Cluster final : public Host {
   std::uint64_t observed_ = 0;     // decisions
   std::vector<PushId> released_;   // [workers]: the last release observed
   std::map<PushId, Time> untold_;  // dropped, and its worker does not know
-  std::map<std::pair<NodeId, std::uint64_t>, wire::Underway> underway_;  // by worker and attempt
-  std::shared_ptr<const roles::Checkpoint> on_disk_;                     // the newest whole one
-  bool begins_anew_ = false;  // the last coordinator, with new servers
+  std::map<std::pair<NodeId, std::uint64_t>, protocol::InFlight>
+      underway_;                                     // by worker and attempt
+  std::shared_ptr<const core::Checkpoint> on_disk_;  // the newest whole one
+  bool begins_anew_ = false;                         // the last coordinator, with new servers
   bool may_be_torn_ = false;
   std::uint64_t hash_ = 0xcbf29ce484222325U;
   std::uint64_t lives_ = 0;

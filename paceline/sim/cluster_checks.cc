@@ -2,8 +2,8 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/protocol/codec.h"
 #include "paceline/sim/cluster.h"
-#include "paceline/wire/codec.h"
 
 // The promises, checked after each event (SimOptions::check).
 namespace paceline::sim {
@@ -14,28 +14,28 @@ constexpr Duration kCalm = std::chrono::seconds(90);
 
 }  // namespace
 
-void Cluster::see_input(Pid pid, const roles::Input& input) {
+void Cluster::see_input(Pid pid, const core::Input& input) {
   Process& process = processes_[pid];
-  if (const auto* received = std::get_if<roles::Received>(&input)) {
-    if (options_.check) fold(wire::encode(received->message));
+  if (const auto* received = std::get_if<core::Received>(&input)) {
+    if (options_.check) fold(protocol::encode(received->message));
     if (options_.keep_log) {
-      log(pid, cat("<- ", to_string(received->from), " ", wire::name_of(received->message)));
+      log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));
     }
     if (!updates_) return;
-    if (const auto* push = std::get_if<wire::Push>(&received->message)) {
+    if (const auto* push = std::get_if<protocol::Push>(&received->message)) {
       if (process.node.role == Role::Server) updates_->arrived(process.node.index, push->push);
     }
-    if (const auto* join = std::get_if<wire::Join>(&received->message)) {
-      if (!join->underway.steps.empty())
-        underway_[{received->from, join->attempt}] = join->underway;
+    if (const auto* join = std::get_if<protocol::Join>(&received->message)) {
+      if (!join->in_flight.steps.empty())
+        underway_[{received->from, join->attempt}] = join->in_flight;
     }
-    if (const auto* welcome = std::get_if<wire::Welcome>(&received->message)) {
+    if (const auto* welcome = std::get_if<protocol::Welcome>(&received->message)) {
       process.incarnation = std::max(process.incarnation, welcome->incarnation);
     }
-    if (const auto* dropped = std::get_if<wire::Dropped>(&received->message)) {
+    if (const auto* dropped = std::get_if<protocol::Dropped>(&received->message)) {
       untold_.erase(dropped->push);
     }
-    const auto* head = std::get_if<wire::Parameters>(&received->message);
+    const auto* head = std::get_if<protocol::Parameters>(&received->message);
     if (head != nullptr && process.node.role == Role::Worker) {  // it goes on without that push
       std::erase_if(untold_, [&](const auto& each) {
         const PushId& push = each.first;
@@ -43,22 +43,22 @@ void Cluster::see_input(Pid pid, const roles::Input& input) {
                push.step < head->step;
       });
     }
-    if (const auto* expelled = std::get_if<wire::Expelled>(&received->message)) {
+    if (const auto* expelled = std::get_if<protocol::Expelled>(&received->message)) {
       told(process, expelled->incarnation);
     }
     return;
   }
-  const auto* down = std::get_if<roles::PeerDown>(&input);
+  const auto* down = std::get_if<core::PeerDown>(&input);
   if (down != nullptr && down->node == kCoordinator) {
     told(process, std::exchange(process.incarnation, 0));
   }
   if (options_.keep_log) {
     static constexpr const char* kNames[] = {
-        "Started",     "Received",         "PeerUp",       "PeerDown",
-        "TimerFired",  "GradientComputed", "Measured",     "ProcessDied",
-        "PlacesAdded", "StopRequested",    "MoreComputed", "OptimizerRead",
-        "Saved",       "TakeOver",         "SaveNow",      "Minority"};
-    if (!std::holds_alternative<roles::TimerFired>(input)) log(pid, kNames[input.index()]);
+        "Started",    "Received",         "PeerUp",       "PeerDown",
+        "TimerFired", "GradientComputed", "Measured",     "ProcessDied",
+        "SlotsAdded", "StopRequested",    "MoreComputed", "OptimizerRead",
+        "Saved",      "TakeOver",         "SaveNow",      "Minority"};
+    if (!std::holds_alternative<core::TimerFired>(input)) log(pid, kNames[input.index()]);
   }
 }
 
@@ -70,11 +70,11 @@ void Cluster::told(const Process& process, Incarnation incarnation) {
   });
 }
 
-void Cluster::see_send(Pid pid, const roles::Send& send) {
+void Cluster::see_send(Pid pid, const core::Send& send) {
   Process& process = processes_[pid];
   const NodeId node = process.node;
   if (node.role == Role::Replica || send.to.role == Role::Replica) return;
-  if (const auto* decide = std::get_if<wire::Decide>(&send.message)) {
+  if (const auto* decide = std::get_if<protocol::Decide>(&send.message)) {
     for (const PushId& push : decide->drop) {
       const bool lives = std::ranges::any_of(processes_, [&](const auto& each) {
         return each.is_alive && each.node == worker_node(push.worker) &&
@@ -83,17 +83,17 @@ void Cluster::see_send(Pid pid, const roles::Send& send) {
       if (lives && !updates_->dropped().contains(push)) untold_.try_emplace(push, world_.now());
     }
     fail(updates_->decide(*decide));
-  } else if (const auto* welcome = std::get_if<wire::Welcome>(&send.message)) {
-    if (welcome->incarnation == 0 || welcome->incarnation > roles::first_life(scenario_.run.term))
+  } else if (const auto* welcome = std::get_if<protocol::Welcome>(&send.message)) {
+    if (welcome->incarnation == 0 || welcome->incarnation > core::first_life(scenario_.run.term))
       return;
     const auto said = underway_.find({send.to, welcome->attempt});
     if (said == underway_.end()) return fail("promise 2: a worker is given a life that is over");
     updates_->goes_on({send.to.index}, said->second);
-  } else if (const auto* lease = std::get_if<wire::Lease>(&send.message)) {
+  } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
     fail(updates_->leased({send.to.index}, *lease));
-  } else if (const auto* push = std::get_if<wire::Push>(&send.message)) {
+  } else if (const auto* push = std::get_if<protocol::Push>(&send.message)) {
     fail(updates_->pushed(send.to.index, *push, send.payload, process.made));
-  } else if (const auto* head = std::get_if<wire::Parameters>(&send.message)) {
+  } else if (const auto* head = std::get_if<protocol::Parameters>(&send.message)) {
     fail(updates_->served(node.index, *head, send.payload));
   }
 }

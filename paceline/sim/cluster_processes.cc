@@ -73,45 +73,45 @@ void Cluster::start(NodeId node) {
         if (updates_) updates_->taken_over();
       }
       coordinator_pid_ = pid;
-      process.role = std::make_unique<roles::Coordinator>(scenario_.run, make_policy());
-      coordinator_ = std::get<std::unique_ptr<roles::Coordinator>>(process.role).get();
+      process.role = std::make_unique<core::Coordinator>(scenario_.run, make_policy());
+      coordinator_ = std::get<std::unique_ptr<core::Coordinator>>(process.role).get();
       break;
     case Role::Server:
     case Role::Replica:
-      process.role = std::make_unique<roles::ReplicatedServer>(
-          roles::ServerOptions{.index = node.index,
-                               .coordinator = coordinator,
-                               .address = to_string(server_node(node.index)),
-                               .life = process.life,
-                               .codes = scenario_.run.codes,
-                               .retry = scenario_.retry,
-                               .give_up = scenario_.give_up},
+      process.role = std::make_unique<core::ReplicatedServer>(
+          core::ServerOptions{.index = node.index,
+                              .coordinator = coordinator,
+                              .address = to_string(server_node(node.index)),
+                              .life = process.life,
+                              .codes = scenario_.run.codes,
+                              .retry = scenario_.retry,
+                              .give_up = scenario_.give_up},
           pool_, node.role == Role::Replica ? to_string(server_node(node.index)) : "");
       break;
     case Role::Worker:
-      process.role = std::make_unique<roles::Worker>(
-          roles::WorkerOptions{.id = {node.index},
-                               .coordinator = coordinator,
-                               .life = process.life,
-                               .parameter_count = scenario_.parameter_count,
-                               .dataset_size = scenario_.dataset_size,
-                               .tensors = source_.tensors(),
-                               .codes = scenario_.run.codes,
-                               .step_floor = scenario_.step_floor,
-                               .retry = scenario_.retry,
-                               .give_up = scenario_.give_up},
+      process.role = std::make_unique<core::Worker>(
+          core::WorkerOptions{.id = {node.index},
+                              .coordinator = coordinator,
+                              .life = process.life,
+                              .parameter_count = scenario_.parameter_count,
+                              .dataset_size = scenario_.dataset_size,
+                              .tensors = source_.tensors(),
+                              .codes = scenario_.run.codes,
+                              .step_floor = scenario_.step_floor,
+                              .retry = scenario_.retry,
+                              .give_up = scenario_.give_up},
           pool_);
       break;
     case Role::Evaluator:
-      process.role = std::make_unique<roles::Evaluator>(
-          roles::EvaluatorOptions{.coordinator = coordinator,
-                                  .life = process.life,
-                                  .parameter_count = scenario_.parameter_count,
-                                  .retry = scenario_.retry,
-                                  .give_up = scenario_.give_up});
+      process.role = std::make_unique<core::Evaluator>(
+          core::EvaluatorOptions{.coordinator = coordinator,
+                                 .life = process.life,
+                                 .parameter_count = scenario_.parameter_count,
+                                 .retry = scenario_.retry,
+                                 .give_up = scenario_.give_up});
       break;
   }
-  deliver(pid, roles::Started{});
+  deliver(pid, core::Started{});
 }
 
 // A new coordinator would wait for them.
@@ -123,7 +123,7 @@ void Cluster::tell_who_is_gone(Pid coordinator) {
     if (returning_.contains(worker)) continue;
     world_.plan(world_.now() + kNotice, [this, coordinator, worker] {
       if (!processes_at(worker).empty()) return;
-      deliver(coordinator, roles::ProcessDied{.node = worker, .cause = "it has ended before"});
+      deliver(coordinator, core::ProcessDied{.node = worker, .cause = "it has ended before"});
     });
   }
 }
@@ -160,7 +160,7 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
     result_.why = why;
     for (Pid each = 0; each < processes_.size(); ++each) {
       if (processes_[each].is_alive && processes_[each].node.role == Role::Replica) {
-        deliver(each, roles::StopRequested{143, "the launcher has ended"});
+        deliver(each, core::StopRequested{143, "the launcher has ended"});
       }
     }
   } else if (process.node.role == Role::Replica) {
@@ -169,10 +169,10 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
     // nobody is told
   } else if (const bool is_replaced = exit_code < 0 && replace(process.node);
              is_replaced || scenario_.launcher) {
-    roles::ProcessDied died{.node = process.node,
-                            .exit_code = exit_code,
-                            .cause = why,
-                            .returns = returns || is_replaced};
+    core::ProcessDied died{.node = process.node,
+                           .exit_code = exit_code,
+                           .cause = why,
+                           .returns = returns || is_replaced};
     if (exit_code < 0) died.signal = -std::exchange(died.exit_code, 0);
     world_.plan(world_.now() + kNotice, [this, died] { deliver(coordinator_pid_, died); });
   }
@@ -185,7 +185,7 @@ bool Cluster::replace(NodeId server) {
   const std::vector<Pid> replicas = processes_at(replica_node(server.index));
   if (replicas.empty()) return false;
   world_.plan(world_.now() + kNotice,
-              [this, pid = replicas.back()] { deliver(pid, roles::TakeOver{}); });
+              [this, pid = replicas.back()] { deliver(pid, core::TakeOver{}); });
   return true;
 }
 
@@ -278,7 +278,7 @@ void Cluster::carry_out(const Fault& fault) {
       end_process(pid, -9, "killed by signal 9 (SIGKILL)", fault.restart_after.has_value());
       restart(fault);
     } else if (fault.kind == Fault::Kind::Stop) {
-      deliver(pid, roles::StopRequested{130, "Ctrl+C"});
+      deliver(pid, core::StopRequested{130, "Ctrl+C"});
       restart(fault);
     } else if (!process.is_paused) {
       process.is_paused = true;
@@ -306,8 +306,8 @@ void Cluster::go_on(Pid pid) {
   process.is_paused = false;
   --paused_;
   log(pid, "goes on");
-  for (roles::Input& input : std::exchange(process.inbox, {})) {
-    if (std::holds_alternative<roles::Received>(input)) {
+  for (core::Input& input : std::exchange(process.inbox, {})) {
+    if (std::holds_alternative<core::Received>(input)) {
       receive(pid, input);
     } else {
       take_in(pid, input);

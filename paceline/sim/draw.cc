@@ -1,8 +1,8 @@
 #include <algorithm>
 #include <set>
 
+#include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/coding/registry.h"
 #include "paceline/sim/scenario.h"
 
 // Scenarios from a seed. What is drawn here is what the roles promise to survive; the rest (a
@@ -45,7 +45,7 @@ class Drawer {
   }
 
   void draw_sizes() {
-    roles::CoordinatorOptions& run = scenario_.run;
+    core::CoordinatorOptions& run = scenario_.run;
     run.workers = static_cast<std::uint32_t>(1 + rng_.below(one_in(8) ? 8 : 6));
     run.servers = static_cast<std::uint32_t>(1 + rng_.below(4));
     run.seed = rng_.next();
@@ -65,7 +65,7 @@ class Drawer {
   }
 
   void draw_policy() {
-    roles::CoordinatorOptions& run = scenario_.run;
+    core::CoordinatorOptions& run = scenario_.run;
     const std::uint64_t low = rng_.below(5);
     const std::uint64_t high = low + rng_.below(8);
     const std::uint64_t few = rng_.below(run.workers + 1);
@@ -85,7 +85,7 @@ class Drawer {
 
   // One that so many workers can have.
   void draw_code() {
-    roles::CoordinatorOptions& run = scenario_.run;
+    core::CoordinatorOptions& run = scenario_.run;
     const std::uint64_t s = rng_.below(run.workers);
     const std::uint64_t d = s + 1 + rng_.below(run.workers - s);
     std::string speeds = "1";
@@ -104,7 +104,7 @@ class Drawer {
   }
 
   void draw_rule() {
-    roles::CoordinatorOptions& run = scenario_.run;
+    core::CoordinatorOptions& run = scenario_.run;
     run.lr = 0.01 + rng_.unit() * 0.2;
     if (one_in(3)) run.optimizer.momentum = 0.9;
     if (run.optimizer.momentum > 0 && one_in(2)) run.optimizer.nesterov = true;
@@ -123,7 +123,7 @@ class Drawer {
 
   // Instead of the code drawn: that code of the sketches of layers.
   void draw_layers() {
-    roles::CoordinatorOptions& run = scenario_.run;
+    core::CoordinatorOptions& run = scenario_.run;
     if (run.code.empty() || run.code.starts_with("approximate") || rng_.chance(1, 2)) return;
     constexpr const char* kOptions[] = {"rank=auto", "rank=1", "rank=2"};
     run.code = cat("lowrank(", run.code, "),", kOptions[rng_.below(std::size(kOptions))]);
@@ -368,7 +368,7 @@ class Drawer {
 
 Scenario draw_scenario(std::uint64_t seed) { return Drawer(seed).draw(); }
 
-Scenario scenario_of(const roles::CoordinatorOptions& options, std::string policy,
+Scenario scenario_of(const core::CoordinatorOptions& options, std::string policy,
                      std::uint64_t parameter_count, std::uint64_t dataset_size) {
   Scenario scenario;
   scenario.policy = std::move(policy);
@@ -379,7 +379,7 @@ Scenario scenario_of(const roles::CoordinatorOptions& options, std::string polic
 }
 
 std::string describe(const Scenario& scenario) {
-  const roles::CoordinatorOptions& run = scenario.run;
+  const core::CoordinatorOptions& run = scenario.run;
   return cat(scenario.policy, run.code.empty() ? "" : cat(" under ", run.code), ", ", run.workers,
              " workers, ", run.servers, " servers, ", run.samples, " samples by ", run.batch_size,
              ", loss ", scenario.network.loss.of, " %, duplication ",

@@ -6,12 +6,12 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/algo/sync/registry.h"
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 #include "paceline/sim/network.h"
 #include "paceline/sim/testing.h"
 #include "paceline/sim/world.h"
-#include "paceline/sync/registry.h"
 
 // The simulator as the laboratory's engine: without checkers, with what clusters are made of.
 namespace paceline::sim {
@@ -58,15 +58,15 @@ class Recorder final : public Observer {
   }
 };
 
-class Failing final : public roles::GradientSource, public roles::Evaluation {
+class Failing final : public core::GradientSource, public core::Evaluation {
  public:
   std::uint64_t parameter_count() const override { return 2; }
   void initial_parameters(std::span<float>) override {}
-  Result<roles::GradientResult> gradient(const roles::GradientTask&) override {
+  Result<core::GradientResult> gradient(const core::GradientTask&) override {
     if (++gradients == fails_at) return paceline::fail(Code::Unavailable, "the disk is full", "");
-    return roles::GradientResult{};
+    return core::GradientResult{};
   }
-  Result<roles::EvaluationResult> evaluate(std::span<const float>) override {
+  Result<core::EvaluationResult> evaluate(std::span<const float>) override {
     return paceline::fail(Code::Unavailable, "no test set", "");
   }
   std::uint64_t gradients = 0;
@@ -427,8 +427,8 @@ class Listener final : public Host {
   bool is_alive(Pid) const override { return true; }
   bool answers(Pid) const override { return true; }
   std::optional<Pid> at(const std::string&) const override { return Pid{0}; }
-  void deliver(Pid, roles::Input) override {}
-  void receive(Pid, roles::Input&) override { ++came; }
+  void deliver(Pid, core::Input) override {}
+  void receive(Pid, core::Input&) override { ++came; }
   void fail(const std::string& what) override { ADD_FAILURE() << what; }
   std::uint64_t came = 0;
 };
@@ -444,7 +444,7 @@ TEST(Network, EachMessageHasAFateOfItsOwn) {
   network.connect(1, kCoordinator, "coordinator");
   while (!world.is_empty()) world.run_next();
   for (std::uint64_t i = 0; i < 1000; ++i) {  // at one moment
-    roles::Send send{kCoordinator, wire::Ping{i}, nullptr};
+    core::Send send{kCoordinator, protocol::Ping{i}, nullptr};
     network.send(1, send);
   }
   while (!world.is_empty()) world.run_next();

@@ -1,5 +1,5 @@
+#include "paceline/protocol/codec.h"
 #include "paceline/sim/testing.h"
-#include "paceline/wire/codec.h"
 
 // One fault each, by name. The checkers hold all promises in every one of these runs.
 namespace paceline::sim {
@@ -102,7 +102,7 @@ TEST_P(Faults, ShrinkingToOneWorkerCountsEachSampleOnce) {
   const SimResult result = run_well(scenario);
   EXPECT_EQ(result.stats.samples, 240U);
   EXPECT_EQ(result.stats.again.worker, 4U) << "the batch that it had";
-  EXPECT_EQ(result.stats.samples_set_aside, 0U);
+  EXPECT_EQ(result.stats.samples_skipped, 0U);
 }
 
 TEST_P(Faults, AShortPauseCostsNothingButTime) {
@@ -355,7 +355,7 @@ TEST(Start, SurvivesTheDeathOfTheInitialiser) {
 // Every type, its first, second, ... message each in a run of its own: nothing hangs, nothing is
 // applied twice, and bsp trains the same parameters if nobody had to leave for it.
 class LostMessage : public ::testing::TestWithParam<std::uint32_t> {};
-INSTANTIATE_TEST_SUITE_P(Sim, LostMessage, ::testing::Range(1U, wire::kTypes + 1));
+INSTANTIATE_TEST_SUITE_P(Sim, LostMessage, ::testing::Range(1U, protocol::kTypes + 1));
 
 TEST_P(LostMessage, IsMadeGood) {
   for (const char* policy : {"bsp", "elastic_bsp:6", "ssp:2"}) {

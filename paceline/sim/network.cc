@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/wire/codec.h"
+#include "paceline/protocol/codec.h"
 
 namespace paceline::sim {
 namespace {
@@ -16,10 +16,10 @@ constexpr Duration kPauseLast = std::chrono::seconds(1);
 constexpr std::size_t kFrameBytes = 16;
 
 // About what the message takes on the wire: the same whether it is encoded or not.
-std::size_t head_bytes(const wire::Message& message) {
-  if (const auto* decide = std::get_if<wire::Decide>(&message)) {
+std::size_t head_bytes(const protocol::Message& message) {
+  if (const auto* decide = std::get_if<protocol::Decide>(&message)) {
     std::size_t pushes = decide->drop.size();
-    for (const wire::Update& update : decide->updates) pushes += update.pushes.size();
+    for (const protocol::Update& update : decide->updates) pushes += update.pushes.size();
     return 8 + 8 * decide->updates.size() + 10 * pushes + 12 * decide->recipients.size();
   }
   return 16;
@@ -139,7 +139,7 @@ void Network::establish(Pid pid, NodeId node, Pid target) {
   const NodeId own = host_.node_of(pid);
   if (const LinkPointer old = link_of(target, own)) {
     links_[target].erase(own);
-    host_.deliver(target, roles::PeerDown{own, "a newer connection of it came"});
+    host_.deliver(target, core::PeerDown{own, "a newer connection of it came"});
     put_end(old, target);  // after what was sent before
   }
   const Time now = world_.now();
@@ -151,8 +151,8 @@ void Network::establish(Pid pid, NodeId node, Pid target) {
   link->is_sure = own.role == Role::Replica || node.role == Role::Replica;
   links_[pid][node] = link;
   links_[target][own] = std::move(link);
-  host_.deliver(target, roles::PeerUp{own});
-  host_.deliver(pid, roles::PeerUp{node});
+  host_.deliver(target, core::PeerUp{own});
+  host_.deliver(pid, core::PeerUp{node});
 }
 
 // What was sent goes out, then the other side sees the end; this one is told nothing.
@@ -193,7 +193,7 @@ void Network::take_down(const LinkPointer& link, const std::string& why) {
     if (!host_.is_alive(direction.from) || direction.has_ended) continue;
     const NodeId peer = host_.node_of(direction.to);
     try_again(direction.from, peer);
-    host_.deliver(direction.from, roles::PeerDown{peer, why});
+    host_.deliver(direction.from, core::PeerDown{peer, why});
   }
 }
 
@@ -204,8 +204,8 @@ void Network::process_ended(Pid pid) {
 
 // ---- carrying ----
 
-bool Network::is_lost(const wire::Message& message) {
-  const std::uint32_t type = wire::type_of(message);
+bool Network::is_lost(const protocol::Message& message) {
+  const std::uint32_t type = protocol::type_of(message);
   const std::uint64_t nth = sent_of_type_[type]++;
   const bool picked = std::ranges::any_of(
       scenario_.losses, [&](const Lose& lose) { return lose.type == type && lose.nth == nth; });
@@ -214,14 +214,14 @@ bool Network::is_lost(const wire::Message& message) {
   return picked || is_drawn;
 }
 
-void Network::send(Pid pid, roles::Send& send) {
+void Network::send(Pid pid, core::Send& send) {
   const LinkPointer link = link_of(pid, send.to);
   if (!link) return;  // lost, as in net/
   const int way = link->ways[0].from == pid ? 0 : 1;
   if (encodes_) {
-    const std::string head = wire::encode(send.message);
-    auto message = wire::decode(wire::type_of(send.message),
-                                std::as_bytes(std::span(head.data(), head.size())));
+    const std::string head = protocol::encode(send.message);
+    auto message = protocol::decode(protocol::type_of(send.message),
+                                    std::as_bytes(std::span(head.data(), head.size())));
     if (!message) return host_.fail(cat("a message does not decode: ", to_string(message.error())));
     send.message = std::move(*message);
   }
@@ -235,12 +235,12 @@ void Network::send(Pid pid, roles::Send& send) {
     if (faults_are_on() && rng_.chance(duplication.of, duplication.in)) {
       put(link, way,
           std::make_shared<Packet>(
-              Packet{.received = roles::Received{from, send.message, send.payload}}));
+              Packet{.received = core::Received{from, send.message, send.payload}}));
     }
   }
   put(link, way,
       std::make_shared<Packet>(Packet{
-          .received = roles::Received{from, std::move(send.message), std::move(send.payload)}}));
+          .received = core::Received{from, std::move(send.message), std::move(send.payload)}}));
 }
 
 void Network::put(const LinkPointer& link, int way, PacketPointer packet) {
@@ -253,14 +253,14 @@ void Network::put(const LinkPointer& link, int way, PacketPointer packet) {
   // Without the way back nothing is acknowledged: the sender sees a link that does not carry.
   if ((!there || !back) && !link->stuck_since) {
     link->stuck_since = world_.now();
-    world_.plan(world_.now() + roles::kLinkTimeout, [this, link] { watch(link); });
+    world_.plan(world_.now() + core::kLinkTimeout, [this, link] { watch(link); });
   }
   if (there && direction.waiting.empty()) return launch(link, way, std::move(packet));
   direction.waiting.push_back(std::move(packet));
 }
 
 double Network::bytes_of(const Packet& packet) const {
-  const auto* received = std::get_if<roles::Received>(&packet.received);
+  const auto* received = std::get_if<core::Received>(&packet.received);
   if (packet.is_end || received == nullptr) return static_cast<double>(kFrameBytes);
   return static_cast<double>(kFrameBytes + head_bytes(received->message)) +
          static_cast<double>(size_of(received->payload)) * scenario_.payload_scale;
@@ -287,7 +287,7 @@ void Network::launch(const LinkPointer& link, int way, PacketPointer packet) {
   const Transfers::End from = end_of(*link, direction.from, false);
   const Transfers::End to = end_of(*link, direction.to, true);
   const double bytes = bytes_of(*packet);
-  const auto* received = std::get_if<roles::Received>(&packet->received);
+  const auto* received = std::get_if<core::Received>(&packet->received);
   if (received == nullptr || !received->payload || from.rate + to.rate == 0) {
     double seconds = 0;
     for (const Transfers::End& end : {from, to}) {
@@ -342,7 +342,7 @@ void Network::arrive(const LinkPointer& link, int way, Packet& packet) {
 
 void Network::watch(const LinkPointer& link) {
   if (!link->is_up || !link->stuck_since) return;
-  const Time due = *link->stuck_since + roles::kLinkTimeout;
+  const Time due = *link->stuck_since + core::kLinkTimeout;
   if (world_.now() < due) return world_.plan(due, [this, link] { watch(link); });
   take_down(link, "nothing got through for 15 s");
 }

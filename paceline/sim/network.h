@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "paceline/base/random.h"
-#include "paceline/roles/io.h"
+#include "paceline/core/io.h"
 #include "paceline/sim/scenario.h"
 #include "paceline/sim/transfers.h"
 #include "paceline/sim/world.h"
@@ -27,13 +27,13 @@ class Host {
   virtual bool is_alive(Pid pid) const = 0;
   virtual bool answers(Pid pid) const = 0;  // alive and not paused
   virtual std::optional<Pid> at(const std::string& address) const = 0;
-  virtual void deliver(Pid pid, roles::Input input) = 0;
-  virtual void receive(Pid pid, roles::Input& received) = 0;  // what a link carried
+  virtual void deliver(Pid pid, core::Input input) = 0;
+  virtual void receive(Pid pid, core::Input& received) = 0;  // what a link carried
   virtual void fail(const std::string& what) = 0;
 };
 
-// Links as net/ makes them (roles/io.h): in order, broken when they cannot carry what there is for
-// roles::kLinkTimeout, made again by the side that gave Connect.
+// Links as net/ makes them (core/io.h): in order, broken when they cannot carry what there is for
+// core::kLinkTimeout, made again by the side that gave Connect.
 //
 // Cost of a message: O(log peers), and its place in the World.
 class Network {
@@ -44,8 +44,8 @@ class Network {
   void process_started(Pid pid);  // in the order of their pids
   void connect(Pid pid, NodeId node, const std::string& address);
   void disconnect(Pid pid, NodeId node);
-  void send(Pid pid, roles::Send& send);  // leaves it empty
-  void process_ended(Pid pid);            // what it sent before still arrives
+  void send(Pid pid, core::Send& send);  // leaves it empty
+  void process_ended(Pid pid);           // what it sent before still arrives
   void break_link(NodeId a, NodeId b);
 
   std::uint64_t lost() const { return lost_; }
@@ -53,8 +53,8 @@ class Network {
 
  private:
   struct Packet {
-    bool is_end = false;    // the sender's process is gone
-    roles::Input received;  // a roles::Received
+    bool is_end = false;   // the sender's process is gone
+    core::Input received;  // a core::Received
   };
   using PacketPointer = std::shared_ptr<Packet>;
   struct Direction {
@@ -92,7 +92,7 @@ class Network {
   void try_again(Pid pid, NodeId node);
   void try_now(Pid pid, NodeId node);
   void establish(Pid pid, NodeId node, Pid target);
-  bool is_lost(const wire::Message& message);
+  bool is_lost(const protocol::Message& message);
   void put_end(const LinkPointer& link, Pid from);
   void put(const LinkPointer& link, int way, PacketPointer packet);
   void launch(const LinkPointer& link, int way, PacketPointer packet);

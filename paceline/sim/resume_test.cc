@@ -1,6 +1,6 @@
 #include <algorithm>
 
-#include "paceline/sim/bowl.h"
+#include "paceline/sim/quadratic.h"
 #include "paceline/sim/testing.h"
 
 // Runs that go on from a checkpoint of another run, with other workers and servers.
@@ -10,17 +10,17 @@ namespace {
 using namespace testing;
 
 // All checkpoints that a run takes.
-std::vector<roles::Save> checkpoints_of(Scenario scenario) {
-  std::vector<roles::Save> all;
+std::vector<core::Save> checkpoints_of(Scenario scenario) {
+  std::vector<core::Save> all;
   scenario.run.checkpoint_every_samples = 30;
   const SimResult result =
-      run(scenario, {.saved = [&](const roles::Save& save) { all.push_back(save); }});
+      run(scenario, {.saved = [&](const core::Save& save) { all.push_back(save); }});
   EXPECT_EQ(result.failure, "");
   return all;
 }
 
-SimResult go_on(Scenario scenario, const roles::Save& save) {
-  scenario.run.resume = std::make_shared<const roles::Checkpoint>(save.checkpoint);
+SimResult go_on(Scenario scenario, const core::Save& save) {
+  scenario.run.resume = std::make_shared<const core::Checkpoint>(save.checkpoint);
   return run(scenario, {.check = false});
 }
 
@@ -33,8 +33,8 @@ TEST(Resume, UnderBspARunEndsWithTheSameBitsWhereverItIsTakenUp) {
     const SimResult whole = run_well(scenario);
     const auto saves = checkpoints_of(scenario);
     ASSERT_GT(saves.size(), 4U);
-    for (const roles::Save& save : saves) {
-      if (save.when != roles::Save::When::Running) continue;
+    for (const core::Save& save : saves) {
+      if (save.when != core::Save::When::Running) continue;
       scenario.run.servers = 1 + static_cast<std::uint32_t>(save.checkpoint.version % 3);
       const SimResult rest = go_on(scenario, save);
       EXPECT_EQ(rest.parameters, whole.parameters) << rule << ", " << save.checkpoint.samples;
@@ -49,8 +49,8 @@ TEST(Resume, EverySampleIsTrainedOnceWhateverThePolicyAndTheNumberOfWorkers) {
       Scenario scenario = plain(policy);
       scenario.run.local_steps = local_steps;
       scenario.run.background = true;
-      for (const roles::Save& save : checkpoints_of(scenario)) {
-        if (save.when != roles::Save::When::Running) continue;
+      for (const core::Save& save : checkpoints_of(scenario)) {
+        if (save.when != core::Save::When::Running) continue;
         scenario.run.workers = 1 + static_cast<std::uint32_t>(save.checkpoint.version % 5);
         const SimResult rest = go_on(scenario, save);
         EXPECT_EQ(rest.exit_code, 0) << policy << ": " << rest.why << rest.endless;
@@ -64,7 +64,7 @@ TEST(Resume, ThePolicyGoesOnWhereItWas) {
   for (const std::uint64_t local_steps : {1U, 3U}) {
     Scenario scenario = plain("elastic_bsp:2");
     scenario.run.local_steps = local_steps;
-    const roles::Checkpoint then = checkpoints_of(scenario).at(3).checkpoint;
+    const core::Checkpoint then = checkpoints_of(scenario).at(3).checkpoint;
     ASSERT_GT(then.policy_state.superstep, 1U);
     ASSERT_GT(local_steps > 1 ? static_cast<double>(then.policy_state.transfer_nanoseconds)
                               : then.policy_state.staleness,
@@ -72,20 +72,20 @@ TEST(Resume, ThePolicyGoesOnWhereItWas) {
     // Stopped before its first push, the run saves what it began with.
     scenario.speeds = {{.step = seconds(60)}};
     scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
-    scenario.run.resume = std::make_shared<const roles::Checkpoint>(then);
+    scenario.run.resume = std::make_shared<const core::Checkpoint>(then);
     const auto saved_by = [&](const std::string& policy) {
       scenario.policy = policy;
-      wire::PolicyState state;
-      run(scenario, {.check = false, .saved = [&](const roles::Save& save) {
+      protocol::PolicyState state;
+      run(scenario, {.check = false, .saved = [&](const core::Save& save) {
                        state = save.checkpoint.policy_state;
                      }});
       return state;
     };
-    wire::PolicyState now = saved_by("elastic_bsp:2");
+    protocol::PolicyState now = saved_by("elastic_bsp:2");
     EXPECT_LE(now.superstep - then.policy_state.superstep, 1U) << "the last merge ends a round";
     now.superstep = then.policy_state.superstep;
     EXPECT_EQ(now, then.policy_state);
-    EXPECT_EQ(saved_by("ssp:2"), wire::PolicyState{}) << "another policy begins anew";
+    EXPECT_EQ(saved_by("ssp:2"), protocol::PolicyState{}) << "another policy begins anew";
   }
 }
 
@@ -155,21 +155,21 @@ TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
 }
 
 // Counts the samples that workers compute.
-class CountingBowl final : public roles::GradientSource {
+class CountingBowl final : public core::GradientSource {
  public:
   explicit CountingBowl(const Scenario& scenario) : bowl_(scenario.parameter_count) {}
   std::uint64_t parameter_count() const override { return bowl_.parameter_count(); }
   void initial_parameters(std::span<float> parameters) override {
     bowl_.initial_parameters(parameters);
   }
-  Result<roles::GradientResult> gradient(const roles::GradientTask& task) override {
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
     samples += task.samples.size();
     return bowl_.gradient(task);
   }
   std::uint64_t samples = 0;
 
  private:
-  Bowl bowl_;
+  Quadratic bowl_;
 };
 
 TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment) {

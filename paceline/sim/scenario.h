@@ -9,7 +9,7 @@
 
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
-#include "paceline/roles/coordinator.h"
+#include "paceline/core/coordinator/coordinator.h"
 #include "paceline/sim/speed.h"
 
 namespace paceline::sim {
@@ -43,7 +43,7 @@ struct LinkOptions {
   double uneven = 0;
 };
 
-// For a time nothing gets from `from` to `to`: it waits, and if it waits for roles::kLinkTimeout,
+// For a time nothing gets from `from` to `to`: it waits, and if it waits for core::kLinkTimeout,
 // the link breaks.
 struct Cut {
   NodeId from;
@@ -72,7 +72,7 @@ struct Fault {
   NodeId peer;                            // BreakLink
 };
 
-// The nth message of that type (wire::type_of), counted from 0, is lost on its way.
+// The nth message of that type (protocol::type_of), counted from 0, is lost on its way.
 struct Lose {
   std::uint32_t type = 0;
   std::uint64_t nth = 0;
@@ -82,7 +82,7 @@ struct Lose {
 struct Scenario {
   std::uint64_t seed = 1;  // of the network's and the workers' chance
   std::string policy = "bsp";
-  roles::CoordinatorOptions run;
+  core::CoordinatorOptions run;
   std::uint32_t replicas = 0;  // of each server
   std::uint64_t parameter_count = 24;
   std::vector<TensorShape> tensors;  // of the built-in gradients; empty: one vector
@@ -133,7 +133,7 @@ struct Scenario {
 };
 
 // The run of a configuration without faults, so that simulated and live can be compared.
-Scenario scenario_of(const roles::CoordinatorOptions& options, std::string policy,
+Scenario scenario_of(const core::CoordinatorOptions& options, std::string policy,
                      std::uint64_t parameter_count, std::uint64_t dataset_size);
 
 // Everything from a seed: sizes, policy, speeds, network, faults, timeouts; which faults are on at

@@ -8,11 +8,11 @@
 #include <string_view>
 #include <vector>
 
-#include "paceline/roles/gradient_source.h"
-#include "paceline/roles/io.h"
-#include "paceline/roles/run_stats.h"
+#include "paceline/algo/sync/policy.h"
+#include "paceline/core/io.h"
+#include "paceline/core/run_stats.h"
+#include "paceline/core/worker/gradient_source.h"
 #include "paceline/sim/scenario.h"
-#include "paceline/sync/policy.h"
 
 namespace paceline::sim {
 
@@ -40,7 +40,7 @@ struct SimResult {
   std::string why;
   // Bytes are times Scenario::payload_scale. Of a run that was cut: as of then, with the waits that
   // are still open.
-  roles::RunStats stats;
+  core::RunStats stats;
   std::vector<std::string> decisions;  // the lines of decisions.jsonl; none if unchecked
   std::vector<std::string> log;        // "   1.234567 worker 2: ..."
   std::vector<ProcessEnd> ends;        // in the order in which they ended
@@ -70,9 +70,9 @@ class Observer {
 
 // Pointers outlive the run.
 struct SimOptions {
-  roles::GradientSource* source = nullptr;  // null: a Bowl
-  roles::Evaluation* evaluation = nullptr;  // null: a Bowl's accuracy
-  bool keep_log = false;                    // also every message
+  core::GradientSource* source = nullptr;  // null: a Quadratic
+  core::Evaluation* evaluation = nullptr;  // null: a Quadratic's accuracy
+  bool keep_log = false;                   // also every message
   // False: no checkers, no hash, messages are not encoded, and nothing is kept that grows with the
   // length of the run.
   bool check = true;
@@ -80,8 +80,8 @@ struct SimOptions {
   std::function<std::unique_ptr<sync::SyncPolicy>()> policy;
   std::function<void(std::string_view)> decisions;  // each line of decisions.jsonl, without its end
   Observer* observer = nullptr;
-  std::function<void(const roles::Save&)> saved;  // each checkpoint
-  std::function<void(double share)> progress;     // now and then: how much of the run is done
+  std::function<void(const core::Save&)> saved;  // each checkpoint
+  std::function<void(double share)> progress;    // now and then: how much of the run is done
 };
 
 // Runs the roles on virtual time; with the checkers (checkers.h) after every event, it stops at the

@@ -22,7 +22,7 @@ SyncChecker::SyncChecker(const std::string& spec, std::unique_ptr<coding::Gradie
   is_bounded_ = name_ != "dssp_literal";
 }
 
-std::string SyncChecker::check(const roles::DecisionLine& line) {
+std::string SyncChecker::check(const core::DecisionLine& line) {
   std::string wrong = check_event(line);
   const bool is_quorum = name_ == "k_sync" || name_ == "backup";
   if (wrong.empty() && code_) {
@@ -66,7 +66,7 @@ std::string SyncChecker::check_cancel(const sync::Decision& decision) {
 
 // k_sync and backup: the superstep's pushes are one update as soon as there are enough; k_sync lets
 // nobody compute on, backup drops what comes later.
-std::string SyncChecker::check_quorum(const roles::DecisionLine& line) {
+std::string SyncChecker::check_quorum(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed != nullptr && workers_.at(pushed->push.worker).superstep < superstep_) {
@@ -104,7 +104,7 @@ bool SyncChecker::can_decode(const std::set<PushId>& pushes) const {
 }
 
 // A superstep closes with the push that makes it decodable; the late are cancelled.
-std::string SyncChecker::check_coded(const roles::DecisionLine& line) {
+std::string SyncChecker::check_coded(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed == nullptr) {
@@ -133,7 +133,7 @@ std::string SyncChecker::check_coded(const roles::DecisionLine& line) {
   return {};
 }
 
-std::string SyncChecker::check_event(const roles::DecisionLine& line) {
+std::string SyncChecker::check_event(const core::DecisionLine& line) {
   if (const auto* joined = std::get_if<sync::Joined>(&line.event.what)) {
     if (workers_.contains(joined->worker)) return cat("worker ", joined->worker, " joins twice");
     const Step clock = workers_.empty() ? 0 : min_clock();
@@ -197,7 +197,7 @@ std::string SyncChecker::check_barrier(const sync::Decision& decision) {
 
 // A superstep has a batch for each worker that is in or may come back. Whoever waits takes one that
 // is missing; when none is, and nobody computes, the pushes are one update and everybody goes on.
-std::string SyncChecker::check_bsp(const roles::DecisionLine& line) {
+std::string SyncChecker::check_bsp(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what))
     buffer_.insert(pushed->push);
@@ -231,7 +231,7 @@ std::string SyncChecker::check_bsp(const roles::DecisionLine& line) {
   return decision.release == waiting ? std::string() : "others go on than those who should";
 }
 
-std::string SyncChecker::check_elastic(const roles::DecisionLine& line) {
+std::string SyncChecker::check_elastic(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what)) {
     Worker& worker = workers_.at(pushed->push.worker);
@@ -267,7 +267,7 @@ std::string SyncChecker::check_elastic(const roles::DecisionLine& line) {
 
 // Local steps under elastic_bsp: a push waits for the others' and is applied with them. Or it comes
 // after the round for which its worker was called, and is applied alone.
-std::string SyncChecker::check_rounds(const roles::DecisionLine& line) {
+std::string SyncChecker::check_rounds(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   for (const WorkerId id : decision.call) {
     const auto worker = workers_.find(id);
@@ -323,7 +323,7 @@ std::string SyncChecker::read_quotas(const std::string& reason) {
 }
 
 // asp, ssp, dssp: each push is an update of its own, and what counts is the gap to the slowest.
-std::string SyncChecker::check_gap(const roles::DecisionLine& line) {
+std::string SyncChecker::check_gap(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed == nullptr && !decision.apply.empty()) return "an update without a push";

@@ -4,11 +4,11 @@
 #include <numeric>
 #include <utility>
 
+#include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/coding/low_rank_options.h"
-#include "paceline/roles/sample_order.h"
-#include "paceline/roles/shards.h"
+#include "paceline/core/push/sample_order.h"
+#include "paceline/core/shards.h"
 #include "paceline/sim/checkers.h"
 
 namespace paceline::sim {
@@ -26,7 +26,7 @@ float ratio(std::uint64_t a, std::uint64_t b) {
 
 }  // namespace
 
-UpdateChecker::UpdateChecker(const Scenario& scenario, roles::GradientSource& source,
+UpdateChecker::UpdateChecker(const Scenario& scenario, core::GradientSource& source,
                              std::unique_ptr<coding::GradientCode> code)
     : scenario_(scenario),
       source_(source),
@@ -36,8 +36,8 @@ UpdateChecker::UpdateChecker(const Scenario& scenario, roles::GradientSource& so
       places_(scenario.run.samples) {
   const std::uint32_t servers = scenario.run.servers;
   is_low_rank_ = coding::is_low_rank(scenario.run.code);
-  cuts_ = is_low_rank_ ? roles::cut_between(source.tensors(), servers)
-                       : roles::cut_anywhere(scenario.parameter_count, servers);
+  cuts_ = is_low_rank_ ? core::cut_between(source.tensors(), servers)
+                       : core::cut_anywhere(scenario.parameter_count, servers);
   source.initial_parameters(parameters_);
   velocity_.resize(parameters_.size());
   if (scenario.run.optimizer.name != "sgd" && !has_local_steps()) {
@@ -71,7 +71,7 @@ std::uint64_t UpdateChecker::batch_of(WorkerId worker) const {
   return sizes.empty() ? scenario_.run.batch_size : sizes[worker.value];
 }
 
-std::string UpdateChecker::leased(WorkerId worker, const wire::Lease& lease) {
+std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease) {
   const PushId push{worker, lease.incarnation, lease.step};
   const auto [step, is_new] = steps_.try_emplace(push);
   if (!is_new && has_local_steps()) return take_more(push, lease);
@@ -87,13 +87,13 @@ std::string UpdateChecker::leased(WorkerId worker, const wire::Lease& lease) {
 }
 
 // With local steps a lease names all that the worker has not used.
-std::string UpdateChecker::take_more(const PushId& push, const wire::Lease& lease) {
+std::string UpdateChecker::take_more(const PushId& push, const protocol::Lease& lease) {
   std::vector<std::uint64_t>& positions = lives_[{push.worker, push.incarnation}].positions;
   std::uint64_t at = lease.used;
   if (at > positions.size()) return cat("promise 6: a gap in the lease of ", to_string(push));
-  std::vector<wire::Range> ranges = lease.further;
+  std::vector<protocol::Range> ranges = lease.further;
   ranges.insert(ranges.begin(), {lease.begin, lease.count});
-  for (const wire::Range& range : ranges) {
+  for (const protocol::Range& range : ranges) {
     for (std::uint64_t i = range.begin; i < range.begin + range.count; ++i, ++at) {
       if (at < positions.size() && positions[at] == i) continue;
       if (at < positions.size() || i >= places_.size() || places_[i] != Place::Free) {
@@ -122,7 +122,7 @@ void UpdateChecker::give_back(const PushId& push, const Step& step) {
   life.pushed = life.positions.size();
 }
 
-std::string UpdateChecker::take(const PushId& push, const wire::Lease& lease) {
+std::string UpdateChecker::take(const PushId& push, const protocol::Lease& lease) {
   const std::uint64_t batch = scenario_.run.batch_size;
   const std::uint64_t left = scenario_.run.samples - std::min(scenario_.run.samples, lease.begin);
   if (lease.count == 0 || lease.count > left) {
@@ -149,14 +149,14 @@ std::string UpdateChecker::take(const PushId& push, const wire::Lease& lease) {
   return {};
 }
 
-std::string UpdateChecker::computes(WorkerId worker, const roles::Compute& compute,
+std::string UpdateChecker::computes(WorkerId worker, const core::Compute& compute,
                                     bool may_be_torn) {
   // Of a lease of that step: the newest, or, if its process has slept, one of an earlier life.
   std::string wrong =
       cat("promise 1: worker ", worker, " computes step ", compute.step, " without a lease");
   for (auto it = steps_.lower_bound(PushId{worker, 0, 0});
        it != steps_.end() && it->first.worker == worker; ++it) {
-    const wire::Lease& lease = it->second.lease;
+    const protocol::Lease& lease = it->second.lease;
     if (has_local_steps() && lease.step == compute.step) {
       const auto& all = lives_[{worker, it->first.incarnation}].positions;
       const auto first = std::ranges::find(all, compute.begin);
@@ -175,8 +175,8 @@ std::string UpdateChecker::computes(WorkerId worker, const roles::Compute& compu
   return wrong;
 }
 
-std::string UpdateChecker::computes(WorkerId worker, const roles::Compute& compute,
-                                    const Step& step, bool may_be_torn) const {
+std::string UpdateChecker::computes(WorkerId worker, const core::Compute& compute, const Step& step,
+                                    bool may_be_torn) const {
   for (std::uint32_t s = 0; s < compute.parameters.size() && !step.is_void; ++s) {
     const auto values = floats(compute.parameters[s]);
     bool is_known = false;
@@ -191,8 +191,8 @@ std::string UpdateChecker::computes(WorkerId worker, const roles::Compute& compu
   return {};
 }
 
-std::string UpdateChecker::pushed(std::uint32_t server, const wire::Push& message,
-                                  const Payload& payload, const roles::GradientComputed& made) {
+std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& message,
+                                  const Payload& payload, const core::GradientComputed& made) {
   const PushId& push = message.push;
   const auto found = steps_.find(push);
   if (found == steps_.end()) return cat("promise 1: a push without a lease: ", to_string(push));
@@ -241,7 +241,7 @@ std::string UpdateChecker::complete(const PushId& push) const {
 
 // ---- decisions ----
 
-std::string UpdateChecker::decide(const wire::Decide& decide) {
+std::string UpdateChecker::decide(const protocol::Decide& decide) {
   if (decide.number == 0 || decide.number > decides_.size() + 1) {
     return cat("promise 2: decision ", decide.number, " after ", decides_.size());
   }
@@ -259,12 +259,12 @@ std::string UpdateChecker::decide(const wire::Decide& decide) {
   if (decide.number <= decides_.size()) {
     return cat("promise 2: decision ", decide.number, " is not what it was");
   }
-  if (!decides_.empty()) set_aside_ = decides_.back().standing.samples_set_aside;
+  if (!decides_.empty()) set_aside_ = decides_.back().standing.samples_skipped;
   decides_.push_back(decide);
-  for (const wire::Update& update : decide.updates) {
+  for (const protocol::Update& update : decide.updates) {
     if (std::string wrong = apply(update); !wrong.empty()) return wrong;
   }
-  for (const wire::Recipient& recipient : decide.recipients) {
+  for (const protocol::Recipient& recipient : decide.recipients) {
     if (recipient.node.role != Role::Worker) continue;
     // It may have its lease for a while already.
     const auto step = steps_.find({{recipient.node.index}, recipient.incarnation, recipient.step});
@@ -318,19 +318,19 @@ void UpdateChecker::rolled_back(Version version) {
 
 // It keeps those of its steps that the servers have neither decided nor moved past, with their
 // samples.
-std::string UpdateChecker::let_go_on(WorkerId worker, const wire::Underway& underway) {
+std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& underway) {
   const Incarnation incarnation = underway.steps.front().incarnation;
   PushId open{worker, incarnation, 0};
-  for (const wire::Decide& decide : decides_) {
+  for (const protocol::Decide& decide : decides_) {
     for (const PushId& push : decide.drop) {
       if (push.worker == worker && push >= open) open = {worker, push.incarnation, push.step + 1};
     }
-    for (const wire::Recipient& recipient : decide.recipients) {
-      if (recipient.node == worker_node(worker)) open = roles::push_of(recipient);
+    for (const protocol::Recipient& recipient : decide.recipients) {
+      if (recipient.node == worker_node(worker)) open = core::push_of(recipient);
     }
   }
   if (steps_.contains(open) && steps_.at(open).applied_in > 0) ++open.step;
-  const auto first = std::ranges::find(underway.steps, open.step, &wire::Lease::step);
+  const auto first = std::ranges::find(underway.steps, open.step, &protocol::Lease::step);
   if (open.incarnation != incarnation || first == underway.steps.end()) {
     return cat("promise 2: worker ", worker, " goes on with a step that is over");
   }
@@ -345,7 +345,7 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const wire::Underway& unde
   if (!has_local_steps()) return take(open, step.lease);
   Life& life = lives_.at({worker, incarnation});
   std::uint64_t end = underway.steps.front().used;
-  for (const wire::Range& range : underway.samples) end += range.count;
+  for (const protocol::Range& range : underway.samples) end += range.count;
   if (end > life.positions.size())
     return cat("promise 6: worker ", worker, " has samples of nobody");
   life.positions.resize(end);
@@ -389,7 +389,7 @@ void UpdateChecker::go_back_to(const Moment& then) {
   }
 }
 
-std::string UpdateChecker::apply(const wire::Update& update) {
+std::string UpdateChecker::apply(const protocol::Update& update) {
   std::uint64_t samples = 0;
   std::uint64_t weight = 0;
   std::uint64_t largest = 0;
@@ -421,7 +421,7 @@ std::string UpdateChecker::apply(const wire::Update& update) {
     put(step.lease.begin, step.samples, Place::Applied);
   }
   if (code_) {
-    const wire::Lease& lease = steps_.at(update.pushes.front()).lease;
+    const protocol::Lease& lease = steps_.at(update.pushes.front()).lease;
     samples = weight = lease.count;
     largest = std::min(lease.batch, lease.count);
     put(lease.begin, lease.count, Place::Applied);
@@ -469,7 +469,7 @@ std::string UpdateChecker::apply(const wire::Update& update) {
 
 // An update of m samples moves by m/M of a step: M is what its superstep was planned to have, so at
 // most a batch of each worker. Under bsp and codes an undisturbed superstep is a whole step.
-std::string UpdateChecker::check_rate(const wire::Update& update) const {
+std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const double done =
       static_cast<double>(samples_ + set_aside_) / static_cast<double>(scenario_.run.samples);
   const double base = has_local_steps()
@@ -492,7 +492,7 @@ std::string UpdateChecker::check_rate(const wire::Update& update) const {
 }
 
 // The server's arithmetic, one number after the other.
-std::string UpdateChecker::decode(const wire::Update& update, std::vector<float>& mean) {
+std::string UpdateChecker::decode(const protocol::Update& update, std::vector<float>& mean) {
   std::vector<std::uint32_t> survivors;
   for (const PushId& push : update.pushes) survivors.push_back(push.worker.value);
   const auto weights = code_->decoding_of(survivors);
@@ -522,10 +522,10 @@ std::string UpdateChecker::decode(const wire::Update& update, std::vector<float>
 }
 
 // Promise 7: the plain mean over the superstep's samples, computed anew.
-std::string UpdateChecker::check_sum(const wire::Update& update, std::vector<float>& mean) {
+std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector<float>& mean) {
   const Step& step = steps_.at(update.pushes.front());
   const std::vector<float>& parameters = versions_.at(step.version);
-  const roles::SampleOrder order(scenario_.run.seed, scenario_.dataset_size);
+  const core::SampleOrder order(scenario_.run.seed, scenario_.dataset_size);
   std::vector<double> sum(parameters.size());
   double size = 0;
   const std::uint64_t end = step.lease.begin + step.lease.count;
@@ -557,7 +557,7 @@ std::string UpdateChecker::check_sum(const wire::Update& update, std::vector<flo
   return cat("promise 7: the decoded mean is off by ", error, ", the gradients are up to ", size);
 }
 
-void UpdateChecker::move(const std::vector<float>& mean, const wire::Update& update) {
+void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update& update) {
   if (adam_ && !has_local_steps()) return adam_->step(parameters_, mean, update.lr);
   const optim::OptimizerConfig& rule =
       has_local_steps() ? scenario_.run.outer : scenario_.run.optimizer;
@@ -579,7 +579,7 @@ void UpdateChecker::move(const std::vector<float>& mean, const wire::Update& upd
 
 // ---- servers ----
 
-std::string UpdateChecker::served(std::uint32_t server, const wire::Parameters& head,
+std::string UpdateChecker::served(std::uint32_t server, const protocol::Parameters& head,
                                   const Payload& payload) {
   const auto version = versions_.find(head.version);
   const std::span<const float> sent = floats(payload);  // in a checkpoint more than parameters
@@ -592,7 +592,7 @@ std::string UpdateChecker::served(std::uint32_t server, const wire::Parameters& 
   return {};
 }
 
-std::string UpdateChecker::stepped(const roles::Server& server, std::uint32_t index) {
+std::string UpdateChecker::stepped(const core::Server& server, std::uint32_t index) {
   const std::uint64_t decided = server.decided();
   if (decided == decided_[index]) return {};
   if (decided < decided_[index]) return cat("promise 2: server ", index, " goes back");
@@ -613,7 +613,7 @@ std::string UpdateChecker::stepped(const roles::Server& server, std::uint32_t in
 
 // Promise 7 of sketches: what the server has is near what the plain sum makes, and is what counts
 // from here on.
-std::string UpdateChecker::adopt(const roles::Server& server, std::uint32_t index, Moment& moment) {
+std::string UpdateChecker::adopt(const core::Server& server, std::uint32_t index, Moment& moment) {
   const auto there = server.parameters();
   const auto here = shard_of(moment.parameters, index);
   if (there.size() != here.size()) return cat("promise 2: server ", index, " has another shard");
@@ -638,7 +638,7 @@ std::string UpdateChecker::adopt(const roles::Server& server, std::uint32_t inde
 
 // ---- the end ----
 
-std::string UpdateChecker::at_end(const roles::RunStats& stats,
+std::string UpdateChecker::at_end(const core::RunStats& stats,
                                   const std::vector<float>& parameters) const {
   if (!same_bits(parameters, parameters_)) {
     return "promise 2: the parameters at the end are not those of the oracle";
@@ -653,7 +653,7 @@ std::string UpdateChecker::at_end(const roles::RunStats& stats,
   const bool is_counted = had_takeover_ || (stats.applied == pushes_ && stale == pushes_);
   if (!is_counted) return "promise 6: the pushes are miscounted";
   if (stats.target_reached && scenario_.run.stop_at_target) return {};
-  if (samples_ + stats.samples_set_aside == scenario_.run.samples) return {};
+  if (samples_ + stats.samples_skipped == scenario_.run.samples) return {};
   return cat("promise 6: ", samples_, " of ", scenario_.run.samples, " samples are applied");
 }
 

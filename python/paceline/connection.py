@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 __all__ = ["Connection", "Run", "ask_for_status"]
 
-# As paceline/script/exchange.h has them.
+# As paceline/trainers/embedded/exchange.h has them.
 _YES, _NO, _READ, _WRITE, _OVER, _GRADIENT, _LATE, _KEEP, _RESTORE = range(9)
-_CTRL_C = b"Ctrl+C"  # why a run ends, as paceline/node/launcher.cc has it
-_TAKEN_AWAY = 143  # exit code, as paceline/node/member.h has it
+_CTRL_C = b"Ctrl+C"  # why a run ends, as paceline/runtime/launcher.cc has it
+_TAKEN_AWAY = 143  # exit code, as paceline/runtime/member.h has it
 
 
 class Run(NamedTuple):

@@ -28,7 +28,7 @@ def assigned(path, variable, begin="", end="\x00"):
 
 
 def test_files_of_a_run():
-    header = (docs.ROOT / "paceline/node/run_folder.h").read_text()
+    header = (docs.ROOT / "paceline/store/run_folder.h").read_text()
     named = set(re.findall(r'path / "([\w.]+)"', header)) | {"processes.json"}
     listed = {name.split("/")[0] for name in first_column(section(JSON, "A run's folder"))}
     assert listed == named | {"logs"}
@@ -36,11 +36,11 @@ def test_files_of_a_run():
 
 def test_summary():
     assert first_column(section(JSON, "summary.json")) == \
-        assigned("paceline/node/summary.cc", "out", "Json summary_json", "std::string summary_text")
+        assigned("paceline/report/summary.cc", "out", "Json summary_json", "std::string summary_text")
 
 
 def test_metrics():
-    source = "paceline/roles/coordinator_finish.cc"
+    source = "paceline/core/coordinator/coordinator_finish.cc"
     lines = section(JSON, "metrics.jsonl")
     assert first_column(lines) == assigned(source, "line", "::record_metrics", "::record_evaluation")
     evaluation = lines.split("A line an evaluation")[1]
@@ -49,20 +49,20 @@ def test_metrics():
 
 def test_decisions():
     named = first_column(section(JSON, "decisions.jsonl"))
-    text = (docs.ROOT / "paceline/roles/decision_json.cc").read_text()
+    text = (docs.ROOT / "paceline/core/decision_json.cc").read_text()
     written = set(re.findall(r'\\"(\w+)\\":', text))
     assert sorted(named) == sorted(written)
 
 
 def test_cluster_files():
     page = (docs.ROOT / "docs/reference/cluster-file.md").read_text()
-    source = (docs.ROOT / "paceline/sim/cluster_file.cc").read_text()
+    source = (docs.ROOT / "paceline/lab/cluster_file.cc").read_text()
     asked = r'\b(?:find|number|needed|text|objects|durations?)\(\s*"(\w+)"'
     fields = set(re.findall(asked, source))
     named = set(re.findall(r"`(\w+)`", page))
     assert len(fields) > 30 and fields - named == set()
     assert set(re.findall(r'kind == "(\w+)"', source)) <= named
-    profiles = (docs.ROOT / "paceline/sim/profiles.cc").read_text()
+    profiles = (docs.ROOT / "paceline/lab/profiles.cc").read_text()
     listed = first_column(section(page, "Ready ones"))
     assert set(re.findall(r'(?:"name": |name = )"(\w+)"', profiles)) == set(listed)
     example = re.search(r"```json\n(.*?)```", page, re.S).group(1)
@@ -70,13 +70,13 @@ def test_cluster_files():
 
 
 def messages():
-    header = (docs.ROOT / "paceline/wire/messages.h").read_text()
+    header = (docs.ROOT / "paceline/protocol/messages.h").read_text()
     variant = re.search(r"using Message =\s+std::variant<(.*?)>;", header, re.S).group(1)
     return [name.strip() for name in variant.split(",")]
 
 
 def proto():
-    text = (docs.ROOT / "paceline/wire/paceline.proto").read_text()
+    text = (docs.ROOT / "paceline/protocol/paceline.proto").read_text()
     found = {}
     for name, body in re.findall(r"^message (\w+) \{(.*?)\}", text, re.M | re.S):
         fields = re.findall(r"((?:(?:repeated|optional) )?\w+) (\w+) = (\d+);", body)
@@ -101,12 +101,12 @@ def constant(path, name):
 
 
 def test_sizes_on_the_wire():
-    assert f"A hello, {constant('paceline/wire/handshake.h', 'kHelloBytes')} bytes" in WIRE
-    assert f"A proof, {constant('paceline/wire/handshake.h', 'kProofBytes')} bytes" in WIRE
-    assert f"| {constant('paceline/wire/frame.h', 'kFrameHeaderBytes')} | `head_bytes`" in WIRE
-    assert f"Protocol version: {constant('paceline/wire/messages.h', 'kProtocolVersion')}." in WIRE
-    assert constant("paceline/wire/messages.h", "head_bytes") == "16U << 20U" and "16 MiB" in WIRE
-    assert constant("paceline/wire/messages.h", "payload_bytes") == "16ULL << 30U" and "16 GiB" in WIRE
+    assert f"A hello, {constant('paceline/protocol/handshake.h', 'kHelloBytes')} bytes" in WIRE
+    assert f"A proof, {constant('paceline/protocol/handshake.h', 'kProofBytes')} bytes" in WIRE
+    assert f"| {constant('paceline/protocol/frame.h', 'kFrameHeaderBytes')} | `head_bytes`" in WIRE
+    assert f"Protocol version: {constant('paceline/protocol/messages.h', 'kProtocolVersion')}." in WIRE
+    assert constant("paceline/protocol/messages.h", "head_bytes") == "16U << 20U" and "16 MiB" in WIRE
+    assert constant("paceline/protocol/messages.h", "payload_bytes") == "16ULL << 30U" and "16 GiB" in WIRE
     transport = "paceline/net/transport.h"
     assert constant(transport, "handshake_timeout") == "std::chrono::seconds(5)"
     assert constant(transport, "unproven_most") == "256"

@@ -111,7 +111,7 @@ def test_cli_page_has_each_command_with_each_option(command):
 
 
 def test_exit_codes_are_those_of_the_program():
-    source = (docs.ROOT / "paceline/node/summary.cc").read_text()
+    source = (docs.ROOT / "paceline/report/summary.cc").read_text()
     named = dict(re.findall(r'\{(\d+), "(\w+)"\}', source))
     page = (docs.ROOT / "docs/reference/cli.md").read_text()
     table = page.split("## Exit codes")[1].split("## ")[0]

@@ -28,9 +28,9 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
-#include "paceline/train/builtin.h"
-#include "paceline/train/data.h"
-#include "paceline/train/worker_program.h"
+#include "paceline/trainers/catalog/data.h"
+#include "paceline/trainers/libtorch/builtin.h"
+#include "paceline/trainers/libtorch/worker_program.h"
 
 namespace {
 
@@ -47,7 +47,7 @@ std::vector<float> sum(std::span<const float> a, std::span<const float> b) {
   return sums;
 }
 
-std::vector<float> start_of(roles::GradientSource& source) {
+std::vector<float> start_of(core::GradientSource& source) {
   std::vector<float> start(source.parameter_count());
   source.initial_parameters(start);
   return start;
@@ -67,9 +67,9 @@ void write_once(const std::filesystem::path& path, std::int64_t head,
   std::filesystem::remove(mine);
 }
 
-class Recorder final : public roles::GradientSource {
+class Recorder final : public core::GradientSource {
  public:
-  Recorder(std::unique_ptr<roles::GradientSource> source, std::filesystem::path folder)
+  Recorder(std::unique_ptr<core::GradientSource> source, std::filesystem::path folder)
       : source_(std::move(source)), folder_(std::move(folder)), start_(start_of(*source_)) {
     std::filesystem::create_directories(folder_);
   }
@@ -80,7 +80,7 @@ class Recorder final : public roles::GradientSource {
     std::ranges::fill(parameters, 0.0F);
   }
 
-  Result<roles::GradientResult> gradient(const roles::GradientTask& task) override {
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
     const std::chrono::nanoseconds now = std::chrono::steady_clock::now().time_since_epoch();
     std::vector<float> parameters;
     for (const auto& shard : task.parameters)
@@ -101,31 +101,31 @@ class Recorder final : public roles::GradientSource {
   }
 
  private:
-  std::unique_ptr<roles::GradientSource> source_;
+  std::unique_ptr<core::GradientSource> source_;
   std::filesystem::path folder_;
   std::vector<float> start_;
 };
 
-class Measured final : public roles::Evaluation {
+class Measured final : public core::Evaluation {
  public:
-  Measured(std::unique_ptr<roles::Evaluation> evaluation, std::vector<float> start)
+  Measured(std::unique_ptr<core::Evaluation> evaluation, std::vector<float> start)
       : evaluation_(std::move(evaluation)), start_(std::move(start)) {}
 
   std::uint64_t parameter_count() const override { return start_.size(); }
-  Result<roles::EvaluationResult> evaluate(std::span<const float> parameters) override {
+  Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
     return evaluation_->evaluate(sum(parameters, start_));
   }
 
  private:
-  std::unique_ptr<roles::Evaluation> evaluation_;
+  std::unique_ptr<core::Evaluation> evaluation_;
   std::vector<float> start_;
 };
 
-train::Builtin builtin_of(const node::Config& config) {
+train::Builtin builtin_of(const runtime::Config& config) {
   return {config.model.name, config.data.name, config.data.path, config.run.seed};
 }
 
-Result<std::unique_ptr<roles::Evaluation>> make_evaluation(const node::Config& config) {
+Result<std::unique_ptr<core::Evaluation>> make_evaluation(const runtime::Config& config) {
   auto source = train::make_source(builtin_of(config));
   if (!source) return fail(source.error());
   auto evaluation = train::make_evaluation(builtin_of(config));
@@ -137,11 +137,12 @@ Result<std::unique_ptr<roles::Evaluation>> make_evaluation(const node::Config& c
 
 int main(int argc, char** argv) {
   const std::filesystem::path folder = argc > 1 ? argv[1] : ".";
-  const auto make_worker = [&](const node::Config& config) -> Result<node::WorkerParts> {
+  const auto make_worker = [&](const runtime::Config& config) -> Result<runtime::WorkerParts> {
     auto source = train::make_source(builtin_of(config));
     if (!source) return fail(source.error());
-    return node::WorkerParts{std::make_unique<Recorder>(std::move(*source), folder / "gradients"),
-                             train::find_data(config.data.name).value()->train_samples};
+    return runtime::WorkerParts{
+        std::make_unique<Recorder>(std::move(*source), folder / "gradients"),
+        train::find_data(config.data.name).value()->train_samples};
   };
   return train::run_worker_program(argc, argv, {make_worker, make_evaluation});
 }

@@ -13,7 +13,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/optim/optimizer.h"
+#include "paceline/algo/optim/optimizer.h"
 
 namespace {
 

@@ -58,7 +58,7 @@ def test_the_installed_headers_stand_alone(tmp_path):
         "add_executable(small small.cc)\ntarget_link_libraries(small PRIVATE Paceline::paceline)\n"
     )
     (tmp_path / "small.cc").write_text(
-        '#include <iostream>\n#include "paceline/sync/registry.h"\n'
+        '#include <iostream>\n#include "paceline/algo/sync/registry.h"\n'
         "int main() {\n"
         '  const auto policy = paceline::sync::make_policy("ssp:3");\n'
         "  if (!policy) return 1;\n"

@@ -38,7 +38,7 @@ def test_a_leave_that_closes_no_barrier():
         "    worker 0 pushed; superstep 1 has 1 of 2 gradients\n"
         "leave 1                         -> -\n"
         "    left\n"
-        "paceline/sync/contract.h says what every policy promises")
+        "paceline/algo/sync/contract.h says what every policy promises")
 
 
 def answering(**answer):

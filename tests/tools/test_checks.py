@@ -28,9 +28,9 @@ def test_the_tree_keeps_its_layers():
 
 
 def test_a_sibling_torch_and_an_upward_include_are_found(tmp_path):
-    plant(tmp_path, "paceline/sync/a.h", '#include "paceline/optim/optimizer.h"\n')
-    plant(tmp_path, "paceline/base/b.h", '#include "paceline/roles/io.h"\n')
-    plant(tmp_path, "paceline/node/c.cc", "#include <torch/torch.h>\n")
+    plant(tmp_path, "paceline/algo/sync/a.h", '#include "paceline/algo/optim/optimizer.h"\n')
+    plant(tmp_path, "paceline/base/b.h", '#include "paceline/core/io.h"\n')
+    plant(tmp_path, "paceline/runtime/c.cc", "#include <torch/torch.h>\n")
     plant(tmp_path, "paceline/train/d.cc", "#include <fmt/format.h>\n")
     plant(tmp_path, "paceline/misc/e.cc", "\n")
     result = run("check_layers.py", tmp_path)
@@ -44,9 +44,9 @@ def test_every_test_of_the_tree_is_run():
 
 
 def test_a_test_that_nothing_names_is_found(tmp_path):
-    plant(tmp_path, "paceline/sync/CMakeLists.txt", "paceline_module(sync TESTS b_test.cc)\n")
-    plant(tmp_path, "paceline/sync/a_test.cc", "")
-    plant(tmp_path, "paceline/sync/b_test.cc", "TEST(X, DISABLED_" + "Y) {}\n")
+    plant(tmp_path, "paceline/algo/sync/CMakeLists.txt", "paceline_module(sync TESTS b_test.cc)\n")
+    plant(tmp_path, "paceline/algo/sync/a_test.cc", "")
+    plant(tmp_path, "paceline/algo/sync/b_test.cc", "TEST(X, DISABLED_" + "Y) {}\n")
     plant(tmp_path, "tests/e2e/test_a.py", "")
     result = run("check_tests.py", tmp_path)
     assert result.returncode == 1
@@ -81,7 +81,7 @@ def test_every_key_of_the_configuration_is_read():
     def code(path):  # without comments and texts
         return re.sub(r'"(?:\\.|[^"\\\n])*"', '""', re.sub(r"//[^\n]*", "", path.read_text()))
 
-    config = ROOT / "paceline/node/config.cc"
+    config = ROOT / "paceline/store/config.cc"
     keys = re.findall(r'Key\{\s*"([a-z0-9_.]+)"', config.read_text())
     readers = code(config).split("void complete(")[1]
     for folder in ("node", "cli"):

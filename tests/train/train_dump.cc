@@ -21,9 +21,9 @@
 #include <string>
 #include <vector>
 
-#include "paceline/node/checkpoint.h"
-#include "paceline/train/model.h"
-#include "paceline/train/worker_main.h"
+#include "paceline/store/checkpoint.h"
+#include "paceline/trainers/libtorch/model.h"
+#include "paceline/trainers/libtorch/worker_main.h"
 
 namespace {
 
@@ -134,7 +134,7 @@ void run(const Setting& setting) {
                                                     x, labels.index_select(0, indices));
                                               }})
                           .value();
-  roles::GradientTask task;
+  core::GradientTask task;
   for (std::uint64_t i = 0; i < static_cast<std::uint64_t>(count); ++i) task.samples.push_back(i);
   const MutablePayload parameters = HeapPool().take(source->parameter_count() * sizeof(float));
   source->initial_parameters(floats(parameters));
@@ -149,10 +149,10 @@ void run(const Setting& setting) {
     update(floats(parameters), gradient, source->tensors(), setting.lr);
   }
   write(setting.folder + "training.f32", logits);
-  roles::Save save{.when = roles::Save::When::Complete};
+  core::Save save{.when = core::Save::When::Complete};
   save.checkpoint.shards = {{source->parameter_count(), parameters}};
   save.checkpoint.tensors = source->tensors();
-  const auto path = node::write_checkpoint(setting.folder, save, {});
+  const auto path = runtime::write_checkpoint(setting.folder, save, {});
 
   const Made again = make(setting);
   train::load_tensors(again.tensors, path.value().string());

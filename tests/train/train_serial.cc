@@ -10,15 +10,15 @@
 #include <string>
 #include <vector>
 
+#include "paceline/algo/optim/mean.h"
+#include "paceline/algo/optim/optimizer.h"
+#include "paceline/algo/optim/schedule.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/optim/mean.h"
-#include "paceline/optim/optimizer.h"
-#include "paceline/optim/schedule.h"
-#include "paceline/roles/sample_order.h"
-#include "paceline/train/builtin.h"
-#include "paceline/train/data.h"
-#include "paceline/train/worker_program.h"
+#include "paceline/core/push/sample_order.h"
+#include "paceline/trainers/catalog/data.h"
+#include "paceline/trainers/libtorch/builtin.h"
+#include "paceline/trainers/libtorch/worker_program.h"
 
 namespace {
 
@@ -37,7 +37,7 @@ struct Setting {
 // What servers and workers do, in one thread. The model's buffers lie behind what is trained.
 class Trainer {
  public:
-  Trainer(roles::GradientSource& source, const Setting& setting)
+  Trainer(core::GradientSource& source, const Setting& setting)
       : source_(source), parameters_(source.parameter_count()), mean_(parameters_.size()) {
     source.initial_parameters(parameters_);
     for (const Tensor& tensor : source.tensors()) {
@@ -75,7 +75,7 @@ class Trainer {
   std::span<const float> parameters() const { return parameters_; }
 
  private:
-  roles::GradientSource& source_;
+  core::GradientSource& source_;
   std::vector<float> parameters_;
   std::vector<float> mean_;
   std::size_t trained_ = 0;
@@ -92,7 +92,7 @@ Status run(const Setting& setting) {
   Trainer trainer(**source, setting);
 
   const optim::Schedule schedule{.name = optim::ScheduleName::Cosine, .warmup = setting.warmup};
-  const roles::SampleOrder order(setting.builtin.seed, (*data)->train_samples);
+  const core::SampleOrder order(setting.builtin.seed, (*data)->train_samples);
   const auto begin = std::chrono::steady_clock::now();
   double loss = 0;
   for (std::uint64_t next = 0; next < setting.samples;) {

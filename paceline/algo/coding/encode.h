@@ -1,0 +1,62 @@
+#pragma once
+
+#include <algorithm>
+#include <cstddef>
+#include <span>
+#include <vector>
+
+#include "paceline/algo/coding/code.h"
+#include "paceline/algo/coding/weighted_sum.h"
+
+namespace paceline::coding {
+
+// Numbers of one component, and so of one payload, of a vector of `size` numbers: size / m, rounded
+// up; the last component is padded with zeros.
+constexpr std::size_t component_length(std::size_t size, std::uint32_t components) {
+  return (size + components - 1) / components;
+}
+
+// payload <- what that worker sends. gradients: of partitions_of(worker), in that order, all of one
+// size; payload: component_length(size, m). Instances: float, double.
+template <typename T>
+void encode(const GradientCode& code, std::uint32_t worker,
+            std::span<const std::span<const T>> gradients, std::span<T> payload);
+
+// The same with that worker's weights, encoding_of(worker), for who has no code at hand. A gradient
+// may be empty: zeros.
+template <typename T>
+void encode(std::span<const double> weights, std::uint32_t components,
+            std::span<const std::span<const T>> gradients, std::span<T> payload);
+
+// sum <- the sum over all partitions, without the padding. decoding: decoding_of() the survivors;
+// payloads: theirs, in their order. Instances: float, double.
+template <typename T>
+void decode(const Coefficients& decoding, std::span<const std::span<const T>> payloads,
+            std::span<T> sum);
+
+inline constexpr std::size_t kDecodeBlock = 4096;  // floats
+
+// The same, block after block: each is handed over as (index of its first number, its numbers) and
+// may be changed. size: numbers of the sum.
+template <typename Take>
+void decode_in_blocks(const Coefficients& decoding,
+                      std::span<const std::span<const float>> payloads, std::size_t size,
+                      Take take) {
+  const std::size_t length = component_length(size, static_cast<std::uint32_t>(decoding.rows));
+  float block[kDecodeBlock];
+  std::vector<Term<float>> terms(payloads.size());
+  for (std::size_t c = 0; c < decoding.rows; ++c) {
+    const std::size_t begin = std::min(c * length, size);
+    const std::size_t end = std::min(begin + length, size);
+    for (std::size_t at = begin; at < end; at += kDecodeBlock) {
+      const std::span<float> sum(block, std::min(kDecodeBlock, end - at));
+      for (std::size_t i = 0; i < payloads.size(); ++i) {
+        terms[i] = {decoding.at(c, i), payloads[i].subspan(at - begin, sum.size())};
+      }
+      weighted_sum(sum, std::span<const Term<float>>(terms));
+      take(at, sum);
+    }
+  }
+}
+
+}  // namespace paceline::coding

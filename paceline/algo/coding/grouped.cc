@@ -1,0 +1,149 @@
+#include "paceline/algo/coding/grouped.h"
+
+#include <algorithm>
+#include <map>
+#include <utility>
+
+#include "paceline/algo/coding/frames.h"
+#include "paceline/algo/coding/groups.h"
+#include "paceline/algo/coding/linear_code.h"
+#include "paceline/algo/coding/placement.h"
+#include "paceline/base/text.h"
+
+namespace paceline::coding {
+namespace {
+
+// Rounding to float32 (6e-8 at worst, 2e-8 on average) times this stays below 1e-6.
+constexpr double kMaxOfGroup = 30;
+constexpr double kMaxWeights = 1e7;  // of all workers: 80 MB
+
+// By place in the inner code, ascending: which of a group's survivors speaks for it. Whoever is
+// beyond d has the place of the worker d before.
+std::map<std::uint32_t, std::size_t> speakers(const std::vector<std::uint32_t>& there,
+                                              std::uint32_t load) {
+  std::map<std::uint32_t, std::size_t> first;
+  for (std::size_t i = 0; i < there.size(); ++i) first.try_emplace(there[i] % load, i);
+  return first;
+}
+
+class Grouped final : public GradientCode {
+ public:
+  // inner: what the members of a group send is this code's encoding of the group's sum; null: the
+  // sum itself, m = 1.
+  Grouped(CodeShape shape, std::vector<std::vector<std::uint32_t>> groups,
+          std::vector<std::vector<double>> encoding, std::unique_ptr<LinearCode> inner)
+      : GradientCode(shape, grouped_assignment(groups, shape.load), std::move(encoding)),
+        groups_(std::move(groups)),
+        inner_(std::move(inner)) {
+    if (inner_) set_worst_amplification(std::max(1.0, inner_->worst_amplification()));
+  }
+
+  std::string spec() const override {
+    return cat("grouped:s=", shape().stragglers, ",d=", shape().load);
+  }
+  std::span<const std::vector<std::uint32_t>> groups() const override { return groups_; }
+
+  // O(n): any m places of a group suffice, and fewer do not.
+  bool can_decode(Survivors survivors) const override {
+    return std::ranges::all_of(survivors_of_groups(groups_, survivors), [&](const auto& there) {
+      return speakers(there, shape().load).size() >= shape().components;
+    });
+  }
+
+ private:
+  Result<Coefficients> solve(Survivors survivors) const override {
+    Coefficients out{shape().components, survivors.size(), {}};
+    out.values.resize(out.rows * out.columns);
+    std::size_t column = 0;
+    for (const auto& there : survivors_of_groups(groups_, survivors)) {
+      std::vector<std::uint32_t> places;
+      std::vector<std::size_t> columns;
+      for (const auto& [place, i] : speakers(there, shape().load)) {
+        places.push_back(place);
+        columns.push_back(column + i);
+      }
+      column += there.size();
+      if (!inner_) {
+        out.values[columns.front()] = 1;
+        continue;
+      }
+      const auto weights = inner_->decoding_of(places);
+      if (!weights) return fail(weights.error());
+      for (std::size_t c = 0; c < out.rows; ++c) {
+        for (std::size_t i = 0; i < places.size(); ++i) {
+          out.values[c * out.columns + columns[i]] = (*weights)->at(c, i);
+        }
+      }
+    }
+    return out;
+  }
+
+  std::vector<std::vector<std::uint32_t>> groups_;
+  std::unique_ptr<LinearCode> inner_;
+};
+
+// m components of d workers, of which any m suffice: everything that is known to all is one
+// partition here. On a harmonic frame: random ones are worse.
+std::unique_ptr<LinearCode> make_inner(std::uint32_t load, std::uint32_t components) {
+  const Eigen::MatrixXd frame = harmonic_frame(load, components);
+  std::vector<std::vector<double>> encoding(load);
+  for (std::uint32_t i = 0; i < load; ++i) {
+    for (std::uint32_t c = 0; c < components; ++c) encoding[i].push_back(frame(i, c));
+  }
+  const std::uint32_t stragglers = load - components;
+  auto code = std::make_unique<LinearCode>(
+      "a group", CodeShape{load, 1, stragglers, 1, components},
+      std::vector<std::vector<std::uint32_t>>(load, {0}), std::move(encoding),
+      Dual{frame.rightCols(stragglers), frame.leftCols(components).transpose()});
+  code->note_worst(code->worst_over(sets_to_try(code->shape(), kThorough, Rng(0)), kMaxOfGroup));
+  return code;
+}
+
+}  // namespace
+
+Made make_grouped(Options& options, std::uint32_t workers, std::uint64_t) {
+  const std::uint32_t stragglers = options.number("s", std::nullopt, 0, kMaxWorkers - 1);
+  const std::uint32_t load = options.number("d", stragglers + 1, 1, kMaxWorkers);
+  if (auto status = options.finish(); !status) return fail(status.error());
+  if (auto status = check_load("grouped", workers, stragglers, load); !status) {
+    return fail(status.error());
+  }
+  const std::uint32_t components = load - stragglers;
+  const std::string what = cat("grouped:s=", stragglers, ",d=", load, " of ", workers, " workers");
+  if (1.0 * workers * load * components > kMaxWeights) {
+    return fail(Code::InvalidArgument,
+                cat(what, " has ", fixed(1.0 * workers * load * components, 0),
+                    " weights (at most ", fixed(kMaxWeights, 0), ")"),
+                "take a smaller d");
+  }
+  auto inner = components > 1 ? make_inner(load, components) : nullptr;
+  const double worst = inner ? inner->worst_amplification() : 1;
+  if (!(worst <= kMaxOfGroup)) {
+    return fail(Code::InvalidArgument,
+                cat(what,
+                    " is ill-conditioned: in a bad set of survivors a group magnifies "
+                    "rounding ",
+                    times(worst), " (at most ", kMaxOfGroup, ")"),
+                cat("take a smaller d, down to d=", stragglers + 1, ", or a smaller s"));
+  }
+  auto groups = make_groups(workers, load);
+  std::vector<std::vector<double>> encoding;
+  for (const auto& group : groups) {
+    for (std::uint32_t i = 0; i < group.size(); ++i) {
+      std::vector<double>& weights = encoding.emplace_back();
+      for (std::uint32_t p = 0; p < load; ++p) {
+        if (!inner) {
+          weights.push_back(1);
+          continue;
+        }
+        const auto of_sum = inner->encoding_of(i % load);
+        weights.insert(weights.end(), of_sum.begin(), of_sum.end());
+      }
+    }
+  }
+  const CodeShape shape{workers, static_cast<std::uint32_t>(groups.size()) * load, stragglers, load,
+                        components};
+  return std::make_unique<Grouped>(shape, std::move(groups), std::move(encoding), std::move(inner));
+}
+
+}  // namespace paceline::coding

@@ -1,0 +1,90 @@
+#include "paceline/algo/coding/low_rank_options.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/algo/coding/options.h"
+#include "paceline/base/text.h"
+
+namespace paceline::coding {
+namespace {
+
+constexpr std::string_view kPrefix = "lowrank(";
+constexpr std::string_view kExample = "lowrank(grouped:s=1,d=3),rank=auto";
+// Where the parenthesis that opens kPrefix closes; npos: nowhere.
+std::size_t closing(std::string_view spec) {
+  int depth = 0;
+  for (std::size_t i = kPrefix.size() - 1; i < spec.size(); ++i) {
+    if (spec[i] == '(') ++depth;
+    if (spec[i] == ')' && --depth == 0) return i;
+  }
+  return std::string_view::npos;
+}
+
+}  // namespace
+
+std::string LowRankOptions::spec() const {
+  return cat(kPrefix, inner, "),rank=", rank ? cat(*rank) : "auto",
+             tolerance ? cat(",tolerance=", *tolerance) : "");
+}
+
+bool is_low_rank(std::string_view spec) {
+  spec = trim(spec);
+  return spec.starts_with(kPrefix) || spec == kPrefix.substr(0, kPrefix.size() - 1);
+}
+
+Result<LowRankOptions> parse_low_rank(std::string_view spec) {
+  spec = trim(spec);
+  const auto wrong = [&](const std::string& what, std::string fix) {
+    return fail(Code::InvalidArgument, cat("code '", spec, "': ", what), std::move(fix));
+  };
+  const std::string example = cat("write for example '", kExample, "'");
+  if (!is_low_rank(spec)) return wrong("it is no low-rank code", example);
+  if (!spec.starts_with(kPrefix)) return wrong("it goes around a linear code", example);
+  const std::size_t close = closing(spec);
+  if (close == std::string_view::npos) return wrong("the parenthesis is not closed", example);
+  LowRankOptions out;
+  out.inner = trim(spec.substr(kPrefix.size(), close - kPrefix.size()));
+  if (out.inner.empty()) return wrong("the linear code in the parentheses is missing", example);
+  if (is_low_rank(out.inner)) return wrong("a low-rank code holds a linear one", example);
+  std::string_view rest = trim(spec.substr(close + 1));
+  if (!rest.empty() && rest.front() != ',') {
+    return wrong(cat("'", rest, "' follows the parenthesis"), example);
+  }
+  if (!rest.empty()) rest.remove_prefix(1);
+
+  Options options(spec, rest, kExample);
+  const auto rank = options.word("rank");
+  const auto tolerance = options.word("tolerance");
+  if (auto status = options.finish(); !status) return fail(status.error());
+  if (rank && *rank != "auto") {
+    const auto value = parse_uint(*rank);
+    if (!value || *value == 0 || *value > 65535) {
+      return wrong(cat("rank is '", *rank, "', neither auto nor a number from 1 to 65535"),
+                   example);
+    }
+    out.rank = static_cast<std::uint32_t>(*value);
+  }
+  if (tolerance) {
+    out.tolerance = parse_double(*tolerance);
+    if (!out.tolerance || !(*out.tolerance > 0 && *out.tolerance < 1)) {
+      return wrong(cat("tolerance is '", *tolerance, "', no number between 0 and 1"),
+                   "write tolerance=0.2 for sums that are right to a fifth, or leave it out");
+    }
+  }
+  return out;
+}
+
+Status check_rank(const LowRankOptions& options, std::span<const TensorShape> tensors) {
+  std::uint64_t most = 0;
+  for (const TensorShape& tensor : tensors) {
+    if (tensor.columns > 1) most = std::max(most, std::min(tensor.rows, tensor.columns));
+  }
+  if (most == 0 || options.rank.value_or(1) <= most) return {};
+  return fail(Code::InvalidArgument,
+              cat("rank=", *options.rank, " is above that of every layer of this model: ", most,
+                  " at most"),
+              cat("take rank=auto, or one from 1 to ", most));
+}
+
+}  // namespace paceline::coding

@@ -1,0 +1,138 @@
+#include "paceline/algo/coding/registry.h"
+
+#include <utility>
+
+#include "paceline/algo/coding/approximate.h"
+#include "paceline/algo/coding/crc.h"
+#include "paceline/algo/coding/cyclic_mds.h"
+#include "paceline/algo/coding/frc.h"
+#include "paceline/algo/coding/grouped.h"
+#include "paceline/algo/coding/heterogeneous.h"
+#include "paceline/algo/coding/low_rank_options.h"
+#include "paceline/algo/coding/uncoded.h"
+#include "paceline/algo/coding/ye_abbe.h"
+#include "paceline/base/text.h"
+
+namespace paceline::coding {
+namespace {
+
+std::vector<CodeEntry> make_entries() {
+  return {
+      {"uncoded", "uncoded[:d=D]", "uncoded",
+       "Each worker has D partitions of its own (1 if not given) and sends their sum; all must "
+       "answer.",
+       "the plain sum", "paceline/algo/coding/uncoded.cc", make_uncoded},
+      {"grouped", "grouped:s=S[,d=D]", "grouped:s=1,d=3",
+       "Groups of at least D workers compute the same D partitions, and a small code inside each "
+       "group protects the components of its sum: exact from any N - S, each sends 1 / (D - S) of "
+       "a gradient. D is S + 1 if not given. The default: takes any number of workers, and its "
+       "condition does not grow with it.",
+       "after Kadhe et al. 2020", "paceline/algo/coding/grouped.cc", make_grouped},
+      {"frc", "frc:s=S", "frc:s=1",
+       "Fractional repetition: groups of S + 1 workers compute the same partitions and send their "
+       "plain sum; one of each group suffices. S + 1 must divide the number of workers.",
+       "Tandon et al. 2017", "paceline/algo/coding/frc.cc", make_frc},
+      {"crc", "crc:s=S", "crc:s=1",
+       "Cyclic repetition: each worker computes S + 1 neighbouring partitions and sends one "
+       "combination of them, drawn at random. Up to about 20 workers.",
+       "Tandon et al. 2017", "paceline/algo/coding/crc.cc", make_crc},
+      {"cyclic_mds", "cyclic_mds:s=S", "cyclic_mds:s=2",
+       "As crc with coefficients that are not drawn but shifts of one codeword. Needs an odd N - "
+       "S.",
+       "Raviv et al. 2017", "paceline/algo/coding/cyclic_mds.cc", make_cyclic_mds},
+      {"ye_abbe", "ye_abbe:s=S[,d=D]", "ye_abbe:s=1,d=3",
+       "Each worker computes D neighbouring partitions and sends 1 / (D - S) of a gradient; any "
+       "N - S suffice. D is S + 1 if not given.",
+       "Ye and Abbe 2018", "paceline/algo/coding/ye_abbe.cc", make_ye_abbe},
+      {"heterogeneous", "heterogeneous:s=S,speeds=V/V/...[,d=D][,k=K]",
+       "heterogeneous:s=1,speeds=1/1/2/4",
+       "Each worker computes partitions in proportion to its speed, each of K partitions (2 N if "
+       "not given) is at D workers (S + 1 if not given), and each worker sends 1 / (D - S) of a "
+       "gradient; any N - S suffice.",
+       "Wang et al. 2019", "paceline/algo/coding/heterogeneous.cc", make_heterogeneous},
+      {"approximate", "approximate:s=S[,d=D][,placement=groups|cyclic]", "approximate:s=2,d=2",
+       "Any N - S workers give an estimate of the sum, not the sum: each sends the plain sum of D "
+       "partitions (2 if not given); a group that is lost is scaled out, or, with "
+       "placement=cyclic, the weights are those of least squares.",
+       "Raviv et al. 2017, Charles and Papailiopoulos 2018", "paceline/algo/coding/approximate.cc",
+       make_approximate},
+  };
+}
+
+const std::vector<CodeEntry>& entries() {
+  static const std::vector<CodeEntry> all = make_entries();
+  return all;
+}
+
+}  // namespace
+
+std::span<const CodeEntry> codes() { return entries(); }
+
+const CodeEntry& low_rank_code() {
+  static const CodeEntry entry{
+      "lowrank",
+      "lowrank(CODE)[,rank=auto|R][,tolerance=T]",
+      "lowrank(grouped:s=1,d=3),rank=auto",
+      "Codes sketches of the gradients of dense layers instead of the gradients, with any of the "
+      "others as CODE: (R + 2) columns and (R + 6) rows of each, mixed afresh each step. A server "
+      "that finds a rank too small asks for more until the sum is exact; with tolerance=0.2 until "
+      "it is right to a fifth.",
+      "Paceline; after Tropp et al. 2017",
+      "paceline/algo/coding/layered.cc",
+      nullptr};
+  return entry;
+}
+
+Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed) {
+  const std::size_t colon = spec.find(':');
+  const std::string_view name = trim(spec.substr(0, colon));
+  const std::string_view text =
+      colon == std::string_view::npos ? std::string_view() : spec.substr(colon + 1);
+  if (workers == 0 || workers > kMaxWorkers) {
+    return fail(Code::InvalidArgument,
+                cat("a code is of 1 to ", kMaxWorkers, " workers, not of ", workers),
+                "give another number of workers");
+  }
+  if (is_low_rank(spec)) {
+    return fail(Code::InvalidArgument,
+                cat("'", spec, "' codes sketches of layers; here a linear code is needed"),
+                "take the one in its parentheses");
+  }
+  for (const CodeEntry& entry : entries()) {
+    if (entry.name != name) continue;
+    if (colon != std::string_view::npos && text.empty()) {
+      return fail(Code::InvalidArgument, cat("code '", spec, "': nothing stands behind the colon"),
+                  cat("write '", entry.example, "'"));
+    }
+    Options options(spec, text, entry.example);
+    return entry.make(options, workers, seed);
+  }
+  std::vector<std::string> names;
+  for (const CodeEntry& entry : entries()) names.push_back(entry.name);
+  names.push_back(low_rank_code().name);
+  const std::string near = nearest(name, names);
+  return fail(
+      Code::InvalidArgument,
+      name.empty() ? std::string("a code's name is missing") : cat("code '", name, "' is unknown"),
+      near.empty() ? cat("known: ", join(names))
+                   : cat("did you mean '", near, "'? known: ", join(names)));
+}
+
+std::string RunCode::spec() const { return low_rank ? low_rank->spec() : linear->spec(); }
+
+Result<RunCode> make_run_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed) {
+  RunCode code;
+  if (is_low_rank(spec)) {
+    auto options = parse_low_rank(spec);
+    if (!options) return fail(options.error());
+    code.low_rank = std::move(*options);
+  }
+  auto linear =
+      make_code(code.low_rank ? std::string_view(code.low_rank->inner) : spec, workers, seed);
+  if (!linear) return fail(linear.error());
+  code.linear = std::move(*linear);
+  if (code.low_rank) code.low_rank->inner = code.linear->spec();
+  return code;
+}
+
+}  // namespace paceline::coding

@@ -1,0 +1,42 @@
+#include "paceline/algo/coding/uncoded.h"
+
+#include <numeric>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::coding {
+namespace {
+
+class Uncoded final : public GradientCode {
+ public:
+  using GradientCode::GradientCode;
+
+  std::string spec() const override { return cat("uncoded:d=", shape().load); }
+  bool can_decode(Survivors survivors) const override {
+    return survivors.size() == shape().workers;
+  }
+
+ private:
+  Result<Coefficients> solve(Survivors survivors) const override {
+    return Coefficients{1, survivors.size(), std::vector<double>(survivors.size(), 1)};
+  }
+};
+
+}  // namespace
+
+Made make_uncoded(Options& options, std::uint32_t workers, std::uint64_t) {
+  const std::uint32_t load = options.number("d", 1, 1, kMaxWorkers);
+  options.expect("s", 0);
+  if (auto status = options.finish(); !status) return fail(status.error());
+  std::vector<std::vector<std::uint32_t>> assignment(workers);
+  for (std::uint32_t w = 0; w < workers; ++w) {
+    assignment[w].resize(load);
+    std::iota(assignment[w].begin(), assignment[w].end(), w * load);
+  }
+  return std::make_unique<Uncoded>(CodeShape{workers, workers * load, 0, load, 1},
+                                   std::move(assignment),
+                                   std::vector(workers, std::vector<double>(load, 1)));
+}
+
+}  // namespace paceline::coding

@@ -1,0 +1,72 @@
+#include "paceline/algo/compression/int8.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstdint>
+
+#include "paceline/base/check.h"
+#include "paceline/base/vector_clones.h"
+
+namespace paceline::compression {
+namespace {
+
+constexpr std::size_t kBlock = 256;  // numbers with one scale
+
+// At most kBlock values. Returns their scale.
+PACELINE_VECTOR_CLONES
+float to_int8(const float* __restrict values, std::int8_t* __restrict out, std::size_t size) {
+  float largest = 0;
+  for (std::size_t i = 0; i < size; ++i) largest = std::max(largest, std::abs(values[i]));
+  const float inverse = largest > 1e-30F ? 127 / largest : 0;  // smaller ones count as zeros
+  for (std::size_t i = 0; i < size; ++i) {
+    const float scaled = values[i] * inverse;
+    out[i] = static_cast<std::int8_t>(scaled + (scaled < 0 ? -0.5F : 0.5F));
+  }
+  return largest / 127;
+}
+
+PACELINE_VECTOR_CLONES
+void from_int8(const std::int8_t* __restrict in, float scale, float* __restrict values,
+               std::size_t size) {
+  for (std::size_t i = 0; i < size; ++i) values[i] = scale * static_cast<float>(in[i]);
+}
+
+// What travels: the scales, then the numbers.
+class Int8 final : public Compressor {
+ public:
+  explicit Int8(std::size_t count) : count_(count), blocks_((count + kBlock - 1) / kBlock) {}
+  std::size_t size() const override { return blocks_ * sizeof(float) + count_; }
+
+  void pack(std::span<const float> values, std::span<std::byte> packed) override {
+    PACELINE_CHECK(values.size() == count_ && packed.size() == size(), "room for the numbers");
+    auto* const scales = reinterpret_cast<float*>(packed.data());
+    auto* const out = reinterpret_cast<std::int8_t*>(scales + blocks_);
+    for (std::size_t i = 0; i < count_; i += kBlock) {
+      scales[i / kBlock] = to_int8(&values[i], out + i, std::min(kBlock, count_ - i));
+    }
+  }
+
+  void unpack(std::span<const std::byte> packed, std::size_t first,
+              std::span<float> values) const override {
+    PACELINE_CHECK(packed.size() == size() && first + values.size() <= count_,
+                   "the range lies in there");
+    const auto* const scales = reinterpret_cast<const float*>(packed.data());
+    const auto* const in = reinterpret_cast<const std::int8_t*>(scales + blocks_);
+    while (!values.empty()) {
+      const std::size_t some = std::min(values.size(), kBlock - first % kBlock);
+      from_int8(in + first, scales[first / kBlock], values.data(), some);
+      values = values.subspan(some);
+      first += some;
+    }
+  }
+
+ private:
+  std::size_t count_;
+  std::size_t blocks_;
+};
+
+}  // namespace
+
+std::unique_ptr<Compressor> make_int8(std::size_t count) { return std::make_unique<Int8>(count); }
+
+}  // namespace paceline::compression

@@ -1,0 +1,97 @@
+#pragma once
+
+#include <map>
+#include <string>
+#include <vector>
+
+#include "paceline/algo/sync/policy_base.h"
+
+namespace paceline::sync {
+
+// Elastic Bulk Synchronous Parallel: BSP whose supersteps give fast workers more steps than slow
+// ones, so that all arrive at the barrier at about the same time.
+//
+// A superstep has two phases. First, each push is applied at once until every worker has made two:
+// this measures how long its steps take. Then zipline() chooses the barrier, and each worker gets a
+// quota: how many pushes it still makes. All but the last are applied at once. The last ones wait
+// for the barrier, which applies their mean as one update and releases everybody.
+//
+// Source: Zhao, Papagelis, An, Chen, Liu, Hu, "Elastic Bulk Synchronous Parallel Model for
+// Distributed Deep Learning", ICDM 2019, section III.
+// Deviation:
+//   - Workers stop after a number of pushes, not at a time. So a wrong prediction costs waiting and
+//     nothing else.
+//   - A step is predicted to take the running mean (weight 0.1) of the worker's steps, over all
+//     supersteps. The paper takes the last step (Predictor::Last), whose error grows with every
+//     step ahead. The first step of a process is slow and does not count once there is a second.
+//   - A step is measured from the release to the push, without the time that a worker waits.
+//   - Predictions begin with the next push; if it is overdue, it is expected now. The authors'
+//     published code begins with the last push (Points::Paper).
+//   - Worker p is predicted R_p = max(R, ceil(2 max I / I_p)) steps ahead (I: time of a step),
+//   enough
+//     for two steps of the slowest worker. With R alone, fast workers wait.
+//   - Workers come and go.
+//
+// Invariants:
+//   (1) a push is applied once: when it comes, or at the next barrier;
+//   (2) a barrier's update holds the last push of each worker that met its quota, also if the
+//   worker
+//       has left since;
+//   (3) no worker waits in the first phase. It ends as soon as all workers that are in have made
+//   two
+//       pushes, also when that is because a worker leaves;
+//   (4) a quota is 1 to kMaxAhead more pushes, however long the steps are (limits.h);
+//   (5) the barrier falls as soon as every worker that is in waits for it, also when that is
+//   because a
+//       worker leaves;
+//   (6) a worker that joins in the second phase has no quota. It runs until all workers with a
+//   quota
+//       wait; then its next push is its last. So it delays the barrier by one step at most;
+//   (7) when no worker is in, the superstep is over. The next worker begins a new one.
+// Cost: O(log n) a push, O(n log n) a barrier, O(sum R_p log n) time and O(n) memory a plan.
+class ElasticBSP final : public PolicyBase {
+ public:
+  enum class Predictor { Mean, Last };
+  enum class Points { Future, Paper };
+  struct Options {
+    std::uint32_t lookahead = 15;  // R; 1 to kMaxAhead
+    Predictor predictor = Predictor::Mean;
+    Points points = Points::Future;
+  };
+
+  explicit ElasticBSP(Options options) : options_(options) {}
+  std::string spec() const override;
+
+ private:
+  struct Worker {
+    Time released{};
+    Time last_push{};
+    Duration interval{};          // predicted; starts anew when the worker joins
+    std::uint64_t intervals = 0;  // measured since it joined
+    std::uint64_t pushes = 0;     // in this superstep
+    std::uint64_t quota = 0;      // pushes to make in this superstep; 0: none set
+    bool waiting = false;
+  };
+
+  Decision joined(WorkerId id, Time now) override;
+  Decision pushed(const PushId& push, Time now) override;
+  Decision left(WorkerId id, Time now) override;
+
+  void note_interval(Worker& worker, Time now) const;
+  bool was_last(const Worker& worker) const;
+  void settle(Decision& decision, Time now);  // makes the plan or the barrier if it is due
+  void make_plan(Decision& decision, Time now);
+  void make_barrier(Decision& decision, Time now);
+
+  Options options_;
+  bool planned_ = false;
+  std::map<WorkerId, Worker> workers_;
+  std::vector<PushId> buffer_;
+
+  // Numbers of workers, so that no event has to count them.
+  std::size_t monitored_ = 0;   // with two pushes or more
+  std::size_t waiting_ = 0;     // at the barrier
+  std::size_t quota_open_ = 0;  // with a quota not met yet
+};
+
+}  // namespace paceline::sync

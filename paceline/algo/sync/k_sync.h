@@ -1,0 +1,45 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <set>
+#include <string>
+
+#include "paceline/algo/sync/policy_base.h"
+
+namespace paceline::sync {
+
+// K-sync: each superstep takes the first K gradients. Workers that have not pushed by then are
+// cancelled, give their samples back, and join the next superstep.
+//
+// Source: Dutta et al., "Slow and Stale Gradients Can Win the Race", AISTATS 2018 (arXiv
+// 1803.01113).
+// Deviation: workers come and go. With fewer than K workers the barrier waits for all of them.
+//
+// Invariants:
+//   (1) an update holds pushes of one superstep, all computed from the version that it began with;
+//   (2) the barrier falls as soon as K pushes are there or all workers that are in have pushed,
+//       also when that is because a worker leaves;
+//   (3) after a barrier nobody computes from an older version: workers that waited are released,
+//       the others are cancelled.
+// Cost: O(log n) a push, O(n) a barrier.
+class KSync final : public PolicyBase {
+ public:
+  explicit KSync(std::uint32_t k) : k_(k) {}  // k: >= 1
+  std::string spec() const override;
+  bool cancels() const override { return true; }
+
+ private:
+  Decision joined(WorkerId worker, Time now) override;
+  Decision pushed(const PushId& push, Time now) override;
+  Decision left(WorkerId worker, Time now) override;
+
+  Decision close_if_due(std::string reason);
+
+  std::uint32_t k_;
+  std::map<WorkerId, bool> waits_;  // workers that are in: has it pushed in this superstep?
+  std::size_t waiting_ = 0;         // how many have
+  std::set<PushId> pushes_;         // of this superstep, also of workers that have left since
+};
+
+}  // namespace paceline::sync

@@ -1,0 +1,46 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "paceline/algo/sync/policy_base.h"
+#include "paceline/base/result.h"
+
+namespace paceline::sync {
+
+// What the command line, the configuration, the docs and the tests know of a policy.
+struct PolicyEntry {
+  std::string name;     // "ssp"
+  std::string spec;     // "ssp:S"
+  std::string example;  // "ssp:3"
+  std::string doc;      // what it does, in one or two sentences, then its options
+  std::string source;   // "Ho et al. 2013"
+  std::string file;     // "paceline/algo/sync/ssp.cc"
+  // options: the text after the colon, empty without one.
+  std::function<Result<std::unique_ptr<PolicyBase>>(std::string_view options)> make;
+};
+
+std::span<const PolicyEntry> policies();
+
+// "bsp", "ssp:3", "dssp:3-15", "elastic_bsp:15,predictor=last". Errors say what is allowed and name
+// the nearest known policy.
+//
+// local_steps: that a worker makes between its release and its push, on average. elastic_bsp then
+// calls workers in (elastic_rounds.h). The other policies do not know of them.
+Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec,
+                                                std::uint64_t local_steps = 1);
+
+// backup:4 would wait for none of four workers.
+Status check_workers(std::string_view spec, std::uint64_t workers);
+
+// Splits a list of policies: "bsp,elastic_bsp:15,predictor=last,ssp:3" has three. Options contain
+// commas too, so only a known name starts a new entry. also: names beside those of policies.
+Result<std::vector<std::string>> split_policies(std::string_view list,
+                                                std::span<const std::string> also = {});
+
+}  // namespace paceline::sync

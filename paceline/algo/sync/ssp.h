@@ -1,0 +1,54 @@
+#pragma once
+
+#include <set>
+#include <string>
+#include <utility>
+
+#include "paceline/algo/sync/policy_base.h"
+
+namespace paceline::sync {
+
+// Stale Synchronous Parallel: each push is applied at once. A worker waits while it is more than
+// `staleness` steps ahead of the slowest one.
+//
+// Source: Ho et al., "More Effective Distributed ML via a Stale Synchronous Parallel Parameter
+// Server", NIPS 2013, section 2; in steps, as line 8 of DSSP's Algorithm 1 counts.
+// Deviation: workers come and go. A worker that joins starts at the slowest clock; one that left no
+// longer counts.
+//
+// Invariants for every worker that is in (its clock: the pushes that it made):
+//   (1) clock <= least clock + staleness + 1;
+//   (2) it is released if and only if clock <= least clock + staleness;
+//   (3) between its release and its push, at most (n - 1)(2 staleness + 1) updates are applied.
+// With staleness 0 workers wait as under BSP, but each push is applied on its own.
+// Cost: O(log n) an event, and O(log n) for each worker that it releases.
+class SSP : public PolicyBase {
+ public:
+  explicit SSP(Step staleness) : staleness_(staleness) {}
+  std::string spec() const override;
+
+ protected:
+  Decision joined(WorkerId worker, Time now) override;
+  Decision pushed(const PushId& push, Time now) override;
+  Decision left(WorkerId worker, Time now) final;
+
+  // What DSSP does differently. May a worker that has just pushed go on whatever its clock is?
+  virtual bool runs_ahead(WorkerId, Time, std::string& /*why*/) { return false; }
+  virtual void let_go(WorkerId, Time) {}  // it waited, or could have
+  virtual std::string bound() const;
+
+  Step staleness() const { return staleness_; }
+  Step gap(WorkerId worker) const { return *clocks_.find(worker) - order_.begin()->first; }
+  // By clock, then id; not empty while a worker is in.
+  const std::set<std::pair<Step, WorkerId>>& order() const { return order_; }
+
+ private:
+  void release_held(Decision& decision, Time now);
+
+  Step staleness_;
+  WorkerTable<Step> clocks_;
+  std::set<std::pair<Step, WorkerId>> order_;  // of all that are in
+  std::set<std::pair<Step, WorkerId>> held_;   // of those that wait
+};
+
+}  // namespace paceline::sync

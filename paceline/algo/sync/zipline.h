@@ -1,0 +1,62 @@
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/base/time.h"
+
+// ZipLine chooses the barrier of the next superstep. For each worker it is given the times at which
+// its steps are predicted to end. It chooses one of them for each worker, so that the first and the
+// last lie as close together as possible: no worker then waits longer than that.
+//
+// Source: Zhao et al., "Elastic Bulk Synchronous Parallel Model for Distributed Deep Learning",
+// ICDM 2019, section IV (problem and proof of what is optimal).
+// Deviation: the paper sorts all ends and scans them. Here each better barrier rules out all ends
+// that lie too long before it, so whole rows move on at once, without sorting.
+//
+// Invariants:
+//   (1) `wait` is the least there is; of several barriers with it the earliest is chosen;
+//   (2) index[p] is the latest end of worker p that is not after the barrier.
+// Cost for n workers with R ends each: about O(n R); with nearly equal workers up to O(n^2 R) (14
+// ms for 1,000 workers with 150 ends). Memory beyond the input: O(n).
+namespace paceline::sync {
+
+// The ends of one worker: first, first + interval, ... `count` of them.
+struct RunProgress {
+  Time first{};
+  Duration interval{};  // >= 1 ns
+  std::uint32_t count = 0;
+
+  std::size_t size() const { return count; }
+  Time operator[](std::size_t i) const { return first + static_cast<std::int64_t>(i) * interval; }
+};
+
+template <typename T>
+struct Superstep {
+  T barrier{};                       // when the last worker arrives
+  T wait{};                          // of the worker that arrives first
+  T total_wait{};                    // of all workers together
+  std::vector<std::uint32_t> index;  // [n] steps to make, from 1
+
+  bool operator==(const Superstep&) const = default;
+};
+
+// rows: at least one, none empty, the last end of each within the range of Time.
+Superstep<Time> zipline(std::span<const RunProgress> rows);
+// rows: as check_ends() wants them.
+Superstep<double> zipline(std::span<const std::vector<double>> rows);
+
+// At least one row, none empty; ends are finite, at least 0 and strictly rising. The error names
+// row and value, from 1.
+Status check_ends(std::span<const std::vector<double>> rows);
+
+// Reads such rows from text: a line a worker, commas or blanks between the times, as the published
+// ZipLine generators write it. Errors name `file` with line and value.
+Result<std::vector<std::vector<double>>> parse_end_times(std::string_view text,
+                                                         const std::string& file);
+
+}  // namespace paceline::sync

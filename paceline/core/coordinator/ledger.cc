@@ -1,0 +1,188 @@
+#include "paceline/core/coordinator/ledger.h"
+
+#include <algorithm>
+#include <iterator>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core {
+
+std::vector<protocol::Range> ranges_of(const protocol::Lease& lease) {
+  std::vector<protocol::Range> ranges = lease.further;
+  if (lease.count > 0) ranges.insert(ranges.begin(), {lease.begin, lease.count});
+  return ranges;
+}
+
+std::uint64_t count_of(const std::vector<protocol::Range>& ranges) {
+  std::uint64_t count = 0;
+  for (const protocol::Range& range : ranges) count += range.count;
+  return count;
+}
+
+std::vector<protocol::Range> slice(const std::vector<protocol::Range>& ranges, std::uint64_t skip,
+                                   std::uint64_t count) {
+  std::vector<protocol::Range> part;
+  for (const protocol::Range& range : ranges) {
+    const std::uint64_t skipped = std::min(skip, range.count);
+    const std::uint64_t taken = std::min(count, range.count - skipped);
+    skip -= skipped;
+    count -= taken;
+    if (taken > 0) part.push_back({range.begin + skipped, taken});
+  }
+  return part;
+}
+
+Ledger::Returned::const_iterator Ledger::returned_for(WorkerId worker, bool others) const {
+  return std::ranges::find_if(
+      returned_, [&](const auto& each) { return !others || each.second.failed != worker; });
+}
+
+bool Ledger::has_free_for(WorkerId worker, bool others) const {
+  return next_ < samples_ || returned_for(worker, others) != returned_.end();
+}
+
+std::optional<Batch> Ledger::lease(WorkerId worker, std::uint64_t size, std::uint64_t whole,
+                                   bool others) {
+  if (!has_free_for(worker, others)) return std::nullopt;
+  if (plan_left_ == 0) {
+    ++superstep_;
+    planned_ = plan_left_ = std::min(std::max(whole, size), free_count());
+  }
+  Batch batch;
+  if (const auto found = returned_for(worker, others); found != returned_.end()) {
+    batch = found->second;
+    returned_.erase(found);
+    returned_count_ -= batch.count;
+    Batch rest = batch;
+    batch.count = std::min(size, batch.count);
+    rest.begin += batch.count;
+    rest.count -= batch.count;
+    put_back(rest);
+  } else {
+    batch = {.begin = next_, .count = std::min(size, samples_ - next_)};
+    next_ += batch.count;
+  }
+  batch.planned = planned_;
+  batch.superstep = superstep_;
+  plan_left_ -= std::min(plan_left_, batch.count);
+  leased_ += batch.count;
+  return batch;
+}
+
+void Ledger::put_back(const Batch& batch) {
+  if (batch.count == 0) return;
+  returned_.emplace(batch.begin, batch);
+  returned_count_ += batch.count;
+}
+
+void Ledger::end_lease(const Batch& batch) {
+  PACELINE_CHECK(batch.count <= leased_, "only what is leased comes back");
+  leased_ -= batch.count;
+}
+
+void Ledger::give_back(const Batch& batch) {
+  end_lease(batch);
+  if (batch.superstep == superstep_) plan_left_ += batch.count;  // it is still wanted there
+  put_back(batch);
+}
+
+void Ledger::applied(const Batch& batch, std::uint64_t used) {
+  PACELINE_CHECK(used <= batch.count, "a push stands for samples of its lease");
+  end_lease(batch);
+  applied_ += used;
+  settle(batch.begin, used);
+  Batch rest = batch;
+  rest.begin += used;
+  rest.count -= used;
+  put_back(rest);
+}
+
+bool Ledger::failed(const Batch& batch, WorkerId worker) {
+  end_lease(batch);
+  if (batch.failed) {
+    set_aside_ += batch.count;
+    settle(batch.begin, batch.count);
+    return true;
+  }
+  Batch again = batch;
+  again.failed = worker;
+  put_back(again);
+  return false;
+}
+
+// ---- checkpoints ----
+
+void Ledger::settle(std::uint64_t begin, std::uint64_t count) {
+  if (count == 0) return;
+  std::uint64_t end = begin + count;
+  auto next = settled_.lower_bound(begin);
+  PACELINE_CHECK(next == settled_.end() || next->first >= end, "a sample is settled once");
+  if (next != settled_.end() && next->first == end) {
+    end = next->second;
+    next = settled_.erase(next);
+  }
+  if (next != settled_.begin() && std::prev(next)->second == begin) {
+    std::prev(next)->second = end;
+  } else {
+    settled_.emplace_hint(next, begin, end);
+  }
+}
+
+std::vector<protocol::Range> Ledger::settled() const {
+  std::vector<protocol::Range> ranges;
+  for (const auto& [begin, end] : settled_) ranges.push_back({begin, end - begin});
+  return ranges;
+}
+
+void Ledger::go_on_from(const std::vector<protocol::Range>& settled, std::uint64_t skipped) {
+  PACELINE_CHECK(next_ == 0, "nothing is leased yet");
+  for (const protocol::Range& range : settled) {
+    settle(range.begin, range.count);
+    put_back({.begin = next_, .count = range.begin - next_});
+    next_ = range.begin + range.count;
+    applied_ += range.count;
+  }
+  set_aside_ = skipped;
+  applied_ -= skipped;
+  samples_ = std::max(samples_, next_);
+}
+
+// ---- after another coordinator ----
+
+bool Ledger::take_out(protocol::Range range) {
+  const std::uint64_t end = range.begin + range.count;
+  if (end > samples_) return false;
+  if (end > next_) put_back({.begin = next_, .count = end - next_});
+  next_ = std::max(next_, end);
+  for (std::uint64_t at = range.begin; at < end;) {
+    auto found = returned_.upper_bound(at);
+    if (found == returned_.begin()) return false;
+    const Batch free = (--found)->second;
+    const std::uint64_t free_end = free.begin + free.count;
+    if (free_end <= at) return false;
+    returned_.erase(found);
+    returned_count_ -= free.count;
+    put_back({.begin = free.begin, .count = at - free.begin});
+    at = std::min(end, free_end);
+    put_back({.begin = at, .count = free_end - at});
+  }
+  leased_ += range.count;
+  return true;
+}
+
+bool Ledger::lease_these(const std::vector<protocol::Range>& ranges) {
+  Ledger tried = *this;
+  if (!std::ranges::all_of(ranges, [&](protocol::Range each) { return tried.take_out(each); })) {
+    return false;
+  }
+  *this = std::move(tried);
+  return true;
+}
+
+Batch Ledger::plan_with_the_leased(std::uint64_t whole) {
+  planned_ = std::min(whole, free_count() + leased_);
+  plan_left_ = planned_ - std::min(planned_, leased_);
+  return {.planned = planned_, .superstep = ++superstep_};
+}
+
+}  // namespace paceline::core

@@ -1,0 +1,102 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <vector>
+
+#include "paceline/base/ids.h"
+#include "paceline/protocol/messages.h"
+
+namespace paceline::core {
+
+// Samples that are computed together: positions of the run's stream (sample_order.h).
+struct Batch {
+  std::uint64_t begin = 0;
+  std::uint64_t count = 0;
+  std::uint64_t planned = 0;       // samples that its superstep was planned to have
+  std::uint64_t superstep = 0;     // that one's number
+  std::optional<WorkerId> failed;  // who could not compute it
+  bool operator==(const Batch&) const = default;
+};
+
+// The samples of a lease, in order.
+std::vector<protocol::Range> ranges_of(const protocol::Lease& lease);
+std::uint64_t count_of(const std::vector<protocol::Range>& ranges);
+// At most `count` samples, after the first `skip`.
+std::vector<protocol::Range> slice(const std::vector<protocol::Range>& ranges, std::uint64_t skip,
+                                   std::uint64_t count = ~std::uint64_t{0});
+
+// Which samples of the run's stream are where (promise 6). Each is free, leased, applied or set
+// aside.
+//
+// Invariants:
+//   (1) a sample is in one lease at most, and ends applied or set aside, once;
+//   (2) what came back is given out before anything new, the lowest first;
+//   (3) a batch on which a worker failed goes to another one, if there is one; the second failure
+//       sets it aside.
+//
+// Supersteps: the planned size M of a superstep is the sum of the batch sizes of all workers, or
+// what is left of the budget. An update of m samples moves the model by m/M of a full step. A
+// superstep begins when the one before is leased, and whenever begin_superstep() says so.
+class Ledger {
+ public:
+  explicit Ledger(std::uint64_t samples) : samples_(samples) {}
+
+  // At most `size` samples that follow each other. whole: samples that all workers take at once.
+  // others: is there another worker that could take what this one failed on?
+  std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
+  std::uint64_t free_count() const { return samples_ - next_ + returned_count_; }
+  bool has_free() const { return next_ < samples_ || !returned_.empty(); }
+  bool has_free_for(WorkerId worker, bool others) const;
+  void begin_superstep() { plan_left_ = 0, ++superstep_; }
+
+  // So many more samples, after all that there are.
+  void extend(std::uint64_t samples) { samples_ += samples; }
+
+  // Every lease ends in one of three ways. Its push will never be applied: another may have it.
+  void give_back(const Batch& batch);
+  // The first `used` samples are in the model; the rest comes back.
+  void applied(const Batch& batch, std::uint64_t used);
+  // The worker could not compute it. True: that was the second time, and it is set aside.
+  bool failed(const Batch& batch, WorkerId worker);
+
+  // For a checkpoint: what is applied or set aside, in order. All else is to be trained by whoever
+  // goes on from there.
+  std::vector<protocol::Range> settled() const;
+  // Of a new ledger. skipped: samples of these.
+  void go_on_from(const std::vector<protocol::Range>& settled, std::uint64_t skipped);
+  // For workers that got their samples from an earlier coordinator. False: some are not free, and
+  // nothing has changed.
+  bool lease_these(const std::vector<protocol::Range>& ranges);
+  // Begins a superstep that has all samples which are leased. Returns an empty batch of it.
+  Batch plan_with_the_leased(std::uint64_t whole);
+
+  std::uint64_t samples() const { return samples_; }
+  std::uint64_t applied_count() const { return applied_; }
+  std::uint64_t leased_count() const { return leased_; }
+  std::uint64_t set_aside_count() const { return set_aside_; }
+  bool is_done() const { return applied_ + set_aside_ == samples_; }
+
+ private:
+  using Returned = std::map<std::uint64_t, Batch>;  // by first position
+  Returned::const_iterator returned_for(WorkerId worker, bool others) const;
+  bool take_out(protocol::Range range);
+  void end_lease(const Batch& batch);
+  void put_back(const Batch& batch);
+  void settle(std::uint64_t begin, std::uint64_t count);
+
+  std::uint64_t samples_;
+  std::uint64_t next_ = 0;  // from here on nothing was ever leased
+  Returned returned_;
+  std::uint64_t returned_count_ = 0;                // samples
+  std::map<std::uint64_t, std::uint64_t> settled_;  // ranges that do not touch: begin, end
+  std::uint64_t leased_ = 0;
+  std::uint64_t applied_ = 0;
+  std::uint64_t set_aside_ = 0;
+  std::uint64_t superstep_ = 0;
+  std::uint64_t planned_ = 0;    // of that one
+  std::uint64_t plan_left_ = 0;  // of it, not leased yet
+};
+
+}  // namespace paceline::core

@@ -1,0 +1,314 @@
+#include "paceline/core/coordinator/roster.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/algo/compression/compressor.h"
+#include "paceline/base/text.h"
+#include "paceline/core/shards.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr std::uint64_t kMaxSamples = std::uint64_t{1} << 48U;  // more than any training set has
+
+tl::unexpected<Error> misfit(std::string why) {
+  return fail(Code::InvalidArgument, std::move(why),
+              "do all processes read the same configuration and the same files?");
+}
+
+}  // namespace
+
+Roster::Roster(RosterOptions options)
+    : options_(std::move(options)),
+      own_workers_(options_.workers),
+      workers_(options_.workers),
+      servers_(options_.servers),
+      awaited_(options_.workers) {
+  members_.begin_after(options_.after);
+}
+
+// ---- links ----
+
+bool Roster::has(NodeId node) const {
+  return (node.role == Role::Worker && node.index < workers_.size()) ||
+         (node.role == Role::Server && node.index < servers_.size()) || node == kEvaluator;
+}
+
+void Roster::connected(NodeId node, Time now) {
+  if (!has(node)) return;
+  if (node.role == Role::Worker) workers_[node.index].up = true;
+  if (node.role == Role::Evaluator) evaluator_.up = true;
+  if (node.role == Role::Server) {
+    servers_[node.index].up = true;
+    servers_[node.index].since = now;
+  }
+  heard(node, now);
+}
+
+void Roster::disconnected(NodeId node, Time now) {
+  if (!has(node)) return;
+  if (node.role == Role::Worker) workers_[node.index].up = false;
+  if (node.role == Role::Evaluator) evaluator_.up = false;
+  if (node.role == Role::Server) {
+    servers_[node.index].up = false;
+    servers_[node.index].since = now;
+  }
+}
+
+void Roster::heard(NodeId node, Time now) {
+  if (!has(node)) return;
+  if (node.role == Role::Worker) members_.heard(WorkerId{node.index}, now);
+  if (node.role == Role::Server) servers_[node.index].heard = now;
+  if (node.role == Role::Evaluator) evaluator_.heard = now;
+}
+
+void Roster::forgive_silence(Time now) {
+  for (const WorkerId worker : members_.members()) members_.heard(worker, now);
+  for (Server& server : servers_) server.since = server.heard = now;
+  evaluator_.heard = now;
+}
+
+bool Roster::is_up(NodeId node) const {
+  if (!has(node)) return false;
+  if (node.role == Role::Worker) return workers_[node.index].up;
+  return node.role == Role::Server ? servers_[node.index].up : evaluator_.up;
+}
+
+// ---- the model ----
+
+Status Roster::fits(NodeId from, const protocol::Join& join) {
+  if (join.parameter_count < options_.servers) {
+    return misfit(cat("a model of ", join.parameter_count, " parameters cannot be cut over ",
+                      options_.servers, " servers"));
+  }
+  if (parameter_count_ != 0 && join.parameter_count != parameter_count_) {
+    return misfit(cat("its model has ", join.parameter_count, " parameters, the run's has ",
+                      parameter_count_));
+  }
+  if (from.role == Role::Evaluator) {
+    parameter_count_ = join.parameter_count;
+    return {};
+  }
+  if (join.dataset_size == 0 || join.dataset_size > kMaxSamples ||
+      (dataset_size_ != 0 && join.dataset_size != dataset_size_)) {
+    return misfit(cat("its training set has ", join.dataset_size, " samples",
+                      dataset_size_ == 0 ? "" : cat(", the run's has ", dataset_size_)));
+  }
+  std::uint64_t floats = 0;
+  for (const Tensor& tensor : join.tensors) {
+    floats += std::min(tensor.size(), join.parameter_count + 1);
+  }
+  if (floats != join.parameter_count) {
+    return misfit(cat("its ", join.tensors.size(), " tensors have ", floats, " numbers, not ",
+                      join.parameter_count));
+  }
+  if (auto ok = fits(join.tensors); !ok) return ok;
+  for (const protocol::OptimizerConfig& rule : join.rules) {
+    if (auto ok = optim::check(config_of(rule)); !ok) return ok;
+  }
+  if (!tensors_.empty() && join.untrained != untrained_) {
+    return fail(Code::InvalidArgument,
+                "the part of its model that is not trained is not the same as in the run",
+                "load the same weights on all machines, with the same dtype and quantization");
+  }
+  if (!tensors_.empty() && (join.policy != policy_ || join.local_steps != local_steps_)) {
+    return fail(Code::InvalidArgument,
+                "its script asks for another policy or other local steps than the run's first one",
+                "call paceline.prepare() in the same way on all workers");
+  }
+  if (tensors_.empty()) {
+    rules_ = join.rules;
+    start_ = options_.start.empty() ? join.start : options_.start;
+  }
+  parameter_count_ = join.parameter_count;
+  dataset_size_ = join.dataset_size;
+  tensors_ = join.tensors;
+  inputs_ = join.inputs;
+  untrained_ = join.untrained;
+  policy_ = join.policy;
+  local_steps_ = join.local_steps;
+  return {};
+}
+
+Status Roster::fits(const std::vector<Tensor>& tensors) const {
+  if (!tensors_.empty() && tensors != tensors_) {
+    for (std::size_t i = 0; i < std::min(tensors.size(), tensors_.size()); ++i) {
+      if (tensors[i] == tensors_[i]) continue;
+      return misfit(cat("its tensor ", i, " is '", tensors[i].name, "', of ", tensors[i].size(),
+                        " numbers; the run's is '", tensors_[i].name, "', of ",
+                        tensors_[i].size()));
+    }
+    return misfit(
+        cat("its model has ", tensors.size(), " tensors, the run's has ", tensors_.size()));
+  }
+  if (!options_.code) return {};
+  if (options_.code->needs_whole_tensors() && tensors.size() < options_.servers) {
+    return misfit(cat("a model of ", tensors.size(), " tensors cannot be cut between them over ",
+                      options_.servers, " servers, as ", options_.code->spec(), " wants"));
+  }
+  return options_.code->check(tensors);
+}
+
+std::vector<std::uint64_t> Roster::cuts() const {
+  return options_.code && options_.code->needs_whole_tensors()
+             ? cut_between(tensors_, options_.servers)
+             : cut_anywhere(parameter_count_, options_.servers);
+}
+
+std::vector<protocol::OptimizerConfig> Roster::rules() const {
+  return rules_.empty() ? std::vector{rule_of(options_.optimizer)} : rules_;
+}
+
+std::uint64_t Roster::shard_size(std::uint32_t server) const {
+  const auto cut = cuts();
+  return cut[server + 1] - cut[server];
+}
+
+// ---- servers ----
+
+bool Roster::registered(std::uint32_t index, const protocol::Register& message) {
+  Server& server = servers_[index];
+  const bool is_other = server.life != 0 && server.life != message.life;
+  if (is_other) server.initialised = false;
+  server.life = message.life;
+  server.address = message.address;
+  return !is_other;
+}
+
+bool Roster::all_registered() const {
+  return std::ranges::all_of(servers_, [](const Server& server) { return server.life != 0; });
+}
+
+bool Roster::all_have_parameters() const {
+  return std::ranges::all_of(servers_, &Server::initialised);
+}
+
+bool Roster::all_initialised() const {
+  return all_have_parameters() && std::ranges::none_of(servers_, &Server::changes_rule);
+}
+
+std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const {
+  if (tensors_.empty() || servers_[index].life == 0) return {};
+  if (servers_[index].initialised && !servers_[index].changes_rule) return {};
+  const auto cut = cuts();
+  const std::uint64_t begin = cut[index];
+  const std::uint64_t end = cut[index + 1];
+  protocol::Configure configure{.begin = begin,
+                                .count = end - begin,
+                                .rules = rules(),
+                                .parts = parts_in(tensors_, begin, end),
+                                .compression = options_.compression};
+  if (compression::needs_matrices(options_.compression)) {
+    configure.tensors = matrices_in(tensors_, begin, end);
+  }
+  if (!options_.code) return configure;
+  configure.coding = {options_.code->spec(), options_.workers, options_.seed};
+  if (options_.code->needs_whole_tensors()) {
+    TensorRange range = tensors_in(tensors_, begin, end);
+    configure.tensors = std::move(range.tensors);
+    configure.first_tensor = range.first;
+  }
+  return configure;
+}
+
+void Roster::use_optimizers(const optim::OptimizerConfig& servers,
+                            const std::optional<optim::OptimizerConfig>& local) {
+  options_.optimizer = servers;
+  options_.local = local;
+  for (Server& server : servers_) server.changes_rule = true;
+}
+
+// ---- workers ----
+
+void Roster::set_state(Worker& worker, bool ready, bool ended) {
+  if (worker.ready) --ready_;
+  if (!worker.ready && !worker.ended) --awaited_;
+  worker.ready = ready;
+  worker.ended = ended;
+  if (worker.ready) ++ready_;
+  if (!worker.ready && !worker.ended) ++awaited_;
+}
+
+Membership::Admission Roster::admit(WorkerId id, const protocol::Join& join, Time now) {
+  const auto admission = members_.admit(id, join.life, join.attempt, now);
+  if (admission.verdict == Verdict::Admitted) {
+    Worker& worker = workers_[id.value];
+    set_state(worker, false, false);
+    worker.attempt = join.attempt;
+  }
+  return admission;
+}
+
+bool Roster::leave(WorkerId worker) {
+  Worker& state = workers_[worker.value];
+  set_state(state, false, state.ended || is_far(worker));  // nobody waits for its return
+  return members_.leave(worker);
+}
+
+void Roster::ended(WorkerId worker) {
+  Worker& state = workers_[worker.value];
+  set_state(state, state.ready, true);
+}
+
+void Roster::add_workers(std::uint32_t count) {
+  options_.workers += count;
+  workers_.resize(options_.workers, Worker{.ended = true});
+}
+
+void Roster::ready(WorkerId worker) {
+  Worker& state = workers_[worker.value];
+  set_state(state, true, state.ended);
+}
+
+bool Roster::all_ended() const { return std::ranges::all_of(workers_, &Worker::ended); }
+
+std::vector<WorkerId> Roster::silent(Time now, Duration limit) {
+  if (now - oldest_heard_ <= limit) return {};
+  std::vector<WorkerId> silent = members_.silent(now, limit);
+  oldest_heard_ = members_.oldest_heard(now);
+  return silent;
+}
+
+// ---- the way in ----
+
+std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
+  if (!all_registered() || tensors_.empty()) return {};  // it asks again, or is told once they are
+  const bool is_worker = node.role == Role::Worker;
+  protocol::Welcome welcome{
+      .attempt = is_worker ? workers_[node.index].attempt : evaluator_.attempt,
+      .incarnation = is_worker ? members_.incarnation(WorkerId{node.index}) : 0,
+      .initialise = is_worker && initialiser_ == WorkerId{node.index} && !all_have_parameters(),
+      .seed = options_.seed,
+      .compression = options_.compression,
+      .start = start_};
+  if (options_.code) welcome.coding = {options_.code->spec(), options_.workers, options_.seed};
+  if (options_.local) welcome.local = rule_of(*options_.local);
+  const auto cut = cuts();
+  for (std::uint32_t s = 0; s < options_.servers; ++s) {
+    welcome.shards.push_back({s, servers_[s].address, cut[s], cut[s + 1] - cut[s]});
+  }
+  return welcome;
+}
+
+// All models begin alike, so any worker will do: the lowest that is there.
+std::optional<WorkerId> Roster::choose_initialiser() {
+  if (all_have_parameters() || !all_registered() || options_.is_resumed) return {};
+  if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
+  const auto members = members_.members();
+  initialiser_ = members.empty() ? std::nullopt : std::optional(members.front());
+  return initialiser_;
+}
+
+std::string Roster::missing() const {
+  std::vector<std::string> names;
+  for (std::uint32_t s = 0; s < servers_.size(); ++s) {
+    if (servers_[s].life == 0) names.push_back(to_string(server_node(s)));
+  }
+  for (std::uint32_t w = 0; w < workers_.size(); ++w) {
+    if (!workers_[w].ready && !workers_[w].ended) names.push_back(to_string(worker_node({w})));
+  }
+  return join(names);
+}
+
+}  // namespace paceline::core

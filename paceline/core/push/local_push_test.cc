@@ -1,0 +1,122 @@
+#include "paceline/core/push/local_push.h"
+
+#include <atomic>
+#include <vector>
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "paceline/core/push/gradient_work.h"
+#include "paceline/core/push/sample_order.h"
+#include "paceline/core/small_run.h"
+
+namespace paceline::core {
+namespace {
+
+using ::testing::FloatNear;
+using ::testing::Pointwise;
+using testing::PullSource;
+
+const std::vector<Tensor> kModel = {{.name = "w", .shape = {6}},
+                                    {.name = "frozen", .shape = {2}, .kind = TensorKind::Frozen},
+                                    {.name = "mean", .shape = {2}, .kind = TensorKind::Buffer}};
+constexpr std::uint64_t kFloats = 10;
+
+class LocalPushTest : public ::testing::Test {
+ protected:
+  std::shared_ptr<PushMaker> maker(const optim::OptimizerConfig& rule) {
+    return *make_local_maker({.dataset_size = 1000,
+                              .seed = 3,
+                              .shards = {{0, "", 0, 4}, {1, "", 4, 6}},
+                              .tensors = kModel,
+                              .local = rule_of(rule),
+                              .pool = &pool_});
+  }
+  static std::vector<Payload> parameters(const std::vector<float>& all) {
+    return {testing::payload_of({all.begin(), all.begin() + 4}),
+            testing::payload_of({all.begin() + 4, all.end()})};
+  }
+  GradientComputed step(PushMaker& maker, std::uint64_t begin, std::uint64_t count, bool is_last,
+                        std::vector<Payload> from = {}) {
+    const Compute compute{.begin = begin,
+                          .count = count,
+                          .batch = 8,
+                          .is_last = is_last,
+                          .lr = 0.25F,
+                          .parameters = std::move(from)};
+    return maker.make(source_, compute, std::atomic<bool>(false));
+  }
+  static std::vector<float> change(const GradientComputed& computed) {
+    std::vector<float> all;
+    for (const PushPart& part : computed.parts) {
+      all.insert(all.end(), floats(part.payload).begin(), floats(part.payload).end());
+    }
+    return all;
+  }
+
+  HeapPool pool_;
+  PullSource source_{kModel};
+};
+
+// The same steps with a plain loop: a change is what they sum up to.
+TEST_F(LocalPushTest, PushesWhatItsStepsHaveChanged) {
+  const auto local = maker({.momentum = 0.5});
+  std::vector<float> model(kFloats, 1), velocity(kFloats), gradient(kFloats);
+  GradientWork work(3, 1000);
+  for (int round = 0; round < 2; ++round) {
+    const std::vector<float> before = model;
+    GradientComputed pushed;
+    for (std::uint64_t i = 0; i < 3; ++i) {
+      const std::uint64_t begin = 100 * static_cast<std::uint64_t>(round) + 8 * i;
+      const std::uint64_t count = i == 2 ? 4 : 8;  // the last batch is short, and moves half as far
+      pushed =
+          step(*local, begin, count, i == 2, i == 0 ? parameters(before) : std::vector<Payload>());
+      const std::span<float> into(gradient);
+      const std::atomic<bool> cancelled = false;
+      ASSERT_TRUE(work(source_, begin, count, std::vector{testing::payload_of(model)}, {&into, 1},
+                       cancelled));
+      for (std::size_t p = 0; p < kFloats; ++p) {
+        if (p >= 8) {
+          model[p] -= gradient[p];
+        } else if (p < 6) {
+          velocity[p] = 0.5F * velocity[p] + gradient[p];
+          model[p] -= 0.25F * (i == 2 ? 0.5F : 1) * velocity[p];
+        }
+      }
+    }
+    EXPECT_EQ(pushed.samples, 20U);
+    EXPECT_EQ(pushed.weight, 8U);
+    std::vector<float> expected;
+    for (std::size_t p = 0; p < kFloats; ++p) expected.push_back(before[p] - model[p]);
+    EXPECT_THAT(change(pushed), Pointwise(FloatNear(1e-5F), expected));
+    EXPECT_EQ(expected[6], 0);  // frozen
+  }
+}
+
+TEST_F(LocalPushTest, ABatchThatFailsLeavesWhatWasMadeBefore) {
+  const auto local = maker({});
+  step(*local, 0, 8, false, parameters(std::vector<float>(kFloats, 1)));
+  source_.breaks_at = {SampleOrder(3, 1000).sample_at(8)};
+  EXPECT_EQ(step(*local, 8, 8, false).problem, "it broke");
+  const GradientComputed pushed = step(*local, 0, 0, true);
+  EXPECT_EQ(pushed.samples, 8U);
+  EXPECT_EQ(change(pushed).size(), kFloats);
+}
+
+TEST_F(LocalPushTest, WithoutAnyGoodBatchThePushIsEmpty) {
+  const auto local = maker({});
+  source_.is_infinite_at = {SampleOrder(3, 1000).sample_at(0)};
+  const GradientComputed pushed =
+      step(*local, 0, 8, true, parameters(std::vector<float>(kFloats, 1)));
+  EXPECT_EQ(pushed.samples, 0U);
+  EXPECT_NE(pushed.problem, "");
+  for (const PushPart& part : pushed.parts) EXPECT_EQ(part.payload, nullptr);
+}
+
+TEST_F(LocalPushTest, AnUnknownRuleIsRefused) {
+  EXPECT_FALSE(
+      make_local_maker({.shards = {{0, "", 0, 4}}, .local = {.name = "sgdd"}, .pool = &pool_}));
+}
+
+}  // namespace
+}  // namespace paceline::core

@@ -1,0 +1,121 @@
+#include "paceline/core/push/plain_push.h"
+
+#include <algorithm>
+
+#include "paceline/algo/compression/compressor.h"
+#include "paceline/algo/optim/mean.h"
+#include "paceline/base/text.h"
+#include "paceline/core/push/gradient_work.h"
+
+namespace paceline::core {
+namespace {
+
+class PlainMaker final : public PushMaker {
+ public:
+  explicit PlainMaker(const MakerOptions& options)
+      : pool_(*options.pool), work_(options.seed, options.dataset_size) {}
+
+  GradientComputed make(GradientSource& source, const Compute& compute,
+                        const std::atomic<bool>& cancelled) override {
+    GradientComputed computed{.step = compute.step};
+    std::vector<std::span<float>> gradient;
+    for (const Payload& shard : compute.parameters) {
+      const MutablePayload payload = pool_.take(size_of(shard));
+      gradient.push_back(floats(payload));
+      computed.parts.push_back({payload});
+    }
+    const auto result =
+        work_(source, compute.begin, compute.count, compute.parameters, gradient, cancelled);
+    if (result) {
+      computed.loss = result->loss;
+      computed.samples = compute.count;
+    } else {
+      computed.problem = to_string(result.error());
+      for (PushPart& part : computed.parts) part = {};
+    }
+    return computed;
+  }
+
+ private:
+  BufferPool& pool_;
+  GradientWork work_;
+};
+
+class PlainMerger final : public PushMerger {
+ public:
+  explicit PlainMerger(const protocol::Configure& configure)
+      : size_(configure.count),
+        packing_(compression::make_compressor(configure.compression, configure.count,
+                                              configure.tensors)),
+        unpacks_(configure.compression != Compression::Float32) {}
+
+  Status check(const protocol::Push& push, std::size_t bytes, Version) override {
+    const std::size_t wanted = push.samples > 0 ? packing_->size() : 0;
+    if (bytes == wanted) return {};
+    return fail(Code::InvalidArgument, cat("it has ", bytes, " bytes, this shard wants ", wanted));
+  }
+
+  // In blocks that stay in the cache until the parameters have moved.
+  Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
+               const Take& take) override {
+    constexpr std::size_t kBlock = 4096;
+    std::vector<optim::Weighted> all;
+    std::vector<const Payload*> packed;
+    std::uint64_t weight = 0;
+    for (const HeldPush* push : pushes) {
+      if (push->weight == 0) continue;
+      all.push_back({floats(push->payload), optim::weight_of(push->weight, update.largest)});
+      weight += push->weight;
+      packed.push_back(&push->payload);
+    }
+    if (unpacks_) unpacked_.resize(all.size() * kBlock);
+    if (weight != update.weight) {
+      return fail(Code::InvalidArgument,
+                  cat("told to apply a weight of ", update.weight, ", the pushes have ", weight));
+    }
+    const bool is_mean = all.size() == 1 && all[0].weight == 1;
+    const float divisor = optim::weight_of(weight, update.largest);
+    std::vector<optim::Weighted> some = all;
+    float block[kBlock];
+    for (std::size_t first = 0; first < size_; first += kBlock) {
+      const std::size_t count = std::min(kBlock, size_ - first);
+      for (std::size_t i = 0; i < all.size(); ++i) {
+        if (unpacks_) {
+          const std::span<float> values = std::span(unpacked_).subspan(i * kBlock, count);
+          packing_->unpack((*packed[i])->bytes(), first, values);
+          some[i].gradient = values;
+        } else {
+          some[i].gradient = all[i].gradient.subspan(first, count);
+        }
+      }
+      const std::span<float> mean(block, count);
+      if (!is_mean) optim::mean_into(mean, some, divisor);
+      take(first, is_mean ? some[0].gradient : mean);
+    }
+    return {};
+  }
+
+ private:
+  std::size_t size_;
+  std::unique_ptr<compression::Compressor> packing_;
+  bool unpacks_;
+  std::vector<float> unpacked_;  // a block of each push
+};
+
+}  // namespace
+
+Result<std::shared_ptr<PushMaker>> make_plain_maker(const MakerOptions& options) {
+  return std::make_shared<PlainMaker>(options);
+}
+
+Result<std::unique_ptr<PushMerger>> make_plain_merger(const protocol::Configure& configure) {
+  std::uint64_t floats = 0;
+  for (const TensorShape& matrix : configure.tensors) floats += matrix.size();
+  if (compression::needs_matrices(configure.compression) && floats != configure.count) {
+    return fail(Code::InvalidArgument,
+                cat("the matrices of a shard of ", configure.count, " floats have ", floats));
+  }
+  return std::make_unique<PlainMerger>(configure);
+}
+
+}  // namespace paceline::core

@@ -1,0 +1,119 @@
+#include "paceline/core/push/push.h"
+
+#include <algorithm>
+#include <new>
+
+#include "paceline/base/text.h"
+#include "paceline/core/push/codes.h"
+#include "paceline/core/push/compressed_push.h"
+#include "paceline/core/push/local_push.h"
+#include "paceline/core/push/plain_push.h"
+#include "paceline/core/push/script_push.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr const char* kNoMemory =
+    "the machine has no more memory: fewer workers or a smaller model need less";
+
+Error no_codes(const protocol::Coding& coding) {
+  return {Code::InvalidArgument,
+          cat("the run has the gradient code '", coding.spec, "', and this program knows no codes"),
+          "use the same build of Paceline in every process of the run"};
+}
+
+}  // namespace
+
+protocol::OptimizerConfig rule_of(const optim::OptimizerConfig& config) {
+  return {config.name,  config.momentum, config.nesterov, config.weight_decay,
+          config.beta1, config.beta2,    config.eps};
+}
+
+optim::OptimizerConfig config_of(const protocol::OptimizerConfig& rule) {
+  return {rule.name,  rule.momentum, rule.nesterov, rule.weight_decay,
+          rule.beta1, rule.beta2,    rule.eps};
+}
+
+std::uint32_t PushMaker::gradients(std::uint64_t, std::uint64_t) const { return 1; }
+
+Result<Payload> PushMaker::more(std::uint32_t, const protocol::Extend&) { return Payload(); }
+
+GradientComputed carry_out(const Compute& compute, GradientSource& source,
+                           const std::atomic<bool>& cancelled) {
+  try {
+    return compute.maker->make(source, compute, cancelled);
+  } catch (const std::bad_alloc&) {
+    return {.step = compute.step, .error = kNoMemory};
+  }
+}
+
+MoreComputed carry_out(const ComputeMore& more) {
+  MoreComputed computed{.server = more.server, .answer = {more.question.push, more.question.round}};
+  try {
+    const auto payload = more.maker->more(more.server, more.question);
+    if (payload) {
+      computed.payload = *payload;
+    } else {
+      computed.error = to_string(payload.error());
+    }
+  } catch (const std::bad_alloc&) {
+    computed.error = kNoMemory;
+  }
+  return computed;
+}
+
+OptimizerRead carry_out(const ReadOptimizer& read, GradientSource& source) {
+  try {
+    return {read.number, read.maker->optimizer(source)};
+  } catch (const std::bad_alloc&) {
+    return {read.number, nullptr};  // a run can go on without it
+  }
+}
+
+void carry_out(const WriteOptimizer& write, GradientSource& source) {
+  try {
+    write.maker->set_optimizer(source, write.state);
+  } catch (const std::bad_alloc&) {  // it begins afresh, as without a state
+  }
+}
+
+Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
+                                                   const CodeLibrary* codes) {
+  if (options.coding.spec.empty()) {
+    auto maker = !options.local.name.empty() ? make_local_maker(options)
+                 : options.own_steps         ? make_script_maker(options)
+                                             : make_plain_maker(options);
+    const bool packs = maker && options.compression != Compression::Float32;
+    return packs ? make_compressed_maker(std::move(*maker), options) : maker;
+  }
+  if (codes == nullptr) return fail(no_codes(options.coding));
+  return codes->maker(options);
+}
+
+Result<std::unique_ptr<PushMerger>> make_push_merger(const protocol::Configure& configure,
+                                                     const CodeLibrary* codes) {
+  if (configure.coding.spec.empty()) return make_plain_merger(configure);
+  if (codes == nullptr) return fail(no_codes(configure.coding));
+  return codes->merger(configure);
+}
+
+const HeldPush* WorkerPushes::find(const PushId& push) const {
+  const auto found = std::ranges::find(held, push, &HeldPush::push);
+  return found == held.end() ? nullptr : &*found;
+}
+
+HeldPush* WorkerPushes::find(const PushId& push) {
+  return const_cast<HeldPush*>(static_cast<const WorkerPushes*>(this)->find(push));
+}
+
+bool WorkerPushes::is_decided(const PushId& push) const {
+  return last_decided && push <= *last_decided && find(push) == nullptr;
+}
+
+bool WorkerPushes::is_computing() const {
+  if (!released) return false;
+  const PushId push = push_of(*released);
+  return !is_decided(push) && find(push) == nullptr;
+}
+
+}  // namespace paceline::core

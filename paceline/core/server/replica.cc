@@ -1,0 +1,165 @@
+#include "paceline/core/server/replica.h"
+
+#include <algorithm>
+#include <optional>
+#include <utility>
+
+namespace paceline::core {
+namespace {
+
+// Who alone may send that to a server. Nothing: the replica need not know of it.
+std::optional<NodeId> origin_of(const protocol::Message& message) {
+  if (const auto* push = std::get_if<protocol::Push>(&message))
+    return worker_node(push->push.worker);
+  const bool is_of_the_coordinator = std::holds_alternative<protocol::Decide>(message) ||
+                                     std::holds_alternative<protocol::Configure>(message) ||
+                                     std::holds_alternative<protocol::Finish>(message);
+  return is_of_the_coordinator ? std::optional(kCoordinator) : std::nullopt;
+}
+
+}  // namespace
+
+ReplicatedServer::ReplicatedServer(ServerOptions options, BufferPool& pool, std::string follows)
+    : self_(server_node(options.index)),
+      replica_(replica_node(options.index)),
+      server_(std::move(options), pool),
+      leader_(std::move(follows)) {}
+
+Outputs ReplicatedServer::step(Time now, const Input& input) {
+  Outputs outputs;
+  step(now, input, outputs);
+  return outputs;
+}
+
+void ReplicatedServer::step(Time now, const Input& input, Outputs& outputs) {
+  if (follows()) {
+    follow(now, input, outputs);
+  } else {
+    lead(now, input, outputs);
+  }
+}
+
+// ---- the server ----
+
+void ReplicatedServer::lead(Time now, const Input& input, Outputs& outputs) {
+  if (const auto* up = std::get_if<PeerUp>(&input); up != nullptr && up->node == replica_) {
+    lose_replica(outputs);  // an earlier one
+    is_linked_ = true;
+  } else if (const auto* down = std::get_if<PeerDown>(&input);
+             down != nullptr && down->node == replica_) {
+    lose_replica(outputs);
+  } else if (const auto* received = std::get_if<Received>(&input);
+             received != nullptr && received->from == replica_) {
+    const auto* pong = std::get_if<protocol::Pong>(&received->message);
+    if (pong != nullptr && is_linked_) answered(now, pong->number, outputs);
+  } else if (!is_linked_) {
+    return server_.step(now, input, outputs);
+  } else {
+    if (up != nullptr) {  // what was said on an earlier link would mislead a new coordinator
+      std::erase_if(waiting_, [&](const Waiting& each) { return each.send.to == up->node; });
+    }
+    if (relay(input, outputs)) ask(outputs);
+    Outputs of_server = server_.step(now, input);
+    const bool ends = std::ranges::any_of(
+        of_server, [](const Output& output) { return std::holds_alternative<Stop>(output); });
+    for (Output& output : of_server) {
+      auto* const send = std::get_if<Send>(&output);
+      // Parameters may go: whoever is the server can make them again.
+      const bool waits = send != nullptr && holds_since_ > 0 && answered_ < asked_ && !ends &&
+                         !std::holds_alternative<protocol::Parameters>(send->message);
+      if (waits) {
+        waiting_.push_back({asked_, now, std::move(*send)});
+      } else {
+        outputs.push_back(std::move(output));
+      }
+    }
+    if (std::holds_alternative<TimerFired>(input)) look_at_the_replica(now, outputs);
+  }
+  if (!is_linked_ || copied_ > 0 || !server_.can_be_copied()) return;
+  auto [copy, payload] = server_.copy();
+  outputs.emplace_back(Send{replica_, std::move(copy), std::move(payload)});
+  for (const auto& [push, gradient] : server_.held_pushes()) {
+    outputs.emplace_back(Send{replica_, push, gradient});
+  }
+  ask(outputs);
+  copied_ = asked_;
+}
+
+// True: the replica gets it too. All else leaves a server as it was.
+bool ReplicatedServer::relay(const Input& input, Outputs& outputs) {
+  const auto* received = std::get_if<Received>(&input);
+  if (received == nullptr || copied_ == 0) return false;
+  const std::optional<NodeId> origin = origin_of(received->message);
+  if (origin != received->from) return false;
+  outputs.emplace_back(Send{replica_, received->message, received->payload});
+  return true;
+}
+
+// A link keeps its order: once this is answered, the replica has all that came before.
+void ReplicatedServer::ask(Outputs& outputs) {
+  outputs.emplace_back(Send{replica_, protocol::Ping{++asked_}, nullptr});
+}
+
+void ReplicatedServer::answered(Time now, std::uint64_t number, Outputs& outputs) {
+  answered_ = std::max(answered_, number);
+  heard_ = now;
+  if (copied_ == 0 || answered_ < copied_) return;
+  if (holds_since_ == 0) holds_since_ = asked_;
+  if (answered_ >= holds_since_ && !std::exchange(is_replicated_, true)) {
+    outputs.emplace_back(Replicated{true});
+  }
+  while (!waiting_.empty() && waiting_.front().after <= answered_) {
+    outputs.emplace_back(std::move(waiting_.front().send));
+    waiting_.pop_front();
+  }
+}
+
+void ReplicatedServer::lose_replica(Outputs& outputs) {
+  if (std::exchange(is_replicated_, false)) outputs.emplace_back(Replicated{false});
+  for (Waiting& each : waiting_) outputs.emplace_back(std::move(each.send));
+  waiting_.clear();
+  is_linked_ = false;
+  copied_ = holds_since_ = 0;
+  answered_ = asked_;
+}
+
+void ReplicatedServer::look_at_the_replica(Time now, Outputs& outputs) {
+  if (now - std::exchange(looked_, now) > kFrozen) heard_ = now;  // this process slept
+  if (waiting_.empty() || now - std::max(heard_, waiting_.front().since) <= kPatience) return;
+  outputs.emplace_back(Log{Level::Warning, "its replica does not answer; going on without it"});
+  lose_replica(outputs);
+  outputs.emplace_back(Disconnect{replica_});
+}
+
+// ---- the replica ----
+
+void ReplicatedServer::follow(Time now, const Input& input, Outputs& outputs) {
+  if (std::holds_alternative<Started>(input)) {
+    outputs.emplace_back(Connect{self_, leader_});
+  } else if (const auto* stop = std::get_if<StopRequested>(&input)) {
+    outputs.emplace_back(Stop{stop->exit_code, stop->why});
+  } else if (std::holds_alternative<TakeOver>(input)) {
+    if (has_copy_) leader_.clear();
+    outputs.emplace_back(has_copy_ ? Stop{0, "it goes on in its server's place"}
+                                   : Stop{4, "its server died before it had a copy"});
+  }
+  const auto* received = std::get_if<Received>(&input);
+  if (received == nullptr || received->from != self_) return;
+  if (const auto* ping = std::get_if<protocol::Ping>(&received->message)) {
+    return outputs.emplace_back(Send{self_, protocol::Pong{ping->number}, nullptr}), void();
+  }
+  if (const auto* finish = std::get_if<protocol::Finish>(&received->message)) {
+    return outputs.emplace_back(Stop{0, finish->why}), void();
+  }
+  Received original = *received;  // as it came to the server
+  original.from = origin_of(received->message).value_or(self_);
+  has_copy_ = has_copy_ || std::holds_alternative<protocol::Copy>(received->message);
+  if (!has_copy_) return;
+  for (Output& output : server_.step(now, original)) {  // the server answers
+    const bool is_its_own =
+        std::holds_alternative<Stop>(output) || std::holds_alternative<Record>(output);
+    if (is_its_own) outputs.push_back(std::move(output));
+  }
+}
+
+}  // namespace paceline::core

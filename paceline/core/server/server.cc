@@ -1,0 +1,523 @@
+#include "paceline/core/server/server.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr Duration kTick = std::chrono::milliseconds(500);
+constexpr Duration kReportMax = std::chrono::seconds(8);
+
+// All workers follow one schedule. The highest counts: one that skips its step pushes a rate of 0.
+std::vector<float> rates_of(const std::vector<const HeldPush*>& pushes) {
+  std::vector<float> rates;
+  for (const HeldPush* push : pushes) {
+    if (push->rates.size() > rates.size()) rates.resize(push->rates.size());
+    for (std::size_t g = 0; g < push->rates.size(); ++g) {
+      rates[g] = std::max(rates[g], push->rates[g]);
+    }
+  }
+  return rates;
+}
+
+}  // namespace
+
+Server::Server(ServerOptions options, BufferPool& pool)
+    : options_(std::move(options)), pool_(pool) {}
+
+Outputs Server::step(Time now, const Input& input) {
+  Outputs outputs;
+  step(now, input, outputs);
+  return outputs;
+}
+
+void Server::step(Time now, const Input& input, Outputs& outputs) {
+  out_.swap(outputs);
+  now_ = now;
+  if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
+  out_.swap(outputs);
+}
+
+void Server::send(NodeId to, protocol::Message message, Payload payload) {
+  out_.emplace_back(Send{to, std::move(message), std::move(payload)});
+}
+
+void Server::fail(int exit_code, const std::string& why) {
+  if (coordinator_up_) {
+    send(kCoordinator, protocol::Failed{static_cast<std::uint32_t>(exit_code), why});
+  }
+  out_.emplace_back(Stop{exit_code, why});
+  stopped_ = true;
+}
+
+void Server::on(const Started&) {
+  coordinator_heard_ = now_;
+  ticked_ = now_;
+  out_.emplace_back(Connect{kCoordinator, options_.coordinator});
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
+}
+
+void Server::on(const PeerUp& up) {
+  served_.erase(up.node);
+  if (up.node != kCoordinator) return;
+  coordinator_up_ = true;
+  coordinator_heard_ = now_;
+  is_led_ = false;
+  introduce();
+  for (HeldPush* held : held_in_order()) {
+    if (held->wait > Duration::zero()) report(*held);
+  }
+}
+
+void Server::on(const PeerDown& down) {
+  if (down.node != kCoordinator) return;
+  coordinator_up_ = false;
+  out_.emplace_back(Log{Level::Warning, cat("lost the coordinator: ", down.why)});
+}
+
+void Server::take(NodeId from, const protocol::Configure& configure) {
+  if (from != kCoordinator) return;
+  // Before training the rule may change; the parameters stay.
+  const bool is_known = optimizer_ && (configure.rules == configure_.rules || version_ > 0);
+  if (is_known && initialised_) send(kCoordinator, protocol::Initialised{});
+  if (is_known) return;
+  std::uint64_t floats = 0;
+  for (const ShardPart& part : configure.parts) floats += part.count;
+  if (!configure.parts.empty() && floats != configure.count) {
+    return fail(1, cat("the parts of a shard of ", configure.count, " floats have ", floats));
+  }
+  if (configure.compression != Compression::Float32 && !configure.coding.spec.empty()) {
+    return fail(1, "a gradient code sends float32");
+  }
+  auto merger = make_push_merger(configure, options_.codes);
+  if (!merger) return fail(2, to_string(merger.error()));
+  std::vector<optim::OptimizerConfig> rules;
+  for (const protocol::OptimizerConfig& rule : configure.rules) rules.push_back(config_of(rule));
+  auto optimizer = optim::ShardOptimizer::make(rules, configure.count, configure.parts);
+  if (!optimizer) return fail(2, to_string(optimizer.error()));
+  merger_ = std::move(*merger);
+  optimizer_ = std::move(*optimizer);
+  if (configure.compression != Compression::Float32) {
+    packing_ = compression::make_compressor(compression::parameters_beside(configure.compression),
+                                            configure.count, configure.tensors);
+  }
+  parameters_.resize(configure.count);
+  configure_ = configure;
+  if (initialised_) send(kCoordinator, protocol::Initialised{});
+}
+
+void Server::take(NodeId from, const protocol::Initialise& initialise, const Payload& payload) {
+  const bool is_checkpoint = from == kCoordinator;
+  if (!is_checkpoint && from.role != Role::Worker) return;
+  if (!optimizer_) return;  // not configured yet: it is sent again
+  if (!initialised_) {
+    const std::size_t size = parameters_.size();
+    const auto values = floats(payload);
+    const auto state = values.subspan(std::min(size, values.size()));
+    const bool fits = state.empty() || optimizer_->write_state(state, initialise.scalars);
+    if (!fits && !is_checkpoint) {  // its parameters are good all the same
+      out_.emplace_back(
+          Log{Level::Warning, cat(to_string(from), " sent another optimizer's state")});
+    }
+    if (values.size() < size || (!fits && is_checkpoint)) {
+      out_.emplace_back(Log{Level::Warning, cat(to_string(from), " sent first parameters of ",
+                                                size_of(payload), " bytes for ", size, " floats")});
+      return;
+    }
+    std::ranges::copy(values.first(size), parameters_.begin());
+    if (is_checkpoint) {
+      version_ = initialise.version;
+      first_standing_ = initialise.standing;
+    }
+    initialised_ = true;
+  }
+  if (!is_checkpoint) send(from, protocol::Initialised{});
+  send(kCoordinator, protocol::Initialised{});
+}
+
+// ---- pushes ----
+
+HeldPush* Server::find(const PushId& push) {
+  WorkerPushes* const worker = workers_.find(push.worker);
+  return worker == nullptr ? nullptr : worker->find(push);
+}
+
+// It is decided: not held any more, and never again.
+void Server::forget(const PushId& push) {
+  WorkerPushes& worker = workers_[push.worker];
+  held_count_ -= std::erase_if(worker.held, [&](const HeldPush& h) { return h.push == push; });
+  worker.last_decided = std::max(worker.last_decided.value_or(push), push);
+  worker.is_over = worker.is_over || (worker.released && push > push_of(*worker.released));
+}
+
+// In the journal, while they are held.
+void Server::note(std::string_view what, const std::vector<PushId>& pushes) {
+  if (!options_.keeps_journal || pushes.empty()) return;
+  std::uint64_t samples = 0;
+  nlohmann::ordered_json line;
+  for (const PushId& push : pushes) {
+    line[what].push_back({push.worker.value, push.incarnation, push.step});
+    if (const HeldPush* const held = find(push)) samples += held->samples;
+  }
+  line["samples"] = samples;
+  line["version"] = version_;
+  out_.emplace_back(Record{Record::File::Journal, line.dump()});
+}
+
+std::vector<HeldPush*> Server::held_in_order() {
+  std::vector<HeldPush*> all;
+  all.reserve(held_count_);
+  workers_.for_each([&](WorkerPushes& worker) {
+    for (HeldPush& held : worker.held) all.push_back(&held);
+  });
+  std::ranges::sort(all, {}, [](const HeldPush* held) { return held->push; });
+  return all;
+}
+
+void Server::take(NodeId from, const protocol::Push& message, const Payload& payload) {
+  const PushId& push = message.push;
+  WorkerPushes* const worker = workers_.find(push.worker);
+  if (from != worker_node(push.worker) || worker == nullptr || !worker->released) return;
+  if (push <= worker->last_come) {
+    ++repeated_;
+    return;
+  }
+  // Of another life, or a step that it was never given parameters for.
+  if (push != push_of(*worker->released)) return;
+  worker->last_come = push;
+  if (worker->is_decided(push)) return;  // cancelled while it was under way
+  if (const Status fits = merger_->check(message, size_of(payload), version_); !fits) {
+    return send(from, protocol::PushRefused{push, to_string(fits.error())});
+  }
+  const std::uint64_t weight = message.weight > 0 ? message.weight : message.samples;
+  worker->held.push_back({push, message.samples, message.samples > 0 ? weight : 0, payload,
+                          message.rates, message.failed, worker->version});
+  ++held_count_;
+  if (options_.keeps_journal) note("held", {push});
+  unreported_.push_back(push);
+  follow();
+}
+
+// Something has happened: may the coordinator hear of more pushes?
+void Server::follow() {
+  if (const Status going = merger_->follow(view(), out_); !going) {
+    return fail(4, to_string(going.error()));
+  }
+  if (unreported_.empty() || merger_->holds_back()) return;
+  for (const PushId& push : unreported_) {
+    if (HeldPush* const held = find(push)) report(*held);
+  }
+  unreported_.clear();
+}
+
+void Server::report(HeldPush& held) {
+  held.reported = now_;
+  held.wait = held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kReportMax);
+  report_due_ = std::min(report_due_, now_ + held.wait);
+  told_ = decided_;
+  send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed});
+}
+
+void Server::report_again() {
+  if (now_ < report_due_) return;
+  report_due_ = Time::max();
+  for (HeldPush* held : held_in_order()) {
+    if (held->wait == Duration::zero()) continue;
+    if (now_ - held->reported >= held->wait) report(*held);
+    report_due_ = std::min(report_due_, held->reported + held->wait);
+  }
+}
+
+void Server::take(NodeId from, const protocol::PushQuery& query) {
+  if (from != worker_node(query.push.worker)) return;
+  const WorkerPushes* const worker = workers_.find(query.push.worker);
+  const bool is_here =
+      worker != nullptr && (worker->find(query.push) != nullptr || worker->is_decided(query.push));
+  if (is_here) {
+    send(from, protocol::PushAck{query.push});
+  } else {
+    send(from, protocol::PushMissing{query.push});
+  }
+}
+
+void Server::take(NodeId from, const protocol::Extension& extension, const Payload& payload) {
+  if (from != worker_node(extension.push.worker) || !initialised_) return;
+  if (const Status taken = merger_->take(view(), extension, payload); !taken) {
+    out_.emplace_back(Log{Level::Warning, cat(to_string(from), ": ", to_string(taken.error()))});
+  }
+  follow();
+}
+
+// ---- decisions ----
+
+void Server::take(NodeId from, const protocol::Decide& decide) {
+  if (from != kCoordinator || !initialised_ || decide.number > decided_ + 1) return;
+  is_led_ = true;
+  if (decide.number <= decided_) return tell_decided();  // it came again: nobody has heard
+  if (carry_out(decide)) follow();
+}
+
+// A push that is reported says so too.
+void Server::tell_decided() {
+  told_ = decided_;
+  send(kCoordinator, protocol::Decided{decided_, repeated_});
+}
+
+// False: the server has failed.
+bool Server::carry_out(const protocol::Decide& decide) {
+  for (std::size_t i = 0; i < decide.updates.size(); ++i) {
+    const bool is_sent = i + 1 == decide.updates.size() && !decide.recipients.empty();
+    if (!apply(decide.updates[i], is_sent)) return false;
+  }
+  note("dropped", decide.drop);
+  for (const PushId& push : decide.drop) forget(push);
+  for (const protocol::Recipient& recipient : decide.recipients) {
+    if (recipient.node.role == Role::Worker) {
+      WorkerPushes& worker = workers_[{recipient.node.index}];
+      worker.released = recipient;
+      worker.version = version_;
+      worker.is_over = false;
+    } else {
+      recipients_[recipient.node] = recipient;
+    }
+    serve(recipient);
+  }
+  decided_ = decide.number;
+  last_.push_back(decide);
+  while (last_.size() > 1 && last_.front().number <= decide.done) last_.pop_front();
+  return true;
+}
+
+// A coordinator that takes over needs all of this.
+void Server::introduce() {
+  send(kCoordinator, registration());
+  for (const protocol::Decide& decide : last_) send(kCoordinator, decide);
+}
+
+protocol::Register Server::registration() const {
+  protocol::Register server{.life = options_.life,
+                            .address = options_.address,
+                            .decided = decided_,
+                            .version = version_,
+                            .standing = last_.empty() ? first_standing_ : last_.back().standing};
+  workers_.for_each([&](const WorkerPushes& worker) {
+    if (!worker.released) return;
+    server.given.push_back({*worker.released, worker.version,
+                            worker.is_decided(push_of(*worker.released)), worker.is_over});
+  });
+  for (const auto& [node, recipient] : recipients_) server.given.push_back({recipient});
+  return server;
+}
+
+// Merges, moves and copies in one pass over memory, in blocks that stay in the cache. is_sent: the
+// copy will be wanted. False: the server has failed.
+bool Server::apply(const protocol::Update& update, bool is_sent) {
+  std::vector<const HeldPush*> pushes;
+  for (const PushId& push : update.pushes) {
+    pushes.push_back(find(push));
+    if (pushes.back() == nullptr) {
+      fail(1, cat("told to apply a push that is not here: ", to_string(push)));
+      return false;
+    }
+  }
+  ++version_;
+  if (update.weight > 0) {
+    std::optional<optim::Momentum> momentum;
+    if (const auto& told = update.momentum) {
+      momentum = {told->carried, told->displaced, told->kept, told->entered};
+    }
+    optimizer_->begin(update.lr, update.share, momentum ? &*momentum : nullptr, rates_of(pushes));
+    const MutablePayload copy =
+        is_sent ? pool_.take(parameters_.size() * sizeof(float)) : MutablePayload();
+    const Status merged =
+        merger_->merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
+          const auto moved = std::span(parameters_).subspan(first, mean.size());
+          optimizer_->move(first, moved, mean);
+          if (copy) std::ranges::copy(moved, floats(copy).subspan(first).begin());
+        });
+    if (!merged) {
+      fail(1, to_string(merged.error()));
+      return false;
+    }
+    snapshot_ = copy;
+    packed_ = nullptr;
+  }
+  note("applied", update.pushes);
+  for (const PushId& push : update.pushes) forget(push);
+  return true;
+}
+
+void Server::serve(const protocol::Recipient& recipient) {
+  if (recipient.node == kCoordinator) return give_checkpoint(recipient.step);
+  if (!snapshot_) {
+    const MutablePayload copy = pool_.take(parameters_.size() * sizeof(float));
+    std::ranges::copy(parameters_, floats(copy).begin());
+    snapshot_ = copy;
+  }
+  served_.insert(recipient.node);
+  const bool packs = packing_ && recipient.node.role == Role::Worker;
+  send(recipient.node,
+       protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
+       packs ? packed_snapshot() : snapshot_);
+}
+
+Payload Server::parameters_and_state() {
+  const std::size_t size = parameters_.size();
+  const std::size_t vectors = optimizer_->state_vectors();
+  const MutablePayload all = pool_.take((1 + vectors) * size * sizeof(float));
+  std::ranges::copy(parameters_, floats(all).begin());
+  optimizer_->read_state(floats(all).subspan(size));
+  return all;
+}
+
+void Server::give_checkpoint(Step number) {
+  send(kCoordinator,
+       protocol::Parameters{.step = number, .version = version_, .scalars = optimizer_->scalars()},
+       parameters_and_state());
+}
+
+// ---- for a replica ----
+
+bool Server::can_be_copied() const {
+  bool is_possible = initialised_ && optimizer_;
+  workers_.for_each([&](const WorkerPushes& worker) {
+    for (const HeldPush& held : worker.held) {
+      is_possible = is_possible && worker.released && held.push == push_of(*worker.released);
+    }
+  });
+  return is_possible;
+}
+
+std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
+  std::vector<std::pair<protocol::Push, Payload>> all;
+  for (const HeldPush* held : held_in_order()) {
+    all.push_back({{.push = held->push,
+                    .samples = held->samples,
+                    .weight = held->weight,
+                    .rates = held->rates,
+                    .failed = held->failed},
+                   held->payload});
+  }
+  return all;
+}
+
+std::pair<protocol::Copy, Payload> Server::copy() {
+  protocol::Copy copy{.server = registration(),
+                      .configure = configure_,
+                      .scalars = optimizer_->scalars(),
+                      .last = {last_.begin(), last_.end()}};
+  return {std::move(copy), parameters_and_state()};
+}
+
+// From the server that this process replicates.
+void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payload) {
+  if (from != server_node(options_.index)) return;
+  optimizer_.reset();
+  initialised_ = false;
+  version_ = 0;
+  workers_ = {};
+  held_count_ = 0;
+  unreported_.clear();
+  recipients_.clear();
+  snapshot_ = packed_ = nullptr;
+  take(kCoordinator, copy.configure);
+  take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.standing},
+       payload);
+  if (!initialised_) return fail(1, "the copy of its server does not fit together");
+  options_.life = copy.server.life;
+  options_.address = copy.server.address;
+  decided_ = told_ = copy.server.decided;
+  last_ = {copy.last.begin(), copy.last.end()};
+  for (const protocol::Grant& given : copy.server.given) {
+    const protocol::Recipient& recipient = given.recipient;
+    if (recipient.node.role != Role::Worker) {
+      recipients_[recipient.node] = recipient;
+      continue;
+    }
+    WorkerPushes& worker = workers_[{recipient.node.index}];
+    worker.released = recipient;
+    worker.version = given.version;
+    worker.is_over = given.is_over;
+    if (given.is_decided) worker.last_decided = push_of(recipient);
+  }
+}
+
+const Payload& Server::packed_snapshot() {
+  if (packed_) return packed_;
+  const MutablePayload packed = pool_.take(packing_->size());
+  packing_->pack(parameters_, packed->bytes());
+  packed_ = packed;
+  return packed_;
+}
+
+// Whoever asks lacked parameters when the last Pong came. If some were sent after that Pong, they
+// are on their way.
+void Server::take(NodeId from, const protocol::Pull& pull) {
+  if (served_.contains(from)) return;
+  const protocol::Recipient* recipient = nullptr;
+  if (from.role == Role::Worker) {
+    const WorkerPushes* worker = workers_.find({from.index});
+    if (worker != nullptr && worker->released) recipient = &*worker->released;
+  } else if (const auto found = recipients_.find(from); found != recipients_.end()) {
+    recipient = &found->second;
+  }
+  if (recipient == nullptr || recipient->incarnation != pull.incarnation ||
+      recipient->step != pull.step) {
+    return;
+  }
+  serve(*recipient);
+}
+
+// ---- liveness and the end ----
+
+void Server::on(const TimerFired& fired) {
+  if (fired.id != TimerId::Tick) return;
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
+  if (now_ - std::exchange(ticked_, now_) > kFrozen) coordinator_heard_ = now_;
+  if (now_ - coordinator_heard_ > options_.give_up) {
+    return fail(4, cat("the coordinator at ", options_.coordinator, " has said nothing for ",
+                       fixed(to_seconds(now_ - coordinator_heard_), 0),
+                       " s; is it running, and is there a way to it from here?"));
+  }
+  if (initialised_) follow();
+  if (!coordinator_up_ || stopped_) return;
+  if (!is_led_) introduce();
+  report_again();
+  if (told_ < decided_) tell_decided();
+}
+
+void Server::take(NodeId from, const protocol::Ping& ping) {
+  served_.erase(from);
+  send(from, protocol::Pong{ping.number});
+}
+
+void Server::take(NodeId from, const protocol::Finish& finish) {
+  if (from != kCoordinator) return;
+  out_.emplace_back(Stop{0, finish.why});
+  stopped_ = true;
+}
+
+void Server::on(const StopRequested& stop) {
+  out_.emplace_back(Stop{stop.exit_code, stop.why});
+  stopped_ = true;
+}
+
+void Server::on(const Received& received) {
+  if (received.from == kCoordinator) coordinator_heard_ = now_;
+  std::visit(
+      [&](const auto& message) {
+        if constexpr (requires { take(received.from, message, received.payload); }) {
+          take(received.from, message, received.payload);
+        } else if constexpr (requires { take(received.from, message); }) {
+          take(received.from, message);
+        }
+      },
+      received.message);
+}
+
+}  // namespace paceline::core

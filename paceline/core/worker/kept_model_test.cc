@@ -1,0 +1,86 @@
+#include "paceline/core/worker/kept_model.h"
+
+#include "paceline/algo/compression/compressor.h"
+#include "paceline/core/testing.h"
+
+namespace paceline::core {
+namespace {
+
+using namespace testing;
+using ::testing::ElementsAre;
+
+class KeptModelTest : public ::testing::Test {
+ protected:
+  void say(NodeId node, protocol::Message message, Payload payload = nullptr) {
+    kept_.note({node, std::move(message), std::move(payload)});
+  }
+  void welcome(Incarnation life, Compression compression = Compression::Float32) {
+    say(kCoordinator, protocol::Welcome{.incarnation = life,
+                                        .shards = {{1, "b", 2, 1}, {0, "a", 0, 2}},
+                                        .seed = 7,
+                                        .compression = compression});
+  }
+  void milestone(Version version) {
+    say(kCoordinator, protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}, 4});
+  }
+  void parameters(std::uint32_t server, Version version, const std::vector<float>& values) {
+    say(server_node(server), protocol::Parameters{.incarnation = 1, .version = version},
+        payload_of(values));
+  }
+
+  KeptModel kept_{{{"w", {3}}}, 100, "as they are"};
+};
+
+TEST_F(KeptModelTest, IsTheNewestOneThatIsWhole) {
+  welcome(1);
+  EXPECT_FALSE(kept_.checkpoint());
+  milestone(5);
+  parameters(0, 5, {1, 2});
+  EXPECT_FALSE(kept_.checkpoint()) << "a part is missing";
+  parameters(1, 5, {3});
+  milestone(6);
+  parameters(1, 6, {30});
+  const auto checkpoint = kept_.checkpoint();
+  ASSERT_TRUE(checkpoint);
+  EXPECT_EQ(checkpoint->version, 5U);
+  EXPECT_EQ(checkpoint->samples, 50U);
+  EXPECT_EQ(checkpoint->seed, 7U);
+  EXPECT_EQ(checkpoint->local_steps, 4U);
+  ASSERT_EQ(checkpoint->shards.size(), 2U);
+  EXPECT_THAT(checkpoint->shards[0].parameters(), ElementsAre(1, 2));
+  EXPECT_THAT(checkpoint->shards[1].parameters(), ElementsAre(3));
+  parameters(0, 6, {10, 20});
+  EXPECT_EQ(kept_.checkpoint()->version, 6U);
+}
+
+TEST_F(KeptModelTest, OfAnotherLifeNothingComesIn) {
+  welcome(2);
+  milestone(5);
+  parameters(0, 5, {1, 2});
+  parameters(1, 5, {3});
+  EXPECT_FALSE(kept_.checkpoint());
+}
+
+TEST_F(KeptModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
+  welcome(1);
+  milestone(5);
+  parameters(0, 5, {1, 2});
+  parameters(1, 5, {3});
+  Checkpoint checkpoint = kept_.checkpoint().value();
+  Checkpoint earlier{.shards = {{3, payload_of({9, 9, 9, 4, 5, 6})}},
+                     .tensors = {{"w", {3}}},
+                     .rules = {{"sgd", 0.9}},
+                     .scalars = {8},
+                     .dataset_size = 100};
+  take_optimizers(checkpoint, earlier);
+  EXPECT_THAT(checkpoint.shards.at(0).parameters(), ElementsAre(1, 2, 3));
+  EXPECT_THAT(checkpoint.shards.at(0).vector(1), ElementsAre(4, 5, 6));
+  EXPECT_EQ(checkpoint.rules, earlier.rules);
+  earlier.tensors = {{"other", {3}}};
+  earlier.scalars = {1};
+  take_optimizers(checkpoint, earlier);
+  EXPECT_THAT(checkpoint.scalars, ElementsAre(8)) << "it is of another model";
+}
+
+}  // namespace
+}  // namespace paceline::core

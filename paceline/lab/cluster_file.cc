@@ -1,0 +1,405 @@
+// Reads a cluster file: from JSON to ClusterSpec. docs/reference/cluster-file.md is its reference.
+
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <optional>
+#include <sstream>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+#include "paceline/lab/cluster_spec.h"
+
+namespace paceline::sim {
+namespace {
+
+using Json = nlohmann::json;
+
+// Each object keeps the lines of its fields under this name. No field is called so.
+constexpr const char* kLines = "\n";
+
+// Thrown by what follows, caught by parse_cluster().
+struct Refused {
+  Error error;
+};
+[[noreturn]] void refuse(std::string where, std::string what, std::string fix) {
+  throw Refused{{Code::InvalidArgument, std::move(what), std::move(fix), std::move(where)}};
+}
+
+struct Range {
+  double low;
+  double high;
+  const char* allowed;  // as a sentence says it
+  bool is_whole = false;
+};
+constexpr double kLongest = 1e8;  // seconds, of whatever
+constexpr Range kStep{1e-9, 1e7, "seconds: 1e-9 to 1e7"};
+constexpr Range kSpread{0, 1e7, "seconds: 0 to 1e7"};
+constexpr Range kSeconds{0, kLongest, "seconds: 0 to 1e8"};
+constexpr Range kPhase{0.1, 1e7, "seconds: 0.1 to 1e7"};
+constexpr Range kFactor{1e-6, 1e6, "1e-6 to 1e6"};
+constexpr Range kBandwidth{1, 1e15, "bytes a second: 1 to 1e15, or null for no bound"};
+
+// An object of the file. Its fields are asked for by name; finish() refuses those nobody asked for.
+class Fields {
+ public:
+  Fields(const Json& object, std::string path, std::string file)
+      : object_(object), path_(std::move(path)), file_(std::move(file)) {}
+
+  // Null: it is not there, or null.
+  const Json* find(const std::string& name) {
+    if (std::ranges::find(known_, name) == known_.end()) known_.push_back(name);
+    const auto found = object_.find(name);
+    return found == object_.end() || found->is_null() ? nullptr : &*found;
+  }
+  bool has(const char* name) const { return object_.contains(name); }
+
+  std::optional<double> number(const char* name, const Range& range) {
+    const Json* value = find(name);
+    if (value == nullptr) return std::nullopt;
+    return checked(name, *value, range);
+  }
+  double number(const char* name, const Range& range, double otherwise) {
+    return number(name, range).value_or(otherwise);
+  }
+  double needed(const char* name, const Range& range) {
+    const auto value = number(name, range);
+    if (!value) missing(name, cat("give ", range.allowed));
+    return *value;
+  }
+  Duration duration(const char* name, const Range& range) {
+    return from_seconds(needed(name, range));
+  }
+  std::string text(const char* name, std::string otherwise) {
+    const Json* value = find(name);
+    if (value == nullptr) return otherwise;
+    if (!value->is_string() || *value == "") wrong(name, "is no text", "put one between quotes");
+    return *value;
+  }
+  std::vector<Duration> durations(const char* name, const Range& range) {
+    const Json* value = find(name);
+    if (value == nullptr || !value->is_array() || value->empty()) {
+      wrong(name, "is no list of numbers", cat("give at least one, each in ", range.allowed));
+    }
+    std::vector<Duration> all;
+    for (const Json& each : *value) all.push_back(from_seconds(checked(name, each, range)));
+    return all;
+  }
+  // The elements of a list. One object alone is a list of one.
+  std::vector<Fields> objects(const char* name) {
+    const Json* value = find(name);
+    std::vector<Fields> all;
+    if (value == nullptr) return all;
+    const auto add = [&](const Json& each, std::string path) {
+      if (!each.is_object()) wrong(name, "holds no object", "give {...}, or a list of them");
+      all.emplace_back(each, std::move(path), file_);
+    };
+    if (!value->is_array()) {
+      add(*value, path_of(name));
+    } else {
+      for (const Json& each : *value) add(each, cat(path_of(name), "[", all.size(), "]"));
+    }
+    return all;
+  }
+  std::optional<Fields> object(const char* name) {
+    const Json* value = find(name);
+    if (value == nullptr) return std::nullopt;
+    if (!value->is_object()) wrong(name, "is no object", "give one {...}");
+    return Fields(*value, path_of(name), file_);
+  }
+
+  [[noreturn]] void wrong(const std::string& name, const std::string& what, std::string fix) const {
+    refuse(line_of(name), cat(path_of(name), " ", what), std::move(fix));
+  }
+  [[noreturn]] void missing(const char* name, std::string fix) const {
+    std::vector<std::string> names;
+    for (const auto& [other, value] : object_.items()) names.push_back(other);
+    const std::string meant = nearest(name, names);
+    wrong(name, "is missing", meant.empty() ? fix : cat("is '", meant, "' a slip for it?"));
+  }
+  // After all fields were asked for.
+  void finish() const {
+    for (const auto& [name, value] : object_.items()) {
+      if (name == kLines || std::ranges::find(known_, name) != known_.end()) continue;
+      const std::string meant = nearest(name, known_);
+      wrong(name, "is unknown",
+            meant.empty() ? cat("there are ", join(known_)) : cat("did you mean ", meant, "?"));
+    }
+  }
+
+ private:
+  std::string path_of(const std::string& name) const {
+    return path_.empty() ? name : cat(path_, ".", name);
+  }
+  // "my.json:7", of the field, or of the object that should have it.
+  std::string line_of(const std::string& name) const {
+    const Json& lines = object_.at(kLines);
+    const auto line = lines.find(name);
+    return cat(file_, ":", (line == lines.end() ? lines.at(kLines) : *line).get<std::size_t>());
+  }
+  double checked(const char* name, const Json& value, const Range& range) const {
+    const std::string fix = cat("give ", range.allowed);
+    if (!value.is_number()) wrong(name, "is no number", fix);
+    const auto number = value.get<double>();
+    const bool is_whole = !range.is_whole || std::floor(number) == number;
+    if (number >= range.low && number <= range.high && is_whole) return number;
+    wrong(name, cat("is ", number), fix);
+  }
+
+  const Json& object_;
+  std::string path_;  // "workers[1].step"
+  std::string file_;
+  std::vector<std::string> known_;
+};
+
+LinkSpec link_of(Fields fields, LinkSpec link) {
+  link.latency = fields.number("latency", kSeconds, link.latency);
+  const auto bandwidth = fields.number("bandwidth", kBandwidth);
+  if (fields.has("bandwidth")) link.bandwidth = bandwidth;
+  const auto upload = fields.number("upload", kBandwidth);
+  if (fields.has("upload")) link.upload = upload;
+  link.uneven = fields.number("uneven", {0, 5, "0 to 5"}, link.uneven);
+  fields.finish();
+  return link;
+}
+
+Distribution distribution_of(Fields fields) {
+  const std::string kind = fields.text("distribution", "");
+  Distribution made = Constant{};
+  if (kind == "constant") {
+    made = Constant{fields.duration("value", kStep)};
+  } else if (kind == "uniform") {
+    const Uniform uniform{fields.duration("low", kStep), fields.duration("high", kStep)};
+    if (uniform.high < uniform.low) fields.wrong("high", "is below low", "give low <= high");
+    made = uniform;
+  } else if (kind == "normal") {
+    made = Normal{fields.duration("mean", kStep), fields.duration("sigma", kSpread)};
+  } else if (kind == "lognormal") {
+    made = Lognormal{fields.duration("mean", kStep),
+                     fields.needed("sigma", {0, 5, "0 to 5, of the step's logarithm"})};
+  } else if (kind == "exponential") {
+    const Exponential tail{fields.duration("mean", kStep),
+                           from_seconds(fields.number("min", kSpread, 0))};
+    if (tail.min > tail.mean) fields.wrong("min", "is above mean", "give min <= mean");
+    made = tail;
+  } else if (kind == "pareto") {
+    made = Pareto{fields.duration("scale", kStep),
+                  fields.needed("alpha", {1.01, 1000, "1.01 to 1000, for there to be a mean"})};
+  } else if (kind == "trace") {
+    made = trace_of(fields.durations("steps", kStep));
+  } else {
+    fields.wrong("distribution", kind.empty() ? "is missing" : cat("is '", kind, "'"),
+                 "take constant, uniform, normal, lognormal, exponential, pareto or trace");
+  }
+  fields.finish();
+  return made;
+}
+
+std::vector<SlowPhase> slow_of(Fields& worker) {
+  std::vector<SlowPhase> phases;
+  for (Fields& fields : worker.objects("slow")) {
+    const SlowPhase phase{.factor = fields.needed("factor", kFactor),
+                          .from = from_seconds(fields.number("from", kSeconds, 0)),
+                          .until = from_seconds(fields.number("until", kSeconds, kLongest))};
+    if (phase.until <= phase.from) fields.wrong("until", "is not above from", "give from < until");
+    fields.finish();
+    phases.push_back(phase);
+  }
+  return phases;
+}
+
+Straggler straggler_of(Fields fields) {
+  const Straggler straggler{.probability = fields.needed("probability", {0, 1, "0 to 1"}),
+                            .factor = fields.needed("factor", kFactor),
+                            .steps = static_cast<std::uint64_t>(fields.number(
+                                "steps", {1, 1e9, "a whole number, 1 to 1e9", true}, 1))};
+  fields.finish();
+  return straggler;
+}
+
+Drift drift_of(Fields fields) {
+  const Drift drift{.sigma = fields.needed("sigma", {0, 5, "0 to 5, of the speed's logarithm"}),
+                    .over = fields.duration("over", kStep)};
+  fields.finish();
+  return drift;
+}
+
+Together together_of(Fields fields) {
+  const Together together{.group = fields.text("group", "all"),
+                          .factor = fields.needed("factor", kFactor),
+                          .every = fields.duration("every", kPhase),
+                          .lasts = fields.duration("lasts", kPhase)};
+  fields.finish();
+  return together;
+}
+
+PreemptionSpec preemption_of(Fields fields) {
+  const PreemptionSpec preempted{
+      .every = fields.needed("every", kPhase),
+      .lasts = fields.needed("lasts", kPhase),
+      .dies = fields.number("dies", {0, 1, "1 if it goes without a word, or 0", true}, 0) == 1,
+      .group = fields.text("group", "")};
+  fields.finish();
+  return preempted;
+}
+
+PresenceSpec stay_of(Fields& fields) {
+  PresenceSpec stay{.joins = fields.number("joins", kSeconds, 0),
+                    .leaves = fields.number("leaves", kSeconds)};
+  if (const auto dies = fields.number("dies", kSeconds)) {
+    if (stay.leaves) fields.wrong("dies", "and leaves are both there", "leave one of them out");
+    stay.leaves = dies;
+    stay.dies = true;
+  }
+  if (stay.leaves && *stay.leaves <= stay.joins) {
+    fields.wrong(stay.dies ? "dies" : "leaves", "is not above joins", "it joins before it goes");
+  }
+  return stay;
+}
+
+std::vector<PresenceSpec> presence_of(Fields& worker) {
+  std::vector<Fields> all = worker.objects("presence");
+  if (all.empty()) return {stay_of(worker)};
+  std::vector<PresenceSpec> presence;
+  for (Fields& fields : all) {
+    const PresenceSpec next = stay_of(fields);
+    const bool is_first = presence.empty();
+    if (!is_first && !(presence.back().leaves && next.joins > *presence.back().leaves)) {
+      fields.wrong("joins", "is not above the end of the stay before it", "put them in order");
+    }
+    fields.finish();
+    presence.push_back(next);
+  }
+  return presence;
+}
+
+// Workers of a group draw the same random numbers. Only with the same means do they get the same
+// times.
+class Groups {
+ public:
+  void add(const Fields& fields, const std::string& group, double every, double lasts) {
+    const auto [first_every, first_lasts] = means_.try_emplace(group, every, lasts).first->second;
+    if (first_every == every && first_lasts == lasts) return;
+    fields.wrong(first_every == every ? "lasts" : "every", "differs within a group",
+                 cat("give every ", first_every, " and lasts ", first_lasts, ", or another group"));
+  }
+
+ private:
+  std::map<std::string, std::pair<double, double>> means_;
+};
+
+WorkerSpec worker_of(Fields& fields, const LinkSpec& network, Groups& groups) {
+  WorkerSpec worker;
+  const Json* step = fields.find("step");
+  worker.speed.step = step != nullptr && step->is_object()
+                          ? distribution_of(*fields.object("step"))
+                          : Constant{fields.duration("step", kStep)};
+  worker.speed.jitter = fields.number("jitter", {0, 0.999, "0 to 0.999"}, 0);
+  worker.speed.slow = slow_of(fields);
+  if (const auto given = fields.object("straggler")) worker.speed.straggler = straggler_of(*given);
+  if (const auto given = fields.object("drift")) worker.speed.drift = drift_of(*given);
+  for (const Fields& given : fields.objects("together")) {
+    const Together& made = worker.speed.together.emplace_back(together_of(given));
+    groups.add(given, cat("together ", made.group), to_seconds(made.every), to_seconds(made.lasts));
+  }
+  if (const auto given = fields.object("network")) worker.link = link_of(*given, network);
+  if (const auto given = fields.object("preempted")) {
+    const PreemptionSpec& made = worker.preempted.emplace(preemption_of(*given));
+    if (!made.group.empty())
+      groups.add(*given, cat("preempted ", made.group), made.every, made.lasts);
+  }
+  worker.presence = presence_of(fields);
+  const PresenceSpec& first = worker.presence.front();
+  if (worker.preempted && (first.joins > 0 || first.leaves)) {
+    fields.wrong("preempted", "says when it comes and goes, and so does another field",
+                 "leave one of them out");
+  }
+  return worker;
+}
+
+std::vector<WorkerSpec> workers_of(Fields& cluster, const LinkSpec& network) {
+  std::vector<WorkerSpec> workers;
+  Groups groups;
+  for (Fields& fields : cluster.objects("workers")) {
+    const WorkerSpec made = worker_of(fields, network, groups);
+    const double count =
+        fields.number("count", {1, kMaxWorkers, "a whole number, 1 to 1e6", true}, 1);
+    fields.finish();
+    if (count + static_cast<double>(workers.size()) > kMaxWorkers) {
+      fields.wrong("count", "makes more workers than there may be", "at most 1e6");
+    }
+    workers.insert(workers.end(), static_cast<std::size_t>(count), made);
+  }
+  if (workers.empty()) cluster.missing("workers", "give at least one, [{\"step\": 1.0}]");
+  const auto joins = [](const WorkerSpec& each) { return each.presence.front().joins; };
+  const double first = joins(std::ranges::min(workers, {}, joins));
+  if (from_seconds(first) < kPatience) return workers;
+  cluster.wrong("workers",
+                cat("has nobody before ", first, " s, a run waits ", to_seconds(kPatience)),
+                "let the first one join at 0");
+}
+
+ClusterSpec cluster_of(Fields fields, const std::string& file) {
+  ClusterSpec spec;
+  spec.name = fields.text("name", std::string(stem_of(file)));
+  spec.doc = fields.text("doc", "");
+  spec.servers = static_cast<std::uint32_t>(
+      fields.number("servers", {1, 1000, "a whole number, 1 to 1000", true}, spec.servers));
+  spec.service_time = fields.number("service_time", kSeconds, 0);
+  spec.parameters = static_cast<std::uint64_t>(
+      fields.number("parameters", {1, 1e12, "a whole number, 1 to 1e12", true},
+                    static_cast<double>(spec.parameters)));
+  if (const auto network = fields.object("network")) spec.network = link_of(*network, {});
+  const std::string at = fields.text("server_host", "own");
+  if (at != "own" && at != "first")
+    fields.wrong("server_host", cat("is '", at, "'"), "take own or first");
+  spec.servers_at_first = at == "first";
+  spec.workers = workers_of(fields, spec.network);
+  if (spec.servers_at_first && spec.workers.front().link) {
+    fields.wrong("server_host", "is 'first', and the first worker has a network of its own",
+                 "give the servers' machine that of the cluster");
+  }
+  fields.finish();
+  return spec;
+}
+
+}  // namespace
+
+Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& where) {
+  std::istringstream text{std::string(json)};
+  std::size_t counted = 0;
+  std::size_t line = 1;
+  const auto here = [&] {
+    const auto read = std::min(json.size(), static_cast<std::size_t>(text.rdbuf()->pubseekoff(
+                                                0, std::ios::cur, std::ios::in)));
+    line += static_cast<std::size_t>(std::count(json.data() + counted, json.data() + read, '\n'));
+    counted = read;
+    return line;
+  };
+  std::vector<Json> lines;  // of the objects that are open
+  const auto note_lines = [&](int, Json::parse_event_t event, Json& parsed) {
+    if (event == Json::parse_event_t::object_start) lines.push_back({{kLines, here()}});
+    if (event == Json::parse_event_t::key) lines.back()[parsed.get<std::string>()] = here();
+    if (event != Json::parse_event_t::object_end) return true;
+    parsed[kLines] = std::move(lines.back());
+    lines.pop_back();
+    return true;
+  };
+  try {
+    const Json root = Json::parse(text, note_lines);
+    if (!root.is_object()) {
+      refuse(cat(where, ":1"), "this is no cluster", "give {\"workers\": [{\"step\": 1.0}, ...]}");
+    }
+    return cluster_of(Fields(root, "", where), where);
+  } catch (const Json::exception& error) {
+    const std::string_view what = error.what();  // "[json.exception.parse_error.101] parse ..."
+    return fail(Code::InvalidArgument, cat("this is no JSON: ", what.substr(what.find(' ') + 1)),
+                "JSON knows finite numbers, \"texts\", true, false, null, [lists] and {objects}",
+                cat(where, ":", here()));
+  } catch (const Refused& refused) {
+    return fail(refused.error);
+  }
+}
+
+}  // namespace paceline::sim

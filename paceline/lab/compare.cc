@@ -1,0 +1,474 @@
+#include "paceline/lab/compare.h"
+
+#include <algorithm>
+#include <map>
+#include <utility>
+
+#include "paceline/algo/coding/registry.h"
+#include "paceline/algo/sync/limits.h"
+#include "paceline/algo/sync/registry.h"
+#include "paceline/base/hash.h"
+#include "paceline/base/text.h"
+#include "paceline/core/push/coded/library.h"
+#include "paceline/sim/simulate.h"
+
+namespace paceline::sim {
+namespace {
+
+// Without training the roles run with one float a server, or one a component of the code; each
+// batch is one sample.
+constexpr std::uint64_t kDataset = 4096;
+constexpr std::uint64_t kUnbounded = std::uint64_t{1} << 62U;
+constexpr std::size_t kLongestList = 200;  // characters that name who is out
+// Virtual seconds that a run may take: even one that only waits is simulated beat by beat.
+constexpr Duration kLimit = std::chrono::seconds(10'000'000);
+
+struct Spelling {
+  std::string policy;
+  std::optional<std::uint64_t> local_steps;  // 0: auto; null: as the configuration has it
+};
+
+// "elastic_bsp:15,local_steps=16", "bsp:local_steps=16" or "bsp,local_steps=16"
+Result<Spelling> read_spelling(std::string_view text) {
+  constexpr std::string_view kOption = "local_steps=";
+  Spelling spelling;
+  const std::size_t name = text.find_first_of(":,");
+  spelling.policy = text.substr(0, name);
+  if (name == std::string_view::npos) return spelling;
+  std::vector<std::string> options;
+  for (const std::string_view option : split(text.substr(name + 1), ',')) {
+    if (!option.starts_with(kOption)) {
+      options.emplace_back(option);
+      continue;
+    }
+    const std::string_view value = option.substr(kOption.size());
+    const auto steps = parse_uint(value);
+    if (value != "auto" && (!steps || *steps == 0 || *steps > sync::kMaxCount)) {
+      return fail(Code::InvalidArgument, cat("'", text, "': ", option, " is not possible"),
+                  cat("give auto, or a whole number from 1 to ", sync::kMaxCount));
+    }
+    spelling.local_steps = steps.value_or(0);
+  }
+  if (!options.empty()) spelling.policy += cat(":", join(options, ","));
+  return spelling;
+}
+
+// Writes down what the workers of a run did.
+class Recorder final : public Observer {
+ public:
+  // Null: not wanted.
+  Recorder(std::uint32_t workers, Timeline* timeline, std::vector<PushRecord>* pushes)
+      : timeline_(timeline), pushes_(pushes), since_(workers) {}
+
+  void came_back(WorkerId worker, Time at) override { since_[worker.value] = at; }
+  void released(const PushId& push, Time at) override {
+    close(push.worker, Segment::Kind::Wait, at);
+    if (pushes_ == nullptr) return;
+    open_[push] = {.worker = push.worker.value,
+                   .step = push.step,
+                   .start = to_seconds(at),
+                   .version = version_};
+  }
+  void computing(WorkerId worker, Time at) override { close(worker, Segment::Kind::Pull, at); }
+  void computed(WorkerId worker, Time at) override { close(worker, Segment::Kind::Compute, at); }
+  void pushed(const PushId& push, Time at) override {
+    close(push.worker, Segment::Kind::Push, at);
+    const auto open = open_.find(push);
+    if (open == open_.end()) return;
+    open->second.end = to_seconds(at);
+    open->second.staleness = version_ - open->second.version;
+  }
+  void updated(std::span<const PushId> pushes, Time at) override {
+    if (timeline_ != nullptr && pushes.size() > 1 && !is_full()) {
+      timeline_->barriers.push_back(to_seconds(at));
+    }
+    for (const PushId& push : pushes) {
+      const auto open = open_.find(push);
+      if (open == open_.end()) continue;
+      open->second.applied = to_seconds(at);
+      open->second.staleness = version_ - open->second.version;
+      pushes_->push_back(open->second);
+      open_.erase(open);
+    }
+    ++version_;
+  }
+
+  // What was never applied comes last: it was dropped, or the run ended first.
+  void finish() {
+    if (pushes_ == nullptr) return;
+    const auto applied = static_cast<std::ptrdiff_t>(pushes_->size());
+    for (const auto& [push, record] : open_) {
+      if (record.end > 0) pushes_->push_back(record);
+    }
+    std::sort(pushes_->begin() + applied, pushes_->end(),
+              [](const PushRecord& a, const PushRecord& b) { return a.end < b.end; });
+  }
+
+ private:
+  bool is_full() const {
+    const std::size_t shown = std::min<std::size_t>(since_.size(), kTimelineWorkers);
+    return timeline_->segments.size() >= kTimelineSegments * shown;
+  }
+
+  void close(WorkerId worker, Segment::Kind kind, Time at) {
+    if (timeline_ == nullptr) return;
+    const std::optional<Time> since = std::exchange(since_[worker.value], at);
+    if (!since || *since == at || is_full() || worker.value >= kTimelineWorkers) return;
+    timeline_->segments.push_back({worker.value, kind, to_seconds(*since), to_seconds(at)});
+  }
+
+  Timeline* timeline_;
+  std::vector<PushRecord>* pushes_;
+  std::vector<std::optional<Time>> since_;  // [workers]; null: not released yet
+  std::map<PushId, PushRecord> open_;       // not applied yet
+  Version version_ = 0;
+};
+
+// The sum of the workers' speeds while there was work for all, so the wait for the last slow step
+// does not count. A worker's time ends with its last push: the samples of a push under way are not
+// counted either. A silence that is longer than a usual push counts.
+// cut: the run was stopped after so many seconds.
+double samples_per_second(const core::RunStats& stats, std::optional<double> cut) {
+  const bool ran_out = stats.supplied_until < stats.last_applied;
+  const double end = cut && !ran_out ? *cut : to_seconds(stats.supplied_until - stats.started);
+  double sum = 0;
+  for (const core::WorkerStats& worker : stats.workers) {
+    const auto& [pushes, samples, until] = worker.supplied;
+    const double span = to_seconds(until - stats.started);
+    if (pushes == 0 || span <= 0) continue;
+    sum += static_cast<double>(samples) / std::max(span, end - span / static_cast<double>(pushes));
+  }
+  return sum;
+}
+
+// One run of the experiment.
+class Job {
+ public:
+  Job(const Experiment& experiment, const Machine& machine, std::size_t candidate,
+      std::uint64_t seed)
+      : experiment_(experiment), machine_(machine), candidate_(candidate), seed_(seed) {}
+
+  // Null: not wanted.
+  Result<Outcome> run(Timeline* timeline, std::vector<PushRecord>* pushes) {
+    Sources sources;
+    if (experiment_.training) {
+      auto made = experiment_.training->make(seed_);
+      if (!made) return fail(made.error());
+      sources = std::move(*made);
+      const Candidate& candidate = experiment_.candidates[candidate_];
+      if (!candidate.make && is_code(candidate.policy)) {
+        const auto workers = static_cast<std::uint32_t>(experiment_.cluster.workers.size());
+        const auto plan = core::coded::library().plan({candidate.policy, workers, seed_});
+        if (!plan) return fail(plan.error());
+        if (auto ok = (*plan)->check(sources.gradients->tensors()); !ok) return fail(ok.error());
+      }
+    }
+    const Scenario scenario = scenario_with(sources);
+    std::optional<Recorder> observer;
+    if (timeline != nullptr || pushes != nullptr) {
+      observer.emplace(scenario.run.workers, timeline, pushes);
+    }
+    Sha256 hash;
+    const SimOptions options = options_with(sources, observer ? &*observer : nullptr, hash);
+
+    const double began = machine_.processor_seconds();
+    const SimResult result = sim::run(scenario, options);
+    const double took = machine_.processor_seconds() - began;
+    if (auto failed = failure_of(result); !failed) return fail(failed.error());
+    if (observer) observer->finish();
+    Outcome outcome = outcome_of(result);
+    outcome.compute_seconds = took;
+    if (is_first()) outcome.decisions_sha256 = hash.hex();
+    return outcome;
+  }
+
+  double told() const { return told_; }
+
+ private:
+  bool is_first() const { return seed_ == experiment_.first_seed; }
+
+  Scenario scenario_with(const Sources& sources) {
+    Scenario scenario;
+    scenario.seed = seed_;
+    const Candidate& candidate = experiment_.candidates[candidate_];
+    const bool coded = !candidate.make && is_code(candidate.policy);
+    scenario.policy = coded ? "bsp" : candidate.policy;
+    if (experiment_.seconds) scenario.stop_at = from_seconds(*experiment_.seconds);
+    known_until_ = put(experiment_.cluster, scenario);
+    core::CoordinatorOptions& run = scenario.run;
+    std::uint32_t components = 1;
+    if (experiment_.training) {
+      const std::uint32_t workers = run.workers;
+      const std::uint32_t servers = run.servers;
+      run = experiment_.training->run;
+      run.workers = workers;
+      run.servers = servers;
+      run.evaluator = sources.evaluation != nullptr;
+      scenario.parameter_count = sources.gradients->parameter_count();
+      scenario.dataset_size = experiment_.training->dataset_size;
+      scenario.payload_scale = experiment_.training->is_example
+                                   ? static_cast<double>(experiment_.cluster.parameters) /
+                                         static_cast<double>(scenario.parameter_count)
+                                   : 1;
+    } else {
+      run.samples = kUnbounded;
+      run.batch_size = 1;
+      run.start_deadline = kPatience;
+      scenario.dataset_size = kDataset;
+    }
+    run.seed = seed_;
+    if (!candidate.make && !coded) {
+      const Spelling spelling = *read_spelling(candidate.policy);
+      scenario.policy = spelling.policy;
+      run.local_steps = spelling.local_steps.value_or(run.local_steps);
+      run.background = run.background || !experiment_.training;
+      if (experiment_.training && has_half_rate(candidate.policy, *experiment_.training)) {
+        run.lr /= 2;
+      }
+    }
+    run.code.clear();  // a configuration's, as its policy, is not what is compared
+    if (coded) {
+      run.local_steps = 1;
+      run.compression = Compression::Float32;
+      run.code = candidate.policy;
+      const auto code = coding::make_run_code(run.code, run.workers, run.seed);
+      if (code) components = code->linear->shape().components;
+    }
+    if (!experiment_.training) {
+      scenario.parameter_count = std::uint64_t{run.servers} * components;
+      scenario.payload_scale = static_cast<double>(experiment_.cluster.parameters) /
+                               static_cast<double>(scenario.parameter_count);
+    }
+    if (experiment_.steps) run.samples = *experiment_.steps * run.workers * run.batch_size;
+    scenario.evaluation = Duration{1};
+    scenario.limit = kLimit + scenario.stop_at.value_or(Time{});
+    return scenario;
+  }
+
+  SimOptions options_with(const Sources& sources, Observer* observer, Sha256& hash) {
+    SimOptions options{.source = sources.gradients.get(),
+                       .evaluation = sources.evaluation.get(),
+                       .check = false,
+                       .policy = experiment_.candidates[candidate_].make,
+                       .observer = observer};
+    if (experiment_.progress) {
+      options.progress = [this](double share) {
+        experiment_.progress(share - std::exchange(told_, share));
+      };
+    }
+    if (is_first()) {
+      options.decisions = [this, &hash](std::string_view line) {
+        hash.update(line);
+        hash.update("\n");
+        if (experiment_.decisions) experiment_.decisions(candidate_, line);
+      };
+    }
+    return options;
+  }
+
+  Status failure_of(const SimResult& result) const {
+    const std::string where = cat(experiment_.cluster.name, ", ",
+                                  experiment_.candidates[candidate_].policy, ", seed ", seed_);
+    if (!result.error.empty()) {
+      return fail(Code::Unavailable, result.error, "a live run would end like this too", where);
+    }
+    if (!result.endless.empty()) {
+      return fail(Code::DeadlineExceeded, result.endless,
+                  "--seconds T ends the run there, and shows what was done", where);
+    }
+    if (!result.failure.empty()) return fail(Code::Corruption, result.failure, {}, where);
+    if (result.ended > known_until_) {
+      return fail(Code::InvalidArgument,
+                  cat("the run is longer than the ", fixed(to_seconds(known_until_), 0),
+                      " s for which preemptions were drawn"),
+                  experiment_.seconds ? "give fewer --seconds" : "give its length with --seconds",
+                  where);
+    }
+    if (result.exit_code <= 0) return {};
+    std::string who;
+    for (const core::Failure& failure : result.stats.failures) {
+      if (who.size() > kLongestList) {
+        who += ", ...";
+        break;
+      }
+      who += cat(who.empty() ? "; out: " : ", ", to_string(failure.node), " at ",
+                 fixed(to_seconds(failure.at), 1), " s");
+      if (failure.node.role == Role::Worker) who += cat(" (step ", failure.at_step, ")");
+    }
+    const bool worker_missing =
+        result.stats.failures.empty() || result.stats.failures.back().node.role == Role::Worker;
+    const bool never_began = result.stats.applied == 0 && result.stats.failures.empty();
+    return fail(
+        Code::Unavailable,
+        cat("the run ends after ", fixed(to_seconds(result.ended), 1),
+            " s of virtual time: ", result.why, who),
+        worker_missing && !never_began
+            ? "a worker must be there at every time: see leaves, dies, presence and preempted of "
+              "the cluster"
+            : "the transfers take too long: see latency, bandwidth, parameters and service_time of "
+              "the cluster",
+        where);
+  }
+
+  Outcome outcome_of(const SimResult& result) const {
+    const core::RunStats& stats = result.stats;
+    Outcome outcome{.seed = seed_,
+                    .seconds = to_seconds(stats.last_applied - stats.started),
+                    .pushes = stats.applied,
+                    .staleness = stats.staleness,
+                    .clock_gap_max = stats.clock_gap_max,
+                    .barriers = stats.barriers,
+                    .pushed_bytes = stats.pushed_bytes,
+                    .pulled_bytes = stats.pulled_bytes,
+                    .server_queue_seconds = result.server_queue_seconds,
+                    .failures = stats.failures.size(),
+                    .events = result.events,
+                    .local_steps = stats.local_steps,
+                    .local_steps_reason = stats.local_steps_reason,
+                    .param_sha256 = stats.param_sha256,
+                    .evaluations = stats.evaluations};
+    const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;
+    outcome.seconds = cut.value_or(outcome.seconds);
+    outcome.samples_per_second = samples_per_second(stats, cut);
+    for (const core::WorkerStats& worker : stats.workers) {
+      outcome.steps.push_back(worker.steps);
+      outcome.wait_share.push_back(outcome.seconds > 0 ? to_seconds(worker.waited) / outcome.seconds
+                                                       : 0);
+      outcome.wait_share_mean +=
+          outcome.wait_share.back() / static_cast<double>(stats.workers.size());
+    }
+    for (const double busy : result.server_busy_share) {
+      outcome.server_busy_share = std::max(outcome.server_busy_share, busy);
+    }
+    if (stats.target_reached) outcome.seconds_to_target = to_seconds(*stats.target_reached);
+    if (!stats.evaluations.empty()) outcome.test_accuracy = stats.evaluations.back().accuracy;
+    return outcome;
+  }
+
+  const Experiment& experiment_;
+  const Machine& machine_;
+  std::size_t candidate_;
+  std::uint64_t seed_;
+  Time known_until_{};  // who comes and goes
+  double told_ = 0;     // how much of it is done
+};
+
+}  // namespace
+
+bool is_code(std::string_view spelling) {
+  if (coding::is_low_rank(spelling)) return true;
+  const std::string_view name = trim(spelling.substr(0, spelling.find(':')));
+  return std::ranges::find(coding::codes(), name, &coding::CodeEntry::name) !=
+         coding::codes().end();
+}
+
+bool has_half_rate(std::string_view spelling, const Training& training) {
+  const auto read = read_spelling(spelling);
+  return training.is_rate_ours && read && read->local_steps > 1U;
+}
+
+Result<std::vector<std::string>> split_candidates(std::string_view list) {
+  std::vector<std::string> codes;
+  for (const coding::CodeEntry& entry : coding::codes()) {
+    codes.push_back(entry.name);
+    const std::string around = cat(coding::low_rank_code().name, "(", entry.name);
+    codes.insert(codes.end(), {around, around + ")"});  // with and without options
+  }
+  return sync::split_policies(list, codes);
+}
+
+Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t workers) {
+  if (candidate.make) return candidate.policy;
+  if (is_code(candidate.policy)) {
+    const auto code = coding::make_run_code(candidate.policy, workers, 1);
+    if (!code) return fail(code.error());
+    return code->spec();
+  }
+  const auto spelling = read_spelling(candidate.policy);
+  if (!spelling) return fail(spelling.error());
+  const auto policy = sync::make_policy(spelling->policy);
+  if (!policy) return fail(policy.error());
+  const std::string spec = (*policy)->spec();
+  if (const Status fits = sync::check_workers(spec, workers); !fits) return fail(fits.error());
+  if (!spelling->local_steps) return spec;
+  const char* const separator = spec.find(':') == std::string::npos ? ":" : ",";
+  return cat(spec, separator,
+             "local_steps=", *spelling->local_steps == 0 ? "auto" : cat(*spelling->local_steps));
+}
+
+Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& candidates,
+                                              std::uint32_t workers) {
+  std::vector<std::string> spellings;
+  for (const Candidate& candidate : candidates) {
+    auto spelling = spelling_of(candidate, workers);
+    if (!spelling) return fail(spelling.error());
+    if (std::ranges::find(spellings, *spelling) != spellings.end()) {
+      return fail(Code::InvalidArgument, cat(*spelling, " is there twice"),
+                  candidate.make ? "give your policy another spec" : "leave one of them out");
+    }
+    spellings.push_back(std::move(*spelling));
+  }
+  return spellings;
+}
+
+Result<Comparison> compare(const Experiment& experiment, const Machine& machine) {
+  Comparison comparison{.cluster = experiment.cluster.name,
+                        .workers = static_cast<std::uint32_t>(experiment.cluster.workers.size()),
+                        .servers = experiment.cluster.servers,
+                        .first_seed = experiment.first_seed,
+                        .seeds = experiment.seeds,
+                        .trained = experiment.training.has_value(),
+                        .policies = std::vector<PolicyOutcome>(experiment.candidates.size())};
+  if (experiment.training) comparison.target_accuracy = experiment.training->run.target_accuracy;
+  auto spellings = spellings_of(experiment.candidates, comparison.workers);
+  if (!spellings) return fail(spellings.error());
+  for (std::size_t c = 0; c < spellings->size(); ++c) {
+    std::string& spelling = (*spellings)[c];
+    if (coding::is_low_rank(spelling) && !experiment.training) {
+      return fail(Code::InvalidArgument,
+                  cat("'", spelling, "' has no layers to sketch where nothing is trained"),
+                  "give a configuration with --train, or compare the code in its parentheses");
+    }
+    comparison.policies[c].policy = std::move(spelling);
+    comparison.policies[c].outcomes.resize(experiment.seeds);
+  }
+
+  const std::size_t runs = experiment.candidates.size() * experiment.seeds;
+  std::vector<std::optional<Error>> errors(runs);
+  const auto run = [&](std::size_t i) {
+    const std::size_t c = i / experiment.seeds;
+    const std::size_t s = i % experiment.seeds;
+    PolicyOutcome& policy = comparison.policies[c];
+    Timeline* const timeline = experiment.timeline && s == 0 ? &policy.timeline : nullptr;
+    auto* const pushes = experiment.pushes && s == 0 ? &policy.pushes : nullptr;
+    Job job(experiment, machine, c, experiment.first_seed + s);
+    auto outcome = job.run(timeline, pushes);
+    if (outcome) {
+      policy.outcomes[s] = std::move(*outcome);
+    } else {
+      errors[i] = outcome.error();
+    }
+    if (experiment.progress) experiment.progress(1 - job.told());
+  };
+  std::vector<std::size_t> built_in;
+  std::vector<std::size_t> own;  // may be in a language that has one thread
+  for (std::size_t i = 0; i < runs; ++i) {
+    (experiment.candidates[i / experiment.seeds].make ? own : built_in).push_back(i);
+  }
+  machine.run_all(built_in.size(), [&](std::size_t i) { run(built_in[i]); });
+  std::ranges::for_each(own, run);
+  std::vector<PolicyOutcome> all = std::exchange(comparison.policies, {});
+  for (std::size_t c = 0; c < all.size(); ++c) {
+    const auto first = errors.begin() + static_cast<std::ptrdiff_t>(c * experiment.seeds);
+    const auto last = first + static_cast<std::ptrdiff_t>(experiment.seeds);
+    const auto error = std::find_if(first, last, [](const auto& each) { return each.has_value(); });
+    if (error == last) {
+      comparison.policies.push_back(std::move(all[c]));
+    } else {
+      comparison.failed.push_back({c, std::move(all[c].policy), std::move(**error)});
+    }
+  }
+  return comparison;
+}
+
+}  // namespace paceline::sim

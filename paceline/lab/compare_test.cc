@@ -1,0 +1,481 @@
+#include "paceline/lab/compare.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "paceline/algo/sync/registry.h"
+#include "paceline/base/hash.h"
+#include "paceline/base/text.h"
+#include "paceline/lab/advise.h"
+#include "paceline/lab/compare_json.h"
+#include "paceline/sim/quadratic.h"
+
+namespace paceline::sim {
+namespace {
+
+using ::testing::AnyOf;
+using ::testing::Contains;
+using ::testing::Each;
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+using ::testing::Not;
+
+Machine one_by_one() {
+  return {.run_all =
+              [](std::size_t count, const auto& work) {
+                for (std::size_t i = 0; i < count; ++i) work(i);
+              },
+          .processor_seconds = [] { return 0.0; }};
+}
+
+Machine backwards() {
+  Machine machine = one_by_one();
+  machine.run_all = [](std::size_t count, const auto& work) {
+    while (count > 0) work(--count);
+  };
+  return machine;
+}
+
+const ClusterSpec& profile(std::string_view name) {
+  const auto found = std::ranges::find(profiles(), name, &ClusterSpec::name);
+  EXPECT_NE(found, profiles().end()) << name;
+  return *found;
+}
+
+Experiment plain(std::initializer_list<const char*> policies) {
+  Experiment experiment{.cluster = profile("uneven4"), .steps = 60};
+  for (const char* policy : policies) experiment.candidates.push_back({.policy = policy});
+  return experiment;
+}
+
+Comparison compared(const Experiment& experiment) {
+  auto comparison = compare(experiment, one_by_one());
+  EXPECT_TRUE(comparison.has_value()) << to_string(comparison.error());
+  return std::move(*comparison);
+}
+
+// ---- four unequal workers, as an earlier study has them: 5,996 / 6,005 / 9,531 / 9,384 in 3,000
+// s, idle 1.5 % ----
+
+TEST(Compare, UnevenWorkersMakeThePushesOfTheDossier) {
+  Experiment experiment = plain({"bsp", "ssp:3", "asp", "elastic_bsp:15"});
+  experiment.steps.reset();
+  experiment.seconds = 3000;
+  const Comparison comparison = compared(experiment);
+  const double expected[] = {5996, 6005, 9531, 9384};
+  for (std::size_t i = 0; i < 4; ++i) {
+    const Outcome& outcome = comparison.policies[i].outcomes[0];
+    EXPECT_NEAR(static_cast<double>(outcome.pushes), expected[i], 0.02 * expected[i]);
+    EXPECT_DOUBLE_EQ(outcome.seconds, 3000);
+  }
+  EXPECT_LT(comparison.policies[3].outcomes[0].wait_share_mean, 0.02);
+  EXPECT_NEAR(comparison.policies[0].outcomes[0].wait_share_mean, 0.325, 0.01);
+  EXPECT_EQ(comparison.policies[2].outcomes[0].wait_share_mean, 0);
+}
+
+// A worker of d partitions computes d times as long and pushes 1 / m of a gradient; the slowest of
+// four is not waited for.
+TEST(Compare, CodesCostWhatTheyCompute) {
+  Experiment experiment = plain({"bsp", "uncoded:d=2", "frc:s=1", "grouped:s=1,d=4"});
+  experiment.seconds = 2000;
+  experiment.steps.reset();
+  const Comparison comparison = compared(experiment);
+  const auto& of = [&](std::size_t i) -> const Outcome& {
+    return comparison.policies[i].outcomes[0];
+  };
+  EXPECT_EQ(comparison.policies[3].policy, "grouped:s=1,d=4");
+  const auto barriers = [&](std::size_t i) { return static_cast<double>(of(i).barriers); };
+  EXPECT_NEAR(barriers(0) / barriers(1), 2, 0.05);            // all of d = 2 wait for the slowest
+  EXPECT_NEAR(barriers(0) / barriers(2), 2 * 1.3 / 2, 0.12);  // the slower group's faster one
+  EXPECT_NEAR(barriers(0) / barriers(3), 4 * 1.3 / 2, 0.2);
+  const auto bytes = [&](std::size_t i) {
+    return static_cast<double>(of(i).pushed_bytes) / static_cast<double>(of(i).pushes);
+  };
+  EXPECT_NEAR(bytes(2) / bytes(0), 1, 0.6);  // the late have pushed some that nobody wanted
+  EXPECT_NEAR(bytes(3) / bytes(0), 1 / 3.0, 0.2);
+}
+
+TEST(Compare, CodesAreCandidatesOfTheirOwn) {
+  EXPECT_THAT(*split_candidates("bsp,grouped:s=1,d=3,ssp:3,ye_abbe:s=1,frc:s=1"),
+              ElementsAre("bsp", "grouped:s=1,d=3", "ssp:3", "ye_abbe:s=1", "frc:s=1"));
+  EXPECT_THAT(*split_candidates("lowrank(grouped:s=1,d=3),rank=auto,bsp,lowrank(uncoded),rank=2"),
+              ElementsAre("lowrank(grouped:s=1,d=3),rank=auto", "bsp", "lowrank(uncoded),rank=2"));
+  EXPECT_EQ(*spelling_of({.policy = "grouped:s=1"}, 5), "grouped:s=1,d=2");
+  EXPECT_THAT(*spelling_of({.policy = "lowrank(grouped:s=1)"}, 5),
+              HasSubstr("lowrank(grouped:s=1,d=2),rank=auto"));
+  EXPECT_THAT(compare(plain({"lowrank(grouped:s=1)"}), one_by_one()).error().what,
+              HasSubstr("no layers to sketch where nothing is trained"));
+  EXPECT_THAT(spelling_of({.policy = "frc:s=1"}, 5).error().fix, HasSubstr("4 or 6 workers"));
+  EXPECT_FALSE(compare(plain({"crc:s=4"}), one_by_one()));
+}
+
+TEST(Compare, StepsAreAWorkersAndMakeThatManyPushesInAll) {
+  const Comparison comparison = compared(plain({"bsp", "asp"}));
+  for (const PolicyOutcome& policy : comparison.policies) {
+    EXPECT_EQ(policy.outcomes[0].pushes, 240U);
+  }
+  EXPECT_THAT(comparison.policies[0].outcomes[0].steps, ElementsAre(60, 60, 60, 60));
+  EXPECT_GT(comparison.policies[1].outcomes[0].steps[0], 70U);
+  EXPECT_EQ(comparison.policies[0].outcomes[0].clock_gap_max, 1U);
+  EXPECT_GT(comparison.policies[1].outcomes[0].clock_gap_max, 20U);
+}
+
+TEST(Compare, ASeedIsThatOfTheSpeedsAndOfTheBatches) {
+  Experiment experiment = plain({"asp"});
+  experiment.seeds = 2;
+  const PolicyOutcome speeds = compared(experiment).policies[0];
+  EXPECT_NE(speeds.outcomes[0].seconds, speeds.outcomes[1].seconds);
+}
+
+TEST(Compare, ABarrierIsAnUpdateOfMoreThanOne) {
+  Experiment experiment = plain({"asp"});
+  experiment.timeline = true;
+  EXPECT_TRUE(compared(experiment).policies[0].timeline.barriers.empty());
+}
+
+TEST(Compare, DependsOnTheExperimentAlone) {
+  Experiment experiment = plain({"ssp:3", "elastic_bsp"});
+  experiment.seeds = 3;
+  const auto text = [&](const Machine& machine) {
+    return to_json(*compare(experiment, machine)).dump();
+  };
+  const std::string once = text(one_by_one());
+  EXPECT_EQ(once, text(backwards()));
+  experiment.first_seed = 2;
+  EXPECT_NE(once, text(one_by_one()));
+}
+
+TEST(Compare, TheHashIsOfTheLinesOfTheFirstSeed) {
+  Experiment experiment = plain({"asp", "bsp"});
+  experiment.seeds = 2;
+  std::vector<std::string> files(2);
+  experiment.decisions = [&](std::size_t candidate, std::string_view line) {
+    files[candidate] += cat(line, "\n");
+  };
+  const Comparison comparison = compared(experiment);
+  for (std::size_t c = 0; c < 2; ++c) {
+    EXPECT_EQ(comparison.policies[c].outcomes[0].decisions_sha256, sha256_hex(files[c]));
+    EXPECT_EQ(comparison.policies[c].outcomes[1].decisions_sha256, "");
+  }
+}
+
+TEST(Compare, ForgetsNothingOfAWorkersTime) {
+  Experiment experiment = plain({"bsp"});
+  experiment.cluster.network.latency = 0.01;
+  experiment.timeline = true;
+  const Comparison comparison = compared(experiment);
+  const Timeline& timeline = comparison.policies[0].timeline;
+  std::map<std::uint32_t, double> ended;
+  std::map<std::uint32_t, Segment::Kind> last;
+  for (const Segment& segment : timeline.segments) {
+    EXPECT_LT(segment.begin, segment.end);
+    if (ended.contains(segment.worker)) {
+      EXPECT_DOUBLE_EQ(segment.begin, ended[segment.worker]);
+      EXPECT_NE(segment.kind, last[segment.worker]);
+    }
+    ended[segment.worker] = segment.end;
+    last[segment.worker] = segment.kind;
+  }
+  EXPECT_EQ(ended.size(), 4U);
+
+  EXPECT_GT(timeline.barriers.size(), 20U) << "those of the part that is kept";
+}
+
+TEST(Compare, WhoWasGoneDidNotWait) {
+  Experiment experiment = plain({"asp"});
+  experiment.cluster.workers[0].presence = {{.joins = 0, .leaves = 3.5, .dies = true},
+                                            {.joins = 40}};
+  experiment.seconds = 60;
+  experiment.steps.reset();
+  experiment.timeline = true;
+  const Timeline timeline = compared(experiment).policies[0].timeline;
+  for (const Segment& segment : timeline.segments) {
+    if (segment.worker != 0) continue;
+    EXPECT_TRUE(segment.end <= 3.5 || segment.begin >= 40)
+        << segment.begin << " to " << segment.end;
+  }
+}
+
+TEST(Compare, ALinkCostsTimeAndBytesAreThoseOfTheModel) {
+  Experiment experiment = plain({"asp"});
+  experiment.cluster.parameters = 1000;
+  const Outcome free = compared(experiment).policies[0].outcomes[0];
+  EXPECT_EQ(free.pushed_bytes, 240U * 4000);
+  experiment.cluster.network = {.latency = 0.1, .bandwidth = 4000};
+  const Outcome dear = compared(experiment).policies[0].outcomes[0];
+  // A step more: release and pull, push and report: four ways, and two half models each way.
+  EXPECT_GT(dear.seconds, 1.8 * free.seconds);
+}
+
+TEST(Compare, OnesOwnPolicyTakesPart) {
+  Experiment experiment = plain({"bsp"});
+  experiment.candidates.push_back({"mine", [] { return std::move(*sync::make_policy("bsp")); }});
+  const Comparison comparison = compared(experiment);
+  EXPECT_EQ(comparison.policies[1].policy, "mine");
+  EXPECT_EQ(comparison.policies[1].outcomes[0].decisions_sha256,
+            comparison.policies[0].outcomes[0].decisions_sha256);
+}
+
+TEST(Compare, NamesThePolicyThatIsNone) {
+  const auto none = compare(plain({"bsp", "bps"}), one_by_one());
+  ASSERT_FALSE(none.has_value());
+  EXPECT_THAT(to_string(none.error()), HasSubstr("bps"));
+}
+
+// ---- real gradients: a bowl ----
+
+class QuadraticEvaluation final : public core::Evaluation {
+ public:
+  std::uint64_t parameter_count() const override { return 24; }
+  Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
+    return core::EvaluationResult{.accuracy = Quadratic::accuracy(parameters)};
+  }
+};
+
+class Broken final : public core::GradientSource {
+ public:
+  std::uint64_t parameter_count() const override { return 24; }
+  void initial_parameters(std::span<float> parameters) override {
+    std::ranges::fill(parameters, 0.0F);
+  }
+  Result<core::GradientResult> gradient(const core::GradientTask&) override {
+    return fail(Code::Corruption, "the data are gone");
+  }
+};
+
+Experiment trained(std::initializer_list<const char*> policies) {
+  Experiment experiment = plain(policies);
+  experiment.steps.reset();
+  experiment.training =
+      Training{.run = {.samples = 2400, .batch_size = 4, .lr = 0.02, .eval_every_samples = 40},
+               .dataset_size = 500,
+               .make = [](std::uint64_t) {
+                 return Result<Sources>(Sources{std::make_unique<Quadratic>(24),
+                                                std::make_unique<QuadraticEvaluation>()});
+               }};
+  return experiment;
+}
+
+TEST(Train, GivesAccuracyAgainstVirtualSeconds) {
+  Experiment experiment = trained({"bsp", "asp"});
+  experiment.training->run.target_accuracy = 0.5;
+  const Comparison comparison = compared(experiment);
+  EXPECT_TRUE(comparison.trained);
+  for (const PolicyOutcome& policy : comparison.policies) {
+    const Outcome& outcome = policy.outcomes[0];
+    EXPECT_EQ(outcome.pushes, 600U);
+    ASSERT_GT(outcome.evaluations.size(), 20U);
+    EXPECT_EQ(outcome.test_accuracy, outcome.evaluations.back().accuracy);
+    ASSERT_TRUE(outcome.seconds_to_target.has_value());
+    EXPECT_EQ(outcome.pushed_bytes, 600U * 24 * 4);
+  }
+  EXPECT_LT(*comparison.policies[1].outcomes[0].seconds_to_target,
+            *comparison.policies[0].outcomes[0].seconds_to_target);
+}
+
+TEST(Train, ASeedDrawsOtherBatches) {
+  Experiment experiment = trained({"bsp"});
+  experiment.seeds = 2;
+  const PolicyOutcome policy = compared(experiment).policies[0];
+  EXPECT_NE(policy.outcomes[0].test_accuracy, policy.outcomes[1].test_accuracy);
+}
+
+TEST(Train, ASourceThatFailsIsToldInItsWords) {
+  Experiment experiment = trained({"bsp"});
+  experiment.training->make = [](std::uint64_t) {
+    return Result<Sources>(Sources{std::make_unique<Broken>(), nullptr});
+  };
+  const auto none = compare(experiment, one_by_one());
+  ASSERT_TRUE(none.has_value());
+  EXPECT_TRUE(none->policies.empty());
+  ASSERT_EQ(none->failed.size(), 1U);
+  EXPECT_THAT(to_string(none->failed[0].error), HasSubstr("the data are gone"));
+}
+
+TEST(Json, HasEveryFieldAndNullForWhatDoesNotApply) {
+  const auto json = to_json(compared(plain({"bsp"})));
+  EXPECT_EQ(json["workers"], 4);
+  const auto& policy = json["policies"][0];
+  for (const char* field :
+       {"policy", "seconds", "pushes", "steps", "wait_share", "wait_share_mean", "events",
+        "events_per_second", "staleness", "clock_gap_max", "barriers", "bytes", "seconds_to_target",
+        "test_accuracy", "spread", "decisions_sha256", "samples_per_second", "server_queue"}) {
+    EXPECT_TRUE(policy.contains(field)) << field;
+  }
+  EXPECT_TRUE(policy["seconds_to_target"].is_null());
+  EXPECT_TRUE(policy["test_accuracy"].is_null());
+  EXPECT_EQ(policy["pushes"], 240);
+  EXPECT_EQ(policy["spread"]["pushes"][0], 240);
+  EXPECT_EQ(policy["staleness"]["max"], 0);
+}
+
+TEST(Json, ATimeToTargetIsOneOnlyIfEverySeedHasIt) {
+  PolicyOutcome policy{.policy = "bsp", .outcomes = std::vector<Outcome>(2)};
+  policy.outcomes[0].seconds_to_target = 10;
+  Comparison comparison{.policies = {policy}};
+  EXPECT_TRUE(to_json(comparison)["policies"][0]["seconds_to_target"].is_null());
+  comparison.policies[0].outcomes[1].seconds_to_target = 20;
+  EXPECT_EQ(to_json(comparison)["policies"][0]["seconds_to_target"], 15);
+}
+
+// ---- advice ----
+
+TEST(Advise, TakesTheFastestToTheTargetAndSaysWhy) {
+  Experiment experiment = trained({"bsp", "ssp:3", "asp", "elastic_bsp:15"});
+  experiment.training->run.target_accuracy = 0.5;
+  experiment.seeds = 4;
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
+  const std::string& best = advice->ranking.front().policy;
+  EXPECT_TRUE(best == "asp" || best == "elastic_bsp:15") << best;
+  EXPECT_EQ(advice->ranking.front().reached, advice->ranking.front().seeds);
+  EXPECT_EQ(advice->ranking.size(), 4U);
+  EXPECT_THAT(advice->gain, HasSubstr("bsp takes "));
+  EXPECT_THAT(advice->why, HasSubstr("the workers wait"));
+  EXPECT_NE(advice->how_sure, "");
+  for (std::size_t i = 2; i < 4; ++i) {
+    EXPECT_LE(advice->ranking[i - 1].relative, advice->ranking[i].relative);
+  }
+}
+
+// Two of a group leave for good: a code that bears one cannot go on, the others can, and are
+// ranked.
+TEST(Advise, ACandidateThatFailsIsOutAndTheOthersAreRanked) {
+  Experiment experiment = trained({"bsp", "frc:s=1", "asp"});
+  experiment.training->run.target_accuracy = 0.5;
+  experiment.seeds = 3;
+  for (const std::size_t worker : {0U, 1U}) {
+    experiment.cluster.workers[worker].presence = {{.leaves = 3.0}};
+  }
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
+  EXPECT_EQ(advice->ranking.size(), 2U);
+  ASSERT_EQ(advice->failed.size(), 1U);
+  EXPECT_EQ(advice->failed[0].policy, "frc:s=1");
+  EXPECT_THAT(advice->failed[0].error.what, HasSubstr("without workers 0, 1"));
+  const Comparison comparison = compared(experiment);
+  EXPECT_EQ(comparison.policies.size(), 2U);
+  EXPECT_EQ(comparison.policies[1].policy, "asp");
+  EXPECT_EQ(comparison.failed.size(), 1U);
+  experiment.candidates = {{.policy = "frc:s=1"}};
+  EXPECT_FALSE(advise(experiment, one_by_one()).has_value());
+}
+
+TEST(Advise, WithoutATargetItIsAPointBelowBsp) {
+  Experiment experiment = trained({"bsp", "asp"});
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value());
+  EXPECT_TRUE(advice->target_is_ours);
+  const Comparison bsp = compared(trained({"bsp"}));
+  EXPECT_DOUBLE_EQ(advice->target, *bsp.policies[0].outcomes[0].test_accuracy - 0.01);
+}
+
+TEST(Advise, SaysWhenNothingReachesTheTarget) {
+  Experiment experiment = trained({"bsp", "asp"});
+  experiment.training->run.target_accuracy = 0.9999;
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value());
+  EXPECT_EQ(advice->certainty, Certainty::None);
+  EXPECT_EQ(advice->ranking.front().reached, 0U);
+  EXPECT_THAT(advice->gain, HasSubstr("Nothing reaches"));
+}
+
+// Seeds differ more than policies: two that are the same are not told apart by any of them, and no
+// more seeds are spent on them than an interval needs.
+TEST(Advise, ComparesSeedBySeed) {
+  Experiment experiment = trained({"ssp:3", "ssp:4", "ssp:5"});
+  for (WorkerSpec& worker : experiment.cluster.workers) {
+    worker.speed = {.step = from_seconds(0.1), .jitter = 0.01};
+  }
+  experiment.training->run.target_accuracy = 0.5;
+  experiment.seeds = 20;
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
+  EXPECT_EQ(advice->certainty, Certainty::Sure);
+  EXPECT_EQ(advice->runs, 3 * 3U);
+  for (const Ranked& each : advice->ranking) {
+    EXPECT_NEAR(each.relative_low, 1, 0.02) << each.policy;
+    EXPECT_NEAR(each.relative_high, 1, 0.02) << each.policy;
+  }
+}
+
+// The slower of two steps that vary by 12 % takes 1 + 0.12 / 3 times the mean: 1.04. That is what
+// BSP waits for in each step. One seed alone once said 1.24.
+TEST(Advise, GivesTheRatioOfManySeedsWithItsInterval) {
+  Experiment experiment = trained({"asp", "bsp"});
+  experiment.cluster.workers.resize(2);
+  for (WorkerSpec& worker : experiment.cluster.workers) {
+    worker.speed = {.step = from_seconds(0.1), .jitter = 0.12};
+  }
+  experiment.training->run.target_accuracy = 0.9;
+  experiment.training->run.samples = 9600;
+  experiment.seeds = 20;
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
+  const Ranked& asp = advice->ranking.back();
+  ASSERT_EQ(asp.policy, "asp") << "a few per cent are not worth old gradients";
+  EXPECT_NEAR(1 / asp.relative, 1.04, 0.005);
+  EXPECT_LT(1 / asp.relative_high, 1.04);
+  EXPECT_GT(1 / asp.relative_low, 1.04);
+  EXPECT_EQ(advice->certainty, Certainty::Sure) << "more seeds would change nothing";
+  EXPECT_THAT(advice->gain, HasSubstr("asp takes 0.96 times as long (0.9"));
+
+  experiment.seeds = 1;
+  const auto hasty = advise(experiment, one_by_one());
+  ASSERT_TRUE(hasty.has_value());
+  EXPECT_EQ(hasty->certainty, Certainty::Open) << "one seed has no interval";
+}
+
+TEST(Advise, StopsWhenTheTimeIsUp) {
+  Experiment experiment = trained({"bsp", "asp"});
+  experiment.seeds = 20;
+  const auto advice = advise(experiment, one_by_one(), [] { return true; });
+  ASSERT_TRUE(advice.has_value());
+  EXPECT_EQ(advice->runs, 2U);
+  EXPECT_EQ(advice->certainty, Certainty::Open);
+}
+
+TEST(Advise, EqualAndSteadyWorkersGetBsp) {
+  Experiment experiment = trained({"asp", "dssp:3-15", "elastic_bsp:15", "bsp"});
+  for (WorkerSpec& worker : experiment.cluster.workers) {
+    worker.speed = {.step = from_seconds(0.1), .jitter = 0.03};
+  }
+  experiment.training->run.target_accuracy = 0.5;
+  experiment.seeds = 2;
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
+  EXPECT_EQ(advice->ranking.front().policy, "bsp") << advice->why;
+  EXPECT_THAT(advice->gain, HasSubstr("with older gradients"));
+}
+
+TEST(Advise, ATieGoesToTheLeastStaleness) {
+  Experiment experiment = trained({"asp", "ssp:3", "k_sync:4"});
+  for (WorkerSpec& worker : experiment.cluster.workers) worker.speed = {.step = from_seconds(0.1)};
+  experiment.training->run.target_accuracy = 0.5;
+  const auto advice = advise(experiment, one_by_one());
+  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
+  EXPECT_NEAR(advice->ranking.back().relative, 1, 0.01) << "it is a tie";
+  EXPECT_EQ(advice->ranking.front().policy, "k_sync:4");
+}
+
+TEST(Advise, TriesLocalStepsAndCodesOnlyWhereTheyHelp) {
+  ClusterSpec cluster = equal_cluster(8);  // steps of a second, a model of 4 MB
+  cluster.network = {.latency = 1e-4, .bandwidth = 1.25e9};
+  EXPECT_THAT(usual_candidates(cluster),
+              Each(Not(AnyOf(HasSubstr("local"), HasSubstr("ye_abbe")))));
+  cluster.network.bandwidth = 12.5e6;
+  EXPECT_THAT(usual_candidates(cluster), Contains("elastic_bsp:15,local_steps=16"));
+  cluster.network = {};
+  cluster.service_time = 0.5;
+  EXPECT_THAT(usual_candidates(cluster), Contains("elastic_bsp:15,local_steps=16"));
+}
+
+TEST(Spelling, BackupMustWaitForSomebody) {
+  EXPECT_TRUE(spelling_of({.policy = "backup:3"}, 4));
+  const auto none = spelling_of({.policy = "backup:4"}, 4);
+  ASSERT_FALSE(none);
+  EXPECT_THAT(none.error().what, HasSubstr("none of 4 workers"));
+}
+
+}  // namespace
+}  // namespace paceline::sim

@@ -1,0 +1,35 @@
+#pragma once
+
+#include <cstdint>
+#include <istream>
+#include <optional>
+#include <string>
+
+#include "paceline/base/result.h"
+#include "paceline/base/text.h"
+#include "paceline/core/decision_json.h"
+
+namespace paceline::sim {
+
+// Reads a decisions.jsonl of a live or simulated run. It skips empty lines.
+class DecisionReader {
+ public:
+  // where: the file's name in errors.
+  DecisionReader(std::istream& file, std::string where) : file_(file), where_(std::move(where)) {}
+
+  // The next line; null at the end. Error: Code::Corruption, with the line's number.
+  Result<std::optional<core::DecisionLine>> next();
+
+  // Of the last line that was read.
+  const std::string& text() const { return text_; }
+  std::string place() const { return cat(where_, ":", number_); }
+  std::uint64_t number() const { return number_; }  // from 1
+
+ private:
+  std::istream& file_;
+  std::string where_;
+  std::string text_;
+  std::uint64_t number_ = 0;
+};
+
+}  // namespace paceline::sim

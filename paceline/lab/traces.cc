@@ -1,0 +1,142 @@
+// A cluster from the decisions of a run.
+
+#include <algorithm>
+#include <map>
+#include <optional>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/lab/cluster_spec.h"
+#include "paceline/lab/decision_reader.h"
+
+namespace paceline::sim {
+namespace {
+
+std::string name_of(const std::string& file) {
+  // A run is known by its folder.
+  const std::string_view folder = folder_of(file);
+  const bool is_run = file.ends_with("/decisions.jsonl") && !folder.empty();
+  return std::string(is_run ? folder.substr(folder.rfind('/') + 1) : stem_of(file));
+}
+
+// What one worker did in a run.
+struct Recorded {
+  std::vector<Duration> steps;
+  std::optional<Time> released;  // and not pushed yet
+  bool was_cancelled = false;
+  bool told_its_steps = false;  // local ones, since its release: the push is no step of its own
+  std::vector<PresenceSpec> presence;
+};
+
+class Recording {
+ public:
+  Status add(const core::DecisionLine& line);
+  Result<ClusterSpec> cluster(const std::string& where) &&;
+
+ private:
+  double since_start(Time at) const {
+    return start_ ? std::max(0.0, to_seconds(at - *start_)) : 0.0;
+  }
+
+  std::map<std::uint32_t, Recorded> workers_;
+  std::optional<Time> start_;  // of the first release
+  Time last_begun_{};          // of the steps that were pushed
+  Time last_{};
+};
+
+Status Recording::add(const core::DecisionLine& line) {
+  const sync::Event& event = line.event;
+  if (event.now < last_)
+    return fail(Code::Corruption, "time goes back here", "were two files put together?");
+  last_ = event.now;
+  if (const auto* joined = std::get_if<sync::Joined>(&event.what)) {
+    std::vector<PresenceSpec>& presence = workers_[joined->worker.value].presence;
+    const bool was_cancelled = !presence.empty() && !presence.back().leaves;
+    if (!was_cancelled) presence.push_back({.joins = since_start(event.now)});
+  } else if (const auto* left = std::get_if<sync::Left>(&event.what)) {
+    Recorded& worker = workers_[left->worker.value];
+    worker.released.reset();
+    if (!worker.presence.empty()) worker.presence.back().leaves = since_start(event.now);
+  } else if (const auto* stepped = std::get_if<sync::Stepped>(&event.what)) {
+    Recorded& worker = workers_[stepped->worker.value];
+    worker.told_its_steps = true;
+    last_begun_ = std::max(last_begun_, event.now - stepped->took);
+    worker.steps.push_back(std::clamp(stepped->took, Duration{1}, kLongestStep));
+  } else if (const auto* pushed = std::get_if<sync::Pushed>(&event.what)) {
+    Recorded& worker = workers_[pushed->push.worker.value];
+    const bool is_step = !std::exchange(worker.told_its_steps, false);
+    if (is_step && worker.released && event.now > *worker.released) {
+      last_begun_ = std::max(last_begun_, *worker.released);
+      worker.steps.push_back(std::min(event.now - *worker.released, kLongestStep));
+    }
+    worker.released.reset();
+  }
+  // How long a cancelled step would have taken nobody knows.
+  for (const WorkerId cancelled : line.decision.cancel) {
+    workers_[cancelled.value].released.reset();
+    workers_[cancelled.value].was_cancelled = true;
+  }
+  for (const WorkerId released : line.decision.release) {
+    if (!start_) start_ = event.now;
+    workers_[released.value].released = event.now;
+  }
+  return {};
+}
+
+// In order, none without length. Who left when nobody began a step any more had no more data: it
+// stayed to the end.
+std::vector<PresenceSpec> tidy(const std::vector<PresenceSpec>& recorded, double end) {
+  std::vector<PresenceSpec> presence;
+  for (PresenceSpec stay : recorded) {
+    if (stay.leaves && *stay.leaves >= end) stay.leaves.reset();
+    if (stay.leaves && *stay.leaves <= stay.joins) continue;
+    if (!presence.empty() && !presence.back().leaves) continue;
+    if (!presence.empty() && stay.joins <= *presence.back().leaves) {
+      presence.back().leaves = stay.leaves;
+      continue;
+    }
+    presence.push_back(stay);
+  }
+  if (presence.empty()) presence.emplace_back();
+  return presence;
+}
+
+Result<ClusterSpec> Recording::cluster(const std::string& where) && {
+  ClusterSpec cluster{.name = name_of(where), .doc = "Recorded."};
+  for (auto& [id, worker] : workers_) {
+    if (worker.steps.empty() && worker.was_cancelled) {
+      return fail(Code::InvalidArgument,
+                  cat("worker ", id,
+                      " was cancelled before each of its pushes: how fast it is, "
+                      "the run does not say"),
+                  "give one under bsp, asp or ssp", where);
+    }
+    if (worker.steps.empty()) continue;
+    // A process's first step takes long (memory is fetched, caches are empty), once.
+    const std::size_t cold = worker.steps.size() > 1 ? 1 : 0;
+    cluster.workers.push_back({.speed = {.step = trace_of(std::move(worker.steps), cold)},
+                               .presence = tidy(worker.presence, since_start(last_begun_))});
+  }
+  if (!cluster.workers.empty()) return cluster;
+  return fail(Code::InvalidArgument, "no worker pushes in it",
+              "give a run in which each worker made a step", where);
+}
+
+}  // namespace
+
+Result<ClusterSpec> cluster_of_run(std::istream& decisions, const std::string& where) {
+  Recording recording;
+  DecisionReader reader(decisions, where);
+  while (true) {
+    const auto line = reader.next();
+    if (!line) return fail(line.error());
+    if (!*line) return std::move(recording).cluster(where);
+    if (const Status added = recording.add(**line); !added) {
+      Error error = added.error();
+      error.where = reader.place();
+      return fail(std::move(error));
+    }
+  }
+}
+
+}  // namespace paceline::sim

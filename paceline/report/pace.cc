@@ -1,0 +1,106 @@
+#include "paceline/report/pace.h"
+
+#include <algorithm>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+
+namespace paceline::runtime {
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+constexpr Duration kApart = std::chrono::seconds(1);
+constexpr std::size_t kMoments = 11;
+
+// Samples in a batch of the script. 0: it does not say.
+double batch_size(const std::string& start) {
+  const Json said = Json::parse(start, nullptr, false);
+  if (!said.is_object() || !said.contains("batch_size")) return 0;
+  const Json& size = said["batch_size"];
+  return size.is_number_unsigned() ? size.get<double>() : 0;
+}
+
+}  // namespace
+
+void Pace::update(const core::RunStats& stats) {
+  stats_ = stats;
+  if (!stats.training || (!moments_.empty() && stats.now - moments_.back().at < kApart)) return;
+  Moment& moment = moments_.emplace_back(Moment{.at = stats.now});
+  for (const core::WorkerStats& worker : stats.workers) {
+    moment.steps.push_back(worker.steps);
+    moment.busy.push_back(worker.busy);
+  }
+  if (moments_.size() > kMoments) moments_.pop_front();
+}
+
+Json Pace::json(const std::vector<std::string>& hosts) const {
+  constexpr const char* kStates[] = {"out", "waiting", "computing", "done"};
+  const double seconds =
+      moments_.empty() ? 0 : to_seconds(moments_.back().at - moments_.front().at);
+  Json workers = Json::array();
+  double all = 0;
+  double parts = 0;
+  for (std::size_t rank = 0; rank < stats_.workers.size(); ++rank) {
+    double rate = 0;
+    double alone = 0;
+    if (seconds > 0 && rank < moments_.back().steps.size()) {
+      const Moment& first = moments_.front();
+      const Moment& last = moments_.back();
+      const bool was_there = rank < first.steps.size();
+      const auto steps =
+          static_cast<double>(last.steps[rank] - (was_there ? first.steps[rank] : 0));
+      const double busy = to_seconds(last.busy[rank] - (was_there ? first.busy[rank] : Duration{}));
+      rate = steps / seconds;
+      alone = busy > 0 ? steps / busy : 0;
+    }
+    all += rate;
+    parts += alone;
+    const core::WorkerStats& worker = stats_.workers[rank];
+    workers.push_back({{"rank", rank},
+                       {"host", rank < hosts.size() ? hosts[rank] : ""},
+                       {"state", kStates[static_cast<std::size_t>(worker.state)]},
+                       {"steps", worker.steps},
+                       {"steps_per_second", rate},
+                       {"steps_per_second_alone", alone}});
+  }
+  Json status;
+  status["phase"] = stats_.phase;
+  status["seconds"] = stats_.training ? to_seconds(stats_.now - stats_.started) : 0;
+  status["samples"] = stats_.samples;
+  status["version"] = stats_.version;
+  status["train_loss"] = stats_.train_loss;
+  status["steps_per_second"] = all;
+  const double batch = batch_size(stats_.start);
+  status["samples_per_second"] = batch > 0 ? Json(batch * all) : Json();
+  status["sum_of_parts"] = parts > 0 ? Json(std::min(1.0, all / parts)) : Json();
+  status["checkpoint_problem"] = stats_.checkpoint_problem;
+  status["workers"] = std::move(workers);
+  return status;
+}
+
+std::string pace_text(const Json& status) {
+  const double all = status.value("steps_per_second", 0.0);
+  if (all <= 0) return {};
+  std::vector<std::pair<std::string, double>> hosts;  // in the order in which they came
+  for (const Json& worker : status.at("workers")) {
+    const std::string host = worker.value("host", "");
+    auto known = std::ranges::find(hosts, host, &std::pair<std::string, double>::first);
+    if (known == hosts.end()) known = hosts.insert(hosts.end(), {host, 0});
+    known->second += worker.value("steps_per_second", 0.0);
+  }
+  std::vector<std::string> shares;
+  for (const auto& [host, rate] : hosts) {
+    shares.push_back(cat(host, " ", fixed(100 * rate / all, 0), " %"));
+  }
+  const Json& samples = status.at("samples_per_second");
+  const std::string speed = samples.is_number() ? cat(fixed(samples.get<double>(), 0), " samples")
+                                                : cat(fixed(all, 1), " steps");
+  std::string text = cat(speed, " a second: ", join(shares));
+  const Json& sum = status.at("sum_of_parts");
+  if (sum.is_number()) text += cat("; ", fixed(sum.get<double>(), 2), " of the sum of the parts");
+  return text;
+}
+
+}  // namespace paceline::runtime

@@ -1,0 +1,245 @@
+#include "paceline/report/summary.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+
+namespace paceline::runtime {
+namespace {
+
+template <typename T>
+Json or_null(const std::optional<T>& value) {
+  return value ? Json(*value) : Json(nullptr);
+}
+Json or_null(std::string_view text) { return text.empty() ? Json(nullptr) : Json(text); }
+
+// From the first release to the last update; none before there was one.
+std::optional<double> seconds_of(const core::RunStats& stats) {
+  if (stats.applied == 0) return std::nullopt;
+  return to_seconds(stats.last_applied - stats.started);
+}
+
+Json staleness_json(const core::RunStats& stats) {
+  if (stats.staleness.empty()) return {{"p50", nullptr}, {"p95", nullptr}, {"max", nullptr}};
+  return {{"p50", core::quantile(stats.staleness, 0.5)},
+          {"p95", core::quantile(stats.staleness, 0.95)},
+          {"max", stats.staleness.rbegin()->first}};
+}
+
+Json histogram_json(const core::RunStats& stats) {
+  Json out = Json::array();
+  for (const auto& [versions, pushes] : stats.staleness) out.push_back({versions, pushes});
+  return out;
+}
+
+Json failure_json(const core::Failure& failure) {
+  const bool is_worker = failure.node.role == Role::Worker;
+  return {{"role", to_string(failure.node.role)},
+          {"rank", failure.node.index},
+          {"cause", failure.cause},
+          {"signal", failure.signal == 0 ? Json(nullptr) : Json(failure.signal)},
+          {"exit_code", failure.exit_code == 0 ? Json(nullptr) : Json(failure.exit_code)},
+          {"at_seconds", to_seconds(failure.at)},
+          {"at_step", is_worker ? Json(failure.at_step) : Json(nullptr)},
+          {"text", or_null(failure.text)}};
+}
+
+Json set_aside_json(const core::Skipped& batch) {
+  return {{"begin", batch.begin},
+          {"count", batch.count},
+          {"worker", batch.worker.value},
+          {"step", batch.step},
+          {"why", batch.why}};
+}
+
+// Of the saved model; if that one was not measured, of the last version that was.
+const core::EvaluationStats* last_evaluation(const core::RunStats& stats) {
+  if (stats.evaluations.empty()) return nullptr;
+  const auto saved = std::ranges::find_if(
+      stats.evaluations, [&](const auto& each) { return each.version == stats.saved; });
+  return saved == stats.evaluations.end() ? &stats.evaluations.back() : &*saved;
+}
+
+std::string why_not_measured(const Config& config, const core::RunStats& stats, int exit_code) {
+  if (!config.train.evaluate) return "train.evaluate is false";
+  for (auto each = stats.failures.rbegin(); each != stats.failures.rend(); ++each) {
+    if (each->node == kEvaluator) return cat("the evaluator was lost: ", each->text);
+  }
+  return exit_code == 0 ? "the evaluator did not answer" : "the run ended early";
+}
+
+Json evaluation_json(const core::EvaluationStats& evaluation) {
+  return {{"seconds", to_seconds(evaluation.at)},
+          {"samples", evaluation.samples},
+          {"version", evaluation.version},
+          {"accuracy", evaluation.accuracy},
+          {"loss", evaluation.loss}};
+}
+
+template <typename Items, typename Make>
+Json list(const Items& items, Make make) {
+  Json out = Json::array();
+  for (const auto& item : items) out.push_back(make(item));
+  return out;
+}
+
+// Beside a run that pushes each gradient and fetches the model after each step, as float32.
+std::uint64_t saved_bytes(const core::RunStats& stats) {
+  std::uint64_t steps = 0;
+  for (const core::WorkerStats& worker : stats.workers) steps += worker.steps;
+  const std::uint64_t usual = 2 * sizeof(float) * stats.parameter_count * steps;
+  return usual - std::min(usual, stats.pushed_bytes + stats.pulled_bytes);
+}
+
+}  // namespace
+
+Json summary_json(const Config& config, const core::RunStats& stats, const RunOutcome& outcome) {
+  const std::optional<double> seconds = seconds_of(stats);
+  const auto wait_share = [&](const core::WorkerStats& worker) -> Json {
+    if (!seconds || *seconds <= 0) return nullptr;
+    return to_seconds(worker.waited) / *seconds;
+  };
+  const auto steps = [](const core::WorkerStats& worker) -> Json { return worker.steps; };
+  const core::EvaluationStats* evaluation = last_evaluation(stats);
+  const bool is_saved = !outcome.kept.model.empty();
+  std::optional<double> to_target;
+  if (stats.target_reached) to_target = to_seconds(*stats.target_reached);
+
+  Json out;
+  out["run"] = outcome.run;
+  out["exit"] = exit_name(outcome.exit_code);
+  out["exit_code"] = outcome.exit_code;
+  out["error"] = outcome.error ? error_json(*outcome.error)["error"] : Json(nullptr);
+  out["policy"] = stats.policy.empty() ? config.sync.policy : stats.policy;
+  out["code"] = config.code.scheme;
+  const bool own = !config.model.program.empty();
+  out["model"] = own ? config.model.program : config.model.name;
+  out["data"] = own ? Json(nullptr) : Json(config.data.name);
+  out["seed"] = config.run.seed;
+  out["workers"] = config.cluster.workers;
+  out["servers"] = config.cluster.servers;
+  out["local_steps"] = stats.local_steps;
+  out["local_steps_reason"] = or_null(stats.local_steps_reason);
+  out["seconds"] = or_null(seconds);
+  out["setup_seconds"] = or_null(outcome.setup_seconds);
+  out["samples"] = stats.samples;
+  out["samples_before"] = stats.samples_before;
+  out["ledger"] = {{"trained", stats.samples},
+                   {"again",
+                    {{"worker", stats.again.worker},
+                     {"coordinator", stats.again.coordinator},
+                     {"server", stats.again.server}}},
+                   {"lost", stats.samples_skipped}};
+  out["resumed"] = or_null(config.run.resume);
+  out["checkpoints"] = stats.checkpoints;
+  out["samples_budget"] = or_null(config.train.samples);
+  out["target_accuracy"] = or_null(config.train.target_accuracy);
+  out["seconds_to_target"] = or_null(to_target);
+  out["test_accuracy"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->accuracy);
+  out["evaluated_version"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->version);
+  out["saved_version"] = is_saved ? or_null(stats.saved) : Json(nullptr);
+  const bool is_measured = evaluation != nullptr && evaluation->version == stats.saved;
+  out["evaluation_problem"] = !is_saved || is_measured
+                                  ? Json(nullptr)
+                                  : Json(why_not_measured(config, stats, outcome.exit_code));
+  out["model_file"] = is_saved ? Json(cat("checkpoints/", outcome.kept.model)) : Json(nullptr);
+  out["model_problem"] = is_saved ? Json(nullptr) : or_null(outcome.kept.problem);
+  out["train_loss"] = stats.applied > 0 ? Json(stats.train_loss) : Json(nullptr);
+  out["steps"] = list(stats.workers, steps);
+  out["wait_share"] = list(stats.workers, wait_share);
+  out["staleness"] = staleness_json(stats);
+  out["pushes"] = {{"applied", stats.applied},
+                   {"dropped", stats.dropped},
+                   {"repeated", stats.repeated},
+                   {"failed", stats.failed},
+                   {"cancelled", stats.cancelled}};
+  out["bytes"] = {{"pushed", stats.pushed_bytes},
+                  {"pulled", stats.pulled_bytes},
+                  {"saved", saved_bytes(stats)}};
+  out["versions"] = stats.version;
+  out["barriers"] = stats.barriers;
+  out["clock_gap_max"] = stats.clock_gap_max;
+  out["leases_lost"] = stats.leases_lost;
+  out["failures"] = list(stats.failures, failure_json);
+  out["samples_skipped"] = stats.samples_skipped;
+  out["skipped"] = list(stats.skipped, set_aside_json);
+  out["left_out"] = outcome.kept.left_out;
+  out["param_sha256"] = or_null(stats.param_sha256);
+  out["accuracy"] = list(stats.evaluations, evaluation_json);
+  out["staleness_histogram"] = histogram_json(stats);
+  return out;
+}
+
+std::string summary_text(const Json& summary) {
+  return summary.dump(1, ' ', false, Json::error_handler_t::replace) + '\n';
+}
+
+Result<Json> read_summary(const RunFolder& run) {
+  const auto text = read_file(run.summary());
+  if (!text) {
+    Error error = text.error();
+    if (error.code == Code::NotFound) {
+      error.what = cat("run ", run.name(), " has no summary");
+      error.fix = "it goes on, or was killed; its logs are in its folder";
+    }
+    return fail(std::move(error));
+  }
+  Json summary = Json::parse(*text, nullptr, false);
+  if (!summary.is_object() || !summary.contains("run") || !summary.contains("policy")) {
+    return fail(Code::Corruption, "this is no summary of a run", "was the file cut short?",
+                run.summary().string());
+  }
+  return summary;
+}
+
+Json config_json(const Config& config) {
+  Json out;
+  for (const KeyDoc& key : config_keys(config)) {
+    Json* at = &out;
+    for (const std::string_view part : split(key.key, '.')) at = &(*at)[std::string(part)];
+    *at = key.value.empty() ? Json(nullptr) : Json::parse(key.value, nullptr, false);
+  }
+  return out;
+}
+
+int exit_code(const Error& error) {
+  switch (error.code) {
+    case Code::InvalidArgument:
+      return 2;
+    case Code::NotFound:
+    case Code::Corruption:
+      return 3;
+    case Code::Unavailable:
+    case Code::DeadlineExceeded:
+    case Code::StaleGeneration:
+      return 4;
+    case Code::Refused:
+      return 5;
+    case Code::Cancelled:
+      return 130;
+  }
+  return 1;
+}
+
+std::string exit_name(int exit_code) {
+  constexpr std::pair<int, const char*> kNames[] = {
+      {0, "ok"},      {2, "usage"},         {3, "data"},        {4, "process"},
+      {5, "machine"}, {130, "interrupted"}, {143, "terminated"}};
+  for (const auto& [code, name] : kNames) {
+    if (code == exit_code) return name;
+  }
+  return "bug";
+}
+
+Json error_json(const Error& error) {
+  return {{"error",
+           {{"code", exit_code(error)},
+            {"where", or_null(error.where)},
+            {"what", error.what},
+            {"fix", or_null(error.fix)}}}};
+}
+
+}  // namespace paceline::runtime

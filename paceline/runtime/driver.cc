@@ -1,0 +1,228 @@
+#include "paceline/runtime/driver.h"
+
+#include <algorithm>
+#include <memory>
+#include <new>
+#include <utility>
+
+#include "paceline/core/push/push.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr Duration kFlushFiles = std::chrono::seconds(1);
+constexpr std::uint32_t kFirstPeriodic = 100;  // timer ids of the role are below
+
+core::Measured measure(core::Evaluation& evaluation, const core::Measure& what) {
+  std::vector<float> flat;
+  for (const Payload& shard : what.parameters) {
+    const auto part = floats(shard);
+    flat.insert(flat.end(), part.begin(), part.end());
+  }
+  const auto result = evaluation.evaluate(flat);
+  if (!result) return {.number = what.number, .error = to_string(result.error())};
+  return {.number = what.number, .accuracy = result->accuracy, .loss = result->loss};
+}
+
+}  // namespace
+
+Driver::Driver(net::EventLoop& loop, net::TransportOptions options, BufferPool& pool,
+               Effects effects)
+    : loop_(loop),
+      effects_(std::move(effects)),
+      transport_(loop, std::move(options), pool, handlers()) {
+  if (effects_.source != nullptr) {
+    initial_.resize(effects_.source->parameter_count());
+    effects_.source->initial_parameters(initial_);
+    initial_state_ = std::exchange(effects_.optimizer, nullptr);
+  }
+  if (effects_.source != nullptr || effects_.evaluation != nullptr) compute_.emplace();
+  if (effects_.save) files_.emplace();
+  if (effects_.recorder == nullptr) return;
+  every(kFlushFiles, [this] { warn(effects_.recorder->flush()); });
+}
+
+Driver::~Driver() = default;
+
+net::Handlers Driver::handlers() {
+  return {
+      .on_message =
+          [this](NodeId from, protocol::Message message, Payload payload) {
+            feed(core::Received{from, std::move(message), std::move(payload)});
+          },
+      .on_up = [this](NodeId peer) { feed(core::PeerUp{peer}); },
+      .on_down =
+          [this](NodeId peer, const std::string& why, bool refused) {
+            feed(core::PeerDown{peer, why, refused});
+            // A server would be sent the same for ever. (Of workers, the coordinator keeps count.)
+            if (!refused || peer.role != Role::Server) return;
+            if (std::exchange(refusals_[peer], why) == why) feed(core::StopRequested{4, why});
+          },
+      .on_log =
+          [this](net::LogLevel level, const std::string& text) {
+            effects_.log(static_cast<core::Level>(level), text);  // the same levels
+          },
+  };
+}
+
+void Driver::every(Duration interval, std::function<void()> task) {
+  periodic_.push_back({interval, std::move(task)});
+}
+
+void Driver::tick_on_loop(std::size_t periodic) {
+  loop_.set_timer_on_loop(kFirstPeriodic + static_cast<std::uint32_t>(periodic),
+                          loop_.now() + periodic_[periodic].interval, [this, periodic] {
+                            periodic_[periodic].task();
+                            if (!stopped_ || saving_ > 0) tick_on_loop(periodic);
+                          });
+}
+
+core::Stop Driver::run(StepFunction step) {
+  step_ = std::move(step);
+  for (std::size_t i = 0; i < periodic_.size(); ++i) tick_on_loop(i);
+  feed(core::Started{});
+  loop_.run();
+  return stopped_.value_or(core::Stop{1, "the loop ended before the role"});
+}
+
+void Driver::post(core::Input input) {
+  auto shared = std::make_shared<core::Input>(std::move(input));
+  // Refused once the loop has stopped: then nobody waits for it.
+  (void)loop_.post([this, shared] { feed(std::move(*shared)); });
+}
+
+void Driver::feed(core::Input input) {
+  inputs_.push_back(std::move(input));
+  if (std::exchange(feeding_, true)) return;
+  while (!inputs_.empty()) {
+    const core::Input next = std::move(inputs_.front());
+    inputs_.pop_front();
+    if (!stopped_) take(next);
+  }
+  feeding_ = false;
+}
+
+void Driver::take(const core::Input& input) {
+  const Time now = loop_.now();
+  if (effects_.recorder != nullptr) effects_.recorder->on_input(now, input);
+  for (core::Output& output : step_(now, input)) {
+    if (effects_.recorder != nullptr) effects_.recorder->on_output(now, output);
+    std::visit([this](auto& what) { carry_out(std::move(what)); }, output);
+  }
+}
+
+// ---- outputs ----
+
+void Driver::carry_out(core::Send&& send) {
+  transport_.send(send.to, send.message, std::move(send.payload));
+}
+
+void Driver::carry_out(core::Connect&& connect) {
+  if (const auto status = transport_.connect(connect.node, connect.address); !status) {
+    effects_.log(core::Level::Error, to_string(status.error()));
+  }
+}
+
+void Driver::carry_out(core::Disconnect&& disconnect) { transport_.disconnect(disconnect.node); }
+
+void Driver::carry_out(core::SetTimer&& timer) {
+  loop_.set_timer_on_loop(static_cast<std::uint32_t>(timer.id), timer.at,
+                          [this, id = timer.id] { feed(core::TimerFired{id}); });
+}
+
+void Driver::carry_out(core::Compute&& compute) {
+  computing_ = compute.step;
+  cancelled_ = std::make_shared<std::atomic<bool>>(false);
+  compute_->submit([this, job = std::move(compute), cancelled = cancelled_] {
+    post(core::carry_out(job, *effects_.source, *cancelled));
+  });
+}
+
+void Driver::carry_out(core::ComputeMore&& more) {
+  compute_->submit([this, job = std::move(more)] { post(core::carry_out(job)); });
+}
+
+void Driver::carry_out(core::Cancel&& cancel) {
+  if (cancelled_ && computing_ == cancel.step) *cancelled_ = true;
+}
+
+void Driver::carry_out(core::Measure&& what) {
+  compute_->submit([this, job = std::move(what)] { post(measure(*effects_.evaluation, job)); });
+}
+
+void Driver::carry_out(core::MakeInitial&& initial) {
+  const std::size_t size = initial_.size();
+  if (size == 0) return;
+  const std::span<const float> state = floats(initial_state_);
+  std::size_t room = 0;
+  for (const MutablePayload& shard : initial.parameters) room += floats(shard).size();
+  const std::size_t vectors = room / size - 1;
+  std::size_t begin = 0;
+  for (const MutablePayload& shard : initial.parameters) {
+    const std::span<float> part = floats(shard);
+    const std::size_t count = part.size() / (1 + vectors);
+    std::ranges::copy(std::span(initial_).subspan(begin, count), part.begin());
+    std::ranges::fill(part.subspan(count), 0.0F);
+    for (std::size_t v = 0; v < vectors && !state.empty(); ++v) {
+      std::ranges::copy(state.subspan(v * size + begin, count),
+                        part.subspan((1 + v) * count).begin());
+    }
+    begin += count;
+  }
+}
+
+void Driver::carry_out(core::Log&& log) { effects_.log(log.level, log.text); }
+
+// The recorder has the others. A journal is written before anybody hears of what it says.
+void Driver::carry_out(core::Record&& record) {
+  if (effects_.journal == nullptr) return;
+  effects_.journal->append(record.line);
+  effects_.journal->flush();
+}
+
+void Driver::carry_out(core::ReadOptimizer&& read) {
+  compute_->submit([this, job = std::move(read)] { post(core::carry_out(job, *effects_.source)); });
+}
+
+void Driver::carry_out(core::WriteOptimizer&& write) {
+  compute_->submit([this, job = std::move(write)] { core::carry_out(job, *effects_.source); });
+}
+
+// A large model takes its time, and the others are not to wait for a coordinator that writes.
+void Driver::carry_out(core::Save&& save) {
+  if (!effects_.save) return feed(core::Saved{});
+  ++saving_;
+  files_->submit([this, what = std::move(save)] {
+    Status saved;
+    try {
+      saved = effects_.save(what);
+    } catch (const std::bad_alloc&) {
+      saved = fail(Code::Refused, "the machine has no memory left to write the model");
+    }
+    const bool is_last = what.when != core::Save::When::Running;
+    (void)loop_.post([this, saved, is_last] {
+      --saving_;
+      if (is_last) saved_ = saved;
+      feed(core::Saved{saved ? "" : to_string(saved.error())});
+      stop_if_saved();
+    });
+  });
+}
+
+void Driver::carry_out(core::Stop&& stop) {
+  stopped_ = std::move(stop);
+  if (effects_.recorder != nullptr) warn(effects_.recorder->finish());
+  stop_if_saved();
+}
+
+void Driver::warn(const std::string& trouble) {
+  if (!trouble.empty()) effects_.log(core::Level::Warning, trouble);
+}
+
+void Driver::stop_if_saved() {
+  if (!stopped_ || saving_ > 0) return;
+  if (!saved_ && stopped_->exit_code == 0) stopped_ = {5, to_string(saved_.error())};
+  transport_.flush(kFlush, [this] { loop_.stop(); });
+}
+
+}  // namespace paceline::runtime

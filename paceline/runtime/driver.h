@@ -1,0 +1,122 @@
+#pragma once
+
+#include <atomic>
+#include <deque>
+#include <functional>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/core/io.h"
+#include "paceline/core/worker/gradient_source.h"
+#include "paceline/net/event_loop.h"
+#include "paceline/net/transport.h"
+#include "paceline/runtime/compute.h"
+#include "paceline/runtime/recorder.h"
+
+namespace paceline::runtime {
+
+// What a role's outputs act on, beside the links. Null: this role has none.
+struct Effects {
+  core::GradientSource* source = nullptr;  // a worker's
+  Payload optimizer;                       // the same: OptimizerStart::vectors
+  core::Evaluation* evaluation = nullptr;  // an evaluator's
+  Recorder* recorder = nullptr;            // the coordinator's
+  LineFile* journal = nullptr;             // a server's
+  std::function<void(core::Level, const std::string&)> log;
+  // Writes a checkpoint, on a thread of its own. The process ends only after that.
+  std::function<Status(const core::Save&)> save;
+  std::function<void(bool is_replicated)> replicated;  // a server's
+};
+
+// A role live: feeds it with messages, links, timers and results, and carries out what it answers.
+//
+// Invariants:
+//   (1) inputs are taken one at a time, outputs are carried out in order and all before the next
+//       input: nothing re-enters;
+//   (2) source and evaluation are used by the compute thread only, but for the first parameters,
+//       which are fetched before anything else;
+//   (3) after Stop no input reaches the role; what it sent goes out within kFlush.
+// The thread that calls run() is the loop: it owns the role.
+class Driver {
+ public:
+  using StepFunction = std::function<core::Outputs(Time, const core::Input&)>;
+  static constexpr Duration kFlush = std::chrono::seconds(2);
+
+  // loop, pool and what the effects point to outlive it.
+  Driver(net::EventLoop& loop, net::TransportOptions options, BufferPool& pool, Effects effects);
+  ~Driver();  // waits for a computation under way
+  Driver(const Driver&) = delete;
+  Driver& operator=(const Driver&) = delete;
+
+  // ---- before run() ----
+  Result<std::string> listen(const std::string& address) { return transport_.listen(address); }
+  // Calls it on the loop, again and again.
+  void every(Duration interval, std::function<void()> task);
+
+  // Drives the role until it stops.
+  core::Stop run(StepFunction step);
+
+  // From any thread: an input from outside. Before run(), it waits.
+  void post(core::Input input);
+  // From any thread.
+  bool computing() const { return compute_ && !compute_->idle(); }
+  net::Counters counters() const { return transport_.counters(); }
+
+ private:
+  net::Handlers handlers();
+  void feed(core::Input input);
+  void take(const core::Input& input);
+
+  void carry_out(core::Send&& send);
+  void carry_out(core::Connect&& connect);
+  void carry_out(core::Disconnect&& disconnect);
+  void carry_out(core::SetTimer&& timer);
+  void carry_out(core::Compute&& compute);
+  void carry_out(core::ComputeMore&& more);
+  void carry_out(core::Cancel&& cancel);
+  void carry_out(core::Measure&& measure);
+  void carry_out(core::MakeInitial&& initial);
+  void carry_out(core::Log&& log);
+  void carry_out(core::Record&& record);
+  void carry_out(core::ReadOptimizer&& read);
+  void carry_out(core::WriteOptimizer&& write);
+  void carry_out(core::Save&& save);
+  void carry_out(core::Replicated&& replicated) {
+    if (effects_.replicated) effects_.replicated(replicated.is_replicated);
+  }
+  void carry_out(core::Stop&& stop);
+
+  void tick_on_loop(std::size_t periodic);
+  void warn(const std::string& trouble);
+  void stop_if_saved();
+
+  struct Periodic {
+    Duration interval;
+    std::function<void()> task;
+  };
+
+  net::EventLoop& loop_;
+  Effects effects_;
+  StepFunction step_;
+  std::vector<float> initial_;
+  Payload initial_state_;  // OptimizerStart::vectors: the servers may have to begin anew
+  std::deque<core::Input> inputs_;
+  bool feeding_ = false;
+  std::optional<core::Stop> stopped_;
+  std::size_t saving_ = 0;  // checkpoints that are being written
+  Status saved_;            // the last one
+  std::vector<Periodic> periodic_;
+  std::map<NodeId, std::string> refusals_;  // by server, why a link last broke on a message
+  net::Transport transport_;
+  Step computing_ = 0;                            // the last one given to it
+  std::shared_ptr<std::atomic<bool>> cancelled_;  // of that one
+  // These go first: their jobs post to the loop.
+  std::optional<ComputeThread> compute_;
+  std::optional<ComputeThread> files_;
+};
+
+}  // namespace paceline::runtime

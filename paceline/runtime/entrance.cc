@@ -1,0 +1,398 @@
+#include "paceline/runtime/entrance.h"
+
+#include <algorithm>
+#include <chrono>
+#include <filesystem>
+#include <utility>
+
+#include <fcntl.h>
+#include <nlohmann/json.hpp>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/protocol/handshake.h"
+#include "paceline/protocol/messages.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/process.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr Duration kAnswer = std::chrono::seconds(8);  // for the way there and back
+constexpr Duration kShort = std::chrono::seconds(2);   // where others wait meanwhile
+constexpr int kTries = 3;
+constexpr Duration kBriefly = std::chrono::seconds(1);  // where the gate itself waits
+constexpr std::uint32_t kMaxWorkers = 1024;             // that one host brings
+constexpr std::uint32_t kWorkersOfAll = 1U << 16U;
+constexpr std::uint32_t kMaxServers = 1000;  // as cluster.servers has it
+
+Json parse(const std::string& text) { return Json::parse(text, nullptr, /*exceptions=*/false); }
+
+// What the other side says is not to be trusted: a field that is no T is as if it were not there.
+template <typename T>
+T get(const Json& object, const char* name, T otherwise) {
+  const auto found = object.is_object() ? object.find(name) : object.end();
+  if (!object.is_object() || found == object.end()) return otherwise;
+  if constexpr (std::is_same_v<T, std::string>) {
+    return found->is_string() ? found->template get<T>() : otherwise;
+  } else {
+    return found->is_number_unsigned() ? static_cast<T>(found->template get<std::uint64_t>())
+                                       : otherwise;
+  }
+}
+
+// Whatever a stranger calls itself must not move the cursor of a terminal.
+std::string printable(std::string text) {
+  text.resize(std::min<std::size_t>(text.size(), 64));
+  std::ranges::replace_if(
+      text, [](unsigned char c) { return c < 0x20 || c >= 0x7f; }, '?');
+  return text;
+}
+
+std::string dump(const Json& json) {
+  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
+}
+
+}  // namespace
+
+Status write_gate_key(const RunFolder& folder, const net::GateKey& key,
+                      const std::string& outside) {
+  const std::string path = folder.gate().string();
+  Fd file(open(path.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600));
+  const std::string others = outside.empty() ? "" : cat("\n", host_name(), " ", outside);
+  if (file.is_open() && write_line(file.get(), cat(net::to_string(key), others), 0)) return {};
+  return fail(Code::Refused, cat("cannot write ", path,
+                                 ", so `paceline status` and `paceline stop` "
+                                 "do not find this run"));
+}
+
+Result<net::GateKey> read_gate_key(const RunFolder& folder) {
+  const auto text = read_file(folder.gate());
+  if (!text) {
+    return fail(Code::NotFound, cat("the run ", folder.name(), " is not running"),
+                "`paceline runs` lists all of them");
+  }
+  const auto lines = split(trim(*text), '\n');
+  auto key = net::parse_gate_key(lines.front());
+  if (!key || lines.size() == 1) return key;
+  const auto others = split(lines[1], ' ');
+  if (others.size() == 2 && others[0] != host_name()) key->address = others[1];
+  return key;
+}
+
+void remove_gate_key(const RunFolder& folder) {
+  std::error_code error;
+  std::filesystem::remove(folder.gate(), error);
+}
+
+std::string host_name() {
+  char name[256] = {};
+  return gethostname(name, sizeof name - 1) == 0 ? std::string(name) : "a host";
+}
+
+// ---- the run's side ----
+
+Entrance::Entrance(Options options)
+    : options_(std::move(options)),
+      hosts_(options_.config.cluster.workers, host_name()),
+      helpers_(RunFolder{options_.job.folder}.checkpoints()) {
+  if (options_.workers > hosts_.size()) hosts_.resize(options_.workers, "another host");
+}
+
+Result<std::unique_ptr<Entrance>> Entrance::open(Options options) {
+  std::unique_ptr<Entrance> entrance(new Entrance(std::move(options)));
+  const Options& its = entrance->options_;
+  auto gate = net::Gate::open(
+      {.key = {its.job.gate, its.job.token},
+       .answer = [self = entrance.get()](
+                     const std::string& question,
+                     const std::string& from) { return self->answer(question, from); },
+       .address_of = its.address_of});
+  if (!gate) return fail(gate.error());
+  entrance->gate_ = std::move(*gate);
+  const auto here = net::parse_address(entrance->address());
+  const MutexLock lock(entrance->mutex_);
+  entrance->here_ = here.value_or(net::Address{});
+  return entrance;
+}
+
+void Entrance::close(const core::RunStats& last) {
+  is_stopping_ = true;
+  {
+    const MutexLock lock(mutex_);
+    pace_.update(last);
+    while (Helpers::Clock::now() < helpers_.awaited_until(last)) {
+      helper_asked_.wait_until(mutex_, helpers_.awaited_until(last));
+    }
+  }
+  gate_.reset();
+}
+
+void Entrance::update(const core::RunStats& stats) {
+  const MutexLock lock(mutex_);
+  pace_.update(stats);
+  if (!is_stopping_ && stats.phase == "training") watch_the_hosts();
+}
+
+// A cut network must not make two runs of one: only the side with more than half of the hosts
+// trains.
+void Entrance::watch_the_hosts() {
+  const auto now = Helpers::Clock::now();
+  const Duration waited = now - minority_since_.value_or(now);
+  const bool is_over = waited >= from_seconds(options_.config.cluster.minority_timeout);
+  if (is_over && helpers_.is_minority(now)) helpers_.forget_the_lost(now);
+  const bool is_minority = helpers_.is_minority(now);
+  if (is_minority == minority_since_.has_value()) return;
+  minority_since_ = is_minority ? std::optional(now) : std::nullopt;
+  options_.post(core::Minority{is_minority});
+  options_.on_notice(!is_minority
+                         ? "this machine trains on"
+                         : "half or more of the machines cannot be reached, and may train on by "
+                           "themselves. This one saves the model and waits for them. "
+                           "If they are gone, press Ctrl+C, and then `paceline run --open --resume "
+                           "latest SCRIPT`");
+}
+
+std::string Entrance::pace() {
+  const MutexLock lock(mutex_);
+  return pace_text(pace_.json(hosts_));
+}
+
+std::string Entrance::answer(const std::string& question, const std::string& from) {
+  const Json asked = parse(question);
+  if (asked.contains("join")) {
+    auto admission = admit(asked["join"], from);
+    return dump(admission ? *admission : error_json(admission.error()));
+  }
+  if (asked.contains("died")) {
+    if (auto order = parse_order(question); order && order->died) {
+      const core::ProcessDied& died = *order->died;
+      if (died.node.role == Role::Worker && died.node.index >= options_.config.cluster.workers) {
+        options_.post(died);
+      }
+    }
+    return "{}";
+  }
+  if (asked.contains("stop")) {
+    const std::string who = printable(get<std::string>(asked, "stop", from));
+    if (!is_stopping_.exchange(true))
+      options_.post(core::StopRequested{143, cat("`paceline stop` on ", who)});
+    return "{}";
+  }
+  if (asked.contains("scale")) {
+    const Status told = scale(get<std::uint32_t>(asked, "scale", 0));
+    return dump(told ? Json::object() : error_json(told.error()));
+  }
+  if (asked.contains("meets")) return dump(meet(asked["meets"], from));
+  if (asked.contains("save")) options_.post(core::SaveNow{});
+  const MutexLock lock(mutex_);
+  if (asked.contains("standby")) {
+    const bool ends = is_stopping_ || pace_.stats().phase == "finishing";
+    Json told = helpers_.answer(asked["standby"], from, ends);
+    if (!leader_.empty()) told["leader"] = leader_;
+    if (!pace_.stats().failure.empty()) told["failure"] = pace_.stats().failure;
+    helper_asked_.notify_all();
+    return dump(told);
+  }
+  Json status{{"run", RunFolder{options_.job.folder}.name()},
+              {"protocol", protocol::kProtocolVersion}};
+  status.update(pace_.json(hosts_));
+  status["parameter_count"] = pace_.stats().parameter_count;
+  if (minority_since_ && !is_stopping_) status["phase"] = "waiting";
+  return dump(status);
+}
+
+Status Entrance::scale(std::uint32_t servers) {
+  if (options_.config.code.scheme != "none") {
+    return fail(
+        Code::InvalidArgument, "the parameters of a run with a gradient code do not move",
+        cat("stop the run, and add --set cluster.servers=", servers, " to --resume latest"));
+  }
+  const MutexLock lock(mutex_);
+  const core::RunStats& stats = pace_.stats();
+  if (is_stopping_ || stats.phase != "training") {
+    return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
+  }
+  const std::uint64_t least =
+      1 + stats.parameter_count * sizeof(float) / protocol::Limits{}.payload_bytes;
+  const std::uint64_t most = std::min<std::uint64_t>(stats.parameter_count, kMaxServers);
+  if (servers < least || servers > most) {
+    return fail(Code::InvalidArgument,
+                cat("a model of this size does not fit on ", servers, " servers"),
+                cat("choose ", least, " to ", most), "--servers");
+  }
+  options_.on_scale(servers);
+  options_.post(core::SaveNow{});
+  return {};
+}
+
+// The network was cut, and another host leads the run too. This one gives way if it was in the
+// minority, or else if it has trained less. Nothing: this run is not to be compared now.
+Json Entrance::meet(const Json& other, const std::string& from) {
+  Json told{{"run", RunFolder{options_.job.folder}.name()}, {"gives_way", false}};
+  if (get<std::string>(other, "run", "") != told["run"]) return told;
+  std::string there;
+  std::uint64_t alone = 0;  // samples that this run has applied since the other one began
+  {
+    const MutexLock lock(mutex_);
+    net::Address address = here_;  // all hosts use one port
+    address.host = from;
+    there = net::to_string(address);
+    told["gives_way"] = leader_ == there;
+    if (leader_ == there) return told;
+    const core::RunStats& stats = pace_.stats();
+    if (is_stopping_ || !leader_.empty() || stats.phase != "training") return Json::object();
+    if (get<std::uint64_t>(other, "samples", 0) <= (minority_since_ ? 0 : stats.samples))
+      return told;
+    alone = stats.samples - std::min(get<std::uint64_t>(other, "begun", 0), stats.samples);
+  }
+  const bool is_reached = !!net::ask({there, options_.job.token}, "{}", kBriefly);
+  const MutexLock lock(mutex_);
+  // If a firewall is in the way, the other one has to come here.
+  if (!is_reached) return ++unreached_ < kTries ? Json::object() : told;
+  options_.on_notice(cat("the others have gone on since they lost this machine. Its last ", alone,
+                         " batches do not count"));
+  options_.on_leader(there);
+  leader_ = there;
+  told["gives_way"] = true;
+  return told;
+}
+
+Result<Json> Entrance::admit(const Json& guest, const std::string& from) {
+  const std::string name = printable(get<std::string>(guest, "host", "a machine"));
+  const auto refuse = [&](std::string why, std::string fix) {
+    options_.on_notice(cat(name, " (", from, ") may not join: ", why));
+    return fail(Code::InvalidArgument, cat("the run does not take this machine: ", why),
+                std::move(fix));
+  };
+  const auto protocol = get<std::uint32_t>(guest, "protocol", 0);
+  if (protocol != protocol::kProtocolVersion) {
+    return refuse(cat("it has another version of Paceline (protocol ", protocol, ", the run's is ",
+                      protocol::kProtocolVersion, ")"),
+                  "install the same version on both");
+  }
+  if (options_.job.script.empty()) {
+    return refuse("the run trains no script", "start one with `paceline run --open SCRIPT`");
+  }
+  if (get<std::string>(guest, "script", "") != options_.job.script) {
+    return refuse(cat("its script is not the run's ", options_.config.model.name),
+                  "copy the script from the machine on which the run was started");
+  }
+  const Config& config = options_.config;
+  if (config.cluster.transport != Transport::Unix || !config.cluster.batch_sizes.empty()) {
+    return refuse(
+        "the run was started with cluster.transport = \"tcp\" or with cluster.batch_sizes",
+        "start it without these settings");
+  }
+  const auto count = get<std::uint32_t>(guest, "workers", 0);
+  const MutexLock lock(mutex_);
+  if (hosts_.size() + count > kWorkersOfAll) {
+    return refuse(
+        cat("the run has ", hosts_.size(), " workers already, and room for ", kWorkersOfAll),
+        "bring fewer workers");
+  }
+  if (count == 0 || count > kMaxWorkers) {
+    return refuse(cat("it brings ", count, " workers"), cat("bring 1 to ", kMaxWorkers));
+  }
+  const std::size_t first = hosts_.size();
+  const bool is_known = std::ranges::find(hosts_, name) != hosts_.end();
+  hosts_.resize(first + count, is_known ? cat(name, " (", from, ")") : name);
+  options_.post(core::SlotsAdded{count});
+  options_.on_notice(
+      cat(name, " (", from, ") joins with ", count, count == 1 ? " worker" : " workers"));
+  return Json{{"run", RunFolder{options_.job.folder}.name()},
+              {"id", options_.job.id},
+              {"secret", protocol::secret_hex(options_.job.secret)},
+              {"first", first},
+              {"size", config.cluster.workers},
+              {"config", to_toml(options_.config)}};
+}
+
+// ---- the other side ----
+
+namespace {
+
+Result<Json> ask(const net::GateKey& gate, const Json& question) {
+  const auto answer = net::ask(gate, dump(question), kAnswer);
+  if (!answer) return fail(answer.error());
+  Json json = parse(*answer);
+  if (!json.is_object()) {
+    return fail(Code::Corruption, cat(gate.address, " gives an answer that is none"),
+                "is it the same version of Paceline?");
+  }
+  if (const auto error = json.find("error"); error != json.end()) {
+    return fail(Code::InvalidArgument, get<std::string>(*error, "what", "the run says no"),
+                get<std::string>(*error, "fix", ""));
+  }
+  return json;
+}
+
+}  // namespace
+
+Result<Admission> ask_for_places(const net::GateKey& gate, std::uint32_t workers,
+                                 const std::string& script_sha256) {
+  const auto answer = ask(gate, {{"join",
+                                  {{"protocol", protocol::kProtocolVersion},
+                                   {"script", script_sha256},
+                                   {"workers", workers},
+                                   {"host", host_name()}}}});
+  if (!answer) return fail(answer.error());
+  const auto secret = protocol::parse_secret(get<std::string>(*answer, "secret", ""));
+  if (!secret) return fail(secret.error());
+  return Admission{.job = {.id = get<std::string>(*answer, "id", ""),
+                           .secret = *secret,
+                           .coordinator = gate.address,
+                           .gate = gate.address,
+                           .token = gate.token},
+                   .first = get<std::uint32_t>(*answer, "first", 0),
+                   .size = get<std::uint32_t>(*answer, "size", 0),
+                   .run = get<std::string>(*answer, "run", ""),
+                   .config = get<std::string>(*answer, "config", "")};
+}
+
+Status tell_of_death(const net::GateKey& gate, const core::ProcessDied& died) {
+  const auto answer = net::ask(gate, to_line(Order{.died = died}), kShort);
+  return answer ? Status{} : fail(answer.error());
+}
+
+Meeting meet(const FormerRun& former, std::uint64_t samples, std::uint64_t begun) {
+  const Json question = {{"meets", {{"run", former.run}, {"samples", samples}, {"begun", begun}}}};
+  const auto answer = net::ask(former.gate, dump(question), kShort);
+  const Json told = answer ? parse(*answer) : Json();
+  if (get<std::string>(told, "run", "") != former.run) return Meeting::Nobody;
+  return told.value("gives_way", Json()) == true ? Meeting::ItGivesWay : Meeting::ItLeads;
+}
+
+Result<Json> ask_for_status(const net::GateKey& gate, bool saves) {
+  return ask(gate, {{saves ? "save" : "status", true}});
+}
+
+// The latency with a short question, the bandwidth with a long one.
+Result<Way> measure_way(const net::GateKey& gate) {
+  constexpr std::size_t kLong = 900'000;
+  const auto seconds_for = [&](std::size_t bytes) -> Result<double> {
+    const auto began = std::chrono::steady_clock::now();
+    const auto answer =
+        net::ask(gate, dump({{"ignored", std::string(bytes, 'x')}}), std::chrono::seconds(30));
+    if (!answer) return fail(answer.error());
+    return to_seconds(std::chrono::steady_clock::now() - began);
+  };
+  const auto quick = seconds_for(0);
+  if (!quick) return fail(quick.error());
+  const auto slow = seconds_for(kLong);
+  if (!slow) return fail(slow.error());
+  return Way{*quick, kLong / std::max(*slow - *quick, 1e-4)};
+}
+
+Status ask_to_scale(const net::GateKey& gate, std::uint32_t servers) {
+  const auto answer = ask(gate, {{"scale", servers}});
+  return answer ? Status{} : fail(answer.error());
+}
+
+Status ask_to_stop(const net::GateKey& gate) {
+  const auto answer = ask(gate, {{"stop", host_name()}});
+  if (!answer) return fail(answer.error());
+  return {};
+}
+
+}  // namespace paceline::runtime

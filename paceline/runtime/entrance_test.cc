@@ -1,0 +1,290 @@
+#include "paceline/runtime/entrance.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <fstream>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/mutex.h"
+#include "paceline/base/text.h"
+
+namespace paceline::runtime {
+namespace {
+
+using ::testing::Contains;
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+using Json = nlohmann::ordered_json;
+
+class EntranceTest : public ::testing::Test {
+ protected:
+  EntranceTest() {
+    Job job{.id = "run-1",
+            .folder = "runs/a-run",
+            .gate = "127.0.0.2:0",
+            .token = "token",
+            .script = "abc"};
+    job.secret[5] = std::byte{7};
+    Config config;
+    config.train.samples = 10;
+    config.cluster.workers = 2;
+    auto entrance =
+        Entrance::open({.job = job,
+                        .config = config,
+                        .address_of = [](NodeId) { return std::string(); },
+                        .post = [this](core::Input input) { note(inputs_, std::move(input)); },
+                        .on_notice = [this](const std::string& text) { note(notices_, text); },
+                        .on_leader = [this](const std::string& at) { note(leaders_, at); },
+                        .on_scale = [this](std::uint32_t servers) { note(scaled_, servers); }});
+    EXPECT_TRUE(entrance) << to_string(entrance.error());
+    entrance_ = std::move(*entrance);
+    key_ = {entrance_->address(), "token"};
+  }
+  template <typename T>
+  void note(std::vector<T>& list, T what) {
+    const MutexLock lock(mutex_);
+    list.push_back(std::move(what));
+  }
+  // Of the last one.
+  template <typename T>
+  const T* posted() {
+    const MutexLock lock(mutex_);
+    return inputs_.empty() ? nullptr : std::get_if<T>(&inputs_.back());
+  }
+
+  Mutex mutex_;
+  std::vector<core::Input> inputs_;
+  std::vector<std::string> notices_;
+  std::vector<std::string> leaders_;
+  std::vector<std::uint32_t> scaled_;
+  std::unique_ptr<Entrance> entrance_;
+  net::GateKey key_;
+};
+
+TEST_F(EntranceTest, EachHostGetsTheNextPlaces) {
+  const auto one = ask_for_places(key_, 3, "abc");
+  const auto two = ask_for_places(key_, 1, "abc");
+  ASSERT_TRUE(one && two);
+  EXPECT_EQ(one->first, 2U) << "after the run's own";
+  EXPECT_EQ(two->first, 5U);
+  EXPECT_EQ(two->size, 2U) << "the same for all workers";
+  EXPECT_EQ(two->run, "a-run");
+  EXPECT_EQ(two->job.secret[5], std::byte{7});
+  EXPECT_EQ(two->job.gate, key_.address);
+  EXPECT_TRUE(parse_config_text(two->config, "the run's"));
+  ASSERT_NE(posted<core::SlotsAdded>(), nullptr);
+  EXPECT_EQ(posted<core::SlotsAdded>()->workers, 1U);
+}
+
+TEST_F(EntranceTest, WhoeverDoesNotFitIsToldSoAndTheRunToo) {
+  const auto other = ask_for_places(key_, 1, "another script");
+  ASSERT_FALSE(other);
+  EXPECT_THAT(to_string(other.error()), HasSubstr("its script is not the run's"));
+  EXPECT_THAT(notices_, Contains(HasSubstr("may not join: its script is not the run's")));
+  const auto old =
+      net::ask(key_, R"({"join": {"protocol": 1, "host": "\u001b[2J"}})", std::chrono::seconds(60));
+  ASSERT_TRUE(old);
+  EXPECT_THAT(*old, HasSubstr("another version of Paceline"));
+  EXPECT_EQ(notices_.back().find('\x1b'), std::string::npos) << "it cannot clear the screen";
+  EXPECT_FALSE(ask_for_places(key_, 0, "abc"));
+  EXPECT_FALSE(ask_for_places(key_, 1'000'000, "abc"));
+  EXPECT_TRUE(inputs_.empty());
+}
+
+TEST_F(EntranceTest, AnswersWhateverItIsAsked) {
+  for (const char* question : {"{}", "{", "{\"join\": 3}", "{\"meets\": []}", "{\"join\": []}",
+                               "{\"died\": {}}", "{\"scale\": -1}", "{\"stop\": 1}"}) {
+    const auto answer = net::ask(key_, question, std::chrono::seconds(60));
+    ASSERT_TRUE(answer) << question;
+    EXPECT_TRUE(Json::accept(*answer)) << question;
+  }
+}
+
+TEST_F(EntranceTest, TellsHowTheRunGoes) {
+  core::RunStats stats;
+  stats.phase = "training";
+  stats.training = true;
+  stats.workers.resize(2);
+  entrance_->update(stats);
+  stats.now = std::chrono::seconds(10);
+  stats.workers[0] = {.steps = 60, .busy = std::chrono::seconds(10)};
+  stats.workers[1] = {.steps = 20, .busy = std::chrono::seconds(5)};
+  entrance_->update(stats);
+  const auto status = ask_for_status(key_);
+  ASSERT_TRUE(status) << to_string(status.error());
+  EXPECT_EQ((*status)["run"], "a-run");
+  EXPECT_DOUBLE_EQ((*status)["steps_per_second"], 8);
+  EXPECT_DOUBLE_EQ((*status)["workers"][1]["steps_per_second_alone"], 4);
+  EXPECT_DOUBLE_EQ((*status)["sum_of_parts"], 0.8);
+  EXPECT_THAT(entrance_->pace(), HasSubstr("8.0 steps a second"));
+  EXPECT_THAT(entrance_->pace(), HasSubstr("0.80 of the sum of the parts"));
+  EXPECT_TRUE((*status)["samples_per_second"].is_null());
+  stats.start = R"({"epoch": 0, "batch_size": 32})";
+  entrance_->update(stats);
+  EXPECT_THAT(entrance_->pace(), HasSubstr("256 samples a second"));
+}
+
+TEST_F(EntranceTest, OfTwoRunsThatWereOneTheOneWithFewerSamplesGivesWay) {
+  const auto meets = [&](const char* run, std::uint64_t samples) {
+    return meet({key_, run}, samples);
+  };
+  core::RunStats stats;
+  entrance_->update(stats);
+  EXPECT_EQ(meets("a-run", 101), Meeting::Nobody) << "it does not train yet, or not again";
+  stats.phase = "training";
+  stats.samples = 100;
+  entrance_->update(stats);
+  EXPECT_EQ(meets("a-run", 100), Meeting::ItLeads);
+  EXPECT_EQ(meets("another-run", 101), Meeting::Nobody);
+  for (const Meeting meeting : {Meeting::Nobody, Meeting::Nobody, Meeting::ItLeads}) {
+    EXPECT_EQ(meets("a-run", 101), meeting) << "it cannot reach the other one";
+  }
+  // The other one's host, and the port that all hosts use.
+  const std::string there = cat("127.0.0.1", key_.address.substr(key_.address.rfind(':')));
+  const auto other = net::Gate::open(
+      {.key = {there, "token"},
+       .answer = [](const std::string&, const std::string&) { return std::string("{}"); },
+       .address_of = [](NodeId) { return std::string(); }});
+  ASSERT_TRUE(other) << to_string(other.error());
+  EXPECT_EQ(meets("a-run", 101), Meeting::ItGivesWay);
+  EXPECT_EQ(meets("a-run", 101), Meeting::ItGivesWay) << "the answer may have been lost";
+  EXPECT_EQ(leaders_, std::vector{there}) << "once";
+  Standby helper(key_, 2, 1, ::testing::TempDir());
+  EXPECT_EQ(helper.step(), Standby::End::Moves) << "whoever helps here is to help there";
+  EXPECT_EQ(helper.leader().address, there);
+}
+
+// Else that host takes the run for lost, and trains it again.
+TEST_F(EntranceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
+  Standby helper(key_, 2, 2, ::testing::TempDir());
+  helper.step();
+  ASSERT_FALSE(helper.ends());
+  core::RunStats last;
+  last.workers.resize(3, {.state = core::WorkerStats::State::Done});
+  last.workers.resize(4);
+  const std::jthread closing([&] { entrance_->close(last); });
+  while (!helper.ends() && !helper.is_refused()) helper.step();
+  EXPECT_TRUE(helper.ends());
+}
+
+// Each host asks every five seconds, until it is cut off. Returns the seconds of the first two
+// minutes in which the first host is in a minority.
+std::vector<int> seconds_in_a_minority(const std::vector<int>& cut_at, int back_at = 1000) {
+  Helpers helpers("nowhere");
+  std::vector<int> seconds;
+  for (int second = 0; second < 120; ++second) {
+    const Helpers::Clock::time_point now{std::chrono::seconds(second)};
+    for (std::size_t host = 0; host < cut_at.size(); ++host) {
+      const bool is_cut = second >= cut_at[host] && second < back_at;
+      if (is_cut || static_cast<std::size_t>(second) % 5 != host) continue;
+      helpers.answer({{"first", host + 1}}, cat("203.0.113.", host + 2), false, now);
+    }
+    if (helpers.is_minority(now)) seconds.push_back(second);
+  }
+  return seconds;
+}
+
+TEST(Majority, TheFirstHostWaitsIfItLosesHalfOfTheHostsAtOnce) {
+  constexpr int kNever = 1000;
+  for (int at = 10; at < 15; ++at) {
+    for (const std::vector<int>& cut_at : std::vector<std::vector<int>>{
+             {at, at}, {at, kNever, at}, {at, at, kNever, at}, {kNever, at, at, at}}) {
+      EXPECT_THAT(seconds_in_a_minority(cut_at), ::testing::IsSupersetOf({35, 119})) << at;
+      EXPECT_THAT(seconds_in_a_minority(cut_at, 60), ::testing::Each(::testing::Lt(65))) << at;
+    }
+  }
+  EXPECT_THAT(seconds_in_a_minority({10}), ElementsAre()) << "of two hosts both go on";
+  EXPECT_THAT(seconds_in_a_minority({10, kNever}), ElementsAre());
+  EXPECT_THAT(seconds_in_a_minority({10, 10, kNever, kNever}), ElementsAre());
+  EXPECT_THAT(seconds_in_a_minority({10, 40, 70}), ElementsAre()) << "one lid after the other";
+}
+
+TEST(Majority, CountsMachinesAndNotProcesses) {
+  Helpers helpers("nowhere");
+  Json answer;
+  int first = 0;
+  for (const char* const from : {"127.0.0.1", "203.0.113.2", "203.0.113.2", "203.0.113.3"}) {
+    answer = helpers.answer({{"first", ++first}}, from, false);
+  }
+  EXPECT_EQ(answer["host_count"], 3);
+}
+
+TEST(Successor, ListensBeyondThisHostOnlyIfTheRunDid) {
+  EXPECT_EQ(successor_address("192.168.1.20:7077"), "0.0.0.0:7077");
+  EXPECT_EQ(successor_address("127.0.0.1:7000"), "127.0.0.1:7000");
+}
+
+TEST_F(EntranceTest, MovesTheParametersWhileTheRunTrains) {
+  core::RunStats stats;
+  stats.parameter_count = 5;
+  entrance_->update(stats);
+  EXPECT_FALSE(ask_to_scale(key_, 3)) << "it does not train yet";
+  stats.phase = "training";
+  entrance_->update(stats);
+  EXPECT_FALSE(ask_to_scale(key_, 0));
+  EXPECT_FALSE(ask_to_scale(key_, 6)) << "more than there are parameters";
+  EXPECT_TRUE(ask_to_scale(key_, 5));
+  EXPECT_THAT(scaled_, ElementsAre(5U));
+  EXPECT_NE(posted<core::SaveNow>(), nullptr);
+}
+
+TEST_F(EntranceTest, StopsTheRun) {
+  EXPECT_FALSE(ask_to_stop({key_.address, "another"}));
+  EXPECT_EQ(posted<core::StopRequested>(), nullptr);
+  ASSERT_TRUE(ask_to_stop(key_));
+  ASSERT_NE(posted<core::StopRequested>(), nullptr);
+  EXPECT_THAT(posted<core::StopRequested>()->why, HasSubstr("paceline stop"));
+}
+
+// Its owner alone may read it.
+TEST(GateKeyFile, ComesThroughAndGoes) {
+  const RunFolder folder{std::filesystem::path(::testing::TempDir())};
+  ASSERT_TRUE(write_gate_key(folder, {"10.0.0.1:7077", "token"}));
+  const auto rights = std::filesystem::status(folder.gate()).permissions();
+  EXPECT_EQ(rights, std::filesystem::perms::owner_read | std::filesystem::perms::owner_write);
+  const auto key = read_gate_key(folder);
+  ASSERT_TRUE(key);
+  EXPECT_EQ(net::to_string(*key), "10.0.0.1:7077/token");
+  remove_gate_key(folder);
+  EXPECT_THAT(to_string(read_gate_key(folder).error()), HasSubstr("is not running"));
+  ASSERT_TRUE(write_gate_key(folder, {"0.0.0.0:7077", "token"}, "10.0.0.1:7077"));
+  EXPECT_EQ(read_gate_key(folder)->address, "0.0.0.0:7077");
+  std::ofstream(folder.gate()) << "0.0.0.0:7077/token\nanother-host 10.0.0.1:7077\n";
+  EXPECT_EQ(read_gate_key(folder)->address, "10.0.0.1:7077") << "of a host that shares the disk";
+}
+
+TEST_F(EntranceTest, ARunThatIsFullSaysSo) {
+  for (int host = 0; host < 63; ++host) ASSERT_TRUE(ask_for_places(key_, 1024, "abc"));
+  const auto refused = ask_for_places(key_, 1024, "abc");
+  ASSERT_FALSE(refused);
+  EXPECT_THAT(to_string(refused.error()), HasSubstr("room for 65536"));
+}
+
+TEST_F(EntranceTest, AWorkerThatIsGoneIsMarkedAndItsRateGoes) {
+  using State = core::WorkerStats::State;
+  core::RunStats stats;
+  stats.training = true;
+  stats.workers.resize(2, {.state = State::Computing});
+  for (int second = 0; second < 30; ++second) {
+    stats.now += std::chrono::seconds(1);
+    if (second == 10) stats.workers[1].state = State::Out;
+    for (core::WorkerStats& worker : stats.workers) {
+      if (worker.state == State::Computing) ++worker.steps;
+    }
+    entrance_->update(stats);
+  }
+  const auto status = ask_for_status(key_);
+  ASSERT_TRUE(status) << to_string(status.error());
+  EXPECT_EQ((*status)["workers"][1]["state"], "out");
+  EXPECT_DOUBLE_EQ((*status)["workers"][1]["steps_per_second"], 0);
+  EXPECT_DOUBLE_EQ((*status)["workers"][0]["steps_per_second"], 1);
+}
+
+}  // namespace
+}  // namespace paceline::runtime

@@ -1,0 +1,288 @@
+#include "paceline/runtime/joiner.h"
+
+#include <algorithm>
+#include <chrono>
+#include <csignal>
+#include <deque>
+#include <filesystem>
+#include <map>
+#include <optional>
+#include <utility>
+
+#include <poll.h>
+#include <sys/signalfd.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/core/run_stats.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/member.h"
+#include "paceline/store/checkpoint.h"
+
+namespace paceline::runtime {
+namespace {
+
+using Clock = std::chrono::steady_clock;
+using namespace std::chrono_literals;
+
+constexpr int kTickMs = 200;
+constexpr auto kLastWork = 10s;  // of a script, once its worker has left the run
+constexpr auto kNotAgain = 2s;   // a question that the run did not answer
+constexpr auto kWriting = 2min;  // the last merged model, by a worker
+constexpr auto kSilent = 20s;    // the first machine; then the user is told
+constexpr auto kAlone = 12h;     // without workers, until the run answers again
+
+class Joiner {
+ public:
+  explicit Joiner(const JoinOptions& options)
+      : options_(options),
+        standby_(gate(), options.admission.first, options.workers, options.folder.checkpoints()) {}
+
+  JoinResult run() {
+    auto signals = become_launcher();
+    if (signals) {
+      signals_ = std::move(*signals);
+      for (std::uint32_t i = 0; i < options_.workers && !problem_; ++i) start(i);
+    } else {
+      problem_ = signals.error();
+    }
+    while (!problem_ && !is_over()) {
+      wait_and_handle();
+      const bool is_cut_off = !deadline_ && end_ == Standby::End::None;
+      if (is_cut_off && standby_.silence() > options_.patience) be_alone();
+    }
+    if (is_alone_ && end_ == Standby::End::None && !is_orphan()) {
+      options_.on_notice("the run has not answered for twelve hours: this machine gives up");
+    }
+    if (end_ != Standby::End::None) await_the_model("another machine leads the run from now on");
+    standby_.say_goodbye();
+    end_descendants(0s);
+    // Whoever was not in the run yet cannot tell whether it is over.
+    adopt_the_model();
+    if (end_ == Standby::End::Leads && standby_.is_refused() && !was_in_the_run_) say_it_is_gone();
+    if (problem_) {
+      options_.on_notice(to_string(*problem_));
+      return {exit_code(*problem_)};
+    }
+    if (leaving_ != 0) return {leaving_};
+    if (end_ != Standby::End::None) {
+      const net::GateKey& leader = standby_.leader();
+      return {4, end_, leader.address.empty() ? gate() : leader};
+    }
+    if (const std::string why = failure(); !why.empty()) {
+      options_.on_notice(why);
+      return {4};
+    }
+    const auto is_good = [](const Member& member) {
+      return member.ended_well() || (member.said && member.said->exit_code == 0);
+    };
+    const bool is_complete = has_ended_ || std::ranges::any_of(members_, is_good);
+    return {is_complete ? 0 : 4};
+  }
+
+ private:
+  // Why the run has failed; empty if it has not. Workers hear it, and so does the standby.
+  std::string failure() const {
+    for (const Member& member : members_) {
+      if (member.said && member.said->why.starts_with(core::kHasFailed)) return member.said->why;
+    }
+    return standby_.failure();
+  }
+
+  void start(std::uint32_t local) {
+    const NodeId node = worker_node({options_.admission.first + local});
+    const std::string folder = options_.folder.path.string();
+    Command command{.program = options_.script.front(),
+                    .arguments = {options_.script.begin() + 1, options_.script.end()},
+                    .log = options_.folder.log(node).string()};
+    command.guest = cat(node.index, " ", options_.admission.size, " ", options_.seed, " ", local,
+                        " ", options_.local_steps, " ", folder);
+    command.gpu = gpu_of(local);
+    Job job = options_.admission.job;
+    job.folder = folder;
+    job.epoch = Clock::now().time_since_epoch() / 1ns;
+    auto member = start_member(node, command, job);
+    if (member) {
+      members_.push_back(std::move(*member));
+    } else {
+      problem_ = member.error();
+    }
+  }
+
+  // The first worker here has the last merged model, and writes it down.
+  void await_the_model(const std::string& why) {
+    end_workers(4, why, true);
+    const auto is_under_way = [&] {
+      const bool works = std::ranges::any_of(members_, [&](const Member& member) {
+        return member.node.index == options_.admission.first && !member.said && !member.ended;
+      });
+      return works && !is_orphan() && Clock::now() < *deadline_;
+    };
+    while (is_under_way()) wait_and_handle();
+  }
+
+  // A cable is cut, say, and most of the run's machines are on its other side. This one saves what
+  // it has, waits, and helps again.
+  void be_alone() {
+    options_.on_notice(cat("the run cannot be reached. This machine waits until ", gate().address,
+                           " answers, and then helps again. If the other machines are lost, press "
+                           "Ctrl+C, and then `paceline run --open --resume latest SCRIPT`"));
+    await_the_model("the run cannot be reached");
+    end_descendants(0s);
+    adopt_the_model();
+    members_.clear();
+    restarts_.clear();
+    is_alone_ = leaving_ == 0;
+    deadline_ = Clock::now() + kAlone;
+  }
+
+  void adopt_the_model() {
+    was_in_the_run_ |= std::filesystem::exists(options_.folder.kept());
+    const auto adopted = adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
+    if (!adopted) {
+      options_.on_notice(to_string(adopted.error()));
+    } else if (!adopted->empty() && end_ == Standby::End::None) {
+      options_.on_notice(cat("the last merged model is in ", adopted->string()));
+    }
+  }
+
+  bool is_orphan() const { return options_.guard != 0 && getppid() != options_.guard; }
+
+  bool is_over() const {
+    const bool is_late = deadline_ && Clock::now() >= *deadline_;
+    const auto has_ended = [](const Member& member) { return !!member.ended; };
+    return is_late || is_orphan() || end_ != Standby::End::None ||
+           (!is_alone_ && !returns() && std::ranges::all_of(members_, has_ended));
+  }
+
+  // Somebody who has died is started again soon.
+  bool returns() const {
+    return std::ranges::any_of(restarts_, [](const auto& its) { return its.second.is_waiting(); });
+  }
+
+  void wait_and_handle() {
+    std::vector<pollfd> wanted{{signals_.get(), POLLIN, 0}};
+    for (const Member& member : members_) {
+      if (!member.lines.closed()) wanted.push_back({member.child.out.get(), POLLIN, 0});
+    }
+    poll(wanted.data(), wanted.size(), kTickMs);
+    signalfd_siginfo info{};
+    while (read(signals_.get(), &info, sizeof info) == sizeof info) {
+      if (info.ssi_signo != SIGCHLD) leave(info.ssi_signo == SIGINT ? 130 : 143);
+    }
+    for (Member& member : members_) listen(member);
+    look_for_the_run();
+    for (auto& [local, its] : restarts_) {
+      if (its.is_due(Clock::now()) && !deadline_) start(local);
+    }
+    while (const auto ended = reap()) {
+      const auto member = std::ranges::find_if(members_, [&](const Member& each) {
+        return !each.ended && each.child.pid == ended->pid;
+      });
+      if (member == members_.end()) continue;
+      listen(*member);
+      member->ended = ended->how;
+      const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None;
+      if (!member->ended_well() && !member->has_left() && is_wanted) report(*member);
+    }
+  }
+
+  void listen(Member& member) {
+    for (const std::string& line : member.lines.read()) {
+      auto said = parse_report(line);
+      if (said && said->failed) member.said = {exit_code(*said->failed), to_string(*said->failed)};
+      if (said && said->script_ended) member.has_thrown = true;
+      if (!said || !said->stopped) continue;
+      const bool has_run_failed = said->stopped->why.starts_with(core::kHasFailed);
+      if (!member.has_thrown || has_run_failed) member.said = said->stopped;
+    }
+    const auto has_left = [](const Member& each) { return each.said || each.ended; };
+    if (returns() || !std::ranges::all_of(members_, has_left)) return;
+    const auto soon = Clock::now() + kLastWork;
+    deadline_ = std::min(deadline_.value_or(soon), soon);
+  }
+
+  // A script that has failed before it joined the run would fail again.
+  void report(const Member& member) {
+    const std::uint32_t local = member.node.index - options_.admission.first;
+    const bool returns = !deadline_ && (member.ended->signal != 0 || member.has_thrown) &&
+                         restarts_.try_emplace(local, options_.restarts)
+                             .first->second.ended(*member.ended, Clock::now());
+    const std::string how = explainer_.how_it_ended(member);
+    options_.on_notice(
+        cat(to_string(member.node), " is lost: ", how, returns ? "; it is started again" : ""));
+    if (Clock::now() < next_telling_) return;
+    const Status told = tell_of_death(
+        gate(), {member.node, member.ended->exit_code, member.ended->signal, how, returns});
+    if (!told) next_telling_ = Clock::now() + kNotAgain;
+  }
+
+  net::GateKey gate() const { return {options_.admission.job.gate, options_.admission.job.token}; }
+
+  // Workers wait for minutes for the first machine. If it is lost, the others go on without it.
+  void look_for_the_run() {
+    if (deadline_ && !is_alone_) return standby_.say_goodbye();
+    end_ = standby_.step();
+    const bool is_silent = standby_.silence() > kSilent;
+    if (is_silent != std::exchange(is_silent_, is_silent)) {
+      options_.on_notice(cat("the run's first machine at ", gate().address,
+                             is_silent ? " does not answer" : " answers again"));
+    }
+    if (is_alone_ && !is_silent && end_ == Standby::End::None) end_ = Standby::End::Moves;
+    if (end_ != Standby::End::Over) return;
+    say_it_is_gone();
+    end_workers(4, "the run is gone", true);
+  }
+
+  void say_it_is_gone() {
+    end_ = Standby::End::None;
+    has_ended_ = standby_.ends();
+    if (!has_ended_) options_.on_notice("the run is gone from its first machine");
+  }
+
+  void end_workers(int exit_code, const std::string& why, bool keeps = false) {
+    is_alone_ = false;
+    has_ended_them_ = true;
+    deadline_ = Clock::now() + (keeps ? Clock::duration(kWriting) : kLastWork);
+    for (const Member& member : members_) {
+      tell(member,
+           to_line(Order{.stop = core::StopRequested{exit_code, why, leaving_ != 0, keeps}}));
+    }
+  }
+
+  void leave(int exit_code) {
+    const auto now = Clock::now();
+    if (leaving_ != 0) {
+      if (now - left_ > 500ms) deadline_ = now;  // once more by hand: somebody is in a hurry
+      return;
+    }
+    leaving_ = exit_code;
+    left_ = now;
+    options_.on_notice("this machine leaves the run; the others go on");
+    end_workers(exit_code, "this machine leaves");
+  }
+
+  const JoinOptions& options_;
+  const EndExplainer explainer_;
+  Fd signals_;
+  std::deque<Member> members_;
+  std::map<std::uint32_t, Restarts> restarts_;  // by the number on this host
+  bool has_ended_them_ = false;                 // its workers were told to end
+  std::optional<Error> problem_;
+  std::optional<Clock::time_point> deadline_;
+  Clock::time_point next_telling_;  // the run of a death: it did not answer
+  Standby standby_;
+  Standby::End end_ = Standby::End::None;
+  bool was_in_the_run_ = false;  // a worker here has had the merged model
+  bool has_ended_ = false;       // the run, in order, before the workers here knew
+  bool is_silent_ = false;       // the first machine
+  bool is_alone_ = false;        // and without workers
+  int leaving_ = 0;              // exit code
+  Clock::time_point left_;
+};
+
+}  // namespace
+
+JoinResult join(const JoinOptions& options) { return Joiner(options).run(); }
+
+}  // namespace paceline::runtime

@@ -1,0 +1,489 @@
+#include <algorithm>
+#include <cerrno>
+#include <csignal>
+#include <cstring>
+#include <filesystem>
+#include <fstream>
+#include <utility>
+#include <vector>
+
+#include <fcntl.h>
+#include <nlohmann/json.hpp>
+#include <poll.h>
+#include <sys/random.h>
+#include <sys/resource.h>
+#include <sys/signalfd.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/launcher_class.h"
+#include "paceline/store/checkpoint.h"
+#include "paceline/store/load_codes.h"
+
+namespace paceline::runtime {
+namespace {
+
+using namespace std::chrono_literals;
+
+constexpr auto kTick = 200ms;
+constexpr auto kLookAtLogs = 10s;
+constexpr auto kTellHelpers = 7s;            // that they are to help another host: they ask
+constexpr auto kTakeOver = 10s;              // for a replica to take its server's place
+constexpr Duration kEndGrace = 2s;           // for the others once the coordinator has ended
+constexpr Duration kLastWork = 10s;          // for a script after Ctrl+C
+constexpr auto kSameSignal = 500ms;          // one Ctrl+C may come on two ways
+constexpr std::size_t kMaxLog = 32U << 20U;  // bytes
+constexpr std::size_t kLogKept = 1U << 20U;  // of the beginning, and of the end
+
+constexpr int kStopped = 143;             // exit code, as after SIGTERM
+constexpr std::size_t kTokenDigits = 32;  // hexadecimal: 128 bits
+
+// Takes the middle out of a log that has grown too long. Returns how many lines it had. A line that
+// is written at this very moment may be lost with it.
+std::uint64_t shorten(const std::string& path) {
+  std::error_code error;
+  if (std::filesystem::file_size(path, error) < kMaxLog || error) return 0;
+  const auto text = read_file(path);
+  if (!text || text->size() < kMaxLog) return 0;
+  const std::size_t begin = text->rfind('\n', kLogKept) + 1;
+  const std::size_t end = text->find('\n', text->size() - kLogKept) + 1;
+  const std::string_view middle = std::string_view(*text).substr(begin, end - begin);
+  const auto lines = static_cast<std::uint64_t>(std::ranges::count(middle, '\n'));
+  std::filesystem::resize_file(path, begin, error);  // its writers append
+  std::ofstream(path, std::ios::app) << "--- " << lines << " lines are left out here ---\n"
+                                     << std::string_view(*text).substr(end);
+  return lines;
+}
+
+}  // namespace
+
+LaunchResult Launcher::run() {
+  Status begun = prepare();
+  if (begun) begun = start(kCoordinator);
+  if (!begun) abort(begun.error());
+  deadline_ = Clock::now() + seconds_of(options_.config.cluster.start_timeout);
+  while (!over_) wait_and_handle();
+  say_goodbye();
+  await_the_script();
+  // After Ctrl+C a script may have something to save, as without Paceline.
+  const bool has_last_work = !options_.script.empty() && stopping_ && stopping_->exit_code == 130;
+  end_descendants(error_ || hurry_ ? 0s
+                  : has_last_work  ? kLastWork
+                                   : kEndGrace,
+                  [&] {
+                    handle_signals();
+                    return hurry_;
+                  });
+  remove_gate_key(options_.folder);
+  return result();
+}
+
+// An input that ends makes a process end. That may overtake the coordinator's goodbye, so workers
+// first hear the same words from here: a script acts on them, after Ctrl+C for example.
+void Launcher::say_goodbye() {
+  for (Member& member : members_) {
+    if (member.node.role == Role::Worker && !member.ended && coordinator().said) {
+      runtime::tell(member,
+                    to_line(Order{.stop = core::StopRequested{0, coordinator().said->why}}));
+    }
+    member.child.in.reset();
+  }
+}
+
+// After its training it may upload a model, say.
+void Launcher::await_the_script() {
+  const auto is_there = [](const Member& member) {
+    return member.node == kMainScript && !member.ended;
+  };
+  while (has_script_ended_ && !hurry_ && std::ranges::any_of(members_, is_there)) {
+    wait_and_handle();
+  }
+}
+
+// ---- the start ----
+
+Status Launcher::prepare() {
+  auto signals = become_launcher();
+  if (!signals) return fail(signals.error());
+  signals_ = std::move(*signals);
+  if (auto raised = raise_file_limit(); !raised) return raised;
+
+  std::uint64_t random = 0;
+  if (getrandom(job_.secret.data(), job_.secret.size(), 0) < 0 ||
+      getrandom(&random, sizeof random, 0) < 0) {
+    return fail(Code::Refused, "the machine gives no random numbers");
+  }
+  job_.id = cat(options_.folder.name(), "-", random);
+  job_.folder = options_.folder.path.string();
+  job_.epoch = std::chrono::nanoseconds(options_.began.time_since_epoch()).count();
+  if (options_.config.code.scheme != "none") job_.codes = find_codes();
+  job_.gate = options_.gate;
+  job_.script = options_.script_sha256;
+  job_.token = options_.token;
+  if (!job_.token.empty()) return {};
+  protocol::Secret token{};
+  if (getrandom(token.data(), token.size(), 0) < 0) {
+    return fail(Code::Refused, "the machine gives no random numbers");
+  }
+  job_.token = protocol::secret_hex(token).substr(0, kTokenDigits);
+  return {};
+}
+
+// The launcher has two pipes to each process, the coordinator and the servers have a link to each.
+Status Launcher::raise_file_limit() const {
+  constexpr rlim_t kOthers = 16;  // libraries, data, logs
+  const Config::Cluster& cluster = options_.config.cluster;
+  const rlim_t servers = rlim_t{cluster.servers} * (1 + cluster.replicas);
+  const rlim_t needed = kOthers + 2 * (2 + servers + cluster.workers);
+  rlimit limit{};
+  if (getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur >= needed) return {};
+  limit.rlim_cur = std::min(needed, limit.rlim_max);
+  if (setrlimit(RLIMIT_NOFILE, &limit) == 0 && limit.rlim_cur >= needed) return {};
+  return fail(Code::Refused,
+              cat("a run of ", cluster.workers, " workers needs ", needed,
+                  " open files in a process, and the limit is ", limit.rlim_max),
+              cat("raise the limit with `ulimit -n ", needed, "`, or set cluster.workers lower"),
+              "ulimit -n");
+}
+
+Status Launcher::start(NodeId node) {
+  const std::string folder = options_.folder.path.string();
+  const std::string index = std::to_string(node.index);
+  Command command{options_.worker_program, {folder}, options_.folder.log(node).string()};
+  switch (node.role) {
+    case Role::Coordinator:
+      command = {options_.paceline, {"coordinator", folder}, command.log};
+      break;
+    case Role::Server:
+      command = {options_.paceline, {"server", folder, "--index", index}, command.log};
+      break;
+    case Role::Replica:
+      command = {options_.paceline, {"replica", folder, "--index", index}, command.log};
+      break;
+    case Role::Worker:
+      command.arguments = {folder, "--index", index};
+      if (options_.script.empty()) break;
+      command.program = options_.script.front();
+      command.arguments.assign(options_.script.begin() + 1, options_.script.end());
+      command.guest =
+          cat(index, " ", options_.config.cluster.workers, " ", options_.config.run.seed, " ",
+              index, " ", options_.config.sync.local_steps.count, " ", folder);
+      command.gpu = gpu_of(node.index);
+      command.is_shown = node == kMainScript;
+      break;
+    case Role::Evaluator:
+      command.arguments = {folder, "--evaluate"};
+      break;
+  }
+  Job job = job_;
+  if (node != kCoordinator) job.gate = job.token = job.script = "";
+  if (node == kCoordinator && !job_.coordinator.empty()) {
+    job.term = ++term_;
+    job.before = stats_;
+    job.rolls_back = rolls_back_;
+    const auto adopted = adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
+    if (!adopted) notice(to_string(adopted.error()));
+  }
+  if (node.role == Role::Replica) job.follows = servers_[node.index];
+  auto member = start_member(node, command, job);
+  if (!member) return fail(member.error());
+  members_.push_back(std::move(*member));
+  return {};
+}
+
+Status Launcher::start_others() {
+  const Config& config = options_.config;
+  std::vector<NodeId> nodes;
+  if (term_ == 0 || rolls_back_) {
+    for (std::uint32_t s = 0; s < server_count_; ++s) nodes.push_back(server_node(s));
+  }
+  if (term_ == 0) {
+    for (std::uint32_t w = 0; w < config.cluster.workers; ++w) nodes.push_back(worker_node({w}));
+    if (config.train.evaluate) nodes.push_back(kEvaluator);
+  }
+  for (const NodeId node : nodes) {
+    if (const Status started = start(node); !started) return started;
+  }
+  write_process_list();
+  return {};
+}
+
+// For people and tools: who is who, and when (on the host's monotonic clock) the run's time is
+// zero. Nothing of the run depends on it.
+void Launcher::write_process_list() const {
+  auto list = nlohmann::ordered_json::array();
+  for (const Member& member : members_) {
+    if (member.ended) continue;
+    list.push_back({{"role", std::string(to_string(member.node.role))},
+                    {"rank", member.node.index},
+                    {"pid", member.child.pid}});
+    if (member.node.role != Role::Server) continue;
+    list.back()["is_replicated"] = replicated_.contains(member.node.index);
+  }
+  const nlohmann::ordered_json all = {{"epoch_nanoseconds", job_.epoch}, {"processes", list}};
+  (void)write_file(options_.folder.path / "processes.json", all.dump(1) + "\n");
+}
+
+// ---- while it runs ----
+
+void Launcher::wait_and_handle() {
+  std::vector<pollfd> wanted{{signals_.get(), POLLIN, 0}};
+  for (const Member& member : members_) {
+    if (!member.lines.closed()) wanted.push_back({member.child.out.get(), POLLIN, 0});
+  }
+  poll(wanted.data(), wanted.size(), static_cast<int>(kTick.count()));
+  handle_signals();
+  for (std::size_t i = 0; i < members_.size(); ++i) handle_lines(members_[i]);
+  handle_endings();
+  handle_time();
+}
+
+void Launcher::handle_signals() {
+  signalfd_siginfo info{};
+  while (read(signals_.get(), &info, sizeof info) == sizeof info) {
+    if (info.ssi_signo != SIGCHLD) leader_.reset();
+    if (info.ssi_signo == SIGINT) stop(130, "Ctrl+C");
+    if (info.ssi_signo == SIGTERM) stop(kStopped, "SIGTERM");
+    if (info.ssi_signo == SIGUSR1) stop(kStopped, "SIGUSR1");
+    if (info.ssi_signo == SIGHUP) stop(kStopped, "the terminal is gone (SIGHUP)");
+  }
+}
+
+void Launcher::handle_lines(Member& member) {
+  const bool is_of_the_user = member.node.role == Role::Worker || member.node == kEvaluator;
+  for (const std::string& line : member.lines.read()) {
+    auto report = parse_report(line);
+    if (report) {
+      handle_report(member, std::move(*report));
+    } else if (is_of_the_user) {
+      // A program of one's own that prints before it becomes a worker: that belongs to its log.
+      std::ofstream(member.log, std::ios::app) << line << '\n';
+    } else {
+      abort(report.error());
+    }
+  }
+}
+
+void Launcher::handle_report(Member& member, Report report) {
+  if (member.is_replaced) return;
+  if (member.node == kCoordinator) coordinator_heard_ = Clock::now();
+  if (report.stopped) member.said = report.stopped;
+  if (report.asked) stop(report.asked->exit_code, report.asked->why);
+  if (report.hands_over) begin_hand_over(member);
+  if (report.script_ended && member.node == kMainScript) {
+    has_script_ended_ = true;
+    stop(*report.script_ended,
+         *report.script_ended == 0 ? "the script has ended" : "the script has failed");
+  }
+  if (report.figures) handle_figures(std::move(*report.figures));
+  if (report.notice) notice(*report.notice);
+  if (report.leader && !stopping_) {
+    gives_way_to_ = {*report.leader, job_.token};
+    gives_way_at_ = Clock::now() + kTellHelpers;
+  }
+  if (report.is_replicated) {
+    if (*report.is_replicated) replicated_.insert(member.node.index);
+    if (!*report.is_replicated) replicated_.erase(member.node.index);
+    write_process_list();
+  }
+  if (report.servers) {
+    moves_to_ = report.servers;
+    checkpoints_then_ = stats_.checkpoints;
+  }
+  if (report.kept) kept_ = std::move(*report.kept);
+  if (report.gate) open_gate(*report.gate);
+  if (report.failed && setup_seconds_) {  // it comes late, and the others go on
+    member.said = {runtime::exit_code(*report.failed), to_string(*report.failed)};
+  } else if (report.failed) {
+    report.failed->what = cat(to_string(member.node), ": ", report.failed->what);
+    abort(std::move(*report.failed));
+  }
+  if (report.listening) member.takes_over.reset();
+  if (report.listening && member.node.role == Role::Server) {
+    servers_[member.node.index] = *report.listening;
+    start_replicas();
+  }
+  if (report.listening && member.node == kCoordinator && !std::exchange(listening_, true)) {
+    job_.coordinator = *report.listening;
+    if (error_ || (stopping_ && term_ == 0)) return;
+    if (!is_asked_to_stop()) deadline_.reset();
+    if (const Status started = start_others(); !started) abort(started.error());
+    if (term_ > 0) tell_who_is_gone();
+    if (stopping_) tell({.stop = stopping_});
+  }
+}
+
+// Whoever may read the run's folder as its owner may ask and stop the run.
+void Launcher::open_gate(const std::string& address) {
+  const net::GateKey key{address, job_.token};
+  const std::string outside = options_.outside ? options_.outside(key) : "";
+  if (const Status written = write_gate_key(options_.folder, key, outside); !written) {
+    notice(to_string(written.error()));
+  }
+  if (options_.on_gate && term_ == 0) options_.on_gate(key);
+  if (job_.gate != kLocalGate) job_.gate = address;  // another coordinator is to be found there too
+}
+
+void Launcher::handle_figures(core::RunStats stats) {
+  stats_ = std::move(stats);
+  trains_again_ |= stats_.training;
+  if (stats_.training && !setup_seconds_) {
+    const Duration since_start = stats_.now - stats_.started;
+    setup_seconds_ = to_seconds(Clock::now() - options_.began - since_start);
+  }
+  if (options_.on_figures) options_.on_figures(stats_);
+  end_frozen_servers();
+  start_replicas();
+  if (moves_to_ && stats_.checkpoints > checkpoints_then_) move_shards();
+}
+
+void Launcher::handle_time() {
+  const auto now = Clock::now();
+  if (options_.guard != 0 && getppid() != options_.guard) over_ = hurry_ = true;
+  if (over_) return;
+  end_frozen_coordinator();
+  end_servers_that_hand_over();
+  for (auto& [node, its] : restarts_) {
+    if ((stopping_ && node != kCoordinator) || (node == kCoordinator && is_being_saved())) continue;
+    if (!its.is_due(now)) continue;
+    const Status started = start(node);
+    if (!started && node == kCoordinator) abort(started.error());
+    if (!started) {
+      notice(cat(to_string(node), " cannot be started again: ", to_string(started.error())));
+      tell({.died = core::ProcessDied{node, 0, 0, started.error().what, false}});
+    }
+    write_process_list();
+  }
+  for (const Member& member : members_) {  // it is frozen: the run goes on from a checkpoint
+    const bool is_late = member.takes_over && now - *member.takes_over > kTakeOver;
+    if (is_late && !member.ended) kill(member.child.pid, SIGKILL);
+  }
+  if (gives_way_to_ && !stopping_ && now >= gives_way_at_) {
+    stop(kStopped, "another machine leads this run by now");
+    leader_ = gives_way_to_;
+  }
+  if (now - logs_looked_at_ >= kLookAtLogs) {
+    logs_looked_at_ = now;
+    meet_former_run();
+    for (const Member& member : members_) {
+      log_lines_left_out_ += shorten(member.log);
+    }
+  }
+  if (!deadline_ || now < *deadline_) return;
+  if (!is_asked_to_stop()) {
+    abort(
+        {Code::DeadlineExceeded,
+         cat("the coordinator did not start within ", options_.config.cluster.start_timeout, " s"),
+         cat("its log is ", members_.front().log)});
+  }
+  over_ = hurry_ = true;
+}
+
+void Launcher::meet_former_run() {
+  if (!options_.former || has_met_ || stopping_ || stats_.phase != "training") return;
+  const Meeting meeting = meet(*options_.former, stats_.samples, stats_.samples_before);
+  has_met_ = meeting != Meeting::Nobody;
+  if (meeting == Meeting::ItLeads) {
+    stop(kStopped, cat("the run's first machine is back, and has trained more. The last ",
+                       stats_.samples - stats_.samples_before, " batches here do not count"));
+  } else if (meeting == Meeting::ItGivesWay) {
+    notice("the run's first machine is back, and helps from now on");
+  }
+}
+
+// ---- the end ----
+
+Member& Launcher::coordinator() {
+  return *std::ranges::find(members_.rbegin(), members_.rend(), kCoordinator, &Member::node);
+}
+
+void Launcher::tell(const Order& order) { runtime::tell(coordinator(), to_line(order)); }
+
+void Launcher::stop(int exit_code, const std::string& why) {
+  const auto now = Clock::now();
+  const bool is_asked = exit_code == 130 || exit_code == kStopped;
+  if (over_) {  // the script has work of its own
+    const bool is_new = !is_asked_to_stop() || exit_code == 130;
+    hurry_ |= is_asked && is_new && now - stopping_since_ > kSameSignal;
+    return;
+  }
+  if (stopping_ && (is_asked_to_stop() || !is_asked)) {
+    // Once more by hand: somebody is in a hurry. A service manager that repeats itself is not.
+    if (exit_code != 130 || now - stopping_since_ <= kSameSignal) return;
+    tell({.stop = core::StopRequested{130, why}});  // it tells the other machines
+    over_ = hurry_ = true;
+    return;
+  }
+  stopping_ = {exit_code, why};
+  stopping_since_ = now;
+  if (exit_code != 0) {
+    deadline_ = now + seconds_of(options_.config.run.save_timeout) + 10s;
+    notice(cat(
+        "stopping: ", why,
+        setup_seconds_ ? "; saving the model (Ctrl+C once more: end at once, without it)" : ""));
+  }
+  tell({.stop = stopping_});
+}
+
+// Nothing is to be had any more.
+void Launcher::abort(Error error) {
+  if (!over_) error_ = std::move(error);
+  over_ = true;
+}
+
+Error Launcher::lost(const Member& member) const {
+  std::string what = cat(to_string(member.node), " on this host (pid ", member.child.pid,
+                         ") is lost: ", explainer_.how_it_ended(member));
+  if (member.node.role == Role::Server) what += "; no run goes on without the shard it held";
+  return {Code::Unavailable, std::move(what), cat("its log is ", member.log)};
+}
+
+// Why the run did not end well, from how the coordinator ended.
+Error Launcher::failure(const Ending& ended) {
+  const Member& coordinator = this->coordinator();
+  if (server_lost_ && ended.exit_code == 4) return *server_lost_;
+  if (!coordinator.said) return lost(coordinator);
+  const Code code = ended.exit_code == 3   ? Code::Corruption
+                    : ended.exit_code == 5 ? Code::Refused
+                                           : Code::Unavailable;
+  return {code, coordinator.said->why,
+          cat("the logs are in ", (options_.folder.path / "logs").string())};
+}
+
+std::string Launcher::why_no_model() const {
+  if (!setup_seconds_) return "training had not begun";
+  if (server_lost_) return "a server is lost with its part of it";
+  if (hurry_) return "the run was ended before it was saved";
+  return "the coordinator ended before it was saved";
+}
+
+LaunchResult Launcher::result() {
+  if (kept_.model.empty() && kept_.problem.empty()) kept_.problem = why_no_model();
+  kept_.left_out["logs"] = log_lines_left_out_;
+  LaunchResult result{.stats = std::move(stats_),
+                      .setup_seconds = setup_seconds_,
+                      .kept = std::move(kept_),
+                      .servers = server_count_};
+  constexpr Ending kUnknown{-1, 0};  // it never was, or was ended with all others
+  const Ending ended = members_.empty() ? kUnknown : coordinator().ended.value_or(kUnknown);
+  const bool is_asked = is_asked_to_stop();
+  const bool is_final = result.kept.model == "final.safetensors" && ended.signal != 0 && !is_asked;
+  const bool complete = is_final || (ended.exit_code == 0 && ended.signal == 0);
+  if (complete && !error_) return result;                          // whatever came after
+  const bool is_stopped = !error_ && ended.exit_code == kStopped;  // by `paceline stop`
+  if (is_stopped || is_asked) {
+    result.exit_code = is_stopped ? kStopped : stopping_->exit_code;
+    result.leader = leader_;
+    return result;
+  }
+  const bool is_known = ended.exit_code != kUnknown.exit_code;
+  if (!error_ && !is_known) error_ = {Code::Unavailable, "somebody has ended the run's launcher"};
+  result.error = error_ ? *error_ : failure(ended);
+  result.exit_code = !error_ && ended.exit_code == 1 ? 1 : runtime::exit_code(*result.error);
+  return result;
+}
+
+LaunchResult launch(const LaunchOptions& options) { return Launcher(options).run(); }
+
+}  // namespace paceline::runtime

@@ -1,0 +1,121 @@
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+
+#include "paceline/report/summary.h"
+#include "paceline/runtime/launcher.h"
+#include "paceline/runtime/member.h"
+
+namespace paceline::runtime {
+
+inline constexpr NodeId kMainScript = worker_node({0});  // its end is the run's end
+
+// What launch() does: one thread and one poll() for signals, what the children say, and who has
+// ended. What follows when a process ends is in launcher_losses.cc.
+class Launcher {
+ public:
+  using Clock = std::chrono::steady_clock;
+  explicit Launcher(const LaunchOptions& options)
+      : options_(options), server_count_(options.config.cluster.servers) {}
+
+  LaunchResult run();
+
+ private:
+  static Clock::duration seconds_of(double seconds) {
+    return std::chrono::duration_cast<Clock::duration>(from_seconds(seconds));
+  }
+
+  Status prepare();
+  Status raise_file_limit() const;
+  Status start(NodeId node);
+  Status start_others();
+  void write_process_list() const;
+
+  void wait_and_handle();
+  void handle_signals();
+  void handle_lines(Member& member);
+  void handle_report(Member& member, Report report);
+  void open_gate(const std::string& address);
+  void handle_figures(core::RunStats stats);
+  void handle_endings();
+  void handle_ending(const Member& member);
+  bool may_return(const Member& member);
+  void replica_ended(const Member& replica);
+  bool replace(const Member& server);
+  bool recover(const Member& lost);
+  void end_core();
+  void move_shards();
+  bool wants_replicas() const;
+  void start_replicas();
+  void start_replica(std::uint32_t index);
+  void begin_hand_over(Member& server);
+  void end_servers_that_hand_over();
+  bool is_being_saved() const;
+  void end_frozen_servers();
+  void end_frozen_coordinator();
+  void say_goodbye();
+  void await_the_script();
+  void tell_who_is_gone();
+  Member& coordinator();  // the last one
+  void handle_time();
+  void meet_former_run();
+
+  void tell(const Order& order);
+  void notice(const std::string& text) const {
+    if (options_.on_notice) options_.on_notice(text);
+  }
+  void stop(int exit_code, const std::string& why);
+  // And not only because the script has ended.
+  bool is_asked_to_stop() const { return stopping_ && stopping_->exit_code != 0; }
+  void abort(Error error);
+  Error lost(const Member& member) const;
+  Error failure(const Ending& ended);
+  std::string why_no_model() const;
+  LaunchResult result();
+
+  const LaunchOptions& options_;
+  Job job_;
+  Fd signals_;
+  std::deque<Member> members_;  // the coordinator first
+  const EndExplainer explainer_;
+  std::optional<Clock::time_point> deadline_;
+  Clock::time_point logs_looked_at_ = Clock::now();
+  std::map<NodeId, Restarts> restarts_;           // of those that have died
+  std::map<std::uint32_t, std::string> servers_;  // where each is reached
+  std::uint32_t server_count_;
+  std::optional<std::uint32_t> moves_to_;  // so many servers, after the next checkpoint
+  std::uint64_t checkpoints_then_ = 0;
+  std::set<std::uint32_t> replicated_;        // servers whose replica could take their place
+  std::optional<net::GateKey> gives_way_to_;  // another host, unless this run ends before
+  Clock::time_point gives_way_at_;
+  std::optional<net::GateKey> leader_;  // as LaunchResult
+  bool has_met_ = false;                // the former run
+  bool listening_ = false;
+  bool is_main_lost_ = false;
+  bool has_script_ended_ = false;  // the first one: it may still have something to do
+  Clock::time_point ticked_ = Clock::now();
+  Clock::time_point coordinator_heard_ = Clock::now();
+  Clock::time_point froze_{};  // a server, last
+  std::uint64_t term_ = 0;     // coordinators before this one
+  bool rolls_back_ = false;    // the servers are new as well
+  Clock::time_point saved_until_;
+  bool trains_again_ = true;  // with this coordinator
+  bool over_ = false;
+  bool hurry_ = false;
+  std::optional<core::StopRequested> stopping_;
+  Clock::time_point stopping_since_;
+  std::optional<Error> error_;
+  std::optional<Error> server_lost_;
+  core::RunStats stats_;
+  std::optional<double> setup_seconds_;
+  Kept kept_;
+  std::uint64_t log_lines_left_out_ = 0;
+};
+
+}  // namespace paceline::runtime

@@ -1,0 +1,290 @@
+#include <algorithm>
+#include <csignal>
+#include <filesystem>
+#include <map>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/runtime/launcher_class.h"
+#include "paceline/store/checkpoint.h"
+
+// A process of the run has ended: who takes its place, and what the others hear of it.
+namespace paceline::runtime {
+namespace {
+
+constexpr auto kSaving = std::chrono::seconds(30);  // the first worker's model, for new servers
+
+bool is_of_the_core(NodeId node) {
+  return node == kCoordinator || node.role == Role::Server || node.role == Role::Replica;
+}
+
+}  // namespace
+
+void Launcher::handle_endings() {
+  while (const auto ended = reap()) {
+    const auto found = std::ranges::find_if(members_, [&](const Member& member) {
+      return !member.ended && member.child.pid == ended->pid;
+    });
+    if (found == members_.end()) continue;  // a helper whose own parent has ended
+    Member& member = *found;
+    handle_lines(member);  // its last words
+    member.ended = ended->how;
+    member.child.in.reset();
+    if (member.lines.closed()) member.child.out.reset();
+    if (member.node == kMainScript) remove_unfinished_model(options_.folder.kept());
+    handle_ending(member);
+  }
+}
+
+void Launcher::handle_ending(const Member& member) {
+  if (member.is_replaced || (over_ && member.node != kMainScript)) return;
+  if (member.node.role == Role::Replica) return replica_ended(member);
+  if (is_of_the_core(member.node) && (replace(member) || recover(member))) return;
+  if (member.node == kCoordinator) {
+    over_ = true;
+    return;
+  }
+  // Told to go, the run is over and nobody minds; by itself, the coordinator waits for it in vain.
+  const bool in_order = member.ended_well() || (member.has_left() && !stopping_);
+  const bool returns = !in_order && !stopping_ && !error_ && may_return(member);
+  if (!options_.script.empty() && member.node.role == Role::Worker) {
+    const bool is_main = member.node == kMainScript || is_main_lost_;
+    if (is_main && member.ended_well()) return stop(0, "the script has ended");
+    if (is_main && !returns && member.ended->signal == 0 && !member.has_left()) {
+      const std::string why = cat("the script has failed with exit code ", member.ended->exit_code);
+      if (!has_script_ended_) return stop(4, why);
+      if (stopping_ && stopping_->exit_code == 0) error_ = {Code::Unavailable, why};
+      return;
+    }
+    is_main_lost_ |= is_main && !returns;  // the others go on
+  }
+  const std::string how = explainer_.how_it_ended(member);
+  if (!in_order && member.node.role == Role::Server && !server_lost_) server_lost_ = lost(member);
+  const int exit_code = member.has_left() ? 0 : member.ended->exit_code;  // that is no failure
+  tell({.died = core::ProcessDied{member.node, exit_code, member.ended->signal, how, returns}});
+  if (member.ended_well() || stopping_ || error_) return;
+  notice(member.has_left() ? cat(to_string(member.node), " has left: it was told to")
+                           : cat(to_string(member.node), " is lost: ", how,
+                                 returns ? "; it is started again" : ""));
+}
+
+// From the beginning, or from when another machine helps.
+bool Launcher::wants_replicas() const {
+  const Config::Cluster& cluster = options_.config.cluster;
+  const bool is_helped = stats_.workers.size() > cluster.workers;
+  return cluster.replicas > 0 || (options_.replicates_when_helped && is_helped);
+}
+
+void Launcher::start_replicas() {
+  if (!wants_replicas() || stopping_ || error_) return;
+  for (const auto& [index, address] : servers_) start_replica(index);
+}
+
+// Does nothing if that replica was started before: `restarts_` starts it again then.
+void Launcher::start_replica(std::uint32_t index) {
+  const NodeId replica = replica_node(index);
+  if (!restarts_.try_emplace(replica, options_.config.cluster.restarts).second) return;
+  if (const Status started = start(replica); !started) notice(to_string(started.error()));
+  write_process_list();
+}
+
+// The server was told to leave. It stays if the whole run stops, since the model is saved from it.
+void Launcher::begin_hand_over(Member& server) {
+  const NodeId replica = replica_node(server.node.index);
+  if (stopping_ || error_ || !servers_.contains(replica.index)) return;
+  if (!can_have_replicas(options_.config)) {
+    return notice(cat(to_string(server.node), " stays: a low-rank code has no replicas"));
+  }
+  server.hands_over = true;
+  const auto lives = [&](const Member& each) { return each.node == replica && !each.ended; };
+  if (std::ranges::any_of(members_, lives)) return;
+  restarts_.erase(replica);  // also if it was given up
+  start_replica(replica.index);
+}
+
+void Launcher::end_servers_that_hand_over() {
+  for (const Member& server : members_) {
+    if (!server.hands_over || server.ended || stopping_) continue;
+    if (replicated_.contains(server.node.index)) kill(server.child.pid, SIGKILL);
+  }
+}
+
+void Launcher::replica_ended(const Member& replica) {
+  replicated_.erase(replica.node.index);
+  if (replica.ended_well() || stopping_ || error_) return;
+  const bool returns = restarts_.at(replica.node).ended(*replica.ended, Clock::now());
+  notice(cat("the ", to_string(replica.node), " is lost: ", explainer_.how_it_ended(replica),
+             returns ? "; it is started again" : ""));
+}
+
+// The server's replica goes on in its place, if it has all that the server had. Another replica is
+// started for it.
+bool Launcher::replace(const Member& server) {
+  const std::uint32_t index = server.node.index;
+  if (server.node.role != Role::Server || server.ended_well() || server.said || error_)
+    return false;
+  if (replicated_.erase(index) == 0) return false;
+  const auto replica = std::ranges::find_if(members_, [&](const Member& member) {
+    return member.node == replica_node(index) && !member.ended;
+  });
+  if (replica == members_.end()) return false;
+  replica->node = server.node;
+  replica->takes_over = Clock::now();
+  runtime::tell(*replica, to_line(Order{.takes_over = true}));
+  if (wants_replicas()) {
+    restarts_.at(replica_node(index)).ended(*server.ended, Clock::now());
+  } else {
+    restarts_.erase(replica_node(index));
+  }
+  write_process_list();
+  const std::string how =
+      server.hands_over ? "it was told to leave" : explainer_.how_it_ended(server);
+  notice(cat(to_string(server.node), server.hands_over ? " has left: " : " is lost: ", how,
+             "; its replica takes its place"));
+  tell({.died = core::ProcessDied{server.node, server.ended->exit_code, server.ended->signal, how,
+                                  true}});
+  return true;
+}
+
+// Without the coordinator the servers know where the run stands, and another one takes over.
+// Without a server its part of the model is gone: then all of them begin anew, from the newest
+// checkpoint. The workers stay.
+bool Launcher::recover(const Member& lost) {
+  const bool has_given_up = lost.said && !lost.takes_over;
+  const bool is_server = lost.node != kCoordinator;
+  // The coordinator has the whole last model, and it may be written already.
+  const bool is_safe = !kept_.model.empty() || (is_server && stats_.saved);
+  if (lost.ended_well() || has_given_up || is_safe || !setup_seconds_ || error_) return false;
+  Restarts& its =
+      restarts_.try_emplace(kCoordinator, options_.config.cluster.restarts).first->second;
+  if (!its.is_waiting() && !its.ended(*lost.ended, Clock::now())) return false;
+  // New servers have nothing yet until training goes on.
+  rolls_back_ = is_server || server_lost_ || (rolls_back_ && !trains_again_);
+  server_lost_.reset();
+  const std::string how = explainer_.how_it_ended(lost);
+  notice(cat(to_string(lost.node), " is lost: ", how,
+             rolls_back_ ? "; the run goes on from the newest model" : "; another one takes over"));
+  stats_.failures.push_back({.node = lost.node,
+                             .cause = lost.ended->signal != 0 ? "signal" : "exit",
+                             .signal = lost.ended->signal,
+                             .exit_code = lost.ended->exit_code,
+                             .text = how,
+                             .at = stats_.now - stats_.started});
+  end_core();
+  return true;
+}
+
+// The parameters are on their way to another number of servers: all begin from the checkpoint that
+// was just written, and the workers stay.
+void Launcher::move_shards() {
+  const std::uint32_t servers = *std::exchange(moves_to_, std::nullopt);
+  if (stopping_ || error_ || !trains_again_) return;
+  Restarts& its =
+      restarts_.try_emplace(kCoordinator, options_.config.cluster.restarts).first->second;
+  Config config = options_.config;
+  config.cluster.servers = servers;
+  const Status written = write_file(options_.folder.config(), to_toml(config));
+  if (!written || !its.ended({0, SIGKILL}, Clock::now())) {
+    return notice(cat("the parameters stay where they are: ",
+                      written ? "cluster.restarts is 0" : to_string(written.error())));
+  }
+  notice(cat("the parameters move from ", server_count_, " to ", servers,
+             servers == 1 ? " server" : " servers"));
+  server_count_ = servers;
+  rolls_back_ = true;
+  end_core();
+}
+
+// Of the coordinator, and of the servers if they begin anew.
+void Launcher::end_core() {
+  for (Member& member : members_) {
+    if (!rolls_back_ || member.ended) continue;
+    if (member.node == kMainScript) runtime::tell(member, to_line(Order{.saves = true}));
+    if (!is_of_the_core(member.node)) continue;
+    member.is_replaced = true;
+    kill(member.child.pid, SIGKILL);
+  }
+  saved_until_ = Clock::now() + kSaving;
+  if (rolls_back_) {
+    servers_.clear();
+    replicated_.clear();
+    std::erase_if(restarts_, [](const auto& each) { return each.first.role == Role::Replica; });
+  }
+  listening_ = trains_again_ = false;
+  if (!is_asked_to_stop()) {
+    deadline_ = Clock::now() + seconds_of(options_.config.cluster.start_timeout);
+  }
+}
+
+// The first worker of a script has a whole model that is newer than the last checkpoint, and writes
+// it. The manifest comes last.
+bool Launcher::is_being_saved() const {
+  if (!rolls_back_ || Clock::now() > saved_until_) return false;
+  std::error_code error;
+  const std::filesystem::directory_iterator files(options_.folder.kept(), error);
+  return !error && std::ranges::none_of(begin(files), end(files), [](const auto& each) {
+    return each.path().extension() == ".json";
+  });
+}
+
+// Of those that a new coordinator waits for, some will never come.
+void Launcher::tell_who_is_gone() {
+  std::map<NodeId, bool> is_gone;  // the last process of each counts
+  for (const Member& member : members_) is_gone[member.node] = member.ended.has_value();
+  for (const auto& [node, gone] : is_gone) {
+    const auto its = restarts_.find(node);
+    const bool returns = its != restarts_.end() && its->second.is_waiting();
+    if (gone && !returns && node.role == Role::Worker) {
+      tell({.died = core::ProcessDied{node, 0, 0, "it has ended before", false}});
+    }
+  }
+}
+
+// A server that is frozen, on a disk that does not answer say: its replica can go on, or else all
+// begin again from the newest model.
+void Launcher::end_frozen_servers() {
+  constexpr auto kForNews = std::chrono::seconds(5);  // the figures are of a moment ago
+  const Config::Cluster& cluster = options_.config.cluster;
+  for (const Member& member : members_) {
+    const std::uint32_t index = member.node.index;
+    if (member.node.role != Role::Server || member.ended || member.takes_over) continue;
+    if (index >= stats_.server_silence.size() || Clock::now() - froze_ < kForNews) continue;
+    const double silence = to_seconds(stats_.server_silence[index]);
+    const bool is_replicated = replicated_.contains(index);
+    if (silence <= (is_replicated ? cluster.lost_after : cluster.server_timeout)) continue;
+    notice(cat(to_string(member.node), " has said nothing for ", fixed(silence, 0), " s"));
+    froze_ = Clock::now();
+    kill(member.child.pid, SIGKILL);
+  }
+}
+
+void Launcher::end_frozen_coordinator() {
+  constexpr auto kFrozen = std::chrono::seconds(3);  // this process: its lines are yet to be read
+  const auto now = Clock::now();
+  if (now - std::exchange(ticked_, now) > kFrozen || !listening_) coordinator_heard_ = now;
+  if (now - coordinator_heard_ <= seconds_of(options_.config.cluster.server_timeout)) return;
+  notice("the coordinator says nothing any more");
+  coordinator_heard_ = now;
+  kill(coordinator().child.pid, SIGKILL);
+}
+
+// A worker that has never trained would fail again, unless somebody has killed it. So would a
+// script that has thrown an exception, on the main worker: there the user is to see it.
+bool Launcher::may_return(const Member& member) {
+  const NodeId node = member.node;
+  Ending how = *member.ended;
+  if (node.role == Role::Worker) {
+    const bool has_trained =
+        node.index < stats_.workers.size() && stats_.workers[node.index].steps > 0;
+    const bool is_main = node == kMainScript && !options_.script.empty();
+    const bool is_killed = member.ended->signal != 0;
+    if (!is_killed && (!has_trained || is_main)) return false;
+    if (!has_trained) how = {1, 0};  // perhaps it never fits into memory
+  } else if (node != kEvaluator) {
+    return false;
+  }
+  const auto its = restarts_.try_emplace(node, options_.config.cluster.restarts).first;
+  return its->second.ended(how, Clock::now());
+}
+
+}  // namespace paceline::runtime

@@ -1,0 +1,119 @@
+#include "paceline/runtime/member.h"
+
+#include <algorithm>
+#include <cerrno>
+#include <csignal>
+#include <cstring>
+#include <fstream>
+#include <utility>
+
+#include <fcntl.h>
+#include <sys/signalfd.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr int kWriteTimeoutMs = 1000;
+
+// The last line of a log, unless Paceline wrote it and it reports no trouble. After a Python
+// traceback: the line that names the exception.
+std::string last_words(const std::string& path) {
+  std::ifstream file(path, std::ios::binary);
+  file.seekg(0, std::ios::end);
+  file.seekg(std::max<std::streamoff>(0, file.tellg() - std::streamoff{8192}));
+  std::string last;
+  enum class At : std::uint8_t { Lines, Traceback, Exception } at = At::Lines;
+  for (std::string line; std::getline(file, line);) {
+    const bool is_inner = line.empty() || line.front() == ' ';
+    if (line.starts_with("Traceback ")) {
+      at = At::Traceback;
+    } else if (at == At::Lines || (at == At::Traceback && !is_inner)) {
+      last = line;
+      if (at == At::Traceback) at = At::Exception;
+    }
+  }
+  const bool is_calm = last.find("Z info ") == 23;  // log.h
+  return is_calm ? std::string() : last;
+}
+
+}  // namespace
+
+bool Restarts::ended(const Ending& how, Clock::time_point now) {
+  constexpr auto kLongAgo = std::chrono::minutes(10);  // a process that ran so long begins anew
+  constexpr std::uint32_t kKillsForACrash = 20;
+  if (now - std::exchange(last_, now) > kLongAgo) crashes_ = kills_ = 0;
+  const bool is_kill = how.signal == SIGKILL || how.signal == SIGTERM;
+  const std::uint32_t tries = is_kill ? ++kills_ : ++crashes_;
+  if (tries > (is_kill ? kKillsForACrash * most_ : most_)) return false;
+  const std::uint32_t doublings = is_kill ? 0 : std::min(tries - 1, 6U);
+  due_ = now + std::chrono::seconds(1U << doublings);
+  return true;
+}
+
+bool Restarts::is_due(Clock::time_point now) {
+  if (!due_ || now < *due_) return false;
+  due_.reset();
+  return true;
+}
+
+Result<Member> start_member(NodeId node, const Command& command, const Job& job) {
+  auto child = Child::start(command);
+  if (!child) return fail(child.error());
+  const int out = child->out.get();
+  Member member{node, std::move(*child), LineReader(out), command.log};
+  tell(member, to_line(job));
+  return member;
+}
+
+void tell(const Member& member, std::string_view line) {
+  write_line(member.child.in.get(), line, kWriteTimeoutMs);
+}
+
+// Of the whole machine, since it started.
+std::uint64_t EndExplainer::memory_kills() {
+  std::ifstream file("/proc/vmstat");
+  std::string name;
+  std::uint64_t value = 0;
+  while (file >> name >> value) {
+    if (name == "oom_kill") return value;
+  }
+  return 0;
+}
+
+std::string EndExplainer::how_it_ended(const Member& member) const {
+  const Ending ending = member.ended.value_or(Ending{});
+  std::string text = member.said ? cat(member.said->why, " (exit code ", ending.exit_code, ")")
+                                 : cat("exit code ", ending.exit_code);
+  if (ending.signal != 0) {
+    text = cat("killed by signal ", ending.signal, " (", signal_name(ending.signal), ")");
+  }
+  if (ending.signal == SIGKILL && memory_kills() > memory_kills_) {
+    text +=
+        "; the kernel killed for want of memory meanwhile (see `dmesg`): fewer workers or a "
+        "smaller batch need less";
+  }
+  const std::string words = member.said || ending.signal == SIGKILL ? "" : last_words(member.log);
+  return words.empty() ? text : cat(text, "; its last words: ", words);
+}
+
+Result<Fd> become_launcher() {
+  // A closed 0, 1 or 2 would be taken by one of our pipes.
+  int fd = 0;
+  while (fd <= STDERR_FILENO && fd >= 0) fd = open("/dev/null", O_RDWR);
+  if (fd > STDERR_FILENO) close(fd);
+  sigset_t set = stop_signals();
+  sigaddset(&set, SIGCHLD);
+  std::signal(SIGCHLD, SIG_DFL);  // ignored, it would take the endings of children away
+  std::signal(SIGPIPE, SIG_IGN);
+  std::signal(SIGXFSZ, SIG_IGN);  // a file that may not grow is an error of its write
+  sigprocmask(SIG_BLOCK, &set, nullptr);
+  Fd signals(signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK));
+  if (!signals.is_open()) return fail(Code::Refused, cat("signalfd: ", std::strerror(errno)));
+  adopt_orphans();
+  return signals;
+}
+
+}  // namespace paceline::runtime

@@ -1,0 +1,288 @@
+#include "paceline/runtime/process.h"
+
+#include <cerrno>
+#include <chrono>
+#include <csignal>
+#include <cstdio>
+#include <cstdlib>
+#include <cstring>
+#include <filesystem>
+#include <fstream>
+#include <utility>
+
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+
+namespace paceline::runtime {
+namespace {
+
+namespace fs = std::filesystem;
+using Clock = std::chrono::steady_clock;
+using namespace std::chrono_literals;
+
+// Runs in the child between fork and exec: only what is safe there.
+[[noreturn]] void become(const Command& command, char* const* arguments, char* const* environment,
+                         int in, int out, int log, pid_t parent) {
+  prctl(PR_SET_PDEATHSIG, SIGKILL);
+  if (getppid() != parent) _exit(127);  // the parent died before prctl
+  if (command.guest.empty()) {
+    dup2(in, STDIN_FILENO);
+    dup2(out, STDOUT_FILENO);
+    dup2(log, STDERR_FILENO);
+  } else {
+    fcntl(in, F_SETFD, 0);
+    fcntl(out, F_SETFD, 0);
+    dup2(open("/dev/null", O_RDONLY | O_CLOEXEC), STDIN_FILENO);
+    if (!command.is_shown) {
+      dup2(log, STDOUT_FILENO);
+      dup2(log, STDERR_FILENO);
+    }
+  }
+  signal(SIGINT, SIG_IGN);
+  signal(SIGHUP, SIG_IGN);
+  signal(SIGXFSZ, SIG_IGN);  // a log that may not grow is no reason to die
+  signal(SIGPIPE, SIG_DFL);
+  sigset_t none;
+  sigemptyset(&none);
+  sigprocmask(SIG_SETMASK, &none, nullptr);
+  execve(command.program.c_str(), arguments, environment);
+  const char* why = std::strerror(errno);
+  (void)!write(STDERR_FILENO, why, std::strlen(why));
+  _exit(127);
+}
+
+tl::unexpected<Error> cannot_start(const Command& command, int error) {
+  return fail(Code::Refused, cat("cannot start ", command.program, ": ", std::strerror(error)),
+              "the machine is short of processes, memory or open files");
+}
+
+}  // namespace
+
+std::vector<std::string> LineReader::read() {
+  char chunk[65536];
+  while (!closed_) {
+    const ssize_t n = ::read(fd_, chunk, sizeof chunk);
+    if (n < 0 && errno == EINTR) continue;
+    if (n < 0 && (errno == EAGAIN || errno == EWOULDBLOCK)) break;
+    if (n <= 0 || buffer_.size() > kMaxLine) {
+      closed_ = true;
+    } else {
+      buffer_.append(chunk, static_cast<std::size_t>(n));
+    }
+  }
+  std::vector<std::string> lines;
+  std::size_t begin = 0;
+  for (std::size_t end; (end = buffer_.find('\n', begin)) != std::string::npos; begin = end + 1) {
+    lines.push_back(buffer_.substr(begin, end - begin));
+  }
+  buffer_.erase(0, begin);
+  return lines;
+}
+
+bool write_line(int fd, std::string_view line, int timeout_ms) {
+  const std::string text = cat(line, "\n");
+  std::string_view rest = text;
+  while (!rest.empty()) {
+    const ssize_t n = write(fd, rest.data(), rest.size());
+    if (n >= 0) {
+      rest.remove_prefix(static_cast<std::size_t>(n));
+    } else if (errno == EAGAIN || errno == EWOULDBLOCK) {
+      pollfd ready{fd, POLLOUT, 0};
+      if (poll(&ready, 1, timeout_ms) <= 0) return false;
+    } else if (errno != EINTR) {
+      return false;
+    }
+  }
+  return true;
+}
+
+Result<Child> Child::start(const Command& command) {
+  int in[2];
+  int out[2];
+  if (pipe2(in, O_CLOEXEC) != 0) return cannot_start(command, errno);
+  Fd in_read(in[0]);
+  Fd in_write(in[1]);
+  if (pipe2(out, O_CLOEXEC) != 0) return cannot_start(command, errno);
+  Fd out_read(out[0]);
+  Fd out_write(out[1]);
+  Fd log(open(command.log.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644));
+  if (!log.is_open()) log = Fd(open("/dev/null", O_WRONLY | O_CLOEXEC));  // a disk that has failed
+  if (!log.is_open()) return cannot_start(command, errno);
+  std::vector<char*> arguments;
+  arguments.push_back(const_cast<char*>(command.program.c_str()));
+  for (const std::string& argument : command.arguments) {
+    arguments.push_back(const_cast<char*>(argument.c_str()));
+  }
+  arguments.push_back(nullptr);
+  std::string guest =
+      cat("PACELINE_WORKER=", in_read.get(), " ", out_write.get(), " ", command.guest);
+  std::vector<char*> environment;
+  std::string gpu = cat("CUDA_VISIBLE_DEVICES=", command.gpu);
+  for (char** each = environ; *each != nullptr; ++each) {
+    const std::string_view entry = *each;
+    const bool is_replaced = entry.starts_with("PACELINE_WORKER=") ||
+                             (!command.gpu.empty() && entry.starts_with("CUDA_VISIBLE_DEVICES="));
+    if (!is_replaced) environment.push_back(*each);
+  }
+  if (!command.guest.empty()) environment.push_back(guest.data());
+  if (!command.gpu.empty()) environment.push_back(gpu.data());
+  environment.push_back(nullptr);
+  const pid_t parent = getpid();
+  const pid_t pid = fork();
+  if (pid < 0) return cannot_start(command, errno);
+  if (pid == 0) {
+    become(command, arguments.data(), environment.data(), in_read.get(), out_write.get(), log.get(),
+           parent);
+  }
+  fcntl(in_write.get(), F_SETFL, O_NONBLOCK);
+  fcntl(out_read.get(), F_SETFL, O_NONBLOCK);
+  return Child{pid, std::move(in_write), std::move(out_read)};
+}
+
+std::vector<std::string> visible_gpus() {
+  std::vector<std::string> gpus;
+  if (const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES")) {
+    for (const std::string_view gpu : split(visible, ',')) gpus.emplace_back(gpu);
+    return gpus;
+  }
+  std::error_code none;
+  for (fs::directory_iterator each("/proc/driver/nvidia/gpus", none), end; !none && each != end;
+       each.increment(none)) {
+    gpus.push_back(cat(gpus.size()));
+  }
+  return gpus;
+}
+
+std::string gpu_of(std::uint32_t local) {
+  const std::vector<std::string> gpus = visible_gpus();
+  return gpus.size() > 1 ? gpus[local % gpus.size()] : "";
+}
+
+std::optional<Ended> reap() {
+  int status = 0;
+  pid_t pid = 0;
+  do {
+    pid = waitpid(-1, &status, WNOHANG);
+  } while (pid < 0 && errno == EINTR);
+  if (pid <= 0) return std::nullopt;
+  if (WIFSIGNALED(status)) return Ended{pid, {0, WTERMSIG(status)}};
+  return Ended{pid, {WEXITSTATUS(status), 0}};
+}
+
+// ---- nobody is left ----
+
+namespace {
+
+std::vector<pid_t> children() {
+  std::vector<pid_t> found;
+  std::error_code error;
+  fs::directory_iterator entries("/proc", error);
+  for (; !error && entries != fs::directory_iterator(); entries.increment(error)) {
+    const auto pid = parse_uint(entries->path().filename().string());
+    if (!pid) continue;
+    std::ifstream file(entries->path() / "stat");  // "123 (a name) S 1 ...": state, then the parent
+    std::string line;
+    std::getline(file, line);
+    const auto words = split(std::string_view(line).substr(line.rfind(')') + 1), ' ');
+    if (words.size() > 2 && words[2] == std::to_string(getpid())) {
+      found.push_back(static_cast<pid_t>(*pid));
+    }
+  }
+  return found;
+}
+
+bool has_children() {
+  siginfo_t info{};
+  return waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT) == 0 || errno != ECHILD;
+}
+
+}  // namespace
+
+void adopt_orphans() { prctl(PR_SET_CHILD_SUBREAPER, 1); }
+
+void end_descendants(Duration patience, const std::function<bool()>& hurries) {
+  constexpr Duration kAfterTerm = 500ms;
+  constexpr Duration kGiveUp = 10s;  // a process that the kernel does not let go: a dead disk
+  const auto begun = Clock::now();
+  while (true) {
+    while (reap()) {
+    }
+    if (hurries && hurries()) patience = std::min(patience, Duration(Clock::now() - begun));
+    const Duration waited = Clock::now() - begun;
+    if (!has_children() || waited > patience + kGiveUp) return;
+    if (waited >= patience) {
+      // Who loses its parent by this becomes our child, and is there in the next round.
+      const int signal = waited < patience + kAfterTerm ? SIGTERM : SIGKILL;
+      for (const pid_t child : children()) kill(child, signal);
+    }
+    poll(nullptr, 0, 10);
+  }
+}
+
+sigset_t stop_signals() {
+  sigset_t set;
+  sigemptyset(&set);
+  for (const int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {
+    struct sigaction now {};
+    if (sigaction(signal, nullptr, &now) == 0 && now.sa_handler != SIG_IGN) sigaddset(&set, signal);
+  }
+  return set;
+}
+
+void block_stop_signals() {
+  const sigset_t set = stop_signals();
+  sigprocmask(SIG_BLOCK, &set, nullptr);
+}
+
+int guarded(const std::function<int(pid_t guard)>& run) {
+  std::fflush(nullptr);      // else both would write what waits
+  signal(SIGCHLD, SIG_DFL);  // ignored, it would take the endings of children away
+  sigset_t before;
+  sigset_t heard = stop_signals();
+  sigaddset(&heard, SIGCHLD);
+  sigprocmask(SIG_BLOCK, &heard, &before);
+  adopt_orphans();
+  const pid_t guard = getpid();
+  const pid_t child = fork();
+  if (child <= 0) {
+    sigprocmask(SIG_SETMASK, &before, nullptr);
+    return run(child == 0 ? guard : 0);  // 0: the machine has no process left for a guard
+  }
+  while (true) {
+    siginfo_t info{};
+    const int signal = sigwaitinfo(&heard, &info);
+    // Ctrl+C in a terminal reaches the child too; a signal that somebody sends may not.
+    const bool has_it = signal == SIGINT && info.si_code == SI_KERNEL;
+    if (signal > 0 && signal != SIGCHLD && !has_it) kill(child, signal);
+    while (const auto ended = reap()) {
+      if (ended->pid != child) continue;
+      end_descendants(0s);
+      if (ended->how.signal == 0) return ended->how.exit_code;
+      // The user has stopped the command before it started anything.
+      if (sigismember(&heard, ended->how.signal) == 1)
+        return ended->how.signal == SIGINT ? 130 : 143;
+      std::fprintf(stderr,
+                   "paceline: the launcher was killed by %s, and all its processes with it\n",
+                   signal_name(ended->how.signal).c_str());
+      return 4;
+    }
+  }
+}
+
+std::string signal_name(int signal) {
+  const char* name = sigabbrev_np(signal);
+  return name == nullptr ? cat("signal ", signal) : cat("SIG", name);
+}
+
+std::string program_folder() {
+  std::error_code error;
+  const auto program = fs::read_symlink("/proc/self/exe", error);
+  return error ? std::string(".") : program.parent_path().string();
+}
+
+}  // namespace paceline::runtime

@@ -1,0 +1,328 @@
+#include "paceline/runtime/process.h"
+
+#include <algorithm>
+#include <cmath>
+#include <csignal>
+#include <cstdio>
+#include <future>
+#include <string>
+#include <vector>
+
+#include <fcntl.h>
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+#include <nlohmann/json.hpp>
+#include <poll.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/report/trace.h"
+#include "paceline/runtime/compute.h"
+#include "paceline/runtime/job.h"
+#include "paceline/runtime/member.h"
+#include "paceline/store/line_file.h"
+#include "paceline/store/run_folder.h"
+
+namespace paceline::runtime {
+namespace {
+
+using ::testing::ElementsAre;
+
+constexpr int kLongMs = 60'000;
+
+Command shell(const std::string& script) { return {"/bin/sh", {"-c", script}, "/dev/null"}; }
+
+// All it says until it ends.
+std::vector<std::string> lines_of(Child& child) {
+  LineReader reader(child.out.get());
+  std::vector<std::string> lines;
+  while (!reader.closed()) {
+    pollfd out{child.out.get(), POLLIN, 0};
+    if (poll(&out, 1, kLongMs) <= 0) break;
+    for (std::string& line : reader.read()) lines.push_back(std::move(line));
+  }
+  return lines;
+}
+
+// What it says first; it goes on.
+std::string first_line_of(Child& child) {
+  LineReader reader(child.out.get());
+  while (!reader.closed()) {
+    pollfd out{child.out.get(), POLLIN, 0};
+    if (poll(&out, 1, kLongMs) <= 0) break;
+    const auto lines = reader.read();
+    if (!lines.empty()) return lines.front();
+  }
+  return "";
+}
+
+Ending ending_of(Child& child) {
+  lines_of(child);  // its output is closed: it is about to be gone
+  siginfo_t info{};
+  waitid(P_PID, static_cast<id_t>(child.pid), &info, WEXITED | WNOWAIT);
+  while (const auto ended = reap()) {
+    if (ended->pid == child.pid) return ended->how;
+  }
+  return {-1, -1};
+}
+
+TEST(Child, TellsHowItEnded) {
+  auto done = Child::start(shell("exit 7"));
+  ASSERT_TRUE(done);
+  EXPECT_EQ(ending_of(*done).exit_code, 7);
+  auto killed = Child::start(shell("kill -9 $$"));
+  ASSERT_TRUE(killed);
+  EXPECT_EQ(ending_of(*killed).signal, SIGKILL);
+  EXPECT_EQ(signal_name(SIGKILL), "SIGKILL");
+}
+
+TEST(Restarts, PausesGrowAndAKillIsNoCrash) {
+  constexpr Ending kCrash{1, 0};
+  constexpr Ending kKill{0, SIGKILL};
+  Restarts its(3);
+  Restarts::Clock::time_point now{std::chrono::hours(1)};
+  for (const int pause : {1, 2, 4}) {
+    EXPECT_TRUE(its.ended(kCrash, now));
+    EXPECT_FALSE(its.is_due(now + std::chrono::seconds(pause) - std::chrono::milliseconds(1)));
+    now += std::chrono::seconds(pause);
+    EXPECT_TRUE(its.is_due(now));
+  }
+  EXPECT_FALSE(its.ended(kCrash, now)) << "it has crashed too often";
+  EXPECT_TRUE(its.ended(kKill, now)) << "that was somebody else";
+  EXPECT_TRUE(its.is_due(now + std::chrono::seconds(1)));
+  EXPECT_TRUE(its.ended(kCrash, now + std::chrono::minutes(20))) << "it has run for long";
+}
+
+TEST(Child, SpeaksInLinesAndHearsOurs) {
+  auto child = Child::start(shell("echo ready; read word; echo heard $word; printf 'half'"));
+  ASSERT_TRUE(child);
+  EXPECT_EQ(first_line_of(*child), "ready");  // while it waits for us
+  EXPECT_TRUE(write_line(child->in.get(), "hello", kLongMs));
+  EXPECT_THAT(lines_of(*child), ElementsAre("heard hello"));
+}
+
+TEST(Child, IgnoresCtrlCAndTheEndOfTheTerminal) {
+  // Programs in the background of a shell inherit that they are ignored: not this one.
+  const auto interrupt = signal(SIGINT, SIG_DFL);
+  const auto hangup = signal(SIGHUP, SIG_DFL);
+  auto child = Child::start(shell("kill -INT $$; kill -HUP $$; echo alive"));
+  signal(SIGINT, interrupt);
+  signal(SIGHUP, hangup);
+  ASSERT_TRUE(child);
+  EXPECT_THAT(lines_of(*child), ElementsAre("alive"));
+}
+
+TEST(Child, OfAMissingProgramSaysSoInItsLog) {
+  auto child = Child::start({"/nonexistent/paceline-worker", {}, "/dev/null"});
+  ASSERT_TRUE(child);
+  EXPECT_EQ(ending_of(*child).exit_code, 127);
+}
+
+TEST(Child, DiesWithItsParentEvenIfThatOneIsKilled) {
+  int pipe_ends[2];
+  ASSERT_EQ(pipe(pipe_ends), 0);
+  const pid_t parent = fork();
+  if (parent == 0) {  // starts a child that holds the pipe open for ever, and is killed
+    auto child = Child::start(shell("echo up; exec sleep 1000"));
+    if (!child || first_line_of(*child) != "up") _exit(1);
+    // The child has our end of the pipe too (it is not close-on-exec): it is open while it lives.
+    ::kill(getpid(), SIGKILL);
+  }
+  close(pipe_ends[1]);
+  int status = 0;
+  waitpid(parent, &status, 0);
+  EXPECT_TRUE(WIFSIGNALED(status));
+  pollfd end{pipe_ends[0], POLLIN, 0};
+  EXPECT_EQ(poll(&end, 1, kLongMs), 1) << "the child outlived its parent";
+  close(pipe_ends[0]);
+}
+
+TEST(LineReader, TakesALineApartFromHowItArrives) {
+  int ends[2];
+  ASSERT_EQ(pipe2(ends, O_NONBLOCK), 0);
+  LineReader reader(ends[0]);
+  EXPECT_TRUE(reader.read().empty());
+  EXPECT_EQ(write(ends[1], "a\nb", 3), 3);
+  EXPECT_THAT(reader.read(), ElementsAre("a"));
+  EXPECT_EQ(write(ends[1], "c\n\n", 3), 3);
+  EXPECT_THAT(reader.read(), ElementsAre("bc", ""));
+  EXPECT_FALSE(reader.closed());
+  close(ends[1]);
+  EXPECT_TRUE(reader.read().empty());
+  EXPECT_TRUE(reader.closed());
+  close(ends[0]);
+}
+
+class LineFileTest : public ::testing::Test {
+ protected:
+  ~LineFileTest() override { unlink(path_.c_str()); }
+  std::string text() const { return read_file(path_).value(); }
+  const std::string path_ = cat(::testing::TempDir(), "paceline-lines-", getpid());
+};
+
+TEST_F(LineFileTest, KeepsTheFirstLinesAndCountsTheRest) {
+  LineFile file(path_, 10, LineFile::Full::KeepFirst);
+  for (const char* line : {"one", "two", "three", "4"}) file.append(line);
+  file.finish("end");
+  EXPECT_EQ(text(), "one\ntwo\nend\n") << "nothing follows what was left out";
+  EXPECT_EQ(file.left_out(), 2U);
+}
+
+TEST_F(LineFileTest, ThinsOutEvenly) {
+  LineFile file(path_, 1000, LineFile::Full::ThinOut);
+  std::uint64_t written = 0;
+  for (int i = 0; i < 10'000; ++i) {
+    file.append(cat(10'000 + i));
+    file.flush();
+  }
+  std::vector<int> steps;
+  int last = 0;
+  const std::string thinned = text();
+  for (const std::string_view line : split(trim(thinned), '\n')) {
+    const auto number = static_cast<int>(*parse_uint(line));
+    if (last != 0) steps.push_back(number - last);
+    last = number;
+    ++written;
+  }
+  EXPECT_LE(thinned.size(), 1000U);
+  EXPECT_GE(written, 50U);
+  EXPECT_THAT(steps, ::testing::Each(steps.front()));
+  EXPECT_EQ(written + file.left_out(), 10'000U);
+}
+
+// ulimit -f stands for a full disk: a line is written in part, and then no more.
+TEST_F(LineFileTest, EndsWithAWholeLineWhenItCannotGrow) {
+  std::fflush(nullptr);
+  const pid_t child = fork();
+  if (child == 0) {
+    signal(SIGXFSZ, SIG_IGN);
+    const rlimit limit{10, 10};
+    setrlimit(RLIMIT_FSIZE, &limit);
+    LineFile file(path_, 1000, LineFile::Full::KeepFirst);
+    for (const char* line : {"one", "two", "three"}) file.append(line);
+    file.flush();
+    file.append("four");
+    file.flush();
+    _exit(file.left_out() == 2 && !file.problem().empty() ? 0 : 1);
+  }
+  int status = 0;
+  waitpid(child, &status, 0);
+  EXPECT_EQ(status, 0);
+  EXPECT_EQ(text(), "one\ntwo\n");
+}
+
+TEST(LineFile, OneThatCannotBeMadeIsGivenUp) {
+  LineFile file("/nonexistent/file", 100, LineFile::Full::KeepFirst);
+  file.append("one");
+  file.finish("end");
+  EXPECT_EQ(file.left_out(), 1U);
+  EXPECT_EQ(file.problem(), "No such file or directory");
+}
+
+TEST(ComputeThread, DoesOneJobAfterTheOther) {
+  ComputeThread compute;
+  std::promise<void> started;
+  std::promise<void> gate;
+  std::promise<void> done;
+  EXPECT_TRUE(compute.idle());
+  compute.submit([&] {
+    started.set_value();
+    gate.get_future().wait();
+  });
+  started.get_future().wait();
+  EXPECT_FALSE(compute.idle());
+  compute.submit([&] { done.set_value(); });
+  gate.set_value();
+  done.get_future().wait();
+}
+
+TEST(Job, ComesThroughAsItWas) {
+  Job job{.id = "run-1",
+          .folder = "/tmp/a \"b\"",
+          .coordinator = "unix:c",
+          .epoch = 123456789012345,
+          .token = "a token"};
+  job.secret[3] = std::byte{7};
+  const auto parsed = parse_job(to_line(job));
+  ASSERT_TRUE(parsed) << to_string(parsed.error());
+  EXPECT_EQ(parsed->secret, job.secret);
+  EXPECT_EQ(parsed->folder, job.folder);
+  EXPECT_EQ(parsed->epoch, job.epoch);
+  EXPECT_EQ(parsed->token, job.token);
+  EXPECT_FALSE(parse_job("{}"));
+  EXPECT_FALSE(parse_job("not json"));
+}
+
+TEST(Job, OrdersAndReportsComeThrough) {
+  const auto died =
+      parse_order(to_line(Order{.died = core::ProcessDied{server_node(2), 0, 9, "killed"}}));
+  ASSERT_TRUE(died && died->died && !died->stop);
+  EXPECT_EQ(died->died->node, server_node(2));
+  EXPECT_EQ(died->died->signal, 9);
+  const Error error{Code::Refused, "port 1 is in use", "choose another", "cluster.listen"};
+  const auto failed = parse_report(to_line(Report{.failed = error}));
+  ASSERT_TRUE(failed && failed->failed && !failed->listening);
+  EXPECT_EQ(*failed->failed, error);
+}
+
+TEST(Job, FiguresComeThroughWhole) {
+  core::RunStats stats;
+  stats.phase = "training";
+  stats.training = true;
+  stats.started = Time{5};
+  stats.last_applied = Time{1'000'000'007};
+  stats.now = Time{2'000'000'009};
+  stats.version = 12;
+  stats.samples = 640;
+  stats.samples_budget = 1000;
+  stats.lr = 0.1;
+  stats.train_loss = 0.25;
+  stats.workers = {{core::WorkerStats::State::Computing, 7, Duration{11}, 0.5F, Duration{13}}, {}};
+  stats.staleness = {{0, 3}, {4, 1}};
+  stats.applied = 20;
+  stats.dropped = 1;
+  stats.repeated = 2;
+  stats.barriers = 3;
+  stats.leases_lost = 4;
+  stats.pushed_bytes = 1ULL << 40U;
+  stats.pulled_bytes = 9;
+  stats.failures = {{worker_node({1}), "signal", 9, 0, "killed", Time{17}, 5}};
+  stats.evaluations = {{Time{19}, 10, 320, 0.5, 1.5}};
+  stats.target_reached = Time{23};
+  stats.param_sha256 = "ab";
+  stats.skipped = {{64, 32, {1}, 2, "no memory"}};
+  stats.samples_skipped = 32;
+  stats.saved = 12;
+  const auto report = parse_report(to_line(Report{.figures = stats}));
+  ASSERT_TRUE(report && report->figures) << to_string(report.error());
+  EXPECT_EQ(*report->figures, stats);
+  stats.train_loss = std::nan("");  // a run that has diverged
+  EXPECT_TRUE(std::isnan(parse_report(to_line(Report{.figures = stats}))->figures->train_loss));
+}
+
+TEST(Trace, HasStepsAndWaitsAndIsWholeJson) {
+  const std::string path = cat(::testing::TempDir(), "paceline-trace-", getpid(), ".json");
+  Trace trace(LineFile(path, 1'000'000, LineFile::Full::KeepFirst));
+  const NodeId worker = worker_node({0});
+  for (std::uint64_t step = 0; step < 3; ++step) {
+    const Time now{static_cast<std::int64_t>(step) * 10'000};
+    protocol::Decide decide{.number = step + 1, .recipients = {{worker, 1, step}}};
+    trace.on_output(now, core::Send{server_node(0), decide, nullptr});
+    trace.on_output(now, core::Send{server_node(1), decide, nullptr});
+    const protocol::Progress progress{.incarnation = 1, .step = step, .loss = 1};
+    trace.on_input(now + Time{6'000}, core::Received{worker, progress, nullptr});
+  }
+  trace.finish();
+  std::vector<std::string> spans;
+  for (const auto& event : nlohmann::json::parse(*read_file(path))) {
+    if (event.at("ph") != "X") continue;
+    spans.push_back(cat(event.at("name").get<std::string>(), " ", event.at("dur").get<double>()));
+  }
+  EXPECT_THAT(spans, ElementsAre("step 0 6", "wait 4", "step 1 6", "wait 4", "step 2 6"));
+  unlink(path.c_str());
+}
+
+}  // namespace
+}  // namespace paceline::runtime

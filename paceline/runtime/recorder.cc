@@ -1,0 +1,57 @@
+#include "paceline/runtime/recorder.h"
+
+#include <vector>
+
+#include "paceline/base/text.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr std::uint64_t kMaxDecisions = 256U << 20U;  // bytes: about a million pushes
+constexpr std::uint64_t kMaxMetrics = 32U << 20U;
+constexpr std::uint64_t kMaxTrace = 128U << 20U;
+
+}  // namespace
+
+// The first decisions can be replayed, any others cannot. Metrics are a curve.
+Recorder::Recorder(const std::string& decisions, const std::string& metrics,
+                   const std::string& trace, bool goes_on)
+    : decisions_(decisions, kMaxDecisions, LineFile::Full::KeepFirst),
+      metrics_(metrics, kMaxMetrics, LineFile::Full::ThinOut, goes_on),
+      trace_(LineFile(trace, kMaxTrace, LineFile::Full::KeepFirst)) {}
+
+void Recorder::on_output(Time now, const core::Output& output) {
+  const auto* record = std::get_if<core::Record>(&output);
+  if (record == nullptr) return trace_.on_output(now, output);
+  const bool is_decision = record->file == core::Record::File::Decisions;
+  (is_decision ? decisions_ : metrics_).append(record->line);
+}
+
+std::string Recorder::flush() {
+  std::vector<std::string> given_up;
+  std::string why;
+  const auto flush_one = [&](LineFile& file, const char* name) {
+    file.flush();
+    if (file.problem().empty()) return;
+    given_up.emplace_back(name);
+    why = file.problem();
+  };
+  flush_one(decisions_, "decisions.jsonl");
+  flush_one(metrics_, "metrics.jsonl");
+  flush_one(trace_.file(), "trace.json");
+  if (std::exchange(given_up_, given_up.size()) == given_up.size()) return {};
+  return cat("cannot write ", join(given_up), " any more: ", why, "; the run goes on without");
+}
+
+std::string Recorder::finish() {
+  trace_.finish();
+  return flush();
+}
+
+std::map<std::string, std::uint64_t> Recorder::left_out() const {
+  return {{"decisions.jsonl", decisions_.left_out()},
+          {"metrics.jsonl", metrics_.left_out()},
+          {"trace.json", trace_.file().left_out()}};
+}
+
+}  // namespace paceline::runtime

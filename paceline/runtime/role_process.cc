@@ -1,0 +1,351 @@
+#include "paceline/runtime/role_process.h"
+
+#include <chrono>
+#include <cstdlib>
+#include <filesystem>
+#include <optional>
+#include <utility>
+
+#include <fcntl.h>
+#include <sys/random.h>
+
+#include "paceline/algo/sync/registry.h"
+#include "paceline/base/text.h"
+#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/server/replica.h"
+#include "paceline/core/worker/evaluator.h"
+#include "paceline/core/worker/kept_model.h"
+#include "paceline/core/worker/worker.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/run_process.h"
+#include "paceline/runtime/saver.h"
+#include "paceline/store/checkpoint.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr Duration kFiguresEvery = std::chrono::milliseconds(250);
+constexpr Duration kPaceEvery = std::chrono::seconds(10);
+
+// Not 0, and another one for each process: a role's `life`.
+std::uint64_t draw_life() {
+  std::uint64_t life = 0;
+  while (life == 0) {
+    if (getrandom(&life, sizeof life, 0) != sizeof life) std::abort();
+  }
+  return life;
+}
+
+// One role from its first line to its exit code; what keeps it from beginning is told to the
+// launcher.
+int as_process(NodeId self, const std::string& folder,
+               const std::function<Result<int>(RunProcess&)>& body,
+               Channel channel = standard_channel(), const Guest* guest = nullptr) {
+  RunProcess process(self, folder, std::move(channel), guest);
+  Result<int> code = 0;
+  if (const Status begun = process.begin(); begun) {
+    code = body(process);
+  } else {
+    code = fail(begun.error());
+  }
+  if (code) return *code;
+  process.log(core::Level::Error, to_string(code.error()));
+  process.say({.failed = code.error()});
+  return exit_code(code.error());
+}
+
+// The checkpoint that the run goes on from; null: it begins anew.
+Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& process) {
+  const Config& config = process.config();
+  const bool rolls_back = process.job().rolls_back;
+  if (!rolls_back && (config.run.resume.empty() || process.job().term > 0)) return nullptr;
+  auto found = read_newest_checkpoint(process.folder().checkpoints(), [&](const Error& damage) {
+    process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
+  });
+  if (!found && rolls_back) return nullptr;  // it had not written one: it begins anew
+  if (!found || rolls_back) return found;
+  const core::Checkpoint& checkpoint = **found;
+  const std::uint64_t budget = *config.train.samples;
+  if (checkpoint.seed != config.run.seed) {
+    return fail(Code::InvalidArgument,
+                cat("the run ", config.run.resume, " began with run.seed = ", checkpoint.seed),
+                "leave run.seed out", "run.seed");
+  }
+  if (budget > 0 && checkpoint.samples + checkpoint.samples_skipped >= budget) {
+    return fail(Code::InvalidArgument,
+                cat("the run ", config.run.resume, " has trained all its ", budget, " samples"),
+                cat("to train longer, add --set train.samples=", 2 * budget), "--resume");
+  }
+  return found;
+}
+
+// For workers that join a coordinator which has taken over, until it writes its first checkpoint.
+// All workers wait for this read, so the coordinator skips it for large models.
+Payload find_saved_optimizer(RunProcess& process) {
+  constexpr std::uint64_t kMaxParameters = 10'000'000;
+  const auto& before = process.job().before;
+  if (!before || before->local_steps == 1 || before->parameter_count > kMaxParameters)
+    return nullptr;
+  const auto found = read_newest_checkpoint(
+      process.folder().checkpoints(),
+      [&](const Error& damage) { process.log(core::Level::Warning, to_string(damage)); });
+  return found ? (*found)->optimizer : nullptr;
+}
+
+Result<int> coordinate(RunProcess& process) {
+  auto policy =
+      sync::make_policy(process.config().sync.policy, process.config().sync.local_steps.count);
+  if (!policy) return fail(policy.error());
+  auto checkpoint = find_checkpoint(process);
+  if (!checkpoint) return fail(checkpoint.error());
+  const RunFolder& folder = process.folder();
+  // Decisions can be replayed from the first one of a coordinator: each has a file of its own.
+  const std::uint64_t term = process.job().term;
+  const auto of_term = [&](std::filesystem::path path) {
+    if (term == 0) return path.string();
+    const std::string name = cat(path.stem().string(), "-", term, path.extension().string());
+    return path.replace_filename(name).string();
+  };
+  Recorder recorder(of_term(folder.decisions()), folder.metrics().string(), of_term(folder.trace()),
+                    term > 0);
+  Saver saver(
+      process.config(), folder,
+      [&](core::Level level, const std::string& text) { process.log(level, text); },
+      [&](const Kept& kept) { process.say({.kept = kept}); });
+  auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
+  if (!made) return fail(made.error());
+  core::CoordinatorOptions options = coordinator_options(process.config());
+  options.codes = process.codes();
+  options.own_steps = !process.job().script.empty();
+  options.resume = std::move(*checkpoint);
+  if (!options.resume) options.saved_optimizer = find_saved_optimizer(process);
+  options.term = process.job().term;
+  options.before = process.job().before;
+  options.policy_for = [spec = process.config().sync.policy](std::uint64_t local_steps) {
+    return std::move(*sync::make_policy(spec, local_steps));
+  };
+  core::Coordinator coordinator(options, std::move(*policy));
+  if (auto address = process.listen(process.job().coordinator); !address) {
+    return fail(address.error());
+  }
+  auto opened = Entrance::open(
+      {.job = process.job(),
+       .config = process.config(),
+       .workers = static_cast<std::uint32_t>(coordinator.stats().workers.size()),
+       .address_of = [&](NodeId node) { return unix_address(process.job(), node); },
+       .post =
+           [&](core::Input input) {
+             const auto* stop = std::get_if<core::StopRequested>(&input);
+             if (stop) process.say({.asked = *stop});  // this process may die before it obeys
+             process.driver().post(std::move(input));
+           },
+       .on_notice = [&](const std::string& text) { process.say({.notice = text}); },
+       .on_leader = [&](const std::string& address) { process.say({.leader = address}); },
+       .on_scale = [&](std::uint32_t servers) { process.say({.servers = servers}); }});
+  if (!opened && process.job().gate != kLocalGate) return fail(opened.error());
+  const std::unique_ptr<Entrance> entrance = opened ? std::move(*opened) : nullptr;
+  if (entrance) {
+    process.say({.gate = entrance->address()});
+  } else {
+    process.log(core::Level::Warning, to_string(opened.error()));  // trains all the same
+  }
+  process.driver().every(kFiguresEvery, [&] {
+    if (entrance) entrance->update(coordinator.stats());
+    process.offer([&] { return Report{.figures = coordinator.stats()}; });
+  });
+  if (entrance && !process.job().script.empty()) {
+    process.driver().every(kPaceEvery, [&] {
+      if (std::string pace = entrance->pace(); !pace.empty()) process.say({.notice = pace});
+    });
+  }
+  const core::Stop stop = process.run(coordinator);
+  process.say({.figures = coordinator.stats()});
+  Kept kept = saver.kept();
+  if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
+  kept.left_out = recorder.left_out();
+  process.say({.kept = std::move(kept)});
+  if (entrance) entrance->close(coordinator.stats());
+  const net::Counters counters = process.driver().counters();
+  process.log(core::Level::Info,
+              cat("connections: ", counters.links, " links, ", counters.strangers, " strangers"));
+  return process.end(stop);
+}
+
+// A worker in a process that has work of its own.
+struct Watched {
+  core::Worker& worker;
+  const Guest& guest;
+  std::optional<core::KeptModel> kept;  // of the first worker of a host
+  protocol::Lease known = {};
+
+  core::Outputs step(Time now, const core::Input& input) {
+    core::Outputs outputs = worker.step(now, input);
+    if (const auto* received = std::get_if<core::Received>(&input)) {
+      guest.on_message(received->message);
+      if (kept) kept->note(*received);
+    }
+    if (worker.samples() != known) guest.on_samples(known = worker.samples());
+    const auto* stop = std::get_if<core::StopRequested>(&input);
+    const bool is_asked = std::holds_alternative<core::SaveNow>(input) || (stop && stop->keeps);
+    if (!kept || !is_asked) return outputs;
+    const std::filesystem::path folder = RunFolder{guest.folder}.kept();
+    std::error_code error;
+    std::filesystem::create_directory(folder, error);  // so the launcher sees that it comes
+    if (auto checkpoint = kept->checkpoint()) {        // written before the process ends
+      outputs.insert(outputs.begin(),
+                     core::Save{core::Save::When::Running, std::move(*checkpoint)});
+    } else {
+      remove_unfinished_model(folder);
+    }
+    return outputs;
+  }
+};
+
+Result<int> serve(RunProcess& process) {
+  constexpr std::uint64_t kMaxJournal = 256U << 20U;  // bytes
+  const std::uint64_t life = draw_life();
+  std::optional<LineFile> journal;
+  if (process.config().cluster.journal) {
+    journal.emplace(process.folder().journal(process.self().index, life).string(), kMaxJournal,
+                    LineFile::Full::KeepFirst);
+  }
+  const auto make_driver = [&] {
+    return process.make_driver(
+        {.journal = journal ? &*journal : nullptr, .replicated = [&](bool is_replicated) {
+           process.say({.is_replicated = is_replicated});
+           process.log(core::Level::Info, is_replicated ? "its replica has all that it has"
+                                                        : "nobody could take its place now");
+         }});
+  };
+  if (auto made = make_driver(); !made) return fail(made.error());
+  const std::string& follows = process.job().follows;
+  auto address = follows.empty() ? process.listen() : Result<std::string>(follows);
+  if (!address) return fail(address.error());
+  core::ReplicatedServer server({.index = process.self().index,
+                                 .coordinator = process.job().coordinator,
+                                 .address = *address,
+                                 .life = life,
+                                 .codes = process.codes(),
+                                 .give_up = process.give_up(),
+                                 .keeps_journal = journal.has_value()},
+                                process.pool(), follows);
+  const core::Stop stop = process.run(server);
+  if (follows.empty() || server.follows()) return process.end(stop);
+  process.become(server_node(process.self().index));  // the server is dead
+  if (auto made = make_driver(); !made) return fail(made.error());
+  if (auto again = process.listen(follows); !again) return fail(again.error());
+  return process.end(process.run(server));
+}
+
+Result<int> work(RunProcess& process, WorkerParts parts, const Guest* guest = nullptr) {
+  core::GradientSource& source = *parts.source;
+  const bool keeps = guest != nullptr && guest->local == 0;
+  core::OptimizerStart start = source.optimizer_start();
+  const std::size_t state_vectors =
+      floats(start.vectors).size() / std::max<std::uint64_t>(source.parameter_count(), 1);
+  Effects effects{.source = &source, .optimizer = std::move(start.vectors)};
+  if (keeps) {
+    effects.save = [&](const core::Save& save) -> Status {
+      const auto path = write_checkpoint(process.folder().kept(), save, {});
+      if (path) return {};
+      process.log(core::Level::Warning, to_string(path.error()));
+      remove_unfinished_model(process.folder().kept());
+      return fail(path.error());
+    };
+  }
+  if (auto made = process.make_driver(std::move(effects)); !made) return fail(made.error());
+  const WorkerId id{process.self().index};
+  core::Worker worker(
+      {.id = id,
+       .coordinator = process.job().coordinator,
+       .life = draw_life(),
+       .parameter_count = source.parameter_count(),
+       .dataset_size = parts.dataset_size,
+       .tensors = source.tensors(),
+       .inputs = parts.inputs,
+       .reads_ahead = parts.reads_ahead,
+       .untrained = parts.untrained,
+       .rules = parts.rules,
+       .policy = parts.policy,
+       .local_steps = parts.local_steps,
+       .start = parts.start,
+       .max_steps = parts.max_steps,
+       .own_steps = source.own_steps() != nullptr,
+       .state_vectors = state_vectors,
+       .state_scalars = start.scalars,
+       .codes = process.codes(),
+       .step_floor = step_floor(process.config(), guest ? WorkerId{guest->local} : id),
+       .give_up = process.give_up()},
+      process.pool());
+  if (guest == nullptr) return process.end(process.run(worker));
+  Watched watched{worker, *guest, std::nullopt};
+  if (keeps) watched.kept.emplace(source.tensors(), parts.dataset_size, parts.inputs);
+  const core::Stop stop = process.run(watched);
+  guest->on_end(stop);
+  return process.end(stop);
+}
+
+Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
+  if (auto made = process.make_driver({.evaluation = &evaluation}); !made) {
+    return fail(made.error());
+  }
+  core::Evaluator evaluator({.coordinator = process.job().coordinator,
+                             .life = draw_life(),
+                             .parameter_count = evaluation.parameter_count(),
+                             .give_up = process.give_up()});
+  return process.end(process.run(evaluator));
+}
+
+}  // namespace
+
+int run_coordinator(const std::string& folder) {
+  return as_process(kCoordinator, folder, coordinate);
+}
+
+int run_server(const std::string& folder, std::uint32_t index) {
+  return as_process(server_node(index), folder, serve);
+}
+
+int run_replica(const std::string& folder, std::uint32_t index) {
+  return as_process(replica_node(index), folder, serve);
+}
+
+int run_worker(const std::string& folder, std::uint32_t index,
+               const std::function<Result<WorkerParts>(const Config&)>& make) {
+  return as_process(worker_node({index}), folder, [&](RunProcess& process) -> Result<int> {
+    auto parts = make(process.config());
+    if (!parts) return fail(parts.error());
+    return work(process, std::move(*parts));
+  });
+}
+
+void run_guest(const Guest& guest, WorkerParts parts) {
+  const NodeId self = worker_node({guest.index});
+  const std::string log = RunFolder{guest.folder}.log(self).string();
+  Channel channel{Fd(guest.from_launcher), Fd(guest.to_launcher),
+                  Fd(open(log.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC))};
+  bool is_told = false;
+  Guest watched = guest;
+  watched.on_end = [&](const core::Stop& stop) {
+    is_told = true;
+    guest.on_end(stop);
+  };
+  const int code = as_process(
+      self, guest.folder,
+      [&](RunProcess& process) { return work(process, std::move(parts), &watched); },
+      std::move(channel), &watched);
+  if (!is_told) guest.on_end({code, cat("it could not join the run; see ", log)});
+}
+
+int run_evaluator(
+    const std::string& folder,
+    const std::function<Result<std::unique_ptr<core::Evaluation>>(const Config&)>& make) {
+  return as_process(kEvaluator, folder, [&](RunProcess& process) -> Result<int> {
+    auto evaluation = make(process.config());
+    if (!evaluation) return fail(evaluation.error());
+    return evaluate(process, **evaluation);
+  });
+}
+
+}  // namespace paceline::runtime

@@ -1,0 +1,255 @@
+#include "paceline/runtime/run_process.h"
+
+#include <cerrno>
+#include <chrono>
+#include <csignal>
+#include <cstdlib>
+#include <iterator>
+#include <new>
+#include <thread>
+#include <utility>
+
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/eventfd.h>
+#include <sys/signalfd.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/net/address.h"
+#include "paceline/runtime/log.h"
+#include "paceline/runtime/member.h"
+#include "paceline/store/load_codes.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr int kJobTimeoutMs = 10'000;
+constexpr int kSayTimeoutMs = 1000;
+const core::StopRequested kLauncherEnded{143, "the launcher has ended"};
+
+// The value of an eventfd. Sets the descriptor to -1, so that poll() leaves it out.
+int read_once(int& event) {
+  eventfd_t value = 0;
+  eventfd_read(std::exchange(event, -1), &value);
+  return static_cast<int>(value);
+}
+
+}  // namespace
+
+Channel standard_channel() {
+  const auto copy = [](int fd) { return Fd(fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1)); };
+  Channel channel{copy(STDIN_FILENO), copy(STDOUT_FILENO), copy(STDERR_FILENO)};
+  if (channel.out.is_open()) dup2(STDERR_FILENO, STDOUT_FILENO);
+  return channel;
+}
+
+Speaker::Speaker(Fd out) : out_(std::move(out)) {
+  fcntl(out_.get(), F_SETFL, fcntl(out_.get(), F_GETFL) | O_NONBLOCK);
+}
+
+void Speaker::say(const Report& report) {
+  const MutexLock lock(mutex_);
+  rest_ += to_line(report) + "\n";
+  pollfd room{out_.get(), POLLOUT, 0};
+  while (write_some() && poll(&room, 1, kSayTimeoutMs) == 1) {
+  }
+}
+
+void Speaker::offer(const std::function<Report()>& report) {
+  const MutexLock lock(mutex_);
+  if (write_some()) return;
+  rest_ = to_line(report()) + "\n";
+  write_some();
+}
+
+bool Speaker::write_some() {
+  if (rest_.empty()) return false;
+  const ssize_t n = write(out_.get(), rest_.data(), rest_.size());
+  if (n > 0) rest_.erase(0, static_cast<std::size_t>(n));
+  if (n < 0 && errno != EAGAIN && errno != EINTR) rest_.clear();  // nobody is there any more
+  return !rest_.empty();
+}
+
+std::string unix_address(const Job& job, NodeId node) {
+  return cat("unix:paceline-", job.id.substr(job.id.rfind('-') + 1), "-", to_string(node.role), "-",
+             node.index);
+}
+
+Status RunProcess::begin() {
+  std::signal(SIGPIPE, SIG_IGN);
+  // Whoever ends all processes at once means the run: the launcher hears it, and has the model
+  // saved by the coordinator and the servers.
+  if (self_ == kCoordinator) {
+    for (const int signal : {SIGTERM, SIGUSR1}) std::signal(signal, SIG_IGN);
+  } else if (self_ != kEvaluator && guest_ == nullptr) {
+    sigset_t taken_away;  // a worker finishes its step, and a server hands its shard over
+    sigemptyset(&taken_away);
+    sigaddset(&taken_away, SIGTERM);
+    sigaddset(&taken_away, SIGUSR1);
+    sigprocmask(SIG_BLOCK, &taken_away, nullptr);
+    signals_ = Fd(signalfd(-1, &taken_away, SFD_CLOEXEC));
+  }
+  fcntl(in_.get(), F_SETFL, fcntl(in_.get(), F_GETFL) | O_NONBLOCK);
+  if (const Status job = read_job(); !job) return job;
+  if (!job_.codes.empty()) {
+    const auto codes = load_codes(job_.codes);
+    if (!codes) return fail(codes.error());
+    codes_ = *codes;
+  }
+  auto config = parse_config(folder_.config().string());
+  if (!config) return fail(config.error());
+  config_ = std::move(*config);
+  begin_time();
+  return {};
+}
+
+void RunProcess::begin_time() {
+  loop_.emplace(net::EventLoop::Clock::time_point(std::chrono::nanoseconds(job_.epoch)));
+}
+
+Status RunProcess::read_job() {
+  std::vector<std::string> lines;
+  while (lines.empty()) {
+    pollfd input{in_.get(), POLLIN, 0};
+    const int ready = poll(&input, 1, kJobTimeoutMs);
+    if (ready < 0 && errno == EINTR) continue;
+    lines = launcher_.read();
+    if (lines.empty() && (ready <= 0 || launcher_.closed())) {
+      return fail(Code::InvalidArgument, "no job on standard input",
+                  "`paceline train` starts this program");
+    }
+  }
+  auto job = parse_job(lines.front());
+  if (!job) return fail(job.error());
+  job_ = std::move(*job);
+  early_.assign(lines.begin() + 1, lines.end());
+  return {};
+}
+
+void RunProcess::log(core::Level level, const std::string& text) {
+  log_line(log_.get(), self_, level, text);
+  // What the coordinator warns of is for the user's eyes.
+  if (self_ == kCoordinator && level == core::Level::Warning) say({.notice = text});
+}
+
+Status RunProcess::make_driver(Effects effects) {
+  net::TransportOptions options{.self = self_, .job = job_.id, .secret = job_.secret, .tls = {}};
+  options.link_timeout = from_seconds(config_.cluster.lost_after);
+  if (config_.cluster.tls) options.tls = net::make_tls(protocol::secret_hex(job_.secret));
+  if (self_ != kCoordinator && !job_.gate.empty()) {  // the others are on another host
+    options.gate = job_.gate;
+    options.tls = net::make_tls(job_.token);
+  }
+  effects.log = [this](core::Level level, const std::string& text) { log(level, text); };
+  driver_.emplace(*loop_, std::move(options), pool_, std::move(effects));
+  return {};
+}
+
+Result<std::string> RunProcess::listen(std::string wanted) {
+  if (!wanted.empty()) {
+  } else if (config_.cluster.transport == Transport::Unix) {
+    wanted = unix_address(job_, self_);
+  } else if (self_ == kCoordinator) {
+    wanted = config_.cluster.listen;
+  } else {  // a port that is named is the coordinator's
+    auto address = net::parse_address(config_.cluster.listen);
+    if (!address) return fail(address.error());
+    address->port = 0;
+    wanted = net::to_string(*address);
+  }
+  auto address = driver_->listen(wanted);
+  if (!address) return address;
+  log(core::Level::Info, cat("listening at ", *address));
+  say({.listening = *address});
+  return address;
+}
+
+void RunProcess::become(NodeId node) {
+  self_ = node;
+  driver_.reset();
+  begin_time();
+}
+
+core::Stop RunProcess::drive(Driver::StepFunction step) {
+  Fd ended(eventfd(0, EFD_CLOEXEC));
+  core::Stop stop;
+  std::thread loop([&] {
+    try {
+      stop = driver_->run(std::move(step));
+    } catch (const std::bad_alloc&) {
+      stop = {5, "the machine has no more memory: fewer workers or a smaller model need less"};
+    }
+    const std::uint64_t one = 1;
+    (void)!write(ended.get(), &one, sizeof one);
+  });
+  listen_to_launcher(ended.get());
+  loop.join();
+  return stop;
+}
+
+int RunProcess::end(const core::Stop& stop) {
+  log(stop.exit_code == 0 ? core::Level::Info : core::Level::Error, cat("ends: ", stop.why));
+  say({.stopped = core::StopRequested{stop.exit_code, stop.why}});
+  // A gradient under way would be waited for, and nobody needs it any more.
+  if (guest_ == nullptr && driver_->computing()) std::_Exit(stop.exit_code);
+  return stop.exit_code;
+}
+
+// On the main thread, until the role has ended.
+void RunProcess::listen_to_launcher(int ended) {
+  if (launcher_.closed()) driver_->post(kLauncherEnded);  // before this run of the driver
+  handle_launcher();                                      // what came with the job
+  int leave = guest_ == nullptr ? -1 : guest_->leave;
+  int drain = guest_ == nullptr ? signals_.get() : guest_->drain;
+  int script_ended = guest_ == nullptr ? -1 : guest_->script_ended;
+  int retire = guest_ == nullptr ? -1 : guest_->retire;
+  while (true) {
+    // A negative descriptor is left out.
+    pollfd wanted[] = {{ended, POLLIN, 0},        {launcher_.closed() ? -1 : in_.get(), POLLIN, 0},
+                       {leave, POLLIN, 0},        {drain, POLLIN, 0},
+                       {script_ended, POLLIN, 0}, {retire, POLLIN, 0}};
+    poll(wanted, std::size(wanted), -1);
+    if (wanted[0].revents != 0) return;
+    if (wanted[2].revents != 0) {
+      leave = -1;
+      driver_->post(core::StopRequested{0, "the script has ended"});
+    }
+    if (wanted[3].revents != 0 && self_.role == Role::Worker) {
+      drain = -1;
+      driver_->post(core::StopRequested{kTakenAway, "it was told to leave, and has left", true});
+    } else if (wanted[3].revents != 0) {
+      signalfd_siginfo info{};
+      (void)!read(drain, &info, sizeof info);
+      if (self_.role == Role::Server) say({.hands_over = true});
+    }
+    if (wanted[4].revents != 0) say({.script_ended = read_once(script_ended) - 1});
+    if (wanted[5].revents != 0) {
+      driver_->post(core::StopRequested{.exit_code = 0,
+                                        .why = "the script has ended",
+                                        .drains = read_once(retire) == Guest::kPushesSteps,
+                                        .stays = self_.index == 0});
+    }
+    handle_launcher();
+  }
+}
+
+void RunProcess::handle_launcher() {
+  if (launcher_.closed()) return;
+  std::vector<std::string> lines = std::exchange(early_, {});
+  for (std::string& line : launcher_.read()) lines.push_back(std::move(line));
+  for (const std::string& line : lines) {
+    const auto order = parse_order(line);
+    if (!order) {
+      log(core::Level::Error, to_string(order.error()));
+      continue;
+    }
+    if (order->stop) driver_->post(*order->stop);
+    if (order->died) driver_->post(*order->died);
+    if (order->takes_over) driver_->post(core::TakeOver{});
+    if (order->saves) driver_->post(core::SaveNow{});
+  }
+  if (launcher_.closed()) driver_->post(kLauncherEnded);
+}
+
+}  // namespace paceline::runtime

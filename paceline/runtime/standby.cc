@@ -1,0 +1,298 @@
+#include "paceline/runtime/standby.h"
+
+#include <algorithm>
+#include <array>
+#include <fstream>
+#include <set>
+#include <utility>
+
+#include <ifaddrs.h>
+#include <netdb.h>
+#include <openssl/evp.h>
+
+#include "paceline/base/text.h"
+#include "paceline/net/address.h"
+#include "paceline/store/checkpoint.h"
+
+namespace paceline::runtime {
+namespace {
+
+namespace fs = std::filesystem;
+using Json = nlohmann::ordered_json;
+using namespace std::chrono_literals;
+
+constexpr auto kAskEvery = 5s;
+constexpr auto kLost = 20s;  // without a word of a host
+constexpr auto kMeetEvery = 3s;
+constexpr int kAgreed = 3;  // rounds, so that everybody has seen that the first host is lost
+constexpr Duration kAnswer = 5s;
+constexpr Duration kShort = 1s;
+constexpr std::uint64_t kPieceLeast = 16U << 10U;  // bytes
+constexpr std::uint64_t kMaxPiece = 1U << 20U;
+constexpr auto kDead = 60s;   // nobody listens there for so long: no other coordinator comes
+constexpr auto kOver = 2min;  // and nobody else leads the run: it has ended
+constexpr int kShare = 10;    // a checkpoint takes one part in so many of the time
+constexpr std::array<const char*, 3> kParts = {".safetensors", ".state.safetensors", ".json"};
+
+std::string encode(std::string_view bytes) {
+  std::string text(4 * ((bytes.size() + 2) / 3) + 1, '\0');
+  const int size = EVP_EncodeBlock(reinterpret_cast<unsigned char*>(text.data()),
+                                   reinterpret_cast<const unsigned char*>(bytes.data()),
+                                   static_cast<int>(bytes.size()));
+  text.resize(static_cast<std::size_t>(size));
+  return text;
+}
+// Nothing if it is no whole base64.
+std::string decode(const std::string& text) {
+  std::string bytes(text.size() / 4 * 3, '\0');
+  const int size = EVP_DecodeBlock(reinterpret_cast<unsigned char*>(bytes.data()),
+                                   reinterpret_cast<const unsigned char*>(text.data()),
+                                   static_cast<int>(text.size()));
+  const auto padding = static_cast<std::size_t>(
+      std::count(text.end() - std::min<std::ptrdiff_t>(2, std::ssize(text)), text.end(), '='));
+  bytes.resize(size < 0 ? 0 : static_cast<std::size_t>(size) - padding);
+  return bytes;
+}
+
+// host: an address in numbers.
+bool is_this_host(const std::string& host) {
+  ifaddrs* all = nullptr;
+  if (getifaddrs(&all) != 0) return false;
+  bool is_found = false;
+  for (const ifaddrs* each = all; each != nullptr && !is_found; each = each->ifa_next) {
+    char text[NI_MAXHOST] = {};
+    if (each->ifa_addr == nullptr) continue;
+    const socklen_t size =
+        each->ifa_addr->sa_family == AF_INET ? sizeof(sockaddr_in) : sizeof(sockaddr_in6);
+    is_found =
+        getnameinfo(each->ifa_addr, size, text, sizeof text, nullptr, 0, NI_NUMERICHOST) == 0 &&
+        host == text;
+  }
+  freeifaddrs(all);
+  return is_found;
+}
+
+Json ask(const net::GateKey& gate, const Json& question, Duration timeout) {
+  const auto answer = net::ask(gate, question.dump(), timeout);
+  return answer ? Json::parse(*answer, nullptr, false) : Json();
+}
+
+}  // namespace
+
+std::string successor_address(const std::string& address) {
+  auto parsed = net::parse_address(address).value_or(net::Address{});
+  const std::string& host = parsed.host;
+  if (!host.starts_with("127.") && host != "::1" && host != "localhost") parsed.host = "0.0.0.0";
+  return net::to_string(parsed);
+}
+
+// ---- the first host ----
+
+// Only the name comes from outside.
+Json Helpers::piece_of(const std::string& name, std::uint64_t offset, std::uint64_t bytes) {
+  const Json none = {{"error", "there is no such file"}};
+  if (name.find('/') != name.npos || name.starts_with('.')) return none;
+  if (!files_.contains(name)) {
+    const std::string newest = newest_checkpoint(checkpoints_);
+    if (newest.empty() || !name.starts_with(newest)) return none;
+    if (newest != reading_) files_.clear();
+    reading_ = newest;
+    for (const char* const part : kParts) {
+      files_.try_emplace(cat(newest, part), checkpoints_ / cat(newest, part), std::ios::binary);
+    }
+    if (!files_.contains(name)) return none;
+  }
+  std::ifstream& file = files_.at(name);
+  std::string data(std::min<std::uint64_t>(bytes, kMaxPiece), '\0');
+  file.clear();
+  file.seekg(static_cast<std::streamoff>(offset));
+  file.read(data.data(), static_cast<std::streamsize>(data.size()));
+  data.resize(static_cast<std::size_t>(std::max<std::streamsize>(file.gcount(), 0)));
+  return {{"data", encode(data)}, {"is_last", file.eof()}};
+}
+
+Json Helpers::answer(const Json& question, const std::string& from, bool ends,
+                     Clock::time_point now) {
+  try {
+    if (question.contains("file")) {
+      return piece_of(question.at("file"), question.at("offset"), question.at("bytes"));
+    }
+    const std::uint64_t first = question.at("first");
+    helpers_[first] = {from, now, question.value("workers", std::uint64_t{1}), ends,
+                       is_this_host(from)};
+    // Hosts that one cut has silenced were last heard of within kAskEvery of each other.
+    if (2 * host_count(now, kLost / 2) > host_count()) forget_the_lost(now);
+    Json hosts = Json::array();
+    for (const auto& [number, helper] : helpers_) hosts.push_back(helper.address);
+    const auto self = std::distance(helpers_.begin(), helpers_.find(first));
+    if (helpers_.at(first).workers == 0) helpers_.erase(first);  // it leaves
+    return {{"hosts", std::move(hosts)},
+            {"self", self},
+            {"host_count", host_count()},
+            {"ends", ends},
+            {"checkpoint", self == 0 ? newest_checkpoint(checkpoints_) : ""}};
+  } catch (const nlohmann::json::exception&) {
+    return {{"error", "this is no question"}};
+  }
+}
+
+std::size_t Helpers::host_count(Clock::time_point now, Clock::duration silence) const {
+  std::set<std::string> hosts;
+  for (const auto& [first, helper] : helpers_) {
+    if (!helper.is_here && now - helper.heard <= silence) hosts.insert(helper.address);
+  }
+  return 1 + hosts.size();
+}
+
+bool Helpers::is_minority(Clock::time_point now) const {
+  return host_count() > 2 && 2 * host_count(now, kLost) <= host_count();
+}
+
+void Helpers::forget_the_lost(Clock::time_point now) {
+  std::erase_if(helpers_, [&](const auto& each) { return now - each.second.heard > kLost; });
+}
+
+Helpers::Clock::time_point Helpers::awaited_until(const core::RunStats& stats) const {
+  Clock::time_point until;
+  for (const auto& [first, helper] : helpers_) {
+    std::uint64_t in = 0;
+    for (std::uint64_t w = first; w < stats.workers.size() && w - first < helper.workers; ++w) {
+      in += stats.workers[w].state != core::WorkerStats::State::Out;
+    }
+    if (in < helper.workers && !helper.knows_end)
+      until = std::max(until, helper.heard + kAskEvery + kAnswer);
+  }
+  return until;
+}
+
+// ---- a host that helps ----
+
+Standby::Standby(net::GateKey run, std::uint32_t first, std::uint32_t workers, fs::path checkpoints)
+    : run_(std::move(run)),
+      first_(first),
+      workers_(workers),
+      checkpoints_(std::move(checkpoints)) {}
+Standby::~Standby() = default;
+
+net::GateKey Standby::at(const std::string& host) const {
+  auto address = net::parse_address(run_.address).value_or(net::Address{});
+  address.host = host;
+  return {net::to_string(address), run_.token};
+}
+
+Standby::End Standby::step() {
+  const auto now = Clock::now();
+  if (now >= next_question_) {
+    ask_first_host(now);
+    if (!leader_.address.empty()) return End::Moves;
+    if (refused_since_ && (ends_ || now - *refused_since_ > kOver)) return End::Over;
+    const bool is_lost = now - heard_ > (refused_since_ ? kDead : kLost);
+    if (is_lost) return ends_ ? End::Over : meet();
+    meeting_.reset();
+    agreed_ = 0;
+  } else if (!wanted_.empty() && now >= next_piece_) {
+    fetch(now);
+  }
+  return End::None;
+}
+
+void Standby::say_goodbye() {
+  if (std::exchange(workers_, 0) == 0) return;
+  ask(run_, {{"standby", {{"first", first_}, {"workers", 0}}}}, kShort);
+}
+
+void Standby::ask_first_host(Clock::time_point now) {
+  next_question_ = now + (meeting_ ? Clock::duration(kMeetEvery) : kAskEvery);
+  const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};
+  const auto reply = net::ask(run_, question.dump(), meeting_ ? kShort : kAnswer);
+  const bool is_refused = !reply && reply.error().code == Code::NotFound;
+  refused_since_ = is_refused ? std::optional(refused_since_.value_or(now)) : std::nullopt;
+  const Json answer = reply ? Json::parse(*reply, nullptr, false) : Json();
+  if (!answer.is_object() || !answer.contains("hosts")) return;
+  heard_ = Clock::now();
+  try {
+    hosts_ = answer.at("hosts").get<std::vector<std::string>>();
+    self_ = answer.at("self");
+    host_count_ = answer.at("host_count");
+    leader_ = {answer.value("leader", ""), run_.token};
+    ends_ = answer.value("ends", false);
+    failure_ = answer.value("failure", "");
+    const std::string newest = answer.at("checkpoint");
+    if (!wanted_.empty() || newest == have_ || newest.find('/') != newest.npos) return;
+    wanted_ = newest;
+    part_ = offset_ = 0;
+    piece_ = kPieceLeast;
+  } catch (const nlohmann::json::exception&) {  // another version; then nobody can help it
+    hosts_.clear();
+  }
+}
+
+// Slowly, as the network is there for training.
+void Standby::fetch(Clock::time_point now) {
+  const std::string name = cat(wanted_, kParts[part_]);
+  const Json answer =
+      ask(run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}}, kAnswer);
+  const auto took = Clock::now() - now;
+  next_piece_ = Clock::now() + kShare * took;
+  piece_ = took < 500ms ? std::min(2 * piece_, kMaxPiece) : std::max(piece_ / 2, kPieceLeast);
+  if (!answer.is_object() || !answer.contains("data") || !answer["data"].is_string()) {
+    return give_up_fetching();  // the first host is lost, or goes on from another checkpoint
+  }
+  const std::string bytes = decode(answer["data"].get<std::string>());
+  const fs::path fresh = checkpoints_ / cat(name, ".new");
+  std::ofstream file(fresh, offset_ == 0 ? std::ios::binary : std::ios::binary | std::ios::app);
+  file.write(bytes.data(), static_cast<std::streamsize>(bytes.size()));
+  file.close();
+  if (!file) return give_up_fetching();  // the disk is full, say
+  offset_ += bytes.size();
+  if (!answer.contains("is_last") || answer["is_last"] != true) return;
+  // The older copy is removed soon, so this one must survive a power cut.
+  if (!sync_to_disk(fresh)) return give_up_fetching();
+  std::error_code error;
+  fs::rename(fresh, checkpoints_ / name, error);
+  if (error) return give_up_fetching();
+  sync_to_disk(checkpoints_);
+  offset_ = 0;
+  if (++part_ < kParts.size()) return;
+  have_ = std::exchange(wanted_, "");
+  remove_old_checkpoints(checkpoints_, 1, have_);
+}
+
+void Standby::give_up_fetching() {
+  wanted_.clear();
+  if (!have_.empty()) remove_old_checkpoints(checkpoints_, 1, have_);
+}
+
+// The hosts that are left find each other. If they are more than half of all, the first of them
+// leads. With two hosts nobody can tell who is cut off, and the second one leads.
+Standby::End Standby::meet() {
+  if (hosts_.empty()) return End::None;
+  const auto own = hosts_.begin() + static_cast<std::ptrdiff_t>(std::min(self_, hosts_.size() - 1));
+  const bool has_the_port = std::find(hosts_.begin(), own, *own) == own;  // one process of a host
+  if (!meeting_ && has_the_port) {
+    auto opened = net::Gate::open(
+        {.key = {successor_address(run_.address), run_.token},
+         .answer = [](const std::string&, const std::string&) { return R"({"waits": true})"; },
+         .address_of = [](NodeId) { return std::string(); }});
+    if (opened) meeting_ = std::move(*opened);
+  }
+  std::set<std::string> here{*own};
+  bool is_first = meeting_ != nullptr;
+  for (std::size_t i = 0; i < hosts_.size(); ++i) {
+    if (i == self_) continue;
+    const Json answer = ask(at(hosts_[i]), {{"standby", {{"first", first_}}}}, kShort);
+    if (!answer.is_object()) continue;
+    if (!answer.contains("waits")) {
+      leader_ = at(hosts_[i]);
+      meeting_.reset();
+      return End::Moves;
+    }
+    here.insert(hosts_[i]);
+    is_first = is_first && i > self_;
+  }
+  const bool is_enough = 2 * here.size() > host_count_ || host_count_ <= 2;
+  agreed_ = is_first && is_enough ? agreed_ + 1 : 0;
+  return agreed_ < kAgreed ? End::None : End::Leads;  // the others still find this host
+}
+
+}  // namespace paceline::runtime

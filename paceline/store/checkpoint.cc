@@ -1,0 +1,585 @@
+#include "paceline/store/checkpoint.h"
+
+#include <algorithm>
+#include <array>
+#include <bit>
+#include <cerrno>
+#include <cmath>
+#include <cstdio>
+#include <cstring>
+#include <limits>
+#include <optional>
+#include <string_view>
+#include <tuple>
+#include <type_traits>
+#include <utility>
+
+#include <fcntl.h>
+#include <nlohmann/json.hpp>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "paceline/base/hash.h"
+#include "paceline/base/text.h"
+#include "paceline/runtime/process.h"
+#include "paceline/store/run_folder.h"
+
+namespace paceline {
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Tensor, name, shape, kind, saved_as, aliases, group)
+}  // namespace paceline
+namespace paceline::protocol {
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Range, begin, count)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, transfer_nanoseconds, staleness, behind)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(OptimizerConfig, name, momentum, nesterov, weight_decay, beta1,
+                                   beta2, eps)
+}  // namespace paceline::protocol
+namespace paceline::core {
+// Without the numbers.
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, samples_skipped,
+                                                settled, seed, dataset_size, local_steps, inputs,
+                                                start, tensors, rules, scalars, policy,
+                                                policy_state)
+}  // namespace paceline::core
+
+namespace paceline::runtime {
+namespace {
+
+namespace fs = std::filesystem;
+using nlohmann::json;
+
+static_assert(std::endian::native == std::endian::little, "the file is little-endian");
+
+constexpr std::string_view kModel = ".safetensors";
+constexpr std::string_view kState = ".state.safetensors";
+constexpr std::string_view kRun = ".json";
+constexpr std::string_view kNew = ".new";  // behind one of these: it is being written
+constexpr std::string_view kHalf = ".safetensors.new";
+
+// ---- the types of saved numbers ----
+
+template <typename T>
+void put(float value, char* to) {
+  T number{};
+  if constexpr (std::is_integral_v<T>) {
+    constexpr T kLeast = std::numeric_limits<T>::min();
+    constexpr T kMax = std::numeric_limits<T>::max();
+    const auto rounded = std::nearbyint(static_cast<double>(value));
+    number = rounded <= static_cast<double>(kLeast) ? kLeast
+             : rounded >= static_cast<double>(kMax) ? kMax
+                                                    : static_cast<T>(rounded);
+  } else {
+    number = static_cast<T>(value);
+  }
+  std::memcpy(to, &number, sizeof number);
+}
+
+// The upper half of a float32, rounded to the nearest, to even where two are as near.
+void put_bfloat16(float value, char* to) {
+  std::uint32_t bits = std::bit_cast<std::uint32_t>(value);
+  if (!std::isnan(value)) bits += 0x7fff + (bits >> 16 & 1);
+  const auto half = static_cast<std::uint16_t>(bits >> 16);
+  std::memcpy(to, &half, sizeof half);
+}
+
+struct Type {
+  std::string_view name;
+  std::size_t bytes = 0;
+  void (*put)(float value, char* to) = nullptr;
+};
+constexpr Type kTypes[] = {
+    {"F32", 4, put<float>},        {"F64", 8, put<double>},       {"F16", 2, put<_Float16>},
+    {"BF16", 2, put_bfloat16},     {"I64", 8, put<std::int64_t>}, {"I32", 4, put<std::int32_t>},
+    {"I16", 2, put<std::int16_t>}, {"I8", 1, put<std::int8_t>},   {"U8", 1, put<std::uint8_t>},
+    {"BOOL", 1, put<bool>},
+};
+constexpr const Type& kFloat = kTypes[0];
+const Type* find_type(std::string_view name) {
+  const auto* found = std::ranges::find(kTypes, name, &Type::name);
+  return found == std::end(kTypes) ? nullptr : found;
+}
+
+// ---- writing ----
+
+// A file that counts and hashes what it gets.
+class Writer {
+ public:
+  explicit Writer(fs::path path)
+      : path_(std::move(path)), file_(std::fopen(fresh().c_str(), "wbe")) {}
+  ~Writer() {
+    if (file_ != nullptr) std::fclose(file_);
+    std::error_code error;
+    if (!is_in_place_) fs::remove(fresh(), error);
+  }
+  Writer(const Writer&) = delete;
+  Writer& operator=(const Writer&) = delete;
+
+  void write(std::span<const std::byte> bytes) {
+    if (file_ == nullptr) return;
+    std::fwrite(bytes.data(), 1, bytes.size(), file_);
+    hash_.update(bytes);
+    size_ += bytes.size();
+  }
+  void write(std::string_view text) { write(std::as_bytes(std::span(text))); }
+
+  Status put_in_place() {
+    bool done = file_ != nullptr && std::fflush(file_) == 0 && std::ferror(file_) == 0 &&
+                fsync(fileno(file_)) == 0;
+    if (file_ != nullptr) done = std::fclose(std::exchange(file_, nullptr)) == 0 && done;
+    is_in_place_ = done && std::rename(fresh().c_str(), path_.c_str()) == 0;
+    if (is_in_place_) return {};
+    return fail(Code::Refused, cat("the model cannot be written: ", std::strerror(errno)),
+                "is there space, and may you write there?", path_.string());
+  }
+  json description() { return {{"bytes", size_}, {"sha256", hash_.hex()}}; }
+
+ private:
+  std::string fresh() const { return cat(path_.string(), kNew); }
+
+  fs::path path_;
+  std::FILE* file_;
+  Sha256 hash_;
+  std::uint64_t size_ = 0;
+  bool is_in_place_ = false;
+};
+
+// One name in a file.
+struct Entry {
+  std::string name;
+  const Type* type = nullptr;
+  std::vector<std::uint64_t> shape;
+  std::size_t vector = 0;  // of the checkpoint's shards; 0: the parameters
+  std::size_t begin = 0;   // in there
+  std::size_t size = 0;    // numbers
+  Payload bytes;           // instead of them
+};
+
+// Converts a piece at a time: a model may fill half of the memory.
+void write_numbers(Writer& file, const Type& type, std::span<const float> values) {
+  if (&type == &kFloat) return file.write(std::as_bytes(values));
+  std::vector<char> piece(type.bytes * 4096);
+  while (!values.empty()) {
+    const auto some = values.first(std::min<std::size_t>(values.size(), 4096));
+    char* to = piece.data();
+    for (const float value : some) {
+      type.put(value, to);
+      to += type.bytes;
+    }
+    file.write(std::string_view(piece.data(), type.bytes * some.size()));
+    values = values.subspan(some.size());
+  }
+}
+
+void write_entry(Writer& file, const Entry& entry, const core::Checkpoint& checkpoint) {
+  if (entry.bytes) return file.write(entry.bytes->bytes());
+  std::size_t begin = entry.begin;
+  std::size_t left = entry.size;
+  for (const core::Checkpoint::Shard& shard : checkpoint.shards) {
+    const std::span<const float> values = shard.vector(entry.vector);
+    const std::size_t from = std::min(begin, values.size());
+    const std::size_t count = std::min(left, values.size() - from);
+    write_numbers(file, *entry.type, values.subspan(from, count));
+    begin -= from;
+    left -= count;
+  }
+}
+
+// The size and checksum of the file. Wide numbers first, so that all are aligned, as the
+// safetensors library does it.
+Result<json> write_entries(const fs::path& path, std::vector<Entry> entries,
+                           const core::Checkpoint& checkpoint,
+                           const std::map<std::string, std::string>& metadata) {
+  std::ranges::stable_sort(entries, std::greater<>(), [](const Entry& e) { return e.type->bytes; });
+  nlohmann::ordered_json header;
+  if (!metadata.empty()) header["__metadata__"] = metadata;
+  std::uint64_t begin = 0;
+  for (const Entry& entry : entries) {
+    const std::uint64_t end = begin + entry.size * entry.type->bytes;
+    header[entry.name] = {
+        {"dtype", entry.type->name}, {"shape", entry.shape}, {"data_offsets", {begin, end}}};
+    begin = end;
+  }
+  // Names and `inputs` are the user's: they may be no UTF-8.
+  std::string text = header.dump(-1, ' ', false, json::error_handler_t::replace);
+  text.append((8 - text.size() % 8) % 8, ' ');  // so that the numbers are aligned
+  const std::uint64_t length = text.size();
+  Writer file(path);
+  file.write(std::as_bytes(std::span(&length, 1)));
+  file.write(text);
+  for (const Entry& entry : entries) write_entry(file, entry, checkpoint);
+  if (const Status written = file.put_in_place(); !written) return fail(written.error());
+  return file.description();
+}
+
+struct Entries {
+  std::vector<Entry> model;
+  std::vector<Entry> state;
+};
+Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
+  Entries entries;
+  std::size_t at = 0;
+  for (const Tensor& tensor : checkpoint.tensors) {
+    const Type* type = find_type(tensor.saved_as);
+    if (type == nullptr) {
+      return fail(Code::InvalidArgument,
+                  cat(tensor.name, " cannot be saved as \"", tensor.saved_as, "\""));
+    }
+    Entry entry{.name = tensor.name,
+                .type = type,
+                .shape = tensor.shape,
+                .begin = at,
+                .size = tensor.size()};
+    entries.model.push_back(entry);
+    for (const std::string& alias : tensor.aliases) {
+      entries.model.push_back(entry);
+      entries.model.back().name = alias;
+    }
+    if (type != &kFloat) {  // the servers have it as float32, and go on with that
+      entry.name = cat("exact.", tensor.name);
+      entry.type = &kFloat;
+      entries.state.push_back(std::move(entry));
+    }
+    at += tensor.size();
+  }
+  std::size_t have = 0;
+  for (const core::Checkpoint::Shard& shard : checkpoint.shards) have += shard.parameters().size();
+  if (have != at) {
+    return fail(Code::InvalidArgument, cat("the model has ", at, " numbers, ", have, " came"));
+  }
+  for (std::size_t v = 1; have > 0 && v < checkpoint.shards.front().vectors(); ++v) {
+    entries.state.push_back({cat("optimizer.", v), &kFloat, {at}, v, 0, at, nullptr});
+  }
+  if (checkpoint.optimizer) {
+    const std::size_t size = checkpoint.optimizer->bytes().size();
+    entries.state.push_back({"worker", find_type("U8"), {size}, 0, 0, size, checkpoint.optimizer});
+  }
+  return entries;
+}
+
+// ---- reading ----
+
+// The whole file, as the system has it in memory.
+class Mapping final : public Buffer {
+ public:
+  explicit Mapping(std::span<std::byte> bytes) : Buffer(bytes) {}
+  ~Mapping() override { munmap(bytes().data(), bytes().size()); }
+};
+Result<Payload> map_file(const std::string& path) {
+  const Fd file(open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  struct stat status {};
+  if (!file.is_open() || fstat(file.get(), &status) != 0 || !S_ISREG(status.st_mode)) {
+    return fail(Code::NotFound, "there is no such file", "check the path", path);
+  }
+  const auto size = static_cast<std::size_t>(status.st_size);
+  if (size == 0) return fail(Code::Corruption, "this file is empty", {}, path);
+  void* const at = mmap(nullptr, size, PROT_READ, MAP_PRIVATE, file.get(), 0);
+  if (at == MAP_FAILED) return fail(Code::Refused, std::strerror(errno), {}, path);
+  return std::make_shared<const Mapping>(std::span(static_cast<std::byte*>(at), size));
+}
+
+Result<SavedModel> parse_model(const std::string& path, Payload file) {
+  SavedModel model{.tensors = {}, .file = std::move(file)};
+  const auto damaged = fail(Code::Corruption, "this is no whole safetensors file", {}, path);
+  const std::span<const std::byte> bytes = model.file->bytes();
+  std::uint64_t length = 0;
+  if (bytes.size() < sizeof length) return damaged;
+  std::memcpy(&length, bytes.data(), sizeof length);
+  if (length > bytes.size() - sizeof length) return damaged;
+  const auto numbers = bytes.subspan(sizeof length + length);
+  const std::string_view text(reinterpret_cast<const char*>(bytes.data()) + sizeof length, length);
+  try {
+    const auto header = json::parse(text);
+    for (const auto& [name, entry] : header.items()) {
+      if (name == "__metadata__") continue;
+      const auto offsets = entry.at("data_offsets").get<std::array<std::size_t, 2>>();
+      if (offsets[0] > offsets[1] || offsets[1] > numbers.size()) return damaged;
+      model.tensors[name] = {.type = entry.at("dtype"),
+                             .shape = entry.at("shape"),
+                             .bytes = numbers.subspan(offsets[0], offsets[1] - offsets[0])};
+    }
+  } catch (const json::exception&) {
+    return damaged;
+  }
+  return model;
+}
+
+bool is_sound(const core::Checkpoint& checkpoint) {
+  constexpr std::uint64_t kMax = std::uint64_t{1} << 62U;
+  std::uint64_t end = 0;
+  std::uint64_t settled = 0;
+  for (const protocol::Range& range : checkpoint.settled) {
+    if (range.begin < end || range.count == 0 || range.begin > kMax || range.count > kMax) {
+      return false;
+    }
+    end = range.begin + range.count;
+    settled += range.count;
+  }
+  return checkpoint.samples <= settled && checkpoint.samples_skipped <= settled &&
+         checkpoint.samples + checkpoint.samples_skipped == settled &&
+         checkpoint.dataset_size > 0 && checkpoint.local_steps > 0 &&
+         checkpoint.policy_state.staleness >= 0 && checkpoint.policy_state.behind >= 0;
+}
+
+// The file NAME.json.
+struct Manifest {
+  core::Checkpoint checkpoint;  // without the numbers
+  json files;
+};
+Result<Manifest> read_manifest(const fs::path& path) {
+  const auto text = read_file(path);
+  if (!text) return fail(text.error());
+  const auto damaged = fail(Code::Corruption, "this checkpoint is damaged", {}, path.string());
+  try {
+    json all = json::parse(*text);
+    const std::string sum = all.at("sha256");
+    all.erase("sha256");
+    if (sha256_hex(all.dump()) != sum) return damaged;
+    Manifest manifest{all.at("run"), all.at("files")};
+    return is_sound(manifest.checkpoint) ? Result<Manifest>(std::move(manifest)) : damaged;
+  } catch (const json::exception&) {
+    return damaged;
+  }
+}
+
+Result<SavedModel> read_checked(const fs::path& path, const json& description) {
+  auto file = map_file(path.string());
+  if (!file) return fail(file.error());
+  const auto bytes = (*file)->bytes();
+  if (bytes.size() != description.value("bytes", std::uint64_t{0}) ||
+      sha256_hex(bytes) != description.value("sha256", std::string())) {
+    return fail(Code::Corruption, "this file is not what it was when it was written", {},
+                path.string());
+  }
+  return parse_model(path.string(), std::move(*file));
+}
+
+Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
+  auto manifest = read_manifest(manifest_path);
+  if (!manifest) return fail(manifest.error());
+  core::Checkpoint& checkpoint = manifest->checkpoint;
+  const std::string name = fs::path(manifest_path).replace_extension().string();
+  const auto open = [&](std::string_view which) {
+    return read_checked(cat(name, which), manifest->files.value(which, json::object()));
+  };
+  const auto model = open(kModel);
+  if (!model) return fail(model.error());
+  const auto state = open(kState);
+  if (!state) return fail(state.error());
+
+  std::size_t size = 0;
+  for (const Tensor& tensor : checkpoint.tensors) size += tensor.size();
+  std::size_t vectors = 1;
+  while (state->tensors.contains(cat("optimizer.", vectors))) ++vectors;
+  if (size > model->file->bytes().size() + state->file->bytes().size()) size = 0;
+  const MutablePayload numbers = HeapPool().take(vectors * size * sizeof(float));
+  std::span<std::byte> rest = numbers->bytes();
+  const auto take = [&](const SavedModel& from, const std::string& entry, std::size_t count) {
+    const auto found = from.tensors.find(entry);
+    if (found == from.tensors.end() || found->second.type != "F32" ||
+        found->second.bytes.size() != count * sizeof(float) ||
+        found->second.bytes.size() > rest.size()) {
+      return false;
+    }
+    std::ranges::copy(found->second.bytes, rest.begin());
+    rest = rest.subspan(found->second.bytes.size());
+    return true;
+  };
+  const auto take_all = [&] {
+    for (const Tensor& tensor : checkpoint.tensors) {
+      const std::string exact = cat("exact.", tensor.name);
+      const bool is_taken = state->tensors.contains(exact)
+                                ? take(*state, exact, tensor.size())
+                                : take(*model, tensor.name, tensor.size());
+      if (!is_taken) return false;
+    }
+    for (std::size_t v = 1; v < vectors; ++v) {
+      if (!take(*state, cat("optimizer.", v), size)) return false;
+    }
+    return size > 0 && rest.empty();
+  };
+  if (!take_all()) {
+    return fail(Code::Corruption, "this checkpoint does not hold its model", {},
+                manifest_path.string());
+  }
+  checkpoint.shards = {{size, numbers}};
+  if (const auto worker = state->tensors.find("worker"); worker != state->tensors.end()) {
+    const MutablePayload copy = HeapPool().take(worker->second.bytes.size());
+    std::ranges::copy(worker->second.bytes, copy->bytes().begin());
+    checkpoint.optimizer = copy;
+  }
+  return std::move(checkpoint);
+}
+
+// ---- the checkpoints of a folder ----
+
+struct Listed {
+  std::string name;
+  std::optional<Version> version;  // null: it is damaged, or was not finished
+  std::uint64_t samples = 0;
+  Error problem;
+};
+// Those with most samples first; before them those that are damaged. A folder may hold some of a
+// run that was dropped, whose versions say nothing here.
+std::vector<Listed> list_checkpoints(const fs::path& folder) {
+  std::vector<Listed> all;
+  std::error_code error;
+  for (const fs::directory_entry& entry : fs::directory_iterator(folder, error)) {
+    std::string file = entry.path().filename().string();
+    if (file.ends_with(kNew)) file.resize(file.size() - kNew.size());
+    if (!file.ends_with(kModel) || file.ends_with(kState)) continue;
+    const bool is_half = file != entry.path().filename();
+    if (is_half && fs::exists(folder / file, error)) continue;
+    Listed listed{.name = file.substr(0, file.size() - kModel.size())};
+    if (auto manifest = read_manifest(folder / cat(listed.name, kRun))) {
+      listed.version = manifest->checkpoint.version;
+      listed.samples = manifest->checkpoint.samples;
+    } else {
+      listed.problem = manifest.error().code == Code::NotFound
+                           ? Error{Code::Corruption,
+                                   "this checkpoint was not finished",
+                                   {},
+                                   entry.path().string()}
+                           : manifest.error();
+    }
+    all.push_back(std::move(listed));
+  }
+  std::ranges::sort(all, [](const Listed& a, const Listed& b) {
+    const auto key = [](const Listed& each) {
+      return std::tuple(!each.version, each.samples, each.version, std::string_view(each.name));
+    };
+    return key(a) > key(b);
+  });
+  return all;
+}
+
+}  // namespace
+
+Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save,
+                                  std::map<std::string, std::string> metadata) {
+  const core::Checkpoint& checkpoint = save.checkpoint;
+  auto entries = entries_of(checkpoint);
+  if (!entries) return fail(entries.error());
+  metadata["inputs"] = checkpoint.inputs;
+  metadata["version"] = cat(checkpoint.version);
+  metadata["samples"] = cat(checkpoint.samples);
+  std::string number = cat(checkpoint.version);
+  number.insert(0, 9 - std::min<std::size_t>(number.size(), 9), '0');
+  const std::string name = save.when == core::Save::When::Complete  ? "final"
+                           : save.when == core::Save::When::Stopped ? "last"
+                                                                    : cat("update-", number);
+  const fs::path path = folder / cat(name, kModel);
+  const auto model = write_entries(path, std::move(entries->model), checkpoint, metadata);
+  if (!model) return fail(model.error());
+  const auto state =
+      write_entries(folder / cat(name, kState), std::move(entries->state), checkpoint, {});
+  if (!state) return fail(state.error());
+  json all = {{"run", checkpoint}, {"files", {{kModel, *model}, {kState, *state}}}};
+  // As it will be read again: a text that is no UTF-8 changes.
+  all = json::parse(all.dump(-1, ' ', false, json::error_handler_t::replace));
+  all["sha256"] = sha256_hex(all.dump());
+  Writer manifest(folder / cat(name, kRun));
+  manifest.write(all.dump(1));
+  if (const Status written = manifest.put_in_place(); !written) return fail(written.error());
+  sync_to_disk(folder);
+  return path;
+}
+
+bool sync_to_disk(const fs::path& path) {
+  return fsync(Fd(open(path.c_str(), O_RDONLY | O_CLOEXEC)).get()) == 0;
+}
+
+Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
+    const fs::path& folder, const std::function<void(const Error&)>& on_damage) {
+  Error problem{Code::NotFound, "the run has no checkpoint", "it ended before the first one",
+                folder.string()};
+  for (const Listed& each : list_checkpoints(folder)) {
+    if (each.version) {
+      auto checkpoint = read_checkpoint(folder / cat(each.name, kRun));
+      if (checkpoint) return std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
+      problem = checkpoint.error();
+    } else {
+      problem = each.problem;
+    }
+    on_damage(problem);
+  }
+  return fail(std::move(problem));
+}
+
+std::string newest_checkpoint(const fs::path& folder) {
+  for (const Listed& each : list_checkpoints(folder)) {
+    if (each.version) return each.name;
+  }
+  return {};
+}
+
+Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
+  constexpr std::size_t kMax = 2;  // the second one, if the first is damaged
+  std::size_t adopted = 0;
+  for (const Listed& each : list_checkpoints(from)) {
+    if (adopted == kMax) break;
+    if (each.version) ++adopted;
+    // Its name says where it comes from: the new run will have an end of its own.
+    const std::string name = each.name.starts_with("update-") ? each.name : cat("from-", each.name);
+    for (const std::string_view part : {kModel, kState, kRun, kHalf}) {
+      const fs::path old = from / cat(each.name, part);
+      const fs::path fresh = to / cat(name, part);
+      std::error_code error;
+      if (!fs::exists(old, error)) continue;
+      fs::create_hard_link(old, fresh, error);
+      if (error) fs::copy_file(old, fresh, error);
+      if (error) {
+        return fail(Code::Refused, cat("the checkpoint cannot be copied: ", error.message()),
+                    "is there space?", fresh.string());
+      }
+    }
+  }
+  return {};
+}
+
+Result<fs::path> adopt_kept_model(const fs::path& kept, const fs::path& to) {
+  const auto ignore = [](const Error&) {};
+  const auto model = read_newest_checkpoint(kept, ignore);
+  if (!model && model.error().code == Code::NotFound) return fs::path();
+  if (!model) return fail(model.error());
+  core::Save save{core::Save::When::Running, **model};
+  std::error_code error;
+  if (const auto last = read_newest_checkpoint(to, ignore)) {
+    if ((*last)->samples >= save.checkpoint.samples) {
+      fs::remove_all(kept, error);
+      return fs::path();
+    }
+    core::take_optimizers(save.checkpoint, **last);
+  }
+  auto written = write_checkpoint(to, save, {});
+  if (written) fs::remove_all(kept, error);
+  return written;
+}
+
+void remove_unfinished_model(const fs::path& kept) {
+  std::error_code error;
+  if (newest_checkpoint(kept).empty()) fs::remove_all(kept, error);
+}
+
+void remove_old_checkpoints(const fs::path& folder, std::size_t keep, const std::string& name) {
+  std::error_code error;
+  std::size_t kept = 0;
+  for (const Listed& each : list_checkpoints(folder)) {
+    const bool is_unfinished = !fs::exists(folder / cat(each.name, kRun), error);
+    if (!is_unfinished && (!each.version || kept++ < keep || each.name == name)) continue;
+    for (const std::string_view part : {kRun, kModel, kState}) {  // a half one is none
+      fs::remove(folder / cat(each.name, part), error);
+    }
+  }
+  std::vector<fs::path> left;
+  for (const fs::directory_entry& entry : fs::directory_iterator(folder, error)) {
+    if (entry.path().extension() == kNew) left.push_back(entry.path());
+  }
+  for (const fs::path& path : left) fs::remove(path, error);
+}
+
+Result<SavedModel> read_model(const std::string& path) {
+  auto file = map_file(path);
+  return file ? parse_model(path, std::move(*file)) : fail(file.error());
+}
+
+}  // namespace paceline::runtime

@@ -1,0 +1,91 @@
+#include "paceline/store/line_file.h"
+
+#include <algorithm>
+#include <cerrno>
+#include <cstring>
+#include <utility>
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/store/run_folder.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr std::size_t kGather = 256U << 10U;  // bytes
+
+std::uint64_t lines_in(std::string_view text) {
+  return static_cast<std::uint64_t>(std::ranges::count(text, '\n'));
+}
+
+}  // namespace
+
+LineFile::LineFile(std::string path, std::uint64_t bytes_most, Full full, bool goes_on)
+    : path_(std::move(path)), bytes_most_(bytes_most), full_(full) {
+  const int mode = goes_on ? 0 : O_TRUNC;
+  fd_ = Fd(open(path_.c_str(), O_WRONLY | O_CREAT | mode | O_APPEND | O_CLOEXEC, 0644));
+  if (!fd_.is_open()) problem_ = std::strerror(errno);
+  size_ = static_cast<std::uint64_t>(std::max<off_t>(lseek(fd_.get(), 0, SEEK_END), 0));
+}
+
+void LineFile::append(std::string_view line) {
+  const bool fits = size_ + buffer_.size() + line.size() < bytes_most_;
+  if (!fits && full_ == Full::KeepFirst) bytes_most_ = 0;  // a shorter one may not follow either
+  const bool is_wanted = offered_++ % every_ == 0;
+  if (!fd_.is_open() || !is_wanted || (!fits && full_ == Full::KeepFirst)) {
+    ++left_out_;
+    return;
+  }
+  buffer_ += line;
+  buffer_ += '\n';
+  if (buffer_.size() >= kGather) flush();
+}
+
+void LineFile::flush() {
+  if (full_ == Full::ThinOut && size_ + buffer_.size() > bytes_most_) thin_out();
+  std::size_t written = 0;
+  while (fd_.is_open() && written < buffer_.size()) {
+    const ssize_t n = write(fd_.get(), buffer_.data() + written, buffer_.size() - written);
+    if (n < 0 && errno == EINTR) continue;
+    if (n < 0) return give_up(written);
+    written += static_cast<std::size_t>(n);
+  }
+  size_ += written;
+  buffer_.clear();
+}
+
+void LineFile::finish(std::string_view last_line) {
+  buffer_ += cat(last_line, "\n");
+  flush();
+}
+
+void LineFile::thin_out() {
+  every_ *= 2;
+  const auto text = read_file(path_);
+  if (!text) return;
+  std::string kept;
+  bool keep = true;
+  for (std::size_t begin = 0, end = 0; begin < text->size(); begin = end, keep = !keep) {
+    end = std::min(text->find('\n', begin), text->size() - 1) + 1;
+    if (keep) kept.append(*text, begin, end - begin);
+  }
+  if (!write_file(path_, kept)) return;
+  left_out_ += lines_in(*text) - lines_in(kept);
+  size_ = kept.size();
+  fd_ = Fd(open(path_.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC));  // write_file() made a new one
+}
+
+// The disk is full, most likely. What is there ends with a whole line.
+void LineFile::give_up(std::size_t written) {
+  problem_ = std::strerror(errno);
+  const std::string_view text = buffer_;
+  const std::size_t whole = text.substr(0, written).rfind('\n') + 1;  // 0 if there is none
+  (void)!ftruncate(fd_.get(), static_cast<off_t>(size_ + whole));
+  left_out_ += lines_in(text.substr(whole));
+  fd_.reset();
+  buffer_.clear();
+}
+
+}  // namespace paceline::runtime

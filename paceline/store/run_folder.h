@@ -1,0 +1,56 @@
+#pragma once
+
+#include <chrono>
+#include <filesystem>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "paceline/base/ids.h"
+#include "paceline/base/result.h"
+#include "paceline/store/config.h"
+
+namespace paceline::runtime {
+
+// The folder of one run. It holds what docs/reference/json.md lists; who writes what is theirs.
+struct RunFolder {
+  std::filesystem::path path;
+
+  std::string name() const { return path.filename().string(); }
+  std::filesystem::path config() const { return path / "config.toml"; }
+  std::filesystem::path summary() const { return path / "summary.json"; }
+  std::filesystem::path metrics() const { return path / "metrics.jsonl"; }
+  std::filesystem::path decisions() const { return path / "decisions.jsonl"; }
+  std::filesystem::path trace() const { return path / "trace.json"; }
+  std::filesystem::path report() const { return path / "report.html"; }
+  std::filesystem::path checkpoints() const { return path / "checkpoints"; }
+  // On a host that helps: the newest merged model, written when the run's first host was lost.
+  std::filesystem::path kept() const { return path / "kept"; }
+  std::filesystem::path gate() const { return path / "gate"; }  // while it runs: net::GateKey
+  std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
+  // Of one process that has held this shard, as its server or as a replica.
+  std::filesystem::path journal(std::uint32_t shard, std::uint64_t life) const {
+    return path / "logs" /
+           ("journal-" + std::to_string(shard) + "-" + std::to_string(life) + ".jsonl");
+  }
+};
+
+// Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and
+// config.toml in it, and points runs/latest at it. A name that is taken gets ".2", ".3", ...
+// Code::Refused if the machine says no. config: completed.
+// helps: name of the run that this one helps. If that one has its folder here too, as on a shared
+// disk, it stays the latest.
+Result<RunFolder> make_run_folder(const Config& config, std::chrono::system_clock::time_point now,
+                                  const std::string& helps = {});
+
+// Writes a file whole or not at all: under another name first, then renamed.
+Status write_file(const std::filesystem::path& path, std::string_view content);
+// Code::NotFound, or Code::Refused if it cannot be read.
+Result<std::string> read_file(const std::filesystem::path& path);
+
+// Runs below dir, the oldest first. A dir that is not there has none.
+Result<std::vector<RunFolder>> list_runs(const std::filesystem::path& dir);
+// run: a name below dir, a path of a run's folder, or "latest". Code::NotFound with what there is.
+Result<RunFolder> find_run(const std::filesystem::path& dir, const std::string& run);
+
+}  // namespace paceline::runtime

@@ -1,0 +1,31 @@
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <string_view>
+
+#include "paceline/base/result.h"
+#include "paceline/core/worker/gradient_source.h"
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/catalog/data.h"
+
+// Real gradients without LibTorch, for the laboratory: those of the catalogue's models that are
+// dense layers alone, by Eigen. Parameters, initial values, images and loss are those of the
+// LibTorch models.
+//
+// Numbers that are not finite go through: a run that diverges has a loss of NaN and goes on.
+namespace paceline::train {
+
+// Whether the model, for such images, is made of Flatten, Dense and Relu alone.
+bool is_native(std::string_view model, const Shape& image, std::int64_t classes);
+
+// seed: of the initial parameters. Code::InvalidArgument for a model that is not native.
+Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const Dataset> train,
+                                  std::shared_ptr<const Dataset> test, std::uint64_t seed);
+
+// Reads the data, which all that the factory makes share. path: as load() takes it.
+Result<core::SourcesFactory> native_sources(std::string_view model, std::string_view data,
+                                            const std::string& path);
+
+}  // namespace paceline::train

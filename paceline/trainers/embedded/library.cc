@@ -1,0 +1,234 @@
+// The worker as a library with a C interface, for python/paceline/script.py: one build for every
+// version of Python and PyTorch. One run a process.
+
+#include <algorithm>
+#include <cstdint>
+#include <cstring>
+#include <exception>
+#include <memory>
+#include <span>
+#include <string>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include <nlohmann/json.hpp>
+#include <sys/eventfd.h>
+
+#include "paceline/base/finite.h"
+#include "paceline/base/text.h"
+#include "paceline/core/push/push.h"
+#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/process.h"
+#include "paceline/runtime/role_process.h"
+#include "paceline/trainers/embedded/exchange.h"
+
+namespace {
+
+using namespace paceline;
+
+// [{"name": "conv.weight", "shape": [3, 3], "is_buffer": false, "aliases": [], "group": 0}, ...]
+std::vector<Tensor> tensors_of(const nlohmann::json& list) {
+  std::vector<Tensor> tensors;
+  for (const nlohmann::json& each : list) {
+    tensors.push_back({.name = each.at("name"),
+                       .shape = each.at("shape"),
+                       .kind = each.at("is_buffer") ? TensorKind::Buffer : TensorKind::Trained,
+                       .aliases = each.at("aliases"),
+                       .group = each.at("group")});
+  }
+  return tensors;
+}
+
+// [{"name": "sgd", "momentum": 0.9}, ...]: of each group of parameters
+std::vector<protocol::OptimizerConfig> rules_of(const nlohmann::json& list) {
+  std::vector<protocol::OptimizerConfig> rules;
+  for (const nlohmann::json& each : list) {
+    const optim::OptimizerConfig usual;
+    rules.push_back(core::rule_of({.name = each.at("name"),
+                                   .momentum = each.value("momentum", usual.momentum),
+                                   .nesterov = each.value("nesterov", usual.nesterov),
+                                   .weight_decay = each.value("weight_decay", usual.weight_decay),
+                                   .beta1 = each.value("beta1", usual.beta1),
+                                   .beta2 = each.value("beta2", usual.beta2),
+                                   .eps = each.value("eps", usual.eps)}));
+  }
+  return rules;
+}
+
+class Member {
+ public:
+  Member(runtime::Guest guest, std::shared_ptr<script::Exchange> exchange,
+         runtime::WorkerParts parts)
+      : exchange_(std::move(exchange)) {
+    guest.leave = leave_.get();
+    guest.drain = drain_.get();
+    guest.script_ended = script_ended_.get();
+    guest.retire = retire_.get();
+    guest.on_samples = [this](const protocol::Lease& samples) { exchange_->leased(samples); };
+    guest.on_message = [this](const protocol::Message& message) { exchange_->heard(message); };
+    guest.on_end = [this](const core::Stop& stop) { exchange_->end(stop); };
+    thread_ = std::thread([guest = std::move(guest), parts = std::move(parts)]() mutable {
+      runtime::run_guest(guest, std::move(parts));
+    });
+  }
+  ~Member() {
+    signal(leave_);
+    exchange_->leave();
+    thread_.join();
+  }
+  void drain() { signal(drain_); }
+  void retire(bool pushes) {
+    pushes ? exchange_->decline_steps() : exchange_->withhold_model();
+    signal(retire_, pushes ? runtime::Guest::kPushesSteps : runtime::Guest::kDropsSteps);
+  }
+  void end_script(int exit_code) { signal(script_ended_, exit_code == 0 ? 1 : 5); }
+  Member(const Member&) = delete;
+  Member& operator=(const Member&) = delete;
+
+  script::Exchange& exchange() { return *exchange_; }
+
+ private:
+  static void signal(const runtime::Fd& event, eventfd_t value = 1) {
+    eventfd_write(event.get(), value);
+  }
+
+  std::shared_ptr<script::Exchange> exchange_;
+  runtime::Fd leave_{eventfd(0, EFD_CLOEXEC)};
+  runtime::Fd drain_{eventfd(0, EFD_CLOEXEC)};
+  runtime::Fd script_ended_{eventfd(0, EFD_CLOEXEC)};
+  runtime::Fd retire_{eventfd(0, EFD_CLOEXEC)};
+  std::thread thread_;
+};
+
+Payload payload_of(std::span<const float> numbers) {
+  if (numbers.empty()) return nullptr;
+  const MutablePayload payload = HeapPool().take(numbers.size_bytes());
+  std::ranges::copy(numbers, floats(payload).begin());
+  return payload;
+}
+
+std::unique_ptr<Member> member;
+
+void put(const std::string& text, char* to, std::size_t size) {
+  const std::size_t length = std::min(text.size(), size - 1);
+  std::memcpy(to, text.data(), length);
+  to[length] = '\0';
+}
+
+}  // namespace
+
+extern "C" {
+
+// Makes this process a worker of the run in `folder`. tensors, rules: as above, JSON. rules: none,
+// if the script makes local steps. untrained, policy, local_steps, start, max_steps: as
+// protocol::Join; below 0: null. vectors, scalars: what its optimizer has, as core::OptimizerStart.
+// 0, or 1 and an error as text.
+int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, int from_launcher,
+                  int to_launcher, const char* tensors, const char* rules, std::uint64_t batches,
+                  std::uint64_t reads_ahead, const char* untrained, const char* policy,
+                  std::int64_t local_steps, const char* start, std::uint64_t max_steps,
+                  const float* vectors, std::size_t vector_count, const float* scalars,
+                  std::size_t scalar_count, char* error, std::size_t size) {
+  try {
+    const auto exchange = std::make_shared<script::Exchange>(
+        tensors_of(nlohmann::json::parse(tensors)), std::max<std::uint64_t>(batches, 1),
+        core::OptimizerStart{payload_of({vectors, vector_count}),
+                             {scalars, scalars + scalar_count}});
+    member = std::make_unique<Member>(
+        runtime::Guest{.folder = folder,
+                       .index = index,
+                       .local = local,
+                       .from_launcher = from_launcher,
+                       .to_launcher = to_launcher},
+        exchange,
+        runtime::WorkerParts{.source = exchange,
+                             .dataset_size = batches,
+                             .reads_ahead = reads_ahead,
+                             .untrained = untrained,
+                             .rules = rules_of(nlohmann::json::parse(rules)),
+                             .policy = policy,
+                             .local_steps = local_steps < 0
+                                                ? std::nullopt
+                                                : std::optional<std::uint64_t>(local_steps),
+                             .start = start,
+                             .max_steps = max_steps});
+    return 0;
+  } catch (const std::exception& problem) {
+    put(problem.what(), error, size);
+    return 1;
+  }
+}
+
+// The answers are those of exchange.h, as numbers.
+int paceline_next_batch(std::uint64_t epoch, int restarts, std::uint64_t* batch) {
+  return static_cast<int>(member->exchange().next_batch(epoch, restarts != 0, *batch));
+}
+int paceline_next_step(std::uint64_t* epoch) {
+  return static_cast<int>(member->exchange().next_step(*epoch));
+}
+// The places of exchange.h: at most `most` of them, addresses and numbers of floats. How many.
+std::size_t paceline_places(float** at, std::uint64_t* counts, std::size_t most) {
+  const auto places = member->exchange().places();
+  for (std::size_t i = 0; i < std::min(most, places.size()); ++i) {
+    at[i] = places[i].data();
+    counts[i] = places[i].size();
+  }
+  return places.size();
+}
+// To or from such a place. 1: all numbers are finite.
+int paceline_copy(const float* from, float* to, std::size_t count) {
+  return copy_finite({from, count}, {to, count}) ? 1 : 0;
+}
+// rates: of a gradient, as core::OwnSteps has them.
+void paceline_copied(const float* rates, std::size_t count) {
+  member->exchange().copied({rates, rates + count});
+}
+// The state of the optimizer, in the script's own format: to the worker, and from there, valid
+// until paceline_copied().
+void paceline_give(const char* state, std::size_t size) {
+  member->exchange().give(std::as_bytes(std::span(state, size)));
+}
+const std::byte* paceline_state(std::size_t* size) {
+  const Payload state = member->exchange().state();
+  *size = size_of(state);
+  return state ? state->bytes().data() : nullptr;
+}
+void paceline_stepped() { member->exchange().stepped(); }
+int paceline_is_cancelled() { return member && member->exchange().is_cancelled() ? 1 : 0; }
+std::uint64_t paceline_begun() { return member->exchange().begun(); }
+// Of the merged model that the script has, or gets next.
+std::uint64_t paceline_version() { return member->exchange().version(); }
+// As protocol::Welcome; known once a step has begun.
+void paceline_start(char* text, std::size_t size) { put(member->exchange().start(), text, size); }
+
+// Once an answer was Over: why, and the exit code.
+int paceline_ending(char* why, std::size_t size) {
+  const core::Stop stop = member->exchange().ending();
+  put(stop.why, why, size);
+  return stop.exit_code;
+}
+
+// How the run of that folder goes, as JSON. saves: it writes a checkpoint now, or soon. 0, or 1 and
+// an error as text.
+int paceline_status(const char* folder, int saves, char* text, std::size_t size) {
+  const auto key = runtime::read_gate_key({folder});
+  const auto status = key ? runtime::ask_for_status(*key, saves != 0) : fail(key.error());
+  put(status ? status->dump() : to_string(status.error()), text, size);
+  return status ? 0 : 1;
+}
+
+// This worker is to leave the run after the step that it is in.
+void paceline_drain() {
+  if (member) member->drain();
+}
+// The script makes no more local steps. pushes: the worker pushes the last ones, while the script
+// calls paceline_await_end().
+void paceline_retire(int pushes) { member->retire(pushes != 0); }
+// The script has ended. exit_code: 0 or 4. The run ends with its first script, whose worker answers
+// until the model is saved. The other scripts call this only after an exception.
+void paceline_end_script(int exit_code) { member->end_script(exit_code); }
+int paceline_await_end() { return static_cast<int>(member->exchange().await_end()); }
+void paceline_leave() { member.reset(); }
+
+}  // extern "C"

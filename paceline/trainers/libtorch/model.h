@@ -1,0 +1,41 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <span>
+#include <string>
+#include <vector>
+
+#include <ATen/core/Tensor.h>
+
+#include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/libtorch/task.h"
+
+namespace paceline::train {
+
+// A catalogue's model in LibTorch: its tensors, and its layers computed with LibTorch's functions.
+// torch::nn would do the same, but its headers take three times as long to compile.
+//
+// Convolutions run channels-last, which is the faster layout on a CPU.
+class CatalogModel {
+ public:
+  // seed: of the initial values.
+  CatalogModel(std::vector<Layer> layers, std::uint64_t seed);
+
+  std::vector<NamedTensor> tensors() const;
+  // Whether batch norm normalises by the batch, and updates its running statistics.
+  void set_training(bool on) { is_training_ = on; }
+  // images: float32 [n, channels, height, width]. Returns logits [n, classes].
+  at::Tensor forward(const at::Tensor& images) const;
+
+ private:
+  at::Tensor run(std::span<const Layer> layers, at::Tensor x) const;
+  // "weight" of that layer; undefined if it has none.
+  at::Tensor tensor(const Layer& layer, const char* name) const;
+
+  std::vector<Layer> layers_;
+  std::map<std::string, at::Tensor> tensors_;
+  bool is_training_ = true;
+};
+
+}  // namespace paceline::train

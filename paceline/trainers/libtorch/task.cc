@@ -1,0 +1,403 @@
+#include "paceline/trainers/libtorch/task.h"
+
+#include <algorithm>
+#include <atomic>
+#include <cstddef>
+#include <map>
+#include <mutex>
+#include <new>
+#include <span>
+#include <type_traits>
+#include <utility>
+
+#include <ATen/CPUGeneratorImpl.h>
+#include <ATen/Context.h>
+#include <ATen/Parallel.h>
+#include <ATen/core/grad_mode.h>
+#include <ATen/ops/from_blob.h>
+
+#include "paceline/base/check.h"
+#include "paceline/base/finite.h"
+#include "paceline/base/text.h"
+#include "paceline/store/checkpoint.h"
+
+namespace paceline::train {
+namespace {
+
+// ---- a model as the flat vector that travels ----
+
+// As safetensors spells them.
+const std::map<at::ScalarType, std::string>& type_names() {
+  static const std::map<at::ScalarType, std::string> names{
+      {at::kFloat, "F32"}, {at::kDouble, "F64"}, {at::kHalf, "F16"},  {at::kBFloat16, "BF16"},
+      {at::kLong, "I64"},  {at::kInt, "I32"},    {at::kShort, "I16"}, {at::kChar, "I8"},
+      {at::kByte, "U8"},   {at::kBool, "BOOL"}};
+  return names;
+}
+
+bool is_plain(const at::Tensor& tensor) {
+  return tensor.scalar_type() == at::kFloat && tensor.is_contiguous();
+}
+
+// LibTorch has no tensors of constant values: it is up to the caller not to write.
+at::Tensor view_of(std::span<const float> values, at::IntArrayRef sizes) {
+  return at::from_blob(const_cast<float*>(values.data()), sizes, at::kFloat);
+}
+
+void write(std::span<const float> values, const at::Tensor& to) {
+  if (is_plain(to)) {
+    std::copy_n(values.data(), values.size(), to.mutable_data_ptr<float>());
+  } else {
+    const at::Tensor view = view_of(values, to.sizes());
+    to.copy_(to.is_floating_point() ? view : view.round());
+  }
+}
+
+void read(const at::Tensor& from, std::span<float> values) {
+  if (is_plain(from)) {
+    std::copy_n(from.const_data_ptr<float>(), values.size(), values.begin());
+  } else {
+    view_of(values, from.sizes()).copy_(from);
+  }
+}
+
+// Whether that is what the tensor holds, as far as float32 can tell.
+bool holds(const at::Tensor& tensor, std::span<const float> values) {
+  if (is_plain(tensor)) return false;  // the copy would be exact
+  std::vector<float> have(values.size());
+  read(tensor, have);
+  return std::ranges::equal(have, values);
+}
+
+// Returns whether all numbers are finite.
+bool read_finite(const at::Tensor& from, std::span<float> values) {
+  read(from.is_sparse() ? from.to_dense() : from, values);
+  return is_finite(values);
+}
+
+// Calls visit(piece) for each piece of [begin, begin + size) that lies within one shard.
+template <typename Shards, typename Visit>
+void for_each_piece(const Shards& shards, std::size_t begin, std::size_t size, Visit visit) {
+  for (const auto& shard : shards) {
+    const std::size_t from = std::min(begin, shard.size());
+    const std::size_t count = std::min(size, shard.size() - from);
+    if (count > 0) visit(shard.subspan(from, count));
+    begin -= from;
+    size -= count;
+  }
+}
+
+std::uint64_t total(const auto& shards) {
+  std::uint64_t size = 0;
+  for (const auto& shard : shards) size += shard.size();
+  return size;
+}
+
+// All tensors of a model as one vector of float32: what is trained, then buffers, then what is
+// frozen. Each lies in its logical order, whatever its memory format. Shards may cut the vector
+// anywhere. Throws as LibTorch does.
+class FlatModel {
+ public:
+  explicit FlatModel(const std::vector<NamedTensor>& tensors) {
+    std::map<const void*, std::size_t> places;  // by address
+    for (const NamedTensor& tensor : tensors) {
+      if (tensor.value.defined()) add(tensor, places);
+    }
+    std::ranges::stable_sort(parts_, {}, [](const Part& part) { return part.what.kind; });
+    std::uint64_t buffers = 0;
+    for (Part& part : parts_) {
+      part.begin = size_;
+      size_ += part.what.size();
+      if (part.what.kind == TensorKind::Buffer) buffers += part.what.size();
+    }
+    buffers_.resize(buffers);
+  }
+
+  std::uint64_t size() const { return size_; }
+
+  std::vector<Tensor> tensors() const {
+    std::vector<Tensor> tensors;
+    for (const Part& part : parts_) tensors.push_back(part.what);
+    return tensors;
+  }
+
+  std::vector<float> get() const {
+    const at::NoGradGuard no_grad;
+    std::vector<float> flat(size_);
+    for (const Part& part : parts_) {
+      read(part.value, std::span(flat).subspan(part.begin, part.what.size()));
+    }
+    return flat;
+  }
+
+  // Also drops the gradients.
+  void set(std::span<const std::span<const float>> shards) {
+    PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
+    const at::NoGradGuard no_grad;
+    std::span<float> buffers(buffers_);
+    for (const Part& part : parts_) {
+      const std::size_t size = part.what.size();
+      if (part.what.kind == TensorKind::Trained) part.value.mutable_grad() = at::Tensor();
+      if (is_plain(part.value) && part.what.kind != TensorKind::Buffer) {
+        float* to = part.value.mutable_data_ptr<float>();
+        for_each_piece(shards, part.begin, size, [&](std::span<const float> piece) {
+          to = std::copy_n(piece.data(), piece.size(), to);
+        });
+        continue;
+      }
+      std::span<const float> values;
+      copy_.clear();
+      for_each_piece(shards, part.begin, size, [&](std::span<const float> piece) {
+        if (piece.size() < size) copy_.insert(copy_.end(), piece.begin(), piece.end());
+        values = piece.size() < size ? std::span<const float>(copy_) : piece;
+      });
+      if (part.what.kind == TensorKind::Trained) {
+        write(values, part.value);
+        continue;
+      }
+      // What nobody has changed is left alone, so that no rounding touches it.
+      if (!holds(part.value, values)) write(values, part.value);
+      if (part.what.kind == TensorKind::Frozen) continue;
+      read(part.value, buffers.first(size));
+      buffers = buffers.subspan(size);
+    }
+  }
+
+  // After a backward pass. Of a buffer what it was when it was set, minus what it is now. Returns
+  // whether all of it is finite.
+  bool get_gradient(std::span<const std::span<float>> shards) {
+    PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
+    const at::NoGradGuard no_grad;
+    bool finite = true;
+    std::span<const float> buffers(buffers_);
+    for (const Part& part : parts_) {
+      const std::size_t size = part.what.size();
+      const at::Tensor& gradient = part.value.grad();
+      if (part.what.kind == TensorKind::Trained && gradient.defined() && is_plain(gradient)) {
+        const float* from = gradient.const_data_ptr<float>();
+        for_each_piece(shards, part.begin, size, [&](std::span<float> piece) {
+          finite &= copy_finite({from, piece.size()}, piece);
+          from += piece.size();
+        });
+        continue;
+      }
+      std::span<float> values;
+      for_each_piece(shards, part.begin, size, [&](std::span<float> piece) { values = piece; });
+      const bool is_cut = values.size() < size;
+      if (is_cut) {
+        copy_.resize(size);
+        values = copy_;
+      }
+      if (part.what.kind == TensorKind::Buffer) {
+        read(part.value, values);
+        for (std::size_t i = 0; i < size; ++i) {  // an infinity that stays one has not changed
+          values[i] = buffers[i] == values[i] ? 0 : buffers[i] - values[i];
+        }
+        buffers = buffers.subspan(size);
+        finite &= is_finite(values);
+      } else if (part.what.kind == TensorKind::Trained && gradient.defined()) {
+        finite &= read_finite(gradient, values);
+      } else {
+        std::ranges::fill(values, 0.0F);
+      }
+      if (!is_cut) continue;
+      for_each_piece(shards, part.begin, size, [&](std::span<float> piece) {
+        std::ranges::copy(values.first(piece.size()), piece.begin());
+        values = values.subspan(piece.size());
+      });
+    }
+    return finite;
+  }
+
+ private:
+  struct Part {
+    Tensor what;
+    at::Tensor value;
+    std::uint64_t begin = 0;  // in the flat vector
+  };
+
+  void add(const NamedTensor& tensor, std::map<const void*, std::size_t>& places) {
+    const at::Tensor& value = tensor.value;
+    if (value.numel() > 0) {
+      const auto [same, is_new] = places.try_emplace(value.const_data_ptr(), parts_.size());
+      if (!is_new) {
+        Part& first = parts_[same->second];
+        TORCH_CHECK(value.is_same(first.value), first.what.name, " and ", tensor.name,
+                    " share memory but are two tensors; register one tensor under both names");
+        first.what.aliases.push_back(tensor.name);
+        return;
+      }
+    }
+    const auto type = type_names().find(value.scalar_type());
+    TORCH_CHECK(type != type_names().end(), tensor.name, " holds numbers of the type ",
+                value.scalar_type(), ", which Paceline can neither train nor save");
+    const TensorKind kind = tensor.is_buffer        ? TensorKind::Buffer
+                            : value.requires_grad() ? TensorKind::Trained
+                                                    : TensorKind::Frozen;
+    parts_.push_back({.what = {.name = tensor.name,
+                               .shape = {value.sizes().begin(), value.sizes().end()},
+                               .kind = kind,
+                               .saved_as = type->second},
+                      .value = value});
+  }
+
+  std::vector<Part> parts_;
+  std::uint64_t size_ = 0;
+  std::vector<float> buffers_;  // when they were set, one after the other
+  std::vector<float> copy_;     // of a tensor that is cut
+};
+
+// ---- the border ----
+
+void set_up_torch() {
+  static std::once_flag once;
+  std::call_once(once, [] {
+    at::globalContext().setDeterministicAlgorithms(true, /*warn_only=*/false);
+    // Debugging aid of the deterministic mode: fills what is written right after.
+    at::globalContext().setDeterministicFillUninitializedMemory(false);
+  });
+  // OpenMP keeps the number by thread: a new one would begin with all processors.
+  thread_local const bool alone = (at::set_num_threads(1), true);
+  static_cast<void>(alone);
+}
+
+tl::unexpected<Error> torch_error(const std::string& doing, std::string text) {
+  text.resize(std::min(text.find('\n'), text.size()));
+  if (text.find("can't allocate memory") != std::string::npos) {
+    return fail(Code::Refused, cat(doing, ": ", text),
+                "take a smaller batch or model, or a machine with more memory");
+  }
+  return fail(Code::InvalidArgument, cat(doing, ": ", text),
+              "see that model, loss and data fit together");
+}
+
+// Runs `call`; LibTorch's exceptions become errors.
+template <typename Call>
+auto at_border(const std::string& doing, Call call) -> Result<std::invoke_result_t<Call>> {
+  try {
+    return call();
+  } catch (const c10::Error& error) {
+    return torch_error(doing, error.what_without_backtrace());
+  } catch (const std::bad_alloc&) {
+    return fail(Code::Refused, cat(doing, ": out of memory"), "take a smaller batch or model");
+  } catch (const std::exception& error) {
+    return torch_error(doing, error.what());
+  }
+}
+
+class TorchTask final : public core::GradientSource, public core::Evaluation {
+ public:
+  explicit TorchTask(Task task) : task_(std::move(task)), model_(task_.tensors) {
+    if (!task_.loss) return;
+    initial_ = model_.get();
+    // Called as soon as a parameter has its gradient: between two layers of the backward pass.
+    for (const NamedTensor& tensor : task_.tensors) {
+      if (!tensor.value.defined() || !tensor.value.requires_grad()) continue;
+      hooks_.emplace_back(tensor.value, tensor.value.register_hook([this](const at::TensorBase&) {
+        stop_if_cancelled();
+      }));
+    }
+  }
+  ~TorchTask() override {
+    for (const auto& [tensor, hook] : hooks_) tensor.remove_hook(hook);
+  }
+  TorchTask(const TorchTask&) = delete;
+  TorchTask& operator=(const TorchTask&) = delete;
+
+  std::uint64_t parameter_count() const override { return model_.size(); }
+  std::vector<Tensor> tensors() const override { return model_.tensors(); }
+  void initial_parameters(std::span<float> parameters) override {
+    std::ranges::copy(initial_, parameters.begin());
+  }
+
+  Result<core::GradientResult> gradient(const core::GradientTask& what) override {
+    set_up_torch();
+    cancelled_ = what.cancelled;
+    auto result = at_border("computing a gradient", [&]() -> core::GradientResult {
+      model_.set(what.parameters);
+      if (task_.set_training) task_.set_training(true);
+      at::Generator chance = at::detail::getDefaultCPUGenerator();
+      chance.set_current_seed(what.seed);
+      std::vector<std::int64_t> samples(what.samples.begin(), what.samples.end());
+      const auto count = static_cast<std::int64_t>(samples.size());
+      const at::Tensor loss = task_.loss(at::from_blob(samples.data(), {count}, at::kLong).clone());
+      TORCH_CHECK(loss.defined() && loss.numel() == 1, "the loss must be one number, the mean");
+      stop_if_cancelled();
+      loss.backward();
+      const bool is_finite = model_.get_gradient(what.gradient);
+      return {.loss = loss.item<float>(), .is_finite = is_finite};
+    });
+    cancelled_ = nullptr;
+    return result;
+  }
+
+  Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
+    set_up_torch();
+    return at_border("evaluating", [&] {
+      const at::NoGradGuard no_grad;
+      model_.set({&parameters, 1});
+      if (task_.set_training) task_.set_training(false);
+      return task_.evaluate();
+    });
+  }
+
+ private:
+  void stop_if_cancelled() const {
+    TORCH_CHECK(cancelled_ == nullptr || !*cancelled_, "nobody wants this gradient any more");
+  }
+
+  Task task_;
+  FlatModel model_;
+  std::vector<float> initial_;
+  std::vector<std::pair<at::Tensor, unsigned>> hooks_;
+  const std::atomic<bool>* cancelled_ = nullptr;  // of the gradient that is being computed
+};
+
+Result<std::unique_ptr<TorchTask>> make(Task task) {
+  if (task.tensors.empty()) {
+    return fail(Code::InvalidArgument, "the task has no model", "see make_task");
+  }
+  return at_border("taking the model over",
+                   [&] { return std::make_unique<TorchTask>(std::move(task)); });
+}
+
+}  // namespace
+
+Result<Task> try_make(const std::function<Task()>& make) {
+  return at_border("making the model and its data", make);
+}
+
+Result<std::unique_ptr<core::GradientSource>> make_source(Task task) {
+  if (!task.loss || task.samples == 0) {
+    return fail(Code::InvalidArgument, "the task has no loss or no samples", "see make_task");
+  }
+  return make(std::move(task));
+}
+
+Result<std::unique_ptr<core::Evaluation>> make_evaluation(Task task) {
+  if (!task.evaluate) {
+    return fail(Code::InvalidArgument, "the task cannot be evaluated", "set Task::evaluate");
+  }
+  task.loss = nullptr;  // so that its data can go
+  return make(std::move(task));
+}
+
+void load_tensors(const std::vector<NamedTensor>& tensors, const std::string& path) {
+  auto saved = runtime::read_model(path);
+  TORCH_CHECK(saved, to_string(saved.error()));
+  const at::NoGradGuard no_grad;
+  for (const NamedTensor& tensor : tensors) {
+    const auto found = saved->tensors.find(tensor.name);
+    TORCH_CHECK(found != saved->tensors.end(), path, " holds no ", tensor.name);
+    const runtime::SavedModel::Entry& entry = found->second;
+    const auto type =
+        std::ranges::find(type_names(), entry.type, [](const auto& t) { return t.second; });
+    TORCH_CHECK(type != type_names().end() && tensor.value.sizes() == entry.shape &&
+                    entry.bytes.size() == tensor.value.numel() * c10::elementSize(type->first),
+                tensor.name, " has another shape or type in ", path);
+    tensor.value.copy_(
+        at::from_blob(const_cast<std::byte*>(entry.bytes.data()), entry.shape, type->first));
+  }
+}
+
+}  // namespace paceline::train
