@@ -649,11 +649,11 @@ TEST_P(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
   worker.write("this is no frame, whatever it is");
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("magic"));
-  // A frame, but no message in it: field 15 is unknown.
+  // This frame is whole, but its Ping ends in the middle of a varint.
   RawSocket again = proven_worker(address);
-  const auto header = protocol::encode_header({25, 2, 0});
-  again.write(std::string(reinterpret_cast<const char*>(header.data()), header.size()) +
-              "\x78\x01");
+  std::string frame = protocol::encode_frame(protocol::Ping{}, 0);
+  frame.back() = '\x80';
+  again.write(frame);
   ASSERT_TRUE(server.wait_for_event("down worker 3", 2));
   EXPECT_THAT(server.reasons()[1], HasSubstr("Ping"));
   EXPECT_TRUE(server.got().empty());

@@ -116,7 +116,7 @@ TEST(Frame, OffersTheBufferOfALargePayload) {
   std::string payload(1'000'000, 'p');
   const std::string bytes = stream_of({{Initialise{}, payload}});
   std::string_view stream = bytes;
-  read_some(stream, reader, kFrameHeaderBytes + 10);
+  read_some(stream, reader, bytes.size() - payload.size() + 10);
   ASSERT_TRUE(reader.next());
   EXPECT_TRUE(reader.mid_frame());
   const auto space = reader.space();

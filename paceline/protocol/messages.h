@@ -10,12 +10,14 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/tensor.h"
 
-// What the processes of a run say to each other. Plain structs: Protocol Buffers stay inside
-// codec.cc. A tensor never stands in a message: it travels raw behind it, as the payload.
+// This file is the only definition of the messages between the processes of a run. The codec finds
+// the fields by itself. To add a message, write its struct and add it to `Message` below. If a
+// value has limits, add a rule to validate.h. A tensor is never a field: it follows the message as
+// a raw payload.
 namespace paceline::protocol {
 
-// The protocol that this build speaks; peers with another one are refused with a clear word.
-inline constexpr std::uint32_t kProtocolVersion = 12;
+// Raise this number when a message changes. The handshake refuses a peer with another version.
+inline constexpr std::uint32_t kProtocolVersion = 13;
 
 // ---- into the run ----
 
@@ -482,7 +484,7 @@ struct Copy {
   bool operator==(const Copy&) const = default;
 };
 
-// The order is the wire's type number (from 1): append only.
+// A message's position in this list, from 1, is its type number on the wire.
 using Message = std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised,
                              Ready, Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing,
                              PushRefused, Dropped, Held, Decide, Decided, Progress, Ask, Evaluate,

@@ -69,30 +69,11 @@ def test_cluster_files():
     assert example == (docs.ROOT / "examples/clusters/cloud.json").read_text()
 
 
-def messages():
+def test_wire_format_names_only_messages_that_exist():
     header = (docs.ROOT / "paceline/protocol/messages.h").read_text()
     variant = re.search(r"using Message =\s+std::variant<(.*?)>;", header, re.S).group(1)
-    return [name.strip() for name in variant.split(",")]
-
-
-def proto():
-    text = (docs.ROOT / "paceline/protocol/paceline.proto").read_text()
-    found = {}
-    for name, body in re.findall(r"^message (\w+) \{(.*?)\}", text, re.M | re.S):
-        fields = re.findall(r"((?:(?:repeated|optional) )?\w+) (\w+) = (\d+);", body)
-        found[name] = ", ".join(f"{tag} `{field}` {kind}" for kind, field, tag in fields)
-    return found
-
-
-def test_wire_has_each_message_by_number_with_its_fields():
-    table = WIRE.split("## 3. Messages")[1]
-    rows = re.findall(r"^\| (\d+) \| `(\w+)` \| [^|]* \|[^|]*\| ?(.*?) ?\|$", table, re.M)
-    assert [(int(number), name) for number, name, _ in rows] == list(enumerate(messages(), 1))
-    fields = proto()
-    for _, name, listed in rows:
-        assert listed == fields[name], name
-    inner = dict(re.findall(r"^\| `(\w+)` \| (\d `.*) \|$", WIRE, re.M))
-    assert inner == {name: text for name, text in fields.items() if name not in messages()}
+    named = set(re.findall(r"^\w+ +-> [a-z, ]+ ([A-Z]\w+)", WIRE, re.M))
+    assert len(named) > 10 and named <= set(re.findall(r"\w+", variant))
 
 
 def constant(path, name):

@@ -1,0 +1,120 @@
+#pragma once
+
+#include <cstdint>
+#include <string_view>
+#include <type_traits>
+
+#include "paceline/protocol/codec.h"
+#include "paceline/protocol/messages.h"
+
+// These are the limits of the values in messages. decode() calls validate() for every struct and
+// enum that it reads, at any depth, so no role has to check these limits again.
+//
+// Each function returns what is wrong, to follow "a message with". It returns an empty text
+// for a valid value. A struct without limits needs no function. Every enum needs one.
+namespace paceline::protocol {
+
+// decode() refuses infinity and NaN, except in the fields of these structs. A run that diverges
+// must still report its loss.
+template <typename T>
+inline constexpr bool kMayBeNonFinite = false;
+template <>
+inline constexpr bool kMayBeNonFinite<Progress> = true;
+template <>
+inline constexpr bool kMayBeNonFinite<Evaluated> = true;
+
+constexpr std::string_view require(bool holds, std::string_view problem) {
+  return holds ? std::string_view() : problem;
+}
+
+constexpr bool is_within(std::uint64_t begin, std::uint64_t count, std::uint64_t end) {
+  return begin <= end && count <= end - begin;
+}
+
+// ---- enums ----
+
+inline std::string_view validate(Role role) {
+  return require(role <= Role::Replica, "an unknown role");
+}
+inline std::string_view validate(TensorKind kind) {
+  return require(kind <= TensorKind::Frozen, "an unknown kind of tensor");
+}
+inline std::string_view validate(Compression compression) {
+  return require(compression <= Compression::LowRank, "an unknown compression");
+}
+
+// ---- structs ----
+
+inline std::string_view validate(const WorkerId& worker) {
+  return require(worker.value < kMaxIndex, "a worker index that is too large");
+}
+inline std::string_view validate(const NodeId& node) {
+  return require(node.index < kMaxIndex, "a node index that is too large");
+}
+inline std::string_view validate(const Range& range) {
+  return require(is_within(range.begin, range.count, kMaxSamples), "samples out of range");
+}
+inline std::string_view validate(const Lease& lease) {
+  if (lease.batch == 0) return "a batch size of 0";
+  return validate(Range{lease.begin, lease.count});
+}
+inline std::string_view validate(const PolicyState& state) {
+  return require(state.staleness >= 0 && state.behind >= 0, "a negative staleness");
+}
+inline std::string_view validate(const Tensor& tensor) {
+  std::uint64_t size = 1;
+  for (const std::uint64_t side : tensor.shape) {
+    if (side == 0 || side > kMaxFloats / size) return "a tensor that is empty or too large";
+    size *= side;
+  }
+  return {};
+}
+inline std::string_view validate(const TensorShape& shape) {
+  constexpr std::uint64_t kMaxSide = std::uint64_t{1} << 31U;  // A vector may be longer.
+  const bool fits = shape.columns == 1 ? shape.rows <= kMaxFloats
+                                       : shape.rows <= kMaxSide && shape.columns <= kMaxSide;
+  return require(fits && shape.rows > 0 && shape.columns > 0,
+                 "a tensor that is empty or too large");
+}
+inline std::string_view validate(const ShardPart& part) {
+  return require(part.count <= kMaxFloats, "a part of a shard that is too large");
+}
+inline std::string_view validate(const Shard& shard) {
+  if (shard.server >= kMaxIndex) return "a server index that is too large";
+  return require(is_within(shard.begin, shard.count, kMaxFloats), "a shard out of range");
+}
+inline std::string_view validate(const Coding& coding) {
+  return require(coding.workers < kMaxIndex, "a code for too many workers");
+}
+inline std::string_view validate(const Join& join) {
+  return require(join.parameter_count <= kMaxFloats, "too many parameters");
+}
+inline std::string_view validate(const Configure& configure) {
+  return require(is_within(configure.begin, configure.count, kMaxFloats), "a shard out of range");
+}
+inline std::string_view validate(const Update& update) {
+  if (update.share < 0 || update.share > 1) return "a share outside 0 to 1";
+  return require(update.largest <= update.weight && (update.largest > 0) == (update.weight > 0),
+                 "a largest weight that does not fit the total weight");
+}
+inline std::string_view validate(const Evaluated& evaluated) {
+  return require(evaluated.accuracy >= 0 && evaluated.accuracy <= 1, "an accuracy outside 0 to 1");
+}
+inline std::string_view validate(const Failed& failed) {
+  return require(failed.exit_code <= 255, "an exit code above 255");
+}
+
+// ---- any type ----
+
+// Applies the rule for T, if T has one.
+template <typename T>
+std::string_view problem_of(const T& value) {
+  if constexpr (requires { validate(value); }) {
+    return validate(value);
+  } else {
+    static_assert(!std::is_enum_v<T>, "add validate() for this enum to validate.h");
+    return {};
+  }
+}
+
+}  // namespace paceline::protocol
