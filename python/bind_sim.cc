@@ -120,7 +120,7 @@ sim::Training training_of(const cli::ConfigArgs& args) {
     if (error.where.starts_with(kOption)) error.where.replace(0, kOption.size(), "train: ");
     raise(error);
   }
-  auto training = lab::training_of(*loaded, args, [](const runtime::Config& its) {
+  auto training = lab::training_of(*loaded, args, [](const store::RunSpec& its) {
     return Result<core::SourcesFactory>(
         fail(Code::InvalidArgument,
              cat(its.model.name, " needs LibTorch, which the laboratory in Python lacks"),

@@ -21,8 +21,8 @@ MAY_INCLUDE = {
     "core/push/coded": PURE | CODES,
     "sim": PURE | CODES,
     "net": {"base", "protocol"},
-    "store": PURE | {"runtime"},
-    "report": PURE | {"store", "runtime"},
+    "store": PURE | {"net"},  # It needs only net/fd.h.
+    "report": PURE | {"store"},
     "runtime": LIVE,
     "trainers": LIVE,
     "cli": LIVE | {"trainers"},

@@ -17,7 +17,7 @@ function(paceline_program name)
 endfunction()
 
 paceline_program(paceline main.cc cmd_check.cc cmd_coordinator.cc cmd_doctor.cc cmd_live.cc cmd_registries.cc cmd_runs.cc
-                 cmd_script.cc cmd_server.cc cmd_train.cc engine.cc prepared.cc progress.cc)
+                 cmd_script.cc cmd_server.cc cmd_train.cc job_scheduler.cc prepared.cc progress.cc)
 # For pip (pyproject.toml), where python/paceline/__main__.py starts it.
 install(TARGETS paceline RUNTIME DESTINATION paceline/bin COMPONENT python EXCLUDE_FROM_ALL)
 if(PACELINE_SANITIZE)  # they print: nothing here is worth the time to optimise it

@@ -10,7 +10,7 @@
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
 #include "paceline/report/summary.h"
-#include "paceline/store/load_codes.h"
+#include "paceline/runtime/load_codes.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 
@@ -38,7 +38,7 @@ std::uint64_t optimizer_vectors(const optim::OptimizerConfig& rule) {
   return rule.momentum > 0 ? 1 : 0;
 }
 
-Plan make_plan(const runtime::Config& config) {
+Plan make_plan(const store::RunSpec& config) {
   Plan plan;
   const std::uint64_t samples = config.train.samples.value_or(0);
   plan.pushes = (samples + config.train.batch_size - 1) / config.train.batch_size;
@@ -70,7 +70,7 @@ std::string count(std::uint64_t number, std::string_view noun) {
 }
 
 // What only the catalogue knows.
-std::string catalogue_in_words(const runtime::Config& config, const Plan& plan) {
+std::string describe_model_and_data(const store::RunSpec& config, const Plan& plan) {
   if (plan.data == nullptr) {
     return cat("program     ", config.model.program, ", with its own model and data\n",
                "budget      ", *config.train.samples, " samples: ", plan.pushes,
@@ -90,13 +90,13 @@ std::string catalogue_in_words(const runtime::Config& config, const Plan& plan) 
   return out;
 }
 
-std::string in_words(const runtime::Config& config, const Plan& plan) {
+std::string describe(const store::RunSpec& config, const Plan& plan) {
   std::string out;
   out += cat("processes   1 coordinator, ", count(config.cluster.servers, "server"), ", ",
              count(config.cluster.workers, "worker"),
              config.train.evaluate ? ", 1 evaluator" : ", no evaluator", " over ",
              to_string(config.cluster.transport), config.cluster.tls ? " with TLS" : "", "\n");
-  out += catalogue_in_words(config, plan);
+  out += describe_model_and_data(config, plan);
   out += cat("policy      ", config.sync.policy, "\n",
              plan.policy ? wrapped(plan.policy->doc, 12) : "");
   if (plan.code) {
@@ -116,7 +116,7 @@ std::string as_comments(std::string_view text) {
   return out;
 }
 
-Json data_json(const runtime::Config& config, const train::DataSource* data) {
+Json data_json(const store::RunSpec& config, const train::DataSource* data) {
   if (data == nullptr) return nullptr;
   Json files = Json::array();
   for (const auto* half : {&data->train, &data->test}) {
@@ -138,11 +138,11 @@ Json code_json(const core::CodePlan* code) {
           {"stragglers", code->stragglers()}};
 }
 
-Json to_json(const runtime::Config& config, const Plan& plan) {
+Json to_json(const store::RunSpec& config, const Plan& plan) {
   const bool own = plan.data == nullptr;
   return {
-      {"config", runtime::config_json(config)},
-      {"toml", runtime::to_toml(config)},
+      {"config", report::config_json(config)},
+      {"toml", store::to_toml(config)},
       {"processes",
        {{"coordinator", 1},
         {"servers", config.cluster.servers},
@@ -165,11 +165,11 @@ Json to_json(const runtime::Config& config, const Plan& plan) {
 
 int print_keys(bool json) {
   if (!json) {
-    print(runtime::config_keys_markdown());
+    print(store::config_keys_markdown());
     return 0;
   }
   Json out = Json::array();
-  for (const runtime::KeyDoc& key : runtime::config_keys()) {
+  for (const store::KeyDoc& key : store::config_keys()) {
     const Json value = key.value.empty() ? Json(nullptr) : Json::parse(key.value);
     out.push_back({{"key", key.key}, {"type", key.type}, {"default", value}, {"doc", key.doc}});
   }
@@ -189,7 +189,7 @@ int cmd_check(const CheckArgs& args) {
   const auto config = load_config(args);
   if (!config) return report_error(config.error(), args.json);
   const Plan plan = make_plan(*config);
-  if (!args.json) print(cat(runtime::to_toml(*config), "\n", as_comments(in_words(*config, plan))));
+  if (!args.json) print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, plan))));
   // Last, so that what is missing does not hide what is configured.
   if (auto ok = load_config(args, true); !ok) return report_error(ok.error(), args.json);
   if (args.json) print_json(to_json(*config, plan));

@@ -18,7 +18,7 @@
 namespace paceline::cli {
 namespace {
 
-using runtime::Json;
+using report::Json;
 
 // Prints the versions that a script would use, as a line of JSON.
 constexpr const char* kLook = R"(
@@ -61,14 +61,14 @@ Finding look_at_python() {
 std::vector<Finding> look_at_run(const net::GateKey& gate) {
   const auto status = runtime::ask_for_status(gate);
   if (!status) return {{false, status.error().what, status.error().fix}};
-  const auto way = runtime::measure_way(gate);
-  if (!way) return {{false, to_string(way.error())}};
+  const auto link = runtime::measure_link(gate);
+  if (!link) return {{false, to_string(link.error())}};
   std::vector<Finding> findings{
       {true, cat("the run ", status->value("run", ""), " at ", gate.address,
                  " answers: ", status->value("phase", ""))}};
-  const double rate = way->bytes_per_second;
+  const double rate = link->bytes_per_second;
   findings.push_back(
-      {true, cat("an answer takes ", fixed(1000 * way->answer_seconds, 0),
+      {true, cat("an answer takes ", fixed(1000 * link->answer_seconds, 0),
                  " ms, and the network carries about ", fixed(8 * rate / 1e6, 0),
                  " Mbit a second: a model of 100 MB travels in ", fixed(1e8 / rate, 0), " s")});
   if (status->value("protocol", 0U) != protocol::kProtocolVersion) {

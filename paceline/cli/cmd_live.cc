@@ -10,9 +10,9 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
-#include "paceline/report/pace.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
+#include "paceline/report/throughput.h"
 #include "paceline/runtime/entrance.h"
 #include "paceline/store/run_folder.h"
 
@@ -22,7 +22,7 @@ namespace {
 // args.run: as for `show`, or ADDRESS:PORT/TOKEN.
 Result<net::GateKey> gate_of(const ShowArgs& args) {
   if (auto key = net::parse_gate_key(args.run)) return key;
-  const auto run = runtime::find_run(args.dir, args.run);
+  const auto run = store::find_run(args.dir, args.run);
   if (!run) return fail(run.error());
   return runtime::read_gate_key(*run);
 }
@@ -43,22 +43,22 @@ auto ask_run(const ShowArgs& args, const Ask& ask) -> decltype(ask(net::GateKey{
   }
 }
 
-std::string status_text(const runtime::Json& status) {
-  using runtime::Table;
+std::string status_text(const report::Json& status) {
+  using report::Table;
   Table table({{"worker", Table::Align::Right},
                {"host"},
                {"state"},
                {"steps", Table::Align::Right},
                {"a second", Table::Align::Right},
                {"alone", Table::Align::Right}});
-  for (const runtime::Json& worker : status.at("workers")) {
+  for (const report::Json& worker : status.at("workers")) {
     table.add({cat(worker.value("rank", 0)), worker.value("host", ""), worker.value("state", ""),
                cat(worker.value("steps", 0)), fixed(worker.value("steps_per_second", 0.0), 1),
                fixed(worker.value("steps_per_second_alone", 0.0), 1)});
   }
   return cat(status.value("run", ""), ": ", status.value("phase", ""), " for ",
-             fixed(status.value("seconds", 0.0), 0), " s\n", runtime::pace_text(status), "\n\n",
-             table.text());
+             fixed(status.value("seconds", 0.0), 0), " s\n", report::throughput_text(status),
+             "\n\n", table.text());
 }
 
 }  // namespace

@@ -19,7 +19,7 @@ namespace paceline::cli {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using runtime::Table;
+using report::Table;
 
 constexpr std::string_view kCatalogFile = "paceline/trainers/catalog/catalog.cc";
 constexpr std::string_view kDataFile = "paceline/trainers/catalog/data.cc";

@@ -15,35 +15,35 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
 #include "paceline/core/decision_json.h"
+#include "paceline/report/json_field.h"
 #include "paceline/report/report.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
-#include "paceline/store/json_field.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
 namespace {
 
-using runtime::Json;
-using runtime::Table;
+using report::Json;
+using report::Table;
 
 constexpr std::size_t kReasonsShown = 5;
 
 // ---- runs ----
 
 // What is known of a run, ended or not: the fields of its summary that a list shows.
-Json listed(const runtime::RunFolder& run) {
-  const auto summary = runtime::read_summary(run);
+Json listed(const store::RunFolder& run) {
+  const auto summary = report::read_summary(run);
   const Json known = summary ? *summary : Json::object();
   Json out;
   out["run"] = run.name();
   out["path"] = run.path.string();
   for (const char* name : {"exit", "policy", "model", "seed", "workers", "seconds", "samples",
                            "test_accuracy", "seconds_to_target"}) {
-    out[name] = runtime::field(known, name);
+    out[name] = report::field(known, name);
   }
   if (summary) return out;
-  const auto config = runtime::parse_config(run.config().string());
+  const auto config = store::read_run_spec(run.config().string());
   if (!config) return out;
   out["policy"] = config->sync.policy;
   out["model"] = config->model.name;
@@ -53,7 +53,7 @@ Json listed(const runtime::RunFolder& run) {
 }
 
 std::string cell(const Json& run, const char* name, int digits) {
-  const auto value = runtime::number(run, name);
+  const auto value = report::number(run, name);
   return value ? fixed(*value, digits) : "-";
 }
 
@@ -68,9 +68,9 @@ std::string runs_text(const std::vector<Json>& runs) {
                {"to target", Table::Align::Right},
                {"accuracy", Table::Align::Right}});
   for (const Json& run : runs) {
-    const std::string exit = runtime::text(run, "exit");
-    table.add({runtime::text(run, "run"), exit.empty() ? "no summary" : exit,
-               runtime::text(run, "policy"), runtime::text(run, "model"), cell(run, "workers", 0),
+    const std::string exit = report::text(run, "exit");
+    table.add({report::text(run, "run"), exit.empty() ? "no summary" : exit,
+               report::text(run, "policy"), report::text(run, "model"), cell(run, "workers", 0),
                cell(run, "samples", 0), cell(run, "seconds", 1), cell(run, "seconds_to_target", 1),
                cell(run, "test_accuracy", 4)});
   }
@@ -93,7 +93,7 @@ std::string without_numbers(std::string_view reason) {
   return out;
 }
 
-Json decisions_of(const runtime::RunFolder& run) {
+Json decisions_of(const store::RunFolder& run) {
   std::uint64_t events = 0, updates = 0, means = 0, pushes = 0, dropped = 0;
   std::uint64_t unreadable = 0;  // lines; the last may be cut short
   std::map<std::string, std::uint64_t> reasons;
@@ -126,11 +126,11 @@ Json decisions_of(const runtime::RunFolder& run) {
 }
 
 std::string decisions_text(const Json& decisions) {
-  std::string out = cat("\n", fixed(*runtime::number(decisions, "events"), 0),
-                        " decisions, most often because\n");
-  for (const Json& reason : runtime::list(decisions, "frequent_reasons")) {
-    out += cat("  ", fixed(*runtime::number(reason, "times"), 0), " x  ",
-               runtime::text(reason, "reason"), "\n");
+  std::string out =
+      cat("\n", fixed(*report::number(decisions, "events"), 0), " decisions, most often because\n");
+  for (const Json& reason : report::list(decisions, "frequent_reasons")) {
+    out += cat("  ", fixed(*report::number(reason, "times"), 0), " x  ",
+               report::text(reason, "reason"), "\n");
   }
   return out;
 }
@@ -138,10 +138,10 @@ std::string decisions_text(const Json& decisions) {
 }  // namespace
 
 int cmd_runs(const RunsArgs& args) {
-  const auto folders = runtime::list_runs(args.dir);
+  const auto folders = store::list_runs(args.dir);
   if (!folders) return report_error(folders.error(), args.json);
   std::vector<Json> runs;
-  for (const runtime::RunFolder& run : *folders) runs.push_back(listed(run));
+  for (const store::RunFolder& run : *folders) runs.push_back(listed(run));
   if (args.json) {
     print_json(Json(runs));
   } else if (runs.empty()) {
@@ -153,9 +153,9 @@ int cmd_runs(const RunsArgs& args) {
 }
 
 int cmd_show(const ShowArgs& args) {
-  const auto run = runtime::find_run(args.dir, args.run);
+  const auto run = store::find_run(args.dir, args.run);
   if (!run) return report_error(run.error(), args.json);
-  const auto summary = runtime::read_summary(*run);
+  const auto summary = report::read_summary(*run);
   if (!summary) return report_error(summary.error(), args.json);
   const Json decisions = decisions_of(*run);
   if (args.json) {
@@ -165,31 +165,31 @@ int cmd_show(const ShowArgs& args) {
     print_json(out);
     return 0;
   }
-  const std::vector<runtime::ReportRun> runs{{*summary, {}}};
-  print(runtime::report_text(runs));
+  const std::vector<report::ReportRun> runs{{*summary, {}}};
+  print(report::report_text(runs));
   print(decisions_text(decisions));
   print(cat("\nfolder  ", run->path.string(), "\n"));
   return 0;
 }
 
 int cmd_report(const ReportArgs& args) {
-  std::vector<runtime::ReportRun> runs;
+  std::vector<report::ReportRun> runs;
   std::vector<Json> summaries;
   for (const std::string& name : args.runs) {
-    const auto run = runtime::find_run(args.dir, name);
+    const auto run = store::find_run(args.dir, name);
     if (!run) return report_error(run.error(), args.json);
-    auto summary = runtime::read_summary(*run);
+    auto summary = report::read_summary(*run);
     if (!summary) return report_error(summary.error(), args.json);
     summaries.push_back(*summary);
-    runs.push_back({std::move(*summary), runtime::read_file(run->config()).value_or("")});
+    runs.push_back({std::move(*summary), store::read_file(run->config()).value_or("")});
   }
-  if (auto ok = runtime::write_file(args.output, runtime::report_html(runs)); !ok) {
+  if (auto ok = store::write_file(args.output, report::report_html(runs)); !ok) {
     return report_error(ok.error(), args.json);
   }
   if (args.json) {
     print_json({{"report", args.output}, {"runs", summaries}});
   } else {
-    print(cat(runtime::report_text(runs), "\nreport  ", args.output, "\n"));
+    print(cat(report::report_text(runs), "\nreport  ", args.output, "\n"));
   }
   return 0;
 }

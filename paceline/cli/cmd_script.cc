@@ -22,7 +22,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
-#include "paceline/cli/engine.h"
+#include "paceline/cli/job_scheduler.h"
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
 #include "paceline/cli/prepared.h"
@@ -51,7 +51,7 @@ start_timeout = 7200  # a script may load its data for long
 )";
 constexpr std::string_view kOpenPort = "0.0.0.0:7077";
 
-void say(const std::string& text) { std::fprintf(stderr, "paceline: %s\n", text.c_str()); }
+void notify(const std::string& text) { std::fprintf(stderr, "paceline: %s\n", text.c_str()); }
 
 // The workers share the cores: else each would take them all.
 void set_environment(std::uint32_t workers) {
@@ -75,7 +75,7 @@ Result<Script> look_at(const ScriptArgs& args) {
                 "name it last, and behind it its words", "SCRIPT");
   }
   const std::string& name = args.script.front();
-  const auto text = runtime::read_file(name);
+  const auto text = store::read_file(name);
   if (!text) return fail(Code::NotFound, cat("there is no file ", name), "mend the path", "SCRIPT");
   auto python = find_python();
   if (!python) return fail(python.error());
@@ -116,21 +116,21 @@ Result<net::GateKey> gate_key(const JoinArgs& args) {
 }
 
 // keys: of one gate, which may be reached at several addresses.
-Result<runtime::Admission> ask_for_places(const std::vector<net::GateKey>& keys,
-                                          const Script& script) {
+Result<runtime::Admission> request_slots(const std::vector<net::GateKey>& keys,
+                                         const Script& script) {
   Result<runtime::Admission> admission = fail(Code::NotFound, "there is no run");
   for (const net::GateKey& key : keys) {
-    admission = runtime::ask_for_places(key, script.workers, script.sha256);
+    admission = runtime::request_slots(key, script.workers, script.sha256);
     if (admission || admission.error().code == Code::InvalidArgument) break;  // the run has spoken
   }
   return admission;
 }
 
-int lead(const ScriptArgs& args, const Script& script, const runtime::Config& before,
-         const runtime::RunFolder& folder, const runtime::FormerRun& former, pid_t guard);
-int help_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
-               const std::string& run, int exit_code, pid_t guard);
-std::vector<std::string> settings_of(const runtime::Config& config, const Script& script);
+int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
+         const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard);
+int follow_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
+                 const std::string& run, int exit_code, pid_t guard);
+std::vector<std::string> settings_of(const store::RunSpec& config, const Script& script);
 
 // Another host leads the run from now on. It may still be starting.
 Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script& script) {
@@ -138,7 +138,7 @@ Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script
   const sigset_t stops =
       runtime::stop_signals();  // they are blocked since the workers were started
   while (true) {
-    auto admission = ask_for_places({leader}, script);
+    auto admission = request_slots({leader}, script);
     if (admission || std::chrono::steady_clock::now() > until) return admission;
     const timespec pause{1, 0};  // its gate opens with the run
     if (sigtimedwait(&stops, nullptr, &pause) > 0) {
@@ -148,8 +148,8 @@ Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script
 }
 
 // before: checkpoints that this host has copied from an earlier leader; empty: none.
-int help(const ScriptArgs& args, const Script& script, Result<runtime::Admission> admission,
-         pid_t guard, const std::filesystem::path& before = {}) {
+int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admission> admission,
+           pid_t guard, const std::filesystem::path& before = {}) {
   if (!admission) return report_error(admission.error(), false);
   const net::GateKey key{admission->job.gate, admission->job.token};
   const std::string run = admission->run;
@@ -160,14 +160,14 @@ int help(const ScriptArgs& args, const Script& script, Result<runtime::Admission
   const auto config = load_config_text(admission->config, settings);
   if (!config) return report_error(config.error(), false);
   runtime::block_stop_signals();  // this process must live to remove its key file
-  const auto folder = runtime::make_run_folder(*config, std::chrono::system_clock::now(), run);
+  const auto folder = store::make_run_folder(*config, std::chrono::system_clock::now(), run);
   if (!folder) return report_error(folder.error(), false);
-  if (auto ok = runtime::write_gate_key(*folder, key); !ok) say(to_string(ok.error()));
-  if (!before.empty()) (void)runtime::adopt_checkpoints(before, folder->checkpoints());
+  if (auto ok = runtime::write_gate_key(*folder, key); !ok) notify(to_string(ok.error()));
+  if (!before.empty()) (void)store::adopt_checkpoints(before, folder->checkpoints());
   set_environment(script.workers);
-  say(cat("joined the run ", admission->run, " at ", key.address, " with ", script.workers,
-          script.workers == 1 ? " worker" : " workers", "; their output is in ",
-          (folder->path / "logs").string()));
+  notify(cat("joined the run ", admission->run, " at ", key.address, " with ", script.workers,
+             script.workers == 1 ? " worker" : " workers", "; their output is in ",
+             (folder->path / "logs").string()));
   const runtime::JoinResult result =
       runtime::join({.admission = std::move(*admission),
                      .workers = script.workers,
@@ -178,26 +178,27 @@ int help(const ScriptArgs& args, const Script& script, Result<runtime::Admission
                      .script = command_of(script, args),
                      .patience = from_seconds(config->cluster.server_timeout),
                      .guard = guard,
-                     .on_notice = say});
+                     .on_notice = notify});
   runtime::remove_gate_key(*folder);
   if (result.end == runtime::Standby::End::Leads) {
     return lead(args, script, *config, *folder, {key, run}, guard);
   }
   if (result.end == runtime::Standby::End::Moves) {
     const bool is_back = result.leader.address == key.address;
-    say(is_back ? "this machine helps the run again"
-                : cat("another machine leads the run now: it goes on at ", result.leader.address));
+    notify(is_back
+               ? "this machine helps the run again"
+               : cat("another machine leads the run now: it goes on at ", result.leader.address));
     const int exit_code =
-        help(args, script, await_leader(result.leader, script), guard, folder->checkpoints());
+        follow(args, script, await_leader(result.leader, script), guard, folder->checkpoints());
     if (exit_code != 0 || is_back) return exit_code;
-    return help_again(args, script, key, run, exit_code, guard);
+    return follow_again(args, script, key, run, exit_code, guard);
   }
-  if (result.exit_code == 0) say("the run has ended");
+  if (result.exit_code == 0) notify("the run has ended");
   return result.exit_code;
 }
 
 // Two networks may connect the machines, and the name of a host may lead to the slow one.
-void warn_of_a_slow_way(const net::GateKey& gate) {
+void warn_of_a_slow_link(const net::GateKey& gate) {
   constexpr double kLargeBytes = 4e6;
   constexpr double kLongSeconds = 5;
   const auto status = runtime::ask_for_status(gate);
@@ -205,28 +206,28 @@ void warn_of_a_slow_way(const net::GateKey& gate) {
   const auto& count = status->at("parameter_count");
   const double bytes = count.is_number() ? sizeof(float) * count.get<double>() : 0;
   if (bytes < kLargeBytes) return;
-  const auto way = runtime::measure_way(gate);
-  if (!way || bytes / way->bytes_per_second < kLongSeconds) return;
-  say(cat("the connection to ", gate.address, " carries about ",
-          fixed(8e-6 * way->bytes_per_second, 1), " Mbit a second, so the model of ",
-          fixed(1e-6 * bytes, 0), " MB travels for ", fixed(bytes / way->bytes_per_second, 0),
-          " s. If a faster network connects both machines, join with that address"));
+  const auto link = runtime::measure_link(gate);
+  if (!link || bytes / link->bytes_per_second < kLongSeconds) return;
+  notify(cat("the connection to ", gate.address, " carries about ",
+             fixed(8e-6 * link->bytes_per_second, 1), " Mbit a second, so the model of ",
+             fixed(1e-6 * bytes, 0), " MB travels for ", fixed(bytes / link->bytes_per_second, 0),
+             " s. If a faster network connects both machines, join with that address"));
 }
 
 int join_run(const JoinArgs& args, pid_t guard) {
   const auto key = gate_key(args);
   if (!key) return report_error(key.error(), false);
-  forget_engine({});
+  hide_job_scheduler({});
   const auto script = look_at(args);
   if (!script) return report_error(script.error(), false);
-  auto admission = ask_for_places({*key}, *script);
-  if (admission) warn_of_a_slow_way(*key);
-  return help(args, *script, std::move(admission), guard);
+  auto admission = request_slots({*key}, *script);
+  if (admission) warn_of_a_slow_link(*key);
+  return follow(args, *script, std::move(admission), guard);
 }
 
 // ---- run ----
 
-Result<runtime::Config> configure(const RunArgs& args, const Script& script) {
+Result<store::RunSpec> configure(const RunArgs& args, const Script& script) {
   ConfigArgs settings = args;
   settings.set.insert(settings.set.begin(), script.settings.begin(), script.settings.end());
   auto config = load_config_text(kScriptRun, settings);
@@ -295,7 +296,7 @@ void invite(const net::GateKey& gate, const std::vector<std::string>& script) {
   std::vector<std::string> others;
   for (std::size_t i = 1; i + 1 < keys.size(); ++i) others.push_back(keys[i].address);
   if (!others.empty()) text += cat("\n  or, if that address does not work, with ", join(others));
-  say(text);
+  notify(text);
 }
 
 // "3 workers trained 1200 batches in 45.2 s (500, 500, 200), and 8 again"
@@ -309,13 +310,13 @@ std::string who_did_what(const core::RunStats& stats) {
 }
 
 // The run that the first process of the engine's job has started, or starts soon.
-Result<runtime::Admission> await_places(const Engine& engine, const std::string& folder,
-                                        const Script& script) {
+Result<runtime::Admission> await_slots(const JobScheduler& scheduler, const std::string& folder,
+                                       const Script& script) {
   const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(5);
   while (true) {
-    const auto keys = await_run(engine, folder, script.python);
+    const auto keys = await_run(scheduler, folder, script.python);
     if (!keys) return fail(keys.error());
-    auto admission = ask_for_places(*keys, script);
+    auto admission = request_slots(*keys, script);
     const bool is_final = admission || admission.error().code == Code::InvalidArgument;
     if (is_final || std::chrono::steady_clock::now() > until) return admission;
     std::this_thread::sleep_for(std::chrono::seconds(1));  // an earlier run's file, or it is busy
@@ -324,35 +325,36 @@ Result<runtime::Admission> await_places(const Engine& engine, const std::string&
 
 int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun>& former = {}) {
   const auto began = std::chrono::steady_clock::now();
-  const auto found = find_engine();
+  const auto found = find_job_scheduler();
   if (!found) return report_error(found.error(), false);
-  const Engine engine = found->value_or(Engine{});
+  const JobScheduler scheduler = found->value_or(JobScheduler{});
   const char* const machines = std::getenv("SLURM_JOB_NUM_NODES");
   if (!*found && !former && machines != nullptr && machines != std::string_view("1")) {
-    say(cat("this Slurm job has ", machines, " machines, and trains on one. To use all of them, ",
-            "type `srun --no-kill paceline run ...`"));
+    notify(cat("this Slurm job has ", machines,
+               " machines, and trains on one. To use all of them, ",
+               "type `srun --no-kill paceline run ...`"));
   }
-  if (engine.locals > 1 && !args.workers) args.workers = 1;  // each process brings one
-  forget_engine(engine);
+  if (scheduler.locals > 1 && !args.workers) args.workers = 1;  // each process brings one
+  hide_job_scheduler(scheduler);
   const auto script = look_at(args);
   if (!script) return report_error(script.error(), false);
   const ScriptArgs as_given = args;
-  if (!args.resume.empty() && engine.rank == 0) {
+  if (!args.resume.empty() && scheduler.rank == 0) {
     const auto before = resume_from(args);
     if (!before) return report_error(before.error(), false);
-    const auto old = runtime::parse_config(before->config().string());
+    const auto old = store::read_run_spec(before->config().string());
     if (!old) return report_error(old.error(), false);
     const std::vector<std::string> kept = settings_of(*old, *script);
     args.set.insert(args.set.begin(), kept.begin(), kept.end());
   }
   auto config = configure(args, *script);
   if (!config) return report_error(config.error(), false);
-  const std::string meeting = config->run.dir;
-  if (engine.rank > 0) {
-    args.set.push_back(cat("run.dir=", meeting, "/others"));  // all may share one folder
-    return help(args, *script, await_places(engine, meeting, *script), guard);
+  const std::string rendezvous = config->run.dir;
+  if (scheduler.rank > 0) {
+    args.set.push_back(cat("run.dir=", rendezvous, "/others"));  // all may share one folder
+    return follow(args, *script, await_slots(scheduler, rendezvous, *script), guard);
   }
-  if (!args.open.is_given && engine.size <= 1) {  // else other machines may bring more workers
+  if (!args.open.is_given && scheduler.size <= 1) {  // else other machines may bring more workers
     Status fits = sync::check_workers(config->sync.policy, config->cluster.workers);
     if (!fits) {
       fits.error().where = args.sync ? "--sync" : "sync.policy";
@@ -361,7 +363,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   }
   const auto token = args.open.is_given ? given_token() : std::string();
   if (!token) return report_error(token.error(), false);
-  withdraw(engine, meeting);  // what an earlier try may have left
+  withdraw(scheduler, rendezvous);  // what an earlier try may have left
   auto made = make_folder(*config);
   if (!made) return report_error(made.error(), false);
   const Prepared run{std::move(*config), std::move(*made), script->python};
@@ -374,54 +376,55 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
       .script_sha256 = script->sha256,
       .token = *token,
       .former = former,
-      .replicates_when_helped = std::ranges::none_of(
+      .replicates_once_joined = std::ranges::none_of(
           args.set, [](const std::string& each) { return each.starts_with("cluster.replicas"); }),
       .guard = guard,
       .began = began,
-      .on_notice = say,
+      .on_notice = notify,
       .outside = [](const net::GateKey& gate) { return seen_from_outside(gate).front().address; }};
   if (args.open.is_given) {
     options.gate = args.open.value.empty() ? kOpenPort : args.open.value;
     options.on_gate = [&](const net::GateKey& key) { invite(key, args.script); };
-  } else if (engine.size > 1) {
+  } else if (scheduler.size > 1) {
     options.gate = "0.0.0.0:0";
   }
-  if (engine.size > 1) {
+  if (scheduler.size > 1) {
     options.on_gate = [&](const net::GateKey& key) {
-      const Status told = publish(engine, meeting, script->python, seen_from_outside(key));
-      if (!told) say(to_string(told.error()));
+      const Status told = publish(scheduler, rendezvous, script->python, seen_from_outside(key));
+      if (!told) notify(to_string(told.error()));
       if (args.open.is_given) invite(key, args.script);
     };
   }
   const runtime::LaunchResult result = runtime::launch(options);
-  if (engine.size > 1) withdraw(engine, meeting);
-  const runtime::Json summary = summary_of(run, result);
-  if (auto written = write_results(run, summary, {}); !written) say(to_string(written.error()));
+  if (scheduler.size > 1) withdraw(scheduler, rendezvous);
+  const report::Json summary = summary_of(run, result);
+  if (auto written = write_results(run, summary, {}); !written) notify(to_string(written.error()));
   if (result.error) report_error(*result.error, false);
   if (result.leader) {
-    say(cat("this machine helps the run at ", result.leader->address,
-            " from now on. What it trained alone is in ", run.folder.checkpoints().string()));
-    return help(as_given, *script, await_leader(*result.leader, *script), guard);
+    notify(cat("this machine helps the run at ", result.leader->address,
+               " from now on. What it trained alone is in ", run.folder.checkpoints().string()));
+    return follow(as_given, *script, await_leader(*result.leader, *script), guard);
   }
   if (result.setup_seconds) {
-    say(cat(who_did_what(result.stats), "; ", where_the_model_is(run, result.kept)));
+    notify(cat(who_did_what(result.stats), "; ", where_the_model_is(run, result.kept)));
   } else if (!result.error && result.exit_code == 0) {
-    say("the script did not train through Paceline: does it call paceline.prepare(model, "
+    notify(
+        "the script did not train through Paceline: does it call paceline.prepare(model, "
         "optimizer, loader), and use the loader?");
   }
   return result.exit_code;
 }
 
 // The run's first machine may be back, and lead again. Else the run is over.
-int help_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
-               const std::string& run, int exit_code, pid_t guard) {
-  if (runtime::meet({key, run}, 0) != runtime::Meeting::ItLeads) return exit_code;
-  auto admission = ask_for_places({key}, script);
-  return admission ? help(args, script, std::move(admission), guard) : exit_code;
+int follow_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
+                 const std::string& run, int exit_code, pid_t guard) {
+  if (runtime::reconcile({key, run}, 0) != runtime::Reconciliation::ItLeads) return exit_code;
+  auto admission = request_slots({key}, script);
+  return admission ? follow(args, script, std::move(admission), guard) : exit_code;
 }
 
 // What the run was told when it was started, and is to know again where it goes on.
-std::vector<std::string> settings_of(const runtime::Config& config, const Script& script) {
+std::vector<std::string> settings_of(const store::RunSpec& config, const Script& script) {
   constexpr std::string_view kOfTheRun[] = {"sync.",
                                             "outer.",
                                             "run.seed",
@@ -438,8 +441,8 @@ std::vector<std::string> settings_of(const runtime::Config& config, const Script
   ConfigArgs nothing_else;
   nothing_else.set = script.settings;
   const auto plain = load_config_text(kScriptRun, nothing_else);
-  const auto usual = plain ? runtime::config_keys(*plain) : runtime::config_keys();
-  const auto keys = runtime::config_keys(config);
+  const auto usual = plain ? store::config_keys(*plain) : store::config_keys();
+  const auto keys = store::config_keys(config);
   std::vector<std::string> settings;
   for (std::size_t i = 0; i < keys.size(); ++i) {
     const bool is_of_the_run = std::ranges::any_of(
@@ -451,22 +454,22 @@ std::vector<std::string> settings_of(const runtime::Config& config, const Script
 }
 
 // The run's first machine is lost, and this one takes its part. The others come here by themselves.
-int lead(const ScriptArgs& args, const Script& script, const runtime::Config& before,
-         const runtime::RunFolder& folder, const runtime::FormerRun& former, pid_t guard) {
+int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
+         const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard) {
   RunArgs run;
   static_cast<ScriptArgs&>(run) = args;
   const std::string here = runtime::successor_address(former.gate.address);
   run.open = {true, here};
-  const bool has_checkpoint = !runtime::newest_checkpoint(folder.checkpoints()).empty();
+  const bool has_checkpoint = !store::newest_checkpoint(folder.checkpoints()).empty();
   if (has_checkpoint) run.resume = folder.path.string();
   const std::vector<std::string> settings = settings_of(before, script);
   run.set.insert(run.set.begin(), settings.begin(), settings.end());
-  say(cat("the run's first machine is lost; this one leads the run from now on, ",
-          has_checkpoint ? "from its newest checkpoint" : "from its beginning"));
+  notify(cat("the run's first machine is lost; this one leads the run from now on, ",
+             has_checkpoint ? "from its newest checkpoint" : "from its beginning"));
   setenv("PACELINE_JOIN", cat(here, "/", former.gate.token).c_str(), 1);
   const int exit_code = run_script(run, guard, former);
   if (exit_code != 143) return exit_code;
-  return help_again(args, script, former.gate, former.run, exit_code, guard);
+  return follow_again(args, script, former.gate, former.run, exit_code, guard);
 }
 
 }  // namespace

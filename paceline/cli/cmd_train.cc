@@ -28,7 +28,7 @@ namespace {
 namespace fs = std::filesystem;
 
 // One's own, or the one beside this program, as in a build folder and in an installation.
-Result<std::string> worker_program(const runtime::Config& config) {
+Result<std::string> worker_program(const store::RunSpec& config) {
   if (const std::string& own = config.model.program; !own.empty()) {
     if (access(own.c_str(), X_OK) == 0) return fs::absolute(own).string();
     return fail(Code::NotFound, cat("there is no program ", own, " that can be run"),
@@ -80,14 +80,14 @@ int train(const TrainArgs& args, pid_t guard) {
                        .worker_program = run->worker,
                        .guard = guard,
                        .began = began,
-                       .on_figures = [&](const core::RunStats& stats) { progress.update(stats); },
+                       .on_metrics = [&](const core::RunStats& stats) { progress.update(stats); },
                        .on_notice = [&](const std::string& text) { progress.note(text); }});
   progress.finish();
   if (!std::isfinite(result.stats.train_loss)) {
     progress.note("the loss is not finite: training has diverged; a smaller optimizer.lr may help");
   }
 
-  const runtime::Json summary = summary_of(*run, result);
+  const report::Json summary = summary_of(*run, result);
   if (auto written = write_results(*run, summary, args.report); !written) {
     progress.note(to_string(written.error()));
   }
@@ -96,8 +96,8 @@ int train(const TrainArgs& args, pid_t guard) {
   } else if (args.json) {
     print_json(summary);
   } else {
-    const std::vector<runtime::ReportRun> runs{{summary, {}}};
-    print(cat(runtime::report_text(runs), "report  ", run->folder.report().string(), "\n"));
+    const std::vector<report::ReportRun> runs{{summary, {}}};
+    print(cat(report::report_text(runs), "report  ", run->folder.report().string(), "\n"));
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.

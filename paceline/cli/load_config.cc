@@ -6,7 +6,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/store/load_codes.h"
+#include "paceline/runtime/load_codes.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 
@@ -19,15 +19,23 @@ Status at(Error error, std::string_view key) {
 }
 
 // A program of one's own has its own model and data: only it knows them.
-Status check_own_program(const runtime::Config& config) {
+Status check_own_program(const store::RunSpec& config) {
   if (config.train.samples) return {};
   return fail(Code::InvalidArgument,
               cat("only ", config.model.program, " knows how long an epoch is"),
               "set train.samples instead of train.epochs", "train.epochs");
 }
 
+Result<std::unique_ptr<core::CodePlan>> plan_code(const store::RunSpec& config) {
+  const auto codes = runtime::load_codes();
+  if (!codes) return fail(Code::Refused, codes.error().what, codes.error().fix, "code.scheme");
+  auto plan = (*codes)->plan({config.code.scheme, config.cluster.workers, config.run.seed});
+  if (plan) return plan;
+  return fail(Code::InvalidArgument, plan.error().what, plan.error().fix, "code.scheme");
+}
+
 // Can the model be cut over the servers?
-Status check_shards(const runtime::Config& config, std::span<const Tensor> tensors) {
+Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensors) {
   const std::uint64_t servers = config.cluster.servers;
   std::uint64_t floats = 0;
   for (const Tensor& tensor : tensors) floats += tensor.size();
@@ -46,16 +54,17 @@ Status check_shards(const runtime::Config& config, std::span<const Tensor> tenso
                 "cluster.servers");
   }
   if (config.code.scheme == "none") return {};
-  const auto codes = runtime::load_codes();
-  if (!codes) return at(codes.error(), "code.scheme");
-  const auto plan = (*codes)->plan({config.code.scheme, config.cluster.workers, config.run.seed});
-  if (!plan) return at(plan.error(), "code.scheme");
+  const auto plan = plan_code(config);
+  if (!plan) return fail(plan.error());
   if (auto ok = (*plan)->check(tensors); !ok) return at(ok.error(), "code.scheme");
   const bool fits = !(*plan)->needs_whole_tensors() || tensors.size() >= servers;
   return fits ? Status{} : too_many(tensors.size(), "tensors");
 }
 
-Status check_names(const runtime::Config& config) {
+Status check_names(const store::RunSpec& config) {
+  if (config.code.scheme != "none") {
+    if (const auto plan = plan_code(config); !plan) return fail(plan.error());
+  }
   if (!config.model.program.empty()) return check_own_program(config);
   const auto model = train::find_model(config.model.name);
   if (!model) return at(model.error(), "model.name");
@@ -73,10 +82,10 @@ Status check_names(const runtime::Config& config) {
 }
 
 template <typename Parse>
-Result<runtime::Config> completed(const ConfigArgs& args, const Parse& parse) {
-  std::vector<runtime::Override> overrides;
+Result<store::RunSpec> completed(const ConfigArgs& args, const Parse& parse) {
+  std::vector<store::Override> overrides;
   for (const std::string& text : args.set) {
-    auto setting = runtime::parse_override(text);
+    auto setting = store::parse_override(text);
     if (!setting) return fail(setting.error());
     overrides.push_back(std::move(*setting));
   }
@@ -84,18 +93,18 @@ Result<runtime::Config> completed(const ConfigArgs& args, const Parse& parse) {
   if (args.local_steps)
     overrides.push_back({"sync.local_steps", *args.local_steps, "--local-steps"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
-  Result<runtime::Config> config = parse(overrides);
+  Result<store::RunSpec> config = parse(overrides);
   if (!config || !config->model.program.empty()) return config;
   const train::DataSource& data = **train::find_data(config->data.name);
   if (config->data.path.empty()) config->data.path = data.default_path;
-  runtime::complete(*config, data.train_samples);
+  store::complete(*config, data.train_samples);
   return config;
 }
 
 }  // namespace
 
-Result<runtime::Config> load_config(const ConfigArgs& args, bool with_data) {
-  const auto check = [&](const runtime::Config& config) {
+Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data) {
+  const auto check = [&](const store::RunSpec& config) {
     const Status ok = check_names(config);
     // Not for a script's run, which other machines may join.
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
@@ -103,17 +112,17 @@ Result<runtime::Config> load_config(const ConfigArgs& args, bool with_data) {
     return ok && with_data ? check_data(config) : ok;
   };
   return completed(args, [&](const auto& overrides) {
-    return runtime::parse_config(args.config, overrides, check);
+    return store::read_run_spec(args.config, overrides, check);
   });
 }
 
-Result<runtime::Config> load_config_text(std::string_view text, const ConfigArgs& args) {
+Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs& args) {
   return completed(args, [&](const auto& overrides) {
-    return runtime::parse_config_text(text, "the built-in task", overrides, check_names);
+    return store::parse_run_spec(text, "the built-in task", overrides, check_names);
   });
 }
 
-Status check_data(const runtime::Config& config) {
+Status check_data(const store::RunSpec& config) {
   if (!config.model.program.empty()) return {};
   const train::DataSource& data = **train::find_data(config.data.name);
   const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;

@@ -32,7 +32,7 @@ std::string wrapped(std::string_view text, std::size_t indent) {
   return out;
 }
 
-void print_json(const nlohmann::ordered_json& value) { print(runtime::summary_text(value)); }
+void print_json(const nlohmann::ordered_json& value) { print(report::summary_text(value)); }
 
 int print_list(const char* what, const std::vector<Listed>& list, bool json) {
   if (json) {
@@ -48,7 +48,7 @@ int print_list(const char* what, const std::vector<Listed>& list, bool json) {
     print_json(out);
     return 0;
   }
-  runtime::Table table({{what}, {"for example"}, {"source"}, {"file"}});
+  report::Table table({{what}, {"for example"}, {"source"}, {"file"}});
   for (const Listed& each : list) table.add({each.spec, each.example, each.source, each.file});
   print(table.text());
   for (const Listed& each : list) print(cat("\n", each.spec, "\n", wrapped(each.doc, 2)));
@@ -59,17 +59,17 @@ int report_error(const Error& error, bool json) {
   std::fflush(stdout);
   const std::string line = cat("paceline: ", to_string(error), "\n");
   std::fwrite(line.data(), 1, line.size(), stderr);
-  if (json) print_json(runtime::error_json(error));
-  return runtime::exit_code(error);
+  if (json) print_json(report::error_json(error));
+  return report::exit_code(error);
 }
 
 Status check_writable(const std::string& file) {
   std::error_code error;
   if (std::filesystem::exists(file, error) && !std::filesystem::is_regular_file(file, error)) {
-    return runtime::write_file(file, {});  // says why not
+    return store::write_file(file, {});  // says why not
   }
   const std::string beside = file + ".try";
-  if (auto ok = runtime::write_file(beside, {}); !ok) {
+  if (auto ok = store::write_file(beside, {}); !ok) {
     Error refused = ok.error();
     refused.where = file;
     return fail(std::move(refused));

@@ -30,7 +30,7 @@ int print_list(const char* what, const std::vector<Listed>& list, bool json);
 // output. Returns the exit code, so that a command ends with `return report_error(...)`.
 int report_error(const Error& error, bool json);
 
-// Can runtime::write_file() write it? Asked before the hours of work that it is to tell of.
+// Can store::write_file() write it? Asked before the hours of work that it is to tell of.
 Status check_writable(const std::string& file);
 
 }  // namespace paceline::cli

@@ -11,14 +11,14 @@ namespace {
 
 using namespace paceline;
 
-train::Builtin builtin_of(const runtime::Config& config) {
+train::Builtin builtin_of(const store::RunSpec& config) {
   return {.model = config.model.name,
           .data = config.data.name,
           .path = config.data.path,
           .seed = config.run.seed};
 }
 
-Result<runtime::WorkerParts> make_worker(const runtime::Config& config) {
+Result<runtime::WorkerParts> make_worker(const store::RunSpec& config) {
   const auto data = train::find_data(config.data.name);
   if (!data) return fail(data.error());
   auto source = train::make_source(builtin_of(config));
@@ -27,7 +27,7 @@ Result<runtime::WorkerParts> make_worker(const runtime::Config& config) {
                               train::describe_inputs(**data)};
 }
 
-Result<std::unique_ptr<core::Evaluation>> make_evaluation(const runtime::Config& config) {
+Result<std::unique_ptr<core::Evaluation>> make_evaluation(const store::RunSpec& config) {
   return train::make_evaluation(builtin_of(config));
 }
 

@@ -5,29 +5,29 @@
 #include "paceline/cli/commands.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/launcher.h"
-#include "paceline/store/config.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/store/run_spec.h"
 
 // What `train` and `run` have in common: a run that can begin, and what is left of it.
 namespace paceline::cli {
 
 struct Prepared {
-  runtime::Config config;
-  runtime::RunFolder folder;
+  store::RunSpec config;
+  store::RunFolder folder;
   std::string worker;  // the program
 };
 
 // The run that --resume names, below the folder of runs that --set names. Its name and its seed go
 // into the settings, before the user's own.
-Result<runtime::RunFolder> resume_from(ConfigArgs& args);
+Result<store::RunFolder> resume_from(ConfigArgs& args);
 // The folder of a run that can begin, with the checkpoint that it goes on from.
-Result<runtime::RunFolder> make_folder(const runtime::Config& config);
+Result<store::RunFolder> make_folder(const store::RunSpec& config);
 
-runtime::Json summary_of(const Prepared& run, const runtime::LaunchResult& result);
+report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result);
 // The summary and the page. That a run has trained does not depend on them. report: another place
 // for the page; empty: none.
-Status write_results(const Prepared& run, const runtime::Json& summary, const std::string& report);
+Status write_results(const Prepared& run, const report::Json& summary, const std::string& report);
 // The last line of the screen.
-std::string where_the_model_is(const Prepared& run, const runtime::Kept& kept);
+std::string where_the_model_is(const Prepared& run, const store::SavedFiles& kept);
 
 }  // namespace paceline::cli

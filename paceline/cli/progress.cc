@@ -59,8 +59,8 @@ std::string waited(const core::RunStats& stats, const core::WorkerStats& worker)
 // A row a worker. The bar's length: how far the run is, times its steps over the most steps of any.
 std::string workers_table(const core::RunStats& stats, std::size_t most) {
   constexpr const char* kStates[] = {"out", "waits", "computes", "done"};
-  using Align = runtime::Table::Align;
-  runtime::Table table(
+  using Align = report::Table::Align;
+  report::Table table(
       {{""}, {""}, {"", Align::Right}, {"", Align::Right}, {"", Align::Right}, {""}});
   std::uint64_t steps = 1;
   for (const auto& worker : stats.workers) steps = std::max(steps, worker.steps);

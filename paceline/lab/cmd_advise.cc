@@ -23,7 +23,7 @@ namespace paceline::lab {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using runtime::Table;
+using report::Table;
 using sim::Advice;
 using sim::Ranked;
 
@@ -70,7 +70,7 @@ Result<Advised> advised(const AdviseArgs& args, const Laboratory& laboratory) {
   if (!advice) return fail(advice.error());
   if (!args.report.empty()) {
     const std::string html = comparison_html(advice->comparison);
-    if (auto ok = runtime::write_file(args.report, html); !ok) return fail(ok.error());
+    if (auto ok = store::write_file(args.report, html); !ok) return fail(ok.error());
   }
   return Advised{std::move(*advice), experiment->training->run.workers};
 }

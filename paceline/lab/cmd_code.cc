@@ -223,7 +223,7 @@ std::string text_of(const CodeQuestion& question, const std::optional<coding::Tr
   out += drawn(code);
   const std::uint64_t sent = numbers_sent(question);
   const double share = static_cast<double>(sent) / static_cast<double>(question.size);
-  runtime::Table table({{""}, {"", runtime::Table::Align::Right}});
+  report::Table table({{""}, {"", report::Table::Align::Right}});
   table.add(
       {"a worker computes, at most", cat(shape.load, " of ", shape.partitions, " partitions")});
   table.add(

@@ -12,8 +12,8 @@
 #include "paceline/lab/commands.h"
 #include "paceline/lab/replay.h"
 #include "paceline/report/summary.h"
-#include "paceline/store/config.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/store/run_spec.h"
 
 namespace paceline::lab {
 namespace {
@@ -21,20 +21,20 @@ namespace {
 using Json = nlohmann::ordered_json;
 
 Result<Json> replayed(const ReplayArgs& args) {
-  const auto folder = runtime::find_run(args.dir, args.run);
+  const auto folder = store::find_run(args.dir, args.run);
   if (!folder) return fail(folder.error());
-  const auto config = runtime::parse_config(folder->config().string());
+  const auto config = store::read_run_spec(folder->config().string());
   if (!config) return fail(config.error());
   std::ifstream file(folder->decisions());
   if (!file) {
     return fail(Code::NotFound, "there is no such file", "was the run's folder copied whole?",
                 folder->decisions().string());
   }
-  const core::CoordinatorOptions options = runtime::coordinator_options(*config);
+  const core::CoordinatorOptions options = store::coordinator_options(*config);
   std::uint64_t local_steps = options.local_steps;
   std::string spec = config->sync.policy;
   // The run may have chosen its local steps, and its script the policy.
-  const auto summary = runtime::read_summary(*folder);
+  const auto summary = report::read_summary(*folder);
   if (summary) {
     local_steps = summary->value("local_steps", std::uint64_t{1});
     spec = summary->value("policy", spec);

@@ -24,7 +24,7 @@ namespace paceline::lab {
 namespace {
 
 namespace fs = std::filesystem;
-using runtime::Table;
+using report::Table;
 using sim::Outcome;
 using sim::PolicyOutcome;
 using sim::Spread;
@@ -177,7 +177,7 @@ Result<sim::Comparison> simulate(const SimArgs& args, const Laboratory& laborato
   if (comparison->policies.empty()) return fail(comparison->failed.front().error);
   if (auto ok = check_files(); !ok) return fail(ok.error());
   if (args.report.empty()) return comparison;
-  if (auto ok = runtime::write_file(args.report, comparison_html(*comparison)); !ok) {
+  if (auto ok = store::write_file(args.report, comparison_html(*comparison)); !ok) {
     return fail(ok.error());
   }
   return comparison;

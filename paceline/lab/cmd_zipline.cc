@@ -21,13 +21,13 @@ namespace paceline::lab {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using runtime::Table;
+using report::Table;
 
 Result<std::string> read(const std::string& file) {
   if (file == "-") {
     return std::string(std::istreambuf_iterator<char>(std::cin), std::istreambuf_iterator<char>());
   }
-  return runtime::read_file(file);
+  return store::read_file(file);
 }
 
 struct Answer {

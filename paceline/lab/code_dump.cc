@@ -60,7 +60,7 @@ Status dump_code(const std::string& folder, coding::GradientCode& code, const co
   }
   Status ok;
   const auto write = [&](const std::string& name, const std::string& text) {
-    if (ok) ok = runtime::write_file(fs::path(folder) / name, text);
+    if (ok) ok = store::write_file(fs::path(folder) / name, text);
   };
   write("encode.csv", encode_matrix(code));
   std::string sets;

@@ -12,8 +12,8 @@
 namespace paceline::lab {
 namespace {
 
-using runtime::escape_html;
-using runtime::Json;
+using report::escape_html;
+using report::Json;
 using sim::Comparison;
 using sim::PolicyOutcome;
 
@@ -94,7 +94,7 @@ std::string timelines_of(const Comparison& comparison) {
 }  // namespace
 
 std::string comparison_html(const Comparison& comparison) {
-  std::vector<runtime::ReportRun> runs;
+  std::vector<report::ReportRun> runs;
   for (const PolicyOutcome& policy : comparison.policies) {
     runs.push_back({summary_of(comparison, policy), {}});
   }
@@ -103,7 +103,7 @@ std::string comparison_html(const Comparison& comparison) {
     more += cat("<p>No figures of ", escape_html(each.policy), ": ",
                 escape_html(to_string(each.error)), "</p>\n");
   }
-  return runtime::report_html(runs, more);
+  return report::report_html(runs, more);
 }
 
 }  // namespace paceline::lab

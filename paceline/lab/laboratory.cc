@@ -37,14 +37,14 @@ constexpr double kMaxSeconds = 1e8;
 Result<sim::ClusterSpec> cluster_of_folder(const fs::path& path) {
   std::error_code error;
   const fs::path there = fs::canonical(path, error);  // `latest` is a link; a run has a name
-  const runtime::RunFolder folder{error ? path : there};
+  const store::RunFolder folder{error ? path : there};
   std::ifstream decisions(folder.decisions());
   if (!decisions) {
     return fail(Code::NotFound, "this folder has no decisions.jsonl",
                 "give the folder of a run that `paceline train` made", path.string());
   }
   auto cluster = sim::cluster_of_run(decisions, folder.decisions().string());
-  const auto config = runtime::parse_config(folder.config().string());
+  const auto config = store::read_run_spec(folder.config().string());
   if (!cluster || !config) return cluster;
   cluster->servers = config->cluster.servers;
   const train::DataSource* data = train::find_data(config->data.name).value_or(nullptr);
@@ -58,7 +58,7 @@ Result<sim::ClusterSpec> cluster_of_folder(const fs::path& path) {
 Result<sim::ClusterSpec> cluster_of_file(const std::string& name) {
   std::error_code error;
   if (fs::is_directory(name, error)) return cluster_of_folder(name);
-  const auto text = runtime::read_file(name);
+  const auto text = store::read_file(name);
   if (!text) return fail(text.error());
   if (fs::path(name).extension() == ".jsonl") {
     std::ifstream decisions(name);
@@ -84,18 +84,18 @@ Result<sim::ClusterSpec> named_cluster(const std::string& name) {
 }
 
 // As a run of that configuration would have them on machines that are fast enough.
-sim::ClusterSpec cluster_of_config(const runtime::Config& config) {
+sim::ClusterSpec cluster_of_config(const store::RunSpec& config) {
   sim::ClusterSpec cluster = sim::equal_cluster(config.cluster.workers);
   cluster.servers = config.cluster.servers;
   if (config.cluster.step_floor_ms.empty()) return cluster;
   cluster.name = "of the configuration";
   for (std::uint32_t w = 0; w < config.cluster.workers; ++w) {
-    cluster.workers[w] = {.speed = {.step = runtime::step_floor(config, {w})}};
+    cluster.workers[w] = {.speed = {.step = store::step_floor(config, {w})}};
   }
   return cluster;
 }
 
-Result<sim::ClusterSpec> load_cluster(const LabArgs& args, const runtime::Config* config) {
+Result<sim::ClusterSpec> load_cluster(const LabArgs& args, const store::RunSpec* config) {
   if (!args.cluster.empty() && args.workers) {
     return fail(Code::InvalidArgument, "--cluster and --workers exclude each other",
                 "a cluster says how many workers it has", "--workers");
@@ -139,7 +139,7 @@ Status check_set(const LabArgs& args) {
   const bool config_is_cluster =
       !args.train.config.empty() && args.cluster.empty() && !args.workers;
   for (const std::string& text : args.train.set) {
-    const auto set = runtime::parse_override(text);
+    const auto set = store::parse_override(text);
     if (!set) return fail(set.error());
     const auto refuse = [&](std::string fix) {
       return wrong(cat(set->key, " sets nothing here"), std::move(fix), "--set");
@@ -199,7 +199,7 @@ Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& l
                                         bool always_trains) {
   const bool is_told = !args.train.config.empty();
   if (auto ok = check(args, is_told || always_trains); !ok) return fail(ok.error());
-  std::optional<runtime::Config> config;
+  std::optional<store::RunSpec> config;
   if (is_told || always_trains) {
     auto loaded = is_told ? cli::load_config(args.train) : example_config(args.train);
     if (!loaded) return fail(loaded.error());
@@ -213,7 +213,7 @@ Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& l
                              .first_seed = args.seed.value_or(config ? config->run.seed : 1),
                              .seeds = args.seeds};
   if (config) {
-    auto training = training_of(*config, args.train, [&](const runtime::Config& its) {
+    auto training = training_of(*config, args.train, [&](const store::RunSpec& its) {
       return laboratory.torch_sources ? laboratory.torch_sources(its) : fail(hand_over(laboratory));
     });
     if (!training) return fail(training.error());

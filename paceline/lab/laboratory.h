@@ -12,7 +12,7 @@
 #include "paceline/lab/commands.h"
 #include "paceline/lab/compare.h"
 #include "paceline/lab/training.h"
-#include "paceline/store/config.h"
+#include "paceline/store/run_spec.h"
 
 // What `sim` and `advise` have in common: the cluster and the training of a command line, the
 // machine that simulates, and the way to LibTorch.

@@ -8,7 +8,7 @@
 int main(int argc, char** argv) {
   using namespace paceline;
   train::prepare_process();
-  const auto torch_sources = [](const runtime::Config& config) {
+  const auto torch_sources = [](const store::RunSpec& config) {
     return train::torch_sources(
         {.model = config.model.name, .data = config.data.name, .path = config.data.path});
   };

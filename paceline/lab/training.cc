@@ -38,7 +38,7 @@ momentum = 0.0
 schedule = { name = "cosine", warmup = 0.05 }
 )";
 
-Result<core::SourcesFactory> sources_of(const runtime::Config& config, const TorchSources& others) {
+Result<core::SourcesFactory> sources_of(const store::RunSpec& config, const TorchSources& others) {
   const train::DataSource& data = **train::find_data(config.data.name);
   if (!train::is_native(config.model.name, data.shape, data.classes)) return others(config);
   return train::native_sources(config.model.name, config.data.name, config.data.path);
@@ -47,7 +47,7 @@ Result<core::SourcesFactory> sources_of(const runtime::Config& config, const Tor
 // key: also a table, such as "model".
 bool sets(const cli::ConfigArgs& args, std::string_view key) {
   return std::ranges::any_of(args.set, [&](const std::string& each) {
-    const auto read = runtime::parse_override(each);
+    const auto read = store::parse_override(each);
     return read && (read->key == key || read->key.starts_with(cat(key, ".")));
   });
 }
@@ -87,7 +87,7 @@ double thread_seconds() {
 
 }  // namespace
 
-Result<sim::Training> training_of(const runtime::Config& config, const cli::ConfigArgs& args,
+Result<sim::Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
                                   const TorchSources& others) {
   if (!config.model.program.empty()) {
     return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
@@ -96,7 +96,7 @@ Result<sim::Training> training_of(const runtime::Config& config, const cli::Conf
   if (const Status data = cli::check_data(config); !data) return fail(data.error());
   auto make = sources_of(config, others);
   if (!make) return fail(make.error());
-  return sim::Training{.run = runtime::coordinator_options(config),
+  return sim::Training{.run = store::coordinator_options(config),
                        .dataset_size = (*train::find_data(config.data.name))->train_samples,
                        .make = std::move(*make),
                        // Whoever names a model means its size, too.
@@ -104,7 +104,7 @@ Result<sim::Training> training_of(const runtime::Config& config, const cli::Conf
                        .is_rate_ours = args.config.empty() && !sets(args, "optimizer.lr")};
 }
 
-Result<runtime::Config> example_config(const cli::ConfigArgs& args) {
+Result<store::RunSpec> example_config(const cli::ConfigArgs& args) {
   return cli::load_config_text(kExample, args);
 }
 
@@ -140,7 +140,7 @@ void grow_budget(sim::Experiment& experiment, const cli::ConfigArgs& args) {
 nlohmann::ordered_json failed_json(const std::vector<sim::FailedPolicy>& failed) {
   nlohmann::ordered_json json = nlohmann::ordered_json::array();
   for (const sim::FailedPolicy& each : failed) {
-    json.push_back({{"policy", each.policy}, {"error", runtime::error_json(each.error)["error"]}});
+    json.push_back({{"policy", each.policy}, {"error", report::error_json(each.error)["error"]}});
   }
   return json;
 }

@@ -9,21 +9,21 @@
 #include "paceline/base/result.h"
 #include "paceline/cli/commands.h"
 #include "paceline/lab/compare.h"
-#include "paceline/store/config.h"
+#include "paceline/store/run_spec.h"
 
 // What is trained in the simulator, for the commands and for Python.
 namespace paceline::lab {
 
 // Gradients of a model that is not of dense layers alone, by LibTorch.
-using TorchSources = std::function<Result<core::SourcesFactory>(const runtime::Config&)>;
+using TorchSources = std::function<Result<core::SourcesFactory>(const store::RunSpec&)>;
 
 // The model, data and budget of a configuration. args: what it was loaded from.
-Result<sim::Training> training_of(const runtime::Config& config, const cli::ConfigArgs& args,
+Result<sim::Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
                                   const TorchSources& others);
 
 // Ten blurred classes that a small network learns in a few hundred steps: what advise() trains if
 // nobody names a configuration. args: its overrides.
-Result<runtime::Config> example_config(const cli::ConfigArgs& args);
+Result<store::RunSpec> example_config(const cli::ConfigArgs& args);
 
 // If the example is trained, its budget grows with the workers. A budget that args set stays.
 void grow_budget(sim::Experiment& experiment, const cli::ConfigArgs& args);

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 // In units of the drawing; the page scales it.
@@ -249,4 +249,4 @@ std::string escape_html(std::string_view text) {
   return out;
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

@@ -10,7 +10,7 @@
 
 // Drawings as inline SVG, without a script. Colours are CSS classes s0 to s5, by series, so that
 // the page decides how they look in the light and in the dark.
-namespace paceline::runtime {
+namespace paceline::report {
 
 inline constexpr std::size_t kChartColours = 6;
 
@@ -46,4 +46,4 @@ std::string_view chart_style();
 // Fit for HTML, in text and in attributes.
 std::string escape_html(std::string_view text);
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

@@ -5,10 +5,10 @@
 
 #include "paceline/base/text.h"
 #include "paceline/report/chart.h"
+#include "paceline/report/json_field.h"
 #include "paceline/report/table.h"
-#include "paceline/store/json_field.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 constexpr std::string_view kStyle = R"(
@@ -198,7 +198,7 @@ constexpr Row kRows[] = {
 };
 
 // What each row says of each run; a row that says nothing of any is not there.
-std::vector<std::vector<std::string>> figures(std::span<const ReportRun> runs) {
+std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> runs) {
   std::vector<std::vector<std::string>> rows;
   for (const Row& row : kRows) {
     std::vector<std::string> cells{std::string(row.head)};
@@ -212,7 +212,7 @@ std::vector<std::vector<std::string>> figures(std::span<const ReportRun> runs) {
 std::string table_of(std::span<const ReportRun> runs, std::span<const std::string> names) {
   std::string out = "<div class=\"scroll\"><table><tr><th></th>";
   for (const std::string& name : names) out += cat("<th>", escape_html(name), "</th>");
-  for (const auto& cells : figures(runs)) {
+  for (const auto& cells : metric_rows(runs)) {
     out += cat("</tr>\n<tr><th>", cells.front(), "</th>");
     for (std::size_t i = 1; i < cells.size(); ++i) {
       out += cat("<td>", escape_html(cells[i]), "</td>");
@@ -391,7 +391,7 @@ std::string page(std::string_view title, std::string_view body) {
 std::string report_text(std::span<const ReportRun> runs) {
   std::vector<Table::Column> columns(runs.size() + 1);
   Table table(columns);
-  for (auto& cells : figures(runs)) table.add(std::move(cells));
+  for (auto& cells : metric_rows(runs)) table.add(std::move(cells));
   std::string out = table.text();
   for (const ReportRun& run : runs) {
     for (const std::string& trouble : troubles(run.summary)) out += cat("! ", trouble, "\n");
@@ -409,4 +409,4 @@ std::string report_html(std::span<const ReportRun> runs, std::string_view more) 
                  troubles(runs, names), configurations(runs, names)));
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

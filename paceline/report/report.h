@@ -8,7 +8,7 @@
 
 #include "paceline/report/summary.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 
 struct ReportRun {
   Json summary;             // summary_json
@@ -23,4 +23,4 @@ std::string report_html(std::span<const ReportRun> runs, std::string_view more =
 // The same figures as text for a terminal, a column a run.
 std::string report_text(std::span<const ReportRun> runs);
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

@@ -11,7 +11,7 @@
 #include "paceline/report/chart.h"
 #include "paceline/report/table.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 using testing::DoubleNear;
@@ -212,4 +212,4 @@ TEST(ReportTextTest, SaysWhichVersionWasMeasured) {
 }
 
 }  // namespace
-}  // namespace paceline::runtime
+}  // namespace paceline::report

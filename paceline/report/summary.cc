@@ -7,7 +7,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 template <typename T>
@@ -63,7 +63,8 @@ const core::EvaluationStats* last_evaluation(const core::RunStats& stats) {
   return saved == stats.evaluations.end() ? &stats.evaluations.back() : &*saved;
 }
 
-std::string why_not_measured(const Config& config, const core::RunStats& stats, int exit_code) {
+std::string why_not_measured(const store::RunSpec& config, const core::RunStats& stats,
+                             int exit_code) {
   if (!config.train.evaluate) return "train.evaluate is false";
   for (auto each = stats.failures.rbegin(); each != stats.failures.rend(); ++each) {
     if (each->node == kEvaluator) return cat("the evaluator was lost: ", each->text);
@@ -96,7 +97,8 @@ std::uint64_t saved_bytes(const core::RunStats& stats) {
 
 }  // namespace
 
-Json summary_json(const Config& config, const core::RunStats& stats, const RunOutcome& outcome) {
+Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
+                  const RunOutcome& outcome) {
   const std::optional<double> seconds = seconds_of(stats);
   const auto wait_share = [&](const core::WorkerStats& worker) -> Json {
     if (!seconds || *seconds <= 0) return nullptr;
@@ -177,8 +179,8 @@ std::string summary_text(const Json& summary) {
   return summary.dump(1, ' ', false, Json::error_handler_t::replace) + '\n';
 }
 
-Result<Json> read_summary(const RunFolder& run) {
-  const auto text = read_file(run.summary());
+Result<Json> read_summary(const store::RunFolder& run) {
+  const auto text = store::read_file(run.summary());
   if (!text) {
     Error error = text.error();
     if (error.code == Code::NotFound) {
@@ -195,9 +197,9 @@ Result<Json> read_summary(const RunFolder& run) {
   return summary;
 }
 
-Json config_json(const Config& config) {
+Json config_json(const store::RunSpec& config) {
   Json out;
-  for (const KeyDoc& key : config_keys(config)) {
+  for (const store::KeyDoc& key : store::config_keys(config)) {
     Json* at = &out;
     for (const std::string_view part : split(key.key, '.')) at = &(*at)[std::string(part)];
     *at = key.value.empty() ? Json(nullptr) : Json::parse(key.value, nullptr, false);
@@ -242,4 +244,4 @@ Json error_json(const Error& error) {
             {"fix", or_null(error.fix)}}}};
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

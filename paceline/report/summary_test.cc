@@ -1,5 +1,6 @@
 #include "paceline/report/summary.h"
 
+#include <filesystem>
 #include <set>
 
 #include <gmock/gmock.h>
@@ -8,13 +9,13 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 using namespace std::chrono_literals;
 
-Config demo() {
-  Config config;
+store::RunSpec demo() {
+  store::RunSpec config;
   config.run.seed = 7;
   config.train.samples = 640;
   config.train.target_accuracy = 0.88;
@@ -93,7 +94,7 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
 }
 
 TEST(SummaryTest, WhatDoesNotApplyIsNullNeverLeftOut) {
-  Config config = demo();
+  store::RunSpec config = demo();
   config.train.target_accuracy.reset();
   core::RunStats stats;
   stats.workers.resize(2);
@@ -137,7 +138,7 @@ TEST(SummaryTest, ARunOfNoTimeHasNoShares) {
 }
 
 TEST(SummaryTest, IsValidJsonWhateverTheNumbersAndNames) {
-  Config config = demo();
+  store::RunSpec config = demo();
   config.run.seed = 9223372036854775807;
   config.model.name = "not UTF-8: \xff";
   core::RunStats stats = ended();
@@ -157,7 +158,7 @@ TEST(SummaryTest, TheConfigurationAsJsonIsNestedAndComplete) {
   EXPECT_TRUE(json["train"]["epochs"].is_null());
   EXPECT_EQ(json["optimizer"]["schedule"]["name"], "constant");
   EXPECT_EQ(json["cluster"]["step_floor_ms"], Json::array());
-  EXPECT_EQ(json.flatten().size(), config_keys().size());
+  EXPECT_EQ(json.flatten().size(), store::config_keys().size());
 }
 
 TEST(SummaryTest, ErrorsHaveTheExitCodeThatScriptsKeyOn) {
@@ -175,5 +176,19 @@ TEST(SummaryTest, ErrorsHaveTheExitCodeThatScriptsKeyOn) {
   EXPECT_TRUE(error_json({.what = "x"})["error"]["where"].is_null());
 }
 
+TEST(SummaryTest, IsReadOrItsLackIsExplained) {
+  std::string folder = testing::TempDir() + "summary-XXXXXX";
+  const store::RunFolder run{mkdtemp(folder.data())};
+  EXPECT_EQ(read_summary(run).error().code, Code::NotFound);
+  for (const char* other : {R"({"run": "x", "pol)", "[1]", R"({"run": "x"})", ""}) {
+    ASSERT_TRUE(store::write_file(run.summary(), other));
+    EXPECT_EQ(read_summary(run).error().code, Code::Corruption) << other;
+  }
+  const Json summary = summary_json(demo(), {}, {.run = run.name()});
+  ASSERT_TRUE(store::write_file(run.summary(), summary_text(summary)));
+  EXPECT_EQ(read_summary(run).value(), summary);
+  std::filesystem::remove_all(run.path);
+}
+
 }  // namespace
-}  // namespace paceline::runtime
+}  // namespace paceline::report

@@ -5,7 +5,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 // Characters, not bytes: UTF-8 continuation bytes take no column.
@@ -51,4 +51,4 @@ std::string Table::text(std::size_t indent) const {
   return out;
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

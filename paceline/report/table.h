@@ -3,7 +3,7 @@
 #include <string>
 #include <vector>
 
-namespace paceline::runtime {
+namespace paceline::report {
 
 // Columns of text for a terminal: as wide as their widest cell, two blanks between.
 class Table {
@@ -25,4 +25,4 @@ class Table {
   std::vector<std::vector<std::string>> rows_;
 };
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

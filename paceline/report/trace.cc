@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 using nlohmann::json;
@@ -113,4 +113,4 @@ void Trace::on_output(Time now, const core::Output& output) {
   }
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

@@ -9,7 +9,7 @@
 #include "paceline/core/io.h"
 #include "paceline/store/line_file.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 
 // trace.json, the run as the coordinator saw it, for Perfetto or chrome://tracing: a track for each
 // worker with its steps and waits, one for the evaluator, barriers and losses as marks.
@@ -18,7 +18,7 @@ namespace paceline::runtime {
 // owns it.
 class Trace {
  public:
-  explicit Trace(LineFile file) : file_(std::move(file)) { file_.append("["); }
+  explicit Trace(store::LineFile file) : file_(std::move(file)) { file_.append("["); }
 
   // What the coordinator was given, and what it answered.
   void on_input(Time now, const core::Input& input);
@@ -26,8 +26,8 @@ class Trace {
   // Ends the file. Nothing may follow.
   void finish();
 
-  LineFile& file() { return file_; }
-  const LineFile& file() const { return file_; }
+  store::LineFile& file() { return file_; }
+  const store::LineFile& file() const { return file_; }
 
  private:
   struct Track {
@@ -41,10 +41,10 @@ class Trace {
   void begin_step(const protocol::Recipient& worker, Time now);
   void write(const nlohmann::json& event);
 
-  LineFile file_;
+  store::LineFile file_;
   std::map<NodeId, Track> tracks_;
   std::map<std::uint64_t, std::pair<Time, Version>> evaluations_;  // by number
   std::uint64_t decided_ = 0;
 };
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

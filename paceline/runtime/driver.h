@@ -25,7 +25,7 @@ struct Effects {
   Payload optimizer;                       // the same: OptimizerStart::vectors
   core::Evaluation* evaluation = nullptr;  // an evaluator's
   Recorder* recorder = nullptr;            // the coordinator's
-  LineFile* journal = nullptr;             // a server's
+  store::LineFile* journal = nullptr;      // a server's
   std::function<void(core::Level, const std::string&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const core::Save&)> save;

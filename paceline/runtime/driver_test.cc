@@ -336,13 +336,13 @@ std::string serial_sha256(const RunOptions& options) {
   std::vector<float> parameters(kParameters);
   source.initial_parameters(parameters);
   auto optimizer = *optim::make_optimizer({}, kParameters);
-  const core::SampleOrder order(1, kSamples);
+  const core::SampleOrder command(1, kSamples);
   for (std::uint64_t position = 0; position < options.samples;) {
     std::vector<std::vector<float>> gradients(options.workers, std::vector<float>(kParameters));
     std::vector<optim::Weighted> weighted;
     for (std::vector<float>& gradient : gradients) {
       core::GradientTask task{.parameters = {parameters}, .gradient = {gradient}};
-      for (int i = 0; i < 4; ++i) task.samples.push_back(order.sample_at(position++));
+      for (int i = 0; i < 4; ++i) task.samples.push_back(command.sample_at(position++));
       EXPECT_TRUE(source.gradient(task));
       weighted.push_back({gradient});
     }

@@ -16,6 +16,9 @@
 #include "paceline/runtime/process.h"
 
 namespace paceline::runtime {
+
+using report::Json;
+
 namespace {
 
 constexpr Duration kAnswer = std::chrono::seconds(8);  // for the way there and back
@@ -55,7 +58,7 @@ std::string dump(const Json& json) {
 
 }  // namespace
 
-Status write_gate_key(const RunFolder& folder, const net::GateKey& key,
+Status write_gate_key(const store::RunFolder& folder, const net::GateKey& key,
                       const std::string& outside) {
   const std::string path = folder.gate().string();
   Fd file(open(path.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600));
@@ -66,8 +69,8 @@ Status write_gate_key(const RunFolder& folder, const net::GateKey& key,
                                  "do not find this run"));
 }
 
-Result<net::GateKey> read_gate_key(const RunFolder& folder) {
-  const auto text = read_file(folder.gate());
+Result<net::GateKey> read_gate_key(const store::RunFolder& folder) {
+  const auto text = store::read_file(folder.gate());
   if (!text) {
     return fail(Code::NotFound, cat("the run ", folder.name(), " is not running"),
                 "`paceline runs` lists all of them");
@@ -80,7 +83,7 @@ Result<net::GateKey> read_gate_key(const RunFolder& folder) {
   return key;
 }
 
-void remove_gate_key(const RunFolder& folder) {
+void remove_gate_key(const store::RunFolder& folder) {
   std::error_code error;
   std::filesystem::remove(folder.gate(), error);
 }
@@ -95,7 +98,7 @@ std::string host_name() {
 Entrance::Entrance(Options options)
     : options_(std::move(options)),
       hosts_(options_.config.cluster.workers, host_name()),
-      helpers_(RunFolder{options_.job.folder}.checkpoints()) {
+      followers_(store::RunFolder{options_.job.folder}.checkpoints()) {
   if (options_.workers > hosts_.size()) hosts_.resize(options_.workers, "another host");
 }
 
@@ -120,9 +123,9 @@ void Entrance::close(const core::RunStats& last) {
   is_stopping_ = true;
   {
     const MutexLock lock(mutex_);
-    pace_.update(last);
-    while (Helpers::Clock::now() < helpers_.awaited_until(last)) {
-      helper_asked_.wait_until(mutex_, helpers_.awaited_until(last));
+    throughput_.update(last);
+    while (Followers::Clock::now() < followers_.awaited_until(last)) {
+      follower_asked_.wait_until(mutex_, followers_.awaited_until(last));
     }
   }
   gate_.reset();
@@ -130,18 +133,18 @@ void Entrance::close(const core::RunStats& last) {
 
 void Entrance::update(const core::RunStats& stats) {
   const MutexLock lock(mutex_);
-  pace_.update(stats);
+  throughput_.update(stats);
   if (!is_stopping_ && stats.phase == "training") watch_the_hosts();
 }
 
 // A cut network must not make two runs of one: only the side with more than half of the hosts
 // trains.
 void Entrance::watch_the_hosts() {
-  const auto now = Helpers::Clock::now();
+  const auto now = Followers::Clock::now();
   const Duration waited = now - minority_since_.value_or(now);
   const bool is_over = waited >= from_seconds(options_.config.cluster.minority_timeout);
-  if (is_over && helpers_.is_minority(now)) helpers_.forget_the_lost(now);
-  const bool is_minority = helpers_.is_minority(now);
+  if (is_over && followers_.is_minority(now)) followers_.forget_the_lost(now);
+  const bool is_minority = followers_.is_minority(now);
   if (is_minority == minority_since_.has_value()) return;
   minority_since_ = is_minority ? std::optional(now) : std::nullopt;
   options_.post(core::Minority{is_minority});
@@ -153,20 +156,20 @@ void Entrance::watch_the_hosts() {
                            "latest SCRIPT`");
 }
 
-std::string Entrance::pace() {
+std::string Entrance::throughput() {
   const MutexLock lock(mutex_);
-  return pace_text(pace_.json(hosts_));
+  return report::throughput_text(throughput_.json(hosts_));
 }
 
 std::string Entrance::answer(const std::string& question, const std::string& from) {
   const Json asked = parse(question);
   if (asked.contains("join")) {
     auto admission = admit(asked["join"], from);
-    return dump(admission ? *admission : error_json(admission.error()));
+    return dump(admission ? *admission : report::error_json(admission.error()));
   }
   if (asked.contains("died")) {
-    if (auto order = parse_order(question); order && order->died) {
-      const core::ProcessDied& died = *order->died;
+    if (auto command = parse_command(question); command && command->died) {
+      const core::ProcessDied& died = *command->died;
       if (died.node.role == Role::Worker && died.node.index >= options_.config.cluster.workers) {
         options_.post(died);
       }
@@ -181,23 +184,23 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
   }
   if (asked.contains("scale")) {
     const Status told = scale(get<std::uint32_t>(asked, "scale", 0));
-    return dump(told ? Json::object() : error_json(told.error()));
+    return dump(told ? Json::object() : report::error_json(told.error()));
   }
-  if (asked.contains("meets")) return dump(meet(asked["meets"], from));
+  if (asked.contains("reconcile")) return dump(reconcile(asked["reconcile"], from));
   if (asked.contains("save")) options_.post(core::SaveNow{});
   const MutexLock lock(mutex_);
   if (asked.contains("standby")) {
-    const bool ends = is_stopping_ || pace_.stats().phase == "finishing";
-    Json told = helpers_.answer(asked["standby"], from, ends);
+    const bool ends = is_stopping_ || throughput_.stats().phase == "finishing";
+    Json told = followers_.answer(asked["standby"], from, ends);
     if (!leader_.empty()) told["leader"] = leader_;
-    if (!pace_.stats().failure.empty()) told["failure"] = pace_.stats().failure;
-    helper_asked_.notify_all();
+    if (!throughput_.stats().failure.empty()) told["failure"] = throughput_.stats().failure;
+    follower_asked_.notify_all();
     return dump(told);
   }
-  Json status{{"run", RunFolder{options_.job.folder}.name()},
+  Json status{{"run", store::RunFolder{options_.job.folder}.name()},
               {"protocol", protocol::kProtocolVersion}};
-  status.update(pace_.json(hosts_));
-  status["parameter_count"] = pace_.stats().parameter_count;
+  status.update(throughput_.json(hosts_));
+  status["parameter_count"] = throughput_.stats().parameter_count;
   if (minority_since_ && !is_stopping_) status["phase"] = "waiting";
   return dump(status);
 }
@@ -209,7 +212,7 @@ Status Entrance::scale(std::uint32_t servers) {
         cat("stop the run, and add --set cluster.servers=", servers, " to --resume latest"));
   }
   const MutexLock lock(mutex_);
-  const core::RunStats& stats = pace_.stats();
+  const core::RunStats& stats = throughput_.stats();
   if (is_stopping_ || stats.phase != "training") {
     return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
   }
@@ -228,8 +231,8 @@ Status Entrance::scale(std::uint32_t servers) {
 
 // The network was cut, and another host leads the run too. This one gives way if it was in the
 // minority, or else if it has trained less. Nothing: this run is not to be compared now.
-Json Entrance::meet(const Json& other, const std::string& from) {
-  Json told{{"run", RunFolder{options_.job.folder}.name()}, {"gives_way", false}};
+Json Entrance::reconcile(const Json& other, const std::string& from) {
+  Json told{{"run", store::RunFolder{options_.job.folder}.name()}, {"steps_down", false}};
   if (get<std::string>(other, "run", "") != told["run"]) return told;
   std::string there;
   std::uint64_t alone = 0;  // samples that this run has applied since the other one began
@@ -238,9 +241,9 @@ Json Entrance::meet(const Json& other, const std::string& from) {
     net::Address address = here_;  // all hosts use one port
     address.host = from;
     there = net::to_string(address);
-    told["gives_way"] = leader_ == there;
+    told["steps_down"] = leader_ == there;
     if (leader_ == there) return told;
-    const core::RunStats& stats = pace_.stats();
+    const core::RunStats& stats = throughput_.stats();
     if (is_stopping_ || !leader_.empty() || stats.phase != "training") return Json::object();
     if (get<std::uint64_t>(other, "samples", 0) <= (minority_since_ ? 0 : stats.samples))
       return told;
@@ -254,18 +257,18 @@ Json Entrance::meet(const Json& other, const std::string& from) {
                          " batches do not count"));
   options_.on_leader(there);
   leader_ = there;
-  told["gives_way"] = true;
+  told["steps_down"] = true;
   return told;
 }
 
-Result<Json> Entrance::admit(const Json& guest, const std::string& from) {
-  const std::string name = printable(get<std::string>(guest, "host", "a machine"));
+Result<Json> Entrance::admit(const Json& request, const std::string& from) {
+  const std::string name = printable(get<std::string>(request, "host", "a machine"));
   const auto refuse = [&](std::string why, std::string fix) {
     options_.on_notice(cat(name, " (", from, ") may not join: ", why));
     return fail(Code::InvalidArgument, cat("the run does not take this machine: ", why),
                 std::move(fix));
   };
-  const auto protocol = get<std::uint32_t>(guest, "protocol", 0);
+  const auto protocol = get<std::uint32_t>(request, "protocol", 0);
   if (protocol != protocol::kProtocolVersion) {
     return refuse(cat("it has another version of Paceline (protocol ", protocol, ", the run's is ",
                       protocol::kProtocolVersion, ")"),
@@ -274,17 +277,17 @@ Result<Json> Entrance::admit(const Json& guest, const std::string& from) {
   if (options_.job.script.empty()) {
     return refuse("the run trains no script", "start one with `paceline run --open SCRIPT`");
   }
-  if (get<std::string>(guest, "script", "") != options_.job.script) {
+  if (get<std::string>(request, "script", "") != options_.job.script) {
     return refuse(cat("its script is not the run's ", options_.config.model.name),
                   "copy the script from the machine on which the run was started");
   }
-  const Config& config = options_.config;
-  if (config.cluster.transport != Transport::Unix || !config.cluster.batch_sizes.empty()) {
+  const store::RunSpec& config = options_.config;
+  if (config.cluster.transport != store::Transport::Unix || !config.cluster.batch_sizes.empty()) {
     return refuse(
         "the run was started with cluster.transport = \"tcp\" or with cluster.batch_sizes",
         "start it without these settings");
   }
-  const auto count = get<std::uint32_t>(guest, "workers", 0);
+  const auto count = get<std::uint32_t>(request, "workers", 0);
   const MutexLock lock(mutex_);
   if (hosts_.size() + count > kWorkersOfAll) {
     return refuse(
@@ -300,12 +303,12 @@ Result<Json> Entrance::admit(const Json& guest, const std::string& from) {
   options_.post(core::SlotsAdded{count});
   options_.on_notice(
       cat(name, " (", from, ") joins with ", count, count == 1 ? " worker" : " workers"));
-  return Json{{"run", RunFolder{options_.job.folder}.name()},
+  return Json{{"run", store::RunFolder{options_.job.folder}.name()},
               {"id", options_.job.id},
               {"secret", protocol::secret_hex(options_.job.secret)},
               {"first", first},
               {"size", config.cluster.workers},
-              {"config", to_toml(options_.config)}};
+              {"config", store::to_toml(options_.config)}};
 }
 
 // ---- the other side ----
@@ -329,8 +332,8 @@ Result<Json> ask(const net::GateKey& gate, const Json& question) {
 
 }  // namespace
 
-Result<Admission> ask_for_places(const net::GateKey& gate, std::uint32_t workers,
-                                 const std::string& script_sha256) {
+Result<Admission> request_slots(const net::GateKey& gate, std::uint32_t workers,
+                                const std::string& script_sha256) {
   const auto answer = ask(gate, {{"join",
                                   {{"protocol", protocol::kProtocolVersion},
                                    {"script", script_sha256},
@@ -350,17 +353,19 @@ Result<Admission> ask_for_places(const net::GateKey& gate, std::uint32_t workers
                    .config = get<std::string>(*answer, "config", "")};
 }
 
-Status tell_of_death(const net::GateKey& gate, const core::ProcessDied& died) {
-  const auto answer = net::ask(gate, to_line(Order{.died = died}), kShort);
+Status report_death(const net::GateKey& gate, const core::ProcessDied& died) {
+  const auto answer = net::ask(gate, to_line(Command{.died = died}), kShort);
   return answer ? Status{} : fail(answer.error());
 }
 
-Meeting meet(const FormerRun& former, std::uint64_t samples, std::uint64_t begun) {
-  const Json question = {{"meets", {{"run", former.run}, {"samples", samples}, {"begun", begun}}}};
+Reconciliation reconcile(const FormerRun& former, std::uint64_t samples, std::uint64_t begun) {
+  const Json question = {
+      {"reconcile", {{"run", former.run}, {"samples", samples}, {"begun", begun}}}};
   const auto answer = net::ask(former.gate, dump(question), kShort);
   const Json told = answer ? parse(*answer) : Json();
-  if (get<std::string>(told, "run", "") != former.run) return Meeting::Nobody;
-  return told.value("gives_way", Json()) == true ? Meeting::ItGivesWay : Meeting::ItLeads;
+  if (get<std::string>(told, "run", "") != former.run) return Reconciliation::Nobody;
+  return told.value("steps_down", Json()) == true ? Reconciliation::ItStepsDown
+                                                  : Reconciliation::ItLeads;
 }
 
 Result<Json> ask_for_status(const net::GateKey& gate, bool saves) {
@@ -368,7 +373,7 @@ Result<Json> ask_for_status(const net::GateKey& gate, bool saves) {
 }
 
 // The latency with a short question, the bandwidth with a long one.
-Result<Way> measure_way(const net::GateKey& gate) {
+Result<LinkSpeed> measure_link(const net::GateKey& gate) {
   constexpr std::size_t kLong = 900'000;
   const auto seconds_for = [&](std::size_t bytes) -> Result<double> {
     const auto began = std::chrono::steady_clock::now();
@@ -381,7 +386,7 @@ Result<Way> measure_way(const net::GateKey& gate) {
   if (!quick) return fail(quick.error());
   const auto slow = seconds_for(kLong);
   if (!slow) return fail(slow.error());
-  return Way{*quick, kLong / std::max(*slow - *quick, 1e-4)};
+  return LinkSpeed{*quick, kLong / std::max(*slow - *quick, 1e-4)};
 }
 
 Status ask_to_scale(const net::GateKey& gate, std::uint32_t servers) {

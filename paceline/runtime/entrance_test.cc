@@ -31,7 +31,7 @@ class EntranceTest : public ::testing::Test {
             .token = "token",
             .script = "abc"};
     job.secret[5] = std::byte{7};
-    Config config;
+    store::RunSpec config;
     config.train.samples = 10;
     config.cluster.workers = 2;
     auto entrance =
@@ -67,9 +67,9 @@ class EntranceTest : public ::testing::Test {
   net::GateKey key_;
 };
 
-TEST_F(EntranceTest, EachHostGetsTheNextPlaces) {
-  const auto one = ask_for_places(key_, 3, "abc");
-  const auto two = ask_for_places(key_, 1, "abc");
+TEST_F(EntranceTest, EachHostGetsTheNextSlots) {
+  const auto one = request_slots(key_, 3, "abc");
+  const auto two = request_slots(key_, 1, "abc");
   ASSERT_TRUE(one && two);
   EXPECT_EQ(one->first, 2U) << "after the run's own";
   EXPECT_EQ(two->first, 5U);
@@ -77,13 +77,13 @@ TEST_F(EntranceTest, EachHostGetsTheNextPlaces) {
   EXPECT_EQ(two->run, "a-run");
   EXPECT_EQ(two->job.secret[5], std::byte{7});
   EXPECT_EQ(two->job.gate, key_.address);
-  EXPECT_TRUE(parse_config_text(two->config, "the run's"));
+  EXPECT_TRUE(store::parse_run_spec(two->config, "the run's"));
   ASSERT_NE(posted<core::SlotsAdded>(), nullptr);
   EXPECT_EQ(posted<core::SlotsAdded>()->workers, 1U);
 }
 
 TEST_F(EntranceTest, WhoeverDoesNotFitIsToldSoAndTheRunToo) {
-  const auto other = ask_for_places(key_, 1, "another script");
+  const auto other = request_slots(key_, 1, "another script");
   ASSERT_FALSE(other);
   EXPECT_THAT(to_string(other.error()), HasSubstr("its script is not the run's"));
   EXPECT_THAT(notices_, Contains(HasSubstr("may not join: its script is not the run's")));
@@ -92,8 +92,8 @@ TEST_F(EntranceTest, WhoeverDoesNotFitIsToldSoAndTheRunToo) {
   ASSERT_TRUE(old);
   EXPECT_THAT(*old, HasSubstr("another version of Paceline"));
   EXPECT_EQ(notices_.back().find('\x1b'), std::string::npos) << "it cannot clear the screen";
-  EXPECT_FALSE(ask_for_places(key_, 0, "abc"));
-  EXPECT_FALSE(ask_for_places(key_, 1'000'000, "abc"));
+  EXPECT_FALSE(request_slots(key_, 0, "abc"));
+  EXPECT_FALSE(request_slots(key_, 1'000'000, "abc"));
   EXPECT_TRUE(inputs_.empty());
 }
 
@@ -122,28 +122,29 @@ TEST_F(EntranceTest, TellsHowTheRunGoes) {
   EXPECT_DOUBLE_EQ((*status)["steps_per_second"], 8);
   EXPECT_DOUBLE_EQ((*status)["workers"][1]["steps_per_second_alone"], 4);
   EXPECT_DOUBLE_EQ((*status)["sum_of_parts"], 0.8);
-  EXPECT_THAT(entrance_->pace(), HasSubstr("8.0 steps a second"));
-  EXPECT_THAT(entrance_->pace(), HasSubstr("0.80 of the sum of the parts"));
+  EXPECT_THAT(entrance_->throughput(), HasSubstr("8.0 steps a second"));
+  EXPECT_THAT(entrance_->throughput(), HasSubstr("0.80 of the sum of the parts"));
   EXPECT_TRUE((*status)["samples_per_second"].is_null());
   stats.start = R"({"epoch": 0, "batch_size": 32})";
   entrance_->update(stats);
-  EXPECT_THAT(entrance_->pace(), HasSubstr("256 samples a second"));
+  EXPECT_THAT(entrance_->throughput(), HasSubstr("256 samples a second"));
 }
 
-TEST_F(EntranceTest, OfTwoRunsThatWereOneTheOneWithFewerSamplesGivesWay) {
+TEST_F(EntranceTest, TheLeaderThatHasTrainedLessStepsDown) {
   const auto meets = [&](const char* run, std::uint64_t samples) {
-    return meet({key_, run}, samples);
+    return reconcile({key_, run}, samples);
   };
   core::RunStats stats;
   entrance_->update(stats);
-  EXPECT_EQ(meets("a-run", 101), Meeting::Nobody) << "it does not train yet, or not again";
+  EXPECT_EQ(meets("a-run", 101), Reconciliation::Nobody) << "it does not train yet, or not again";
   stats.phase = "training";
   stats.samples = 100;
   entrance_->update(stats);
-  EXPECT_EQ(meets("a-run", 100), Meeting::ItLeads);
-  EXPECT_EQ(meets("another-run", 101), Meeting::Nobody);
-  for (const Meeting meeting : {Meeting::Nobody, Meeting::Nobody, Meeting::ItLeads}) {
-    EXPECT_EQ(meets("a-run", 101), meeting) << "it cannot reach the other one";
+  EXPECT_EQ(meets("a-run", 100), Reconciliation::ItLeads);
+  EXPECT_EQ(meets("another-run", 101), Reconciliation::Nobody);
+  for (const Reconciliation outcome :
+       {Reconciliation::Nobody, Reconciliation::Nobody, Reconciliation::ItLeads}) {
+    EXPECT_EQ(meets("a-run", 101), outcome) << "it cannot reach the other one";
   }
   // The other one's host, and the port that all hosts use.
   const std::string there = cat("127.0.0.1", key_.address.substr(key_.address.rfind(':')));
@@ -152,40 +153,40 @@ TEST_F(EntranceTest, OfTwoRunsThatWereOneTheOneWithFewerSamplesGivesWay) {
        .answer = [](const std::string&, const std::string&) { return std::string("{}"); },
        .address_of = [](NodeId) { return std::string(); }});
   ASSERT_TRUE(other) << to_string(other.error());
-  EXPECT_EQ(meets("a-run", 101), Meeting::ItGivesWay);
-  EXPECT_EQ(meets("a-run", 101), Meeting::ItGivesWay) << "the answer may have been lost";
+  EXPECT_EQ(meets("a-run", 101), Reconciliation::ItStepsDown);
+  EXPECT_EQ(meets("a-run", 101), Reconciliation::ItStepsDown) << "the answer may have been lost";
   EXPECT_EQ(leaders_, std::vector{there}) << "once";
-  Standby helper(key_, 2, 1, ::testing::TempDir());
-  EXPECT_EQ(helper.step(), Standby::End::Moves) << "whoever helps here is to help there";
-  EXPECT_EQ(helper.leader().address, there);
+  Standby follower(key_, 2, 1, ::testing::TempDir());
+  EXPECT_EQ(follower.step(), Standby::End::Moves) << "whoever helps here is to help there";
+  EXPECT_EQ(follower.leader().address, there);
 }
 
 // Else that host takes the run for lost, and trains it again.
 TEST_F(EntranceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
-  Standby helper(key_, 2, 2, ::testing::TempDir());
-  helper.step();
-  ASSERT_FALSE(helper.ends());
+  Standby follower(key_, 2, 2, ::testing::TempDir());
+  follower.step();
+  ASSERT_FALSE(follower.ends());
   core::RunStats last;
   last.workers.resize(3, {.state = core::WorkerStats::State::Done});
   last.workers.resize(4);
   const std::jthread closing([&] { entrance_->close(last); });
-  while (!helper.ends() && !helper.is_refused()) helper.step();
-  EXPECT_TRUE(helper.ends());
+  while (!follower.ends() && !follower.is_refused()) follower.step();
+  EXPECT_TRUE(follower.ends());
 }
 
 // Each host asks every five seconds, until it is cut off. Returns the seconds of the first two
 // minutes in which the first host is in a minority.
 std::vector<int> seconds_in_a_minority(const std::vector<int>& cut_at, int back_at = 1000) {
-  Helpers helpers("nowhere");
+  Followers followers("nowhere");
   std::vector<int> seconds;
   for (int second = 0; second < 120; ++second) {
-    const Helpers::Clock::time_point now{std::chrono::seconds(second)};
+    const Followers::Clock::time_point now{std::chrono::seconds(second)};
     for (std::size_t host = 0; host < cut_at.size(); ++host) {
       const bool is_cut = second >= cut_at[host] && second < back_at;
       if (is_cut || static_cast<std::size_t>(second) % 5 != host) continue;
-      helpers.answer({{"first", host + 1}}, cat("203.0.113.", host + 2), false, now);
+      followers.answer({{"first", host + 1}}, cat("203.0.113.", host + 2), false, now);
     }
-    if (helpers.is_minority(now)) seconds.push_back(second);
+    if (followers.is_minority(now)) seconds.push_back(second);
   }
   return seconds;
 }
@@ -206,11 +207,11 @@ TEST(Majority, TheFirstHostWaitsIfItLosesHalfOfTheHostsAtOnce) {
 }
 
 TEST(Majority, CountsMachinesAndNotProcesses) {
-  Helpers helpers("nowhere");
+  Followers followers("nowhere");
   Json answer;
   int first = 0;
   for (const char* const from : {"127.0.0.1", "203.0.113.2", "203.0.113.2", "203.0.113.3"}) {
-    answer = helpers.answer({{"first", ++first}}, from, false);
+    answer = followers.answer({{"first", ++first}}, from, false);
   }
   EXPECT_EQ(answer["host_count"], 3);
 }
@@ -244,7 +245,7 @@ TEST_F(EntranceTest, StopsTheRun) {
 
 // Its owner alone may read it.
 TEST(GateKeyFile, ComesThroughAndGoes) {
-  const RunFolder folder{std::filesystem::path(::testing::TempDir())};
+  const store::RunFolder folder{std::filesystem::path(::testing::TempDir())};
   ASSERT_TRUE(write_gate_key(folder, {"10.0.0.1:7077", "token"}));
   const auto rights = std::filesystem::status(folder.gate()).permissions();
   EXPECT_EQ(rights, std::filesystem::perms::owner_read | std::filesystem::perms::owner_write);
@@ -260,8 +261,8 @@ TEST(GateKeyFile, ComesThroughAndGoes) {
 }
 
 TEST_F(EntranceTest, ARunThatIsFullSaysSo) {
-  for (int host = 0; host < 63; ++host) ASSERT_TRUE(ask_for_places(key_, 1024, "abc"));
-  const auto refused = ask_for_places(key_, 1024, "abc");
+  for (int host = 0; host < 63; ++host) ASSERT_TRUE(request_slots(key_, 1024, "abc"));
+  const auto refused = request_slots(key_, 1024, "abc");
   ASSERT_FALSE(refused);
   EXPECT_THAT(to_string(refused.error()), HasSubstr("room for 65536"));
 }

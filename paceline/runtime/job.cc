@@ -53,13 +53,16 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, phase, training, started, last_appl
                                    param_sha256, saved)
 }  // namespace paceline::core
 
+namespace paceline::store {
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SavedFiles, model, problem, left_out)
+}  // namespace paceline::store
+
 namespace paceline::runtime {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, codes, epoch, gate, token,
                                    script, term, before, rolls_back, follows)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Order, died, stop, takes_over, saves)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Kept, model, problem, left_out)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Report, listening, gate, figures, notice, leader, kept, failed,
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, gate, metrics, notice, leader, kept, failed,
                                    stopped, is_replicated, asked, servers, hands_over, script_ended)
 
 namespace {
@@ -89,10 +92,10 @@ Result<T> parse(std::string_view line) {
 }  // namespace
 
 std::string to_line(const Job& job) { return dump(job); }
-std::string to_line(const Order& order) { return dump(order); }
-std::string to_line(const Report& report) { return dump(report); }
+std::string to_line(const Command& command) { return dump(command); }
+std::string to_line(const Event& event) { return dump(event); }
 Result<Job> parse_job(std::string_view line) { return parse<Job>(line); }
-Result<Order> parse_order(std::string_view line) { return parse<Order>(line); }
-Result<Report> parse_report(std::string_view line) { return parse<Report>(line); }
+Result<Command> parse_command(std::string_view line) { return parse<Command>(line); }
+Result<Event> parse_event(std::string_view line) { return parse<Event>(line); }
 
 }  // namespace paceline::runtime

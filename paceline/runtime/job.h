@@ -10,6 +10,7 @@
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/protocol/handshake.h"
+#include "paceline/store/run_folder.h"
 
 // What the processes of a run are told by the one that starts them, and what they tell it: a line
 // of JSON each, over a child's standard input and output. The job's secrets travel this way only:
@@ -38,30 +39,23 @@ struct Job {
 };
 
 // A line that follows. One of them is there.
-struct Order {
+struct Command {
   std::optional<core::ProcessDied> died;    // to the coordinator
   std::optional<core::StopRequested> stop;  // to the coordinator
   bool takes_over = false;                  // to a replica
   bool saves = false;                       // to a host's first worker: the last merged model
 };
 
-// What is left of a run in its folder.
-struct Kept {
-  std::string model;                              // the file's name in checkpoints/; empty: none
-  std::string problem;                            // why there is none, if somebody tried
-  std::map<std::string, std::uint64_t> left_out;  // by file: lines that were left out of it
-};
-
 // A line that a child says. One of them is there.
-struct Report {
+struct Event {
   std::optional<std::string> listening;        // the address where it is reached
   std::optional<std::string> gate;             // coordinator: where other machines reach it
-  std::optional<core::RunStats> figures;       // coordinator: several a second, and the last ones
+  std::optional<core::RunStats> metrics;       // coordinator: several a second, and the last ones
   std::optional<std::string> notice;           // coordinator: to be told to the user now
   std::optional<std::string> leader;           // coordinator: as Entrance::Options::on_leader
   std::optional<core::StopRequested> asked;    // coordinator: by `paceline stop`
   std::optional<std::uint32_t> servers;        // coordinator: by `paceline scale`
-  std::optional<Kept> kept;                    // coordinator: once the last model is written
+  std::optional<store::SavedFiles> kept;       // coordinator: once the last model is written
   std::optional<Error> failed;                 // it could not begin
   std::optional<core::StopRequested> stopped;  // how and why it ends
   std::optional<bool> is_replicated;           // server: its replica could take its place now
@@ -73,10 +67,10 @@ struct Report {
 
 // Without the end of line.
 std::string to_line(const Job& job);
-std::string to_line(const Order& order);
-std::string to_line(const Report& report);
+std::string to_line(const Command& command);
+std::string to_line(const Event& event);
 Result<Job> parse_job(std::string_view line);
-Result<Order> parse_order(std::string_view line);
-Result<Report> parse_report(std::string_view line);
+Result<Command> parse_command(std::string_view line);
+Result<Event> parse_event(std::string_view line);
 
 }  // namespace paceline::runtime

@@ -62,7 +62,7 @@ class Joiner {
     if (end_ == Standby::End::Leads && standby_.is_refused() && !was_in_the_run_) say_it_is_gone();
     if (problem_) {
       options_.on_notice(to_string(*problem_));
-      return {exit_code(*problem_)};
+      return {report::exit_code(*problem_)};
     }
     if (leaving_ != 0) return {leaving_};
     if (end_ != Standby::End::None) {
@@ -74,7 +74,7 @@ class Joiner {
       return {4};
     }
     const auto is_good = [](const Member& member) {
-      return member.ended_well() || (member.said && member.said->exit_code == 0);
+      return member.ended_well() || (member.stop_reason && member.stop_reason->exit_code == 0);
     };
     const bool is_complete = has_ended_ || std::ranges::any_of(members_, is_good);
     return {is_complete ? 0 : 4};
@@ -84,7 +84,8 @@ class Joiner {
   // Why the run has failed; empty if it has not. Workers hear it, and so does the standby.
   std::string failure() const {
     for (const Member& member : members_) {
-      if (member.said && member.said->why.starts_with(core::kHasFailed)) return member.said->why;
+      if (member.stop_reason && member.stop_reason->why.starts_with(core::kHasFailed))
+        return member.stop_reason->why;
     }
     return standby_.failure();
   }
@@ -92,11 +93,11 @@ class Joiner {
   void start(std::uint32_t local) {
     const NodeId node = worker_node({options_.admission.first + local});
     const std::string folder = options_.folder.path.string();
-    Command command{.program = options_.script.front(),
-                    .arguments = {options_.script.begin() + 1, options_.script.end()},
-                    .log = options_.folder.log(node).string()};
-    command.guest = cat(node.index, " ", options_.admission.size, " ", options_.seed, " ", local,
-                        " ", options_.local_steps, " ", folder);
+    ProcessSpec command{.program = options_.script.front(),
+                        .arguments = {options_.script.begin() + 1, options_.script.end()},
+                        .log = options_.folder.log(node).string()};
+    command.embedded = cat(node.index, " ", options_.admission.size, " ", options_.seed, " ", local,
+                           " ", options_.local_steps, " ", folder);
     command.gpu = gpu_of(local);
     Job job = options_.admission.job;
     job.folder = folder;
@@ -114,7 +115,8 @@ class Joiner {
     end_workers(4, why, true);
     const auto is_under_way = [&] {
       const bool works = std::ranges::any_of(members_, [&](const Member& member) {
-        return member.node.index == options_.admission.first && !member.said && !member.ended;
+        return member.node.index == options_.admission.first && !member.stop_reason &&
+               !member.ended;
       });
       return works && !is_orphan() && Clock::now() < *deadline_;
     };
@@ -138,7 +140,8 @@ class Joiner {
 
   void adopt_the_model() {
     was_in_the_run_ |= std::filesystem::exists(options_.folder.kept());
-    const auto adopted = adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
+    const auto adopted =
+        store::adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
     if (!adopted) {
       options_.on_notice(to_string(adopted.error()));
     } else if (!adopted->empty() && end_ == Standby::End::None) {
@@ -183,27 +186,28 @@ class Joiner {
       listen(*member);
       member->ended = ended->how;
       const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None;
-      if (!member->ended_well() && !member->has_left() && is_wanted) report(*member);
+      if (!member->ended_well() && !member->has_left() && is_wanted) report_ending(*member);
     }
   }
 
   void listen(Member& member) {
     for (const std::string& line : member.lines.read()) {
-      auto said = parse_report(line);
-      if (said && said->failed) member.said = {exit_code(*said->failed), to_string(*said->failed)};
-      if (said && said->script_ended) member.has_thrown = true;
-      if (!said || !said->stopped) continue;
-      const bool has_run_failed = said->stopped->why.starts_with(core::kHasFailed);
-      if (!member.has_thrown || has_run_failed) member.said = said->stopped;
+      auto event = parse_event(line);
+      if (event && event->failed)
+        member.stop_reason = {report::exit_code(*event->failed), to_string(*event->failed)};
+      if (event && event->script_ended) member.has_thrown = true;
+      if (!event || !event->stopped) continue;
+      const bool has_run_failed = event->stopped->why.starts_with(core::kHasFailed);
+      if (!member.has_thrown || has_run_failed) member.stop_reason = event->stopped;
     }
-    const auto has_left = [](const Member& each) { return each.said || each.ended; };
+    const auto has_left = [](const Member& each) { return each.stop_reason || each.ended; };
     if (returns() || !std::ranges::all_of(members_, has_left)) return;
     const auto soon = Clock::now() + kLastWork;
     deadline_ = std::min(deadline_.value_or(soon), soon);
   }
 
   // A script that has failed before it joined the run would fail again.
-  void report(const Member& member) {
+  void report_ending(const Member& member) {
     const std::uint32_t local = member.node.index - options_.admission.first;
     const bool returns = !deadline_ && (member.ended->signal != 0 || member.has_thrown) &&
                          restarts_.try_emplace(local, options_.restarts)
@@ -212,7 +216,7 @@ class Joiner {
     options_.on_notice(
         cat(to_string(member.node), " is lost: ", how, returns ? "; it is started again" : ""));
     if (Clock::now() < next_telling_) return;
-    const Status told = tell_of_death(
+    const Status told = report_death(
         gate(), {member.node, member.ended->exit_code, member.ended->signal, how, returns});
     if (!told) next_telling_ = Clock::now() + kNotAgain;
   }
@@ -245,8 +249,8 @@ class Joiner {
     has_ended_them_ = true;
     deadline_ = Clock::now() + (keeps ? Clock::duration(kWriting) : kLastWork);
     for (const Member& member : members_) {
-      tell(member,
-           to_line(Order{.stop = core::StopRequested{exit_code, why, leaving_ != 0, keeps}}));
+      send(member,
+           to_line(Command{.stop = core::StopRequested{exit_code, why, leaving_ != 0, keeps}}));
     }
   }
 

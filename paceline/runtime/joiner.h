@@ -18,7 +18,7 @@ struct JoinOptions {
   std::uint64_t seed = 1;           // of the run
   std::uint64_t local_steps = 0;    // of the run, as sync.local_steps; 0: "auto"
   std::uint32_t restarts = 0;       // as cluster.restarts
-  RunFolder folder;                 // on this host, with the configuration for its workers
+  store::RunFolder folder;          // on this host, with the configuration for its workers
   std::vector<std::string> script;  // an interpreter, a script and its words
   Duration patience{};              // with a run that does not answer; then the workers end
   pid_t guard = 0;                  // as in LaunchOptions

@@ -18,8 +18,8 @@
 #include "paceline/base/text.h"
 #include "paceline/runtime/entrance.h"
 #include "paceline/runtime/launcher_class.h"
+#include "paceline/runtime/load_codes.h"
 #include "paceline/store/checkpoint.h"
-#include "paceline/store/load_codes.h"
 
 namespace paceline::runtime {
 namespace {
@@ -28,7 +28,7 @@ using namespace std::chrono_literals;
 
 constexpr auto kTick = 200ms;
 constexpr auto kLookAtLogs = 10s;
-constexpr auto kTellHelpers = 7s;            // that they are to help another host: they ask
+constexpr auto kRedirectFollowers = 7s;      // that they are to help another host: they ask
 constexpr auto kTakeOver = 10s;              // for a replica to take its server's place
 constexpr Duration kEndGrace = 2s;           // for the others once the coordinator has ended
 constexpr Duration kLastWork = 10s;          // for a script after Ctrl+C
@@ -44,7 +44,7 @@ constexpr std::size_t kTokenDigits = 32;  // hexadecimal: 128 bits
 std::uint64_t shorten(const std::string& path) {
   std::error_code error;
   if (std::filesystem::file_size(path, error) < kMaxLog || error) return 0;
-  const auto text = read_file(path);
+  const auto text = store::read_file(path);
   if (!text || text->size() < kMaxLog) return 0;
   const std::size_t begin = text->rfind('\n', kLogKept) + 1;
   const std::size_t end = text->find('\n', text->size() - kLogKept) + 1;
@@ -83,9 +83,9 @@ LaunchResult Launcher::run() {
 // first hear the same words from here: a script acts on them, after Ctrl+C for example.
 void Launcher::say_goodbye() {
   for (Member& member : members_) {
-    if (member.node.role == Role::Worker && !member.ended && coordinator().said) {
-      runtime::tell(member,
-                    to_line(Order{.stop = core::StopRequested{0, coordinator().said->why}}));
+    if (member.node.role == Role::Worker && !member.ended && coordinator().stop_reason) {
+      runtime::send(
+          member, to_line(Command{.stop = core::StopRequested{0, coordinator().stop_reason->why}}));
     }
     member.child.in.reset();
   }
@@ -133,7 +133,7 @@ Status Launcher::prepare() {
 // The launcher has two pipes to each process, the coordinator and the servers have a link to each.
 Status Launcher::raise_file_limit() const {
   constexpr rlim_t kOthers = 16;  // libraries, data, logs
-  const Config::Cluster& cluster = options_.config.cluster;
+  const store::RunSpec::Cluster& cluster = options_.config.cluster;
   const rlim_t servers = rlim_t{cluster.servers} * (1 + cluster.replicas);
   const rlim_t needed = kOthers + 2 * (2 + servers + cluster.workers);
   rlimit limit{};
@@ -150,7 +150,7 @@ Status Launcher::raise_file_limit() const {
 Status Launcher::start(NodeId node) {
   const std::string folder = options_.folder.path.string();
   const std::string index = std::to_string(node.index);
-  Command command{options_.worker_program, {folder}, options_.folder.log(node).string()};
+  ProcessSpec command{options_.worker_program, {folder}, options_.folder.log(node).string()};
   switch (node.role) {
     case Role::Coordinator:
       command = {options_.paceline, {"coordinator", folder}, command.log};
@@ -166,7 +166,7 @@ Status Launcher::start(NodeId node) {
       if (options_.script.empty()) break;
       command.program = options_.script.front();
       command.arguments.assign(options_.script.begin() + 1, options_.script.end());
-      command.guest =
+      command.embedded =
           cat(index, " ", options_.config.cluster.workers, " ", options_.config.run.seed, " ",
               index, " ", options_.config.sync.local_steps.count, " ", folder);
       command.gpu = gpu_of(node.index);
@@ -182,7 +182,8 @@ Status Launcher::start(NodeId node) {
     job.term = ++term_;
     job.before = stats_;
     job.rolls_back = rolls_back_;
-    const auto adopted = adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
+    const auto adopted =
+        store::adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
     if (!adopted) notice(to_string(adopted.error()));
   }
   if (node.role == Role::Replica) job.follows = servers_[node.index];
@@ -193,7 +194,7 @@ Status Launcher::start(NodeId node) {
 }
 
 Status Launcher::start_others() {
-  const Config& config = options_.config;
+  const store::RunSpec& config = options_.config;
   std::vector<NodeId> nodes;
   if (term_ == 0 || rolls_back_) {
     for (std::uint32_t s = 0; s < server_count_; ++s) nodes.push_back(server_node(s));
@@ -222,7 +223,7 @@ void Launcher::write_process_list() const {
     list.back()["is_replicated"] = replicated_.contains(member.node.index);
   }
   const nlohmann::ordered_json all = {{"epoch_nanoseconds", job_.epoch}, {"processes", list}};
-  (void)write_file(options_.folder.path / "processes.json", all.dump(1) + "\n");
+  (void)store::write_file(options_.folder.path / "processes.json", all.dump(1) + "\n");
 }
 
 // ---- while it runs ----
@@ -253,64 +254,64 @@ void Launcher::handle_signals() {
 void Launcher::handle_lines(Member& member) {
   const bool is_of_the_user = member.node.role == Role::Worker || member.node == kEvaluator;
   for (const std::string& line : member.lines.read()) {
-    auto report = parse_report(line);
-    if (report) {
-      handle_report(member, std::move(*report));
+    auto event = parse_event(line);
+    if (event) {
+      handle_event(member, std::move(*event));
     } else if (is_of_the_user) {
       // A program of one's own that prints before it becomes a worker: that belongs to its log.
       std::ofstream(member.log, std::ios::app) << line << '\n';
     } else {
-      abort(report.error());
+      abort(event.error());
     }
   }
 }
 
-void Launcher::handle_report(Member& member, Report report) {
+void Launcher::handle_event(Member& member, Event event) {
   if (member.is_replaced) return;
   if (member.node == kCoordinator) coordinator_heard_ = Clock::now();
-  if (report.stopped) member.said = report.stopped;
-  if (report.asked) stop(report.asked->exit_code, report.asked->why);
-  if (report.hands_over) begin_hand_over(member);
-  if (report.script_ended && member.node == kMainScript) {
+  if (event.stopped) member.stop_reason = event.stopped;
+  if (event.asked) stop(event.asked->exit_code, event.asked->why);
+  if (event.hands_over) begin_hand_over(member);
+  if (event.script_ended && member.node == kMainScript) {
     has_script_ended_ = true;
-    stop(*report.script_ended,
-         *report.script_ended == 0 ? "the script has ended" : "the script has failed");
+    stop(*event.script_ended,
+         *event.script_ended == 0 ? "the script has ended" : "the script has failed");
   }
-  if (report.figures) handle_figures(std::move(*report.figures));
-  if (report.notice) notice(*report.notice);
-  if (report.leader && !stopping_) {
-    gives_way_to_ = {*report.leader, job_.token};
-    gives_way_at_ = Clock::now() + kTellHelpers;
+  if (event.metrics) handle_metrics(std::move(*event.metrics));
+  if (event.notice) notice(*event.notice);
+  if (event.leader && !stopping_) {
+    steps_down_for_ = {*event.leader, job_.token};
+    steps_down_at_ = Clock::now() + kRedirectFollowers;
   }
-  if (report.is_replicated) {
-    if (*report.is_replicated) replicated_.insert(member.node.index);
-    if (!*report.is_replicated) replicated_.erase(member.node.index);
+  if (event.is_replicated) {
+    if (*event.is_replicated) replicated_.insert(member.node.index);
+    if (!*event.is_replicated) replicated_.erase(member.node.index);
     write_process_list();
   }
-  if (report.servers) {
-    moves_to_ = report.servers;
+  if (event.servers) {
+    moves_to_ = event.servers;
     checkpoints_then_ = stats_.checkpoints;
   }
-  if (report.kept) kept_ = std::move(*report.kept);
-  if (report.gate) open_gate(*report.gate);
-  if (report.failed && setup_seconds_) {  // it comes late, and the others go on
-    member.said = {runtime::exit_code(*report.failed), to_string(*report.failed)};
-  } else if (report.failed) {
-    report.failed->what = cat(to_string(member.node), ": ", report.failed->what);
-    abort(std::move(*report.failed));
+  if (event.kept) kept_ = std::move(*event.kept);
+  if (event.gate) open_gate(*event.gate);
+  if (event.failed && setup_seconds_) {  // it comes late, and the others go on
+    member.stop_reason = {report::exit_code(*event.failed), to_string(*event.failed)};
+  } else if (event.failed) {
+    event.failed->what = cat(to_string(member.node), ": ", event.failed->what);
+    abort(std::move(*event.failed));
   }
-  if (report.listening) member.takes_over.reset();
-  if (report.listening && member.node.role == Role::Server) {
-    servers_[member.node.index] = *report.listening;
+  if (event.listening) member.takes_over.reset();
+  if (event.listening && member.node.role == Role::Server) {
+    servers_[member.node.index] = *event.listening;
     start_replicas();
   }
-  if (report.listening && member.node == kCoordinator && !std::exchange(listening_, true)) {
-    job_.coordinator = *report.listening;
+  if (event.listening && member.node == kCoordinator && !std::exchange(listening_, true)) {
+    job_.coordinator = *event.listening;
     if (error_ || (stopping_ && term_ == 0)) return;
     if (!is_asked_to_stop()) deadline_.reset();
     if (const Status started = start_others(); !started) abort(started.error());
-    if (term_ > 0) tell_who_is_gone();
-    if (stopping_) tell({.stop = stopping_});
+    if (term_ > 0) report_ended_workers();
+    if (stopping_) send({.stop = stopping_});
   }
 }
 
@@ -325,14 +326,14 @@ void Launcher::open_gate(const std::string& address) {
   if (job_.gate != kLocalGate) job_.gate = address;  // another coordinator is to be found there too
 }
 
-void Launcher::handle_figures(core::RunStats stats) {
+void Launcher::handle_metrics(core::RunStats stats) {
   stats_ = std::move(stats);
   trains_again_ |= stats_.training;
   if (stats_.training && !setup_seconds_) {
     const Duration since_start = stats_.now - stats_.started;
     setup_seconds_ = to_seconds(Clock::now() - options_.began - since_start);
   }
-  if (options_.on_figures) options_.on_figures(stats_);
+  if (options_.on_metrics) options_.on_metrics(stats_);
   end_frozen_servers();
   start_replicas();
   if (moves_to_ && stats_.checkpoints > checkpoints_then_) move_shards();
@@ -351,7 +352,7 @@ void Launcher::handle_time() {
     if (!started && node == kCoordinator) abort(started.error());
     if (!started) {
       notice(cat(to_string(node), " cannot be started again: ", to_string(started.error())));
-      tell({.died = core::ProcessDied{node, 0, 0, started.error().what, false}});
+      send({.died = core::ProcessDied{node, 0, 0, started.error().what, false}});
     }
     write_process_list();
   }
@@ -359,13 +360,13 @@ void Launcher::handle_time() {
     const bool is_late = member.takes_over && now - *member.takes_over > kTakeOver;
     if (is_late && !member.ended) kill(member.child.pid, SIGKILL);
   }
-  if (gives_way_to_ && !stopping_ && now >= gives_way_at_) {
+  if (steps_down_for_ && !stopping_ && now >= steps_down_at_) {
     stop(kStopped, "another machine leads this run by now");
-    leader_ = gives_way_to_;
+    leader_ = steps_down_for_;
   }
   if (now - logs_looked_at_ >= kLookAtLogs) {
     logs_looked_at_ = now;
-    meet_former_run();
+    reconcile_with_former_run();
     for (const Member& member : members_) {
       log_lines_left_out_ += shorten(member.log);
     }
@@ -380,14 +381,14 @@ void Launcher::handle_time() {
   over_ = hurry_ = true;
 }
 
-void Launcher::meet_former_run() {
-  if (!options_.former || has_met_ || stopping_ || stats_.phase != "training") return;
-  const Meeting meeting = meet(*options_.former, stats_.samples, stats_.samples_before);
-  has_met_ = meeting != Meeting::Nobody;
-  if (meeting == Meeting::ItLeads) {
+void Launcher::reconcile_with_former_run() {
+  if (!options_.former || has_reconciled_ || stopping_ || stats_.phase != "training") return;
+  const Reconciliation outcome = reconcile(*options_.former, stats_.samples, stats_.samples_before);
+  has_reconciled_ = outcome != Reconciliation::Nobody;
+  if (outcome == Reconciliation::ItLeads) {
     stop(kStopped, cat("the run's first machine is back, and has trained more. The last ",
                        stats_.samples - stats_.samples_before, " batches here do not count"));
-  } else if (meeting == Meeting::ItGivesWay) {
+  } else if (outcome == Reconciliation::ItStepsDown) {
     notice("the run's first machine is back, and helps from now on");
   }
 }
@@ -398,7 +399,7 @@ Member& Launcher::coordinator() {
   return *std::ranges::find(members_.rbegin(), members_.rend(), kCoordinator, &Member::node);
 }
 
-void Launcher::tell(const Order& order) { runtime::tell(coordinator(), to_line(order)); }
+void Launcher::send(const Command& command) { runtime::send(coordinator(), to_line(command)); }
 
 void Launcher::stop(int exit_code, const std::string& why) {
   const auto now = Clock::now();
@@ -411,7 +412,7 @@ void Launcher::stop(int exit_code, const std::string& why) {
   if (stopping_ && (is_asked_to_stop() || !is_asked)) {
     // Once more by hand: somebody is in a hurry. A service manager that repeats itself is not.
     if (exit_code != 130 || now - stopping_since_ <= kSameSignal) return;
-    tell({.stop = core::StopRequested{130, why}});  // it tells the other machines
+    send({.stop = core::StopRequested{130, why}});  // it tells the other machines
     over_ = hurry_ = true;
     return;
   }
@@ -423,7 +424,7 @@ void Launcher::stop(int exit_code, const std::string& why) {
         "stopping: ", why,
         setup_seconds_ ? "; saving the model (Ctrl+C once more: end at once, without it)" : ""));
   }
-  tell({.stop = stopping_});
+  send({.stop = stopping_});
 }
 
 // Nothing is to be had any more.
@@ -443,11 +444,11 @@ Error Launcher::lost(const Member& member) const {
 Error Launcher::failure(const Ending& ended) {
   const Member& coordinator = this->coordinator();
   if (server_lost_ && ended.exit_code == 4) return *server_lost_;
-  if (!coordinator.said) return lost(coordinator);
+  if (!coordinator.stop_reason) return lost(coordinator);
   const Code code = ended.exit_code == 3   ? Code::Corruption
                     : ended.exit_code == 5 ? Code::Refused
                                            : Code::Unavailable;
-  return {code, coordinator.said->why,
+  return {code, coordinator.stop_reason->why,
           cat("the logs are in ", (options_.folder.path / "logs").string())};
 }
 
@@ -480,7 +481,7 @@ LaunchResult Launcher::result() {
   const bool is_known = ended.exit_code != kUnknown.exit_code;
   if (!error_ && !is_known) error_ = {Code::Unavailable, "somebody has ended the run's launcher"};
   result.error = error_ ? *error_ : failure(ended);
-  result.exit_code = !error_ && ended.exit_code == 1 ? 1 : runtime::exit_code(*result.error);
+  result.exit_code = !error_ && ended.exit_code == 1 ? 1 : report::exit_code(*result.error);
   return result;
 }
 

@@ -13,14 +13,14 @@
 #include "paceline/net/gate.h"
 #include "paceline/runtime/entrance.h"
 #include "paceline/runtime/job.h"
-#include "paceline/store/config.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/store/run_spec.h"
 
 namespace paceline::runtime {
 
 struct LaunchOptions {
-  Config config;  // completed
-  RunFolder folder;
+  store::RunSpec config;  // completed
+  store::RunFolder folder;
   std::string paceline;        // the program with the coordinator and the servers
   std::string worker_program;  // the one with LibTorch
   // Instead of it: an interpreter, a script and its words, for each worker. The run ends with the
@@ -35,10 +35,10 @@ struct LaunchOptions {
   // gives way.
   std::optional<FormerRun> former = {};
   // Once another machine helps, each server has a replica. For users who did not set the number.
-  bool replicates_when_helped = false;
+  bool replicates_once_joined = false;
   pid_t guard = 0;  // of guarded(): the run ends when this process does. 0: none
   std::chrono::steady_clock::time_point began;
-  std::function<void(const core::RunStats&)> on_figures;         // several a second
+  std::function<void(const core::RunStats&)> on_metrics;         // several a second
   std::function<void(const std::string&)> on_notice;             // something to tell the user now
   std::function<void(const net::GateKey&)> on_gate = {};         // the gate is open
   std::function<std::string(const net::GateKey&)> outside = {};  // its address for other hosts
@@ -49,7 +49,7 @@ struct LaunchResult {
   int exit_code = 0;
   std::optional<double> setup_seconds;  // none: training never began
   std::optional<Error> error;           // why it did not end well
-  Kept kept;                            // says always where the model is, or why there is none
+  store::SavedFiles kept;               // says always where the model is, or why there is none
   std::uint32_t servers = 0;            // at the end
   std::optional<net::GateKey> leader;   // this host is to help there
 };

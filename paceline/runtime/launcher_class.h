@@ -40,9 +40,9 @@ class Launcher {
   void wait_and_handle();
   void handle_signals();
   void handle_lines(Member& member);
-  void handle_report(Member& member, Report report);
+  void handle_event(Member& member, Event event);
   void open_gate(const std::string& address);
-  void handle_figures(core::RunStats stats);
+  void handle_metrics(core::RunStats stats);
   void handle_endings();
   void handle_ending(const Member& member);
   bool may_return(const Member& member);
@@ -61,12 +61,12 @@ class Launcher {
   void end_frozen_coordinator();
   void say_goodbye();
   void await_the_script();
-  void tell_who_is_gone();
+  void report_ended_workers();
   Member& coordinator();  // the last one
   void handle_time();
-  void meet_former_run();
+  void reconcile_with_former_run();
 
-  void tell(const Order& order);
+  void send(const Command& command);
   void notice(const std::string& text) const {
     if (options_.on_notice) options_.on_notice(text);
   }
@@ -91,11 +91,11 @@ class Launcher {
   std::uint32_t server_count_;
   std::optional<std::uint32_t> moves_to_;  // so many servers, after the next checkpoint
   std::uint64_t checkpoints_then_ = 0;
-  std::set<std::uint32_t> replicated_;        // servers whose replica could take their place
-  std::optional<net::GateKey> gives_way_to_;  // another host, unless this run ends before
-  Clock::time_point gives_way_at_;
+  std::set<std::uint32_t> replicated_;          // servers whose replica could take their place
+  std::optional<net::GateKey> steps_down_for_;  // another host, unless this run ends before
+  Clock::time_point steps_down_at_;
   std::optional<net::GateKey> leader_;  // as LaunchResult
-  bool has_met_ = false;                // the former run
+  bool has_reconciled_ = false;         // the former run
   bool listening_ = false;
   bool is_main_lost_ = false;
   bool has_script_ended_ = false;  // the first one: it may still have something to do
@@ -114,7 +114,7 @@ class Launcher {
   std::optional<Error> server_lost_;
   core::RunStats stats_;
   std::optional<double> setup_seconds_;
-  Kept kept_;
+  store::SavedFiles kept_;
   std::uint64_t log_lines_left_out_ = 0;
 };
 

@@ -31,7 +31,7 @@ void Launcher::handle_endings() {
     member.ended = ended->how;
     member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();
-    if (member.node == kMainScript) remove_unfinished_model(options_.folder.kept());
+    if (member.node == kMainScript) store::remove_unfinished_model(options_.folder.kept());
     handle_ending(member);
   }
 }
@@ -61,7 +61,7 @@ void Launcher::handle_ending(const Member& member) {
   const std::string how = explainer_.how_it_ended(member);
   if (!in_order && member.node.role == Role::Server && !server_lost_) server_lost_ = lost(member);
   const int exit_code = member.has_left() ? 0 : member.ended->exit_code;  // that is no failure
-  tell({.died = core::ProcessDied{member.node, exit_code, member.ended->signal, how, returns}});
+  send({.died = core::ProcessDied{member.node, exit_code, member.ended->signal, how, returns}});
   if (member.ended_well() || stopping_ || error_) return;
   notice(member.has_left() ? cat(to_string(member.node), " has left: it was told to")
                            : cat(to_string(member.node), " is lost: ", how,
@@ -70,9 +70,9 @@ void Launcher::handle_ending(const Member& member) {
 
 // From the beginning, or from when another machine helps.
 bool Launcher::wants_replicas() const {
-  const Config::Cluster& cluster = options_.config.cluster;
-  const bool is_helped = stats_.workers.size() > cluster.workers;
-  return cluster.replicas > 0 || (options_.replicates_when_helped && is_helped);
+  const store::RunSpec::Cluster& cluster = options_.config.cluster;
+  const bool has_followers = stats_.workers.size() > cluster.workers;
+  return cluster.replicas > 0 || (options_.replicates_once_joined && has_followers);
 }
 
 void Launcher::start_replicas() {
@@ -92,7 +92,7 @@ void Launcher::start_replica(std::uint32_t index) {
 void Launcher::begin_hand_over(Member& server) {
   const NodeId replica = replica_node(server.node.index);
   if (stopping_ || error_ || !servers_.contains(replica.index)) return;
-  if (!can_have_replicas(options_.config)) {
+  if (!store::can_have_replicas(options_.config)) {
     return notice(cat(to_string(server.node), " stays: a low-rank code has no replicas"));
   }
   server.hands_over = true;
@@ -121,7 +121,7 @@ void Launcher::replica_ended(const Member& replica) {
 // started for it.
 bool Launcher::replace(const Member& server) {
   const std::uint32_t index = server.node.index;
-  if (server.node.role != Role::Server || server.ended_well() || server.said || error_)
+  if (server.node.role != Role::Server || server.ended_well() || server.stop_reason || error_)
     return false;
   if (replicated_.erase(index) == 0) return false;
   const auto replica = std::ranges::find_if(members_, [&](const Member& member) {
@@ -130,7 +130,7 @@ bool Launcher::replace(const Member& server) {
   if (replica == members_.end()) return false;
   replica->node = server.node;
   replica->takes_over = Clock::now();
-  runtime::tell(*replica, to_line(Order{.takes_over = true}));
+  runtime::send(*replica, to_line(Command{.takes_over = true}));
   if (wants_replicas()) {
     restarts_.at(replica_node(index)).ended(*server.ended, Clock::now());
   } else {
@@ -141,7 +141,7 @@ bool Launcher::replace(const Member& server) {
       server.hands_over ? "it was told to leave" : explainer_.how_it_ended(server);
   notice(cat(to_string(server.node), server.hands_over ? " has left: " : " is lost: ", how,
              "; its replica takes its place"));
-  tell({.died = core::ProcessDied{server.node, server.ended->exit_code, server.ended->signal, how,
+  send({.died = core::ProcessDied{server.node, server.ended->exit_code, server.ended->signal, how,
                                   true}});
   return true;
 }
@@ -150,7 +150,7 @@ bool Launcher::replace(const Member& server) {
 // Without a server its part of the model is gone: then all of them begin anew, from the newest
 // checkpoint. The workers stay.
 bool Launcher::recover(const Member& lost) {
-  const bool has_given_up = lost.said && !lost.takes_over;
+  const bool has_given_up = lost.stop_reason && !lost.takes_over;
   const bool is_server = lost.node != kCoordinator;
   // The coordinator has the whole last model, and it may be written already.
   const bool is_safe = !kept_.model.empty() || (is_server && stats_.saved);
@@ -181,9 +181,9 @@ void Launcher::move_shards() {
   if (stopping_ || error_ || !trains_again_) return;
   Restarts& its =
       restarts_.try_emplace(kCoordinator, options_.config.cluster.restarts).first->second;
-  Config config = options_.config;
+  store::RunSpec config = options_.config;
   config.cluster.servers = servers;
-  const Status written = write_file(options_.folder.config(), to_toml(config));
+  const Status written = store::write_file(options_.folder.config(), store::to_toml(config));
   if (!written || !its.ended({0, SIGKILL}, Clock::now())) {
     return notice(cat("the parameters stay where they are: ",
                       written ? "cluster.restarts is 0" : to_string(written.error())));
@@ -199,7 +199,7 @@ void Launcher::move_shards() {
 void Launcher::end_core() {
   for (Member& member : members_) {
     if (!rolls_back_ || member.ended) continue;
-    if (member.node == kMainScript) runtime::tell(member, to_line(Order{.saves = true}));
+    if (member.node == kMainScript) runtime::send(member, to_line(Command{.saves = true}));
     if (!is_of_the_core(member.node)) continue;
     member.is_replaced = true;
     kill(member.child.pid, SIGKILL);
@@ -228,14 +228,14 @@ bool Launcher::is_being_saved() const {
 }
 
 // Of those that a new coordinator waits for, some will never come.
-void Launcher::tell_who_is_gone() {
+void Launcher::report_ended_workers() {
   std::map<NodeId, bool> is_gone;  // the last process of each counts
   for (const Member& member : members_) is_gone[member.node] = member.ended.has_value();
   for (const auto& [node, gone] : is_gone) {
     const auto its = restarts_.find(node);
     const bool returns = its != restarts_.end() && its->second.is_waiting();
     if (gone && !returns && node.role == Role::Worker) {
-      tell({.died = core::ProcessDied{node, 0, 0, "it has ended before", false}});
+      send({.died = core::ProcessDied{node, 0, 0, "it has ended before", false}});
     }
   }
 }
@@ -244,7 +244,7 @@ void Launcher::tell_who_is_gone() {
 // begin again from the newest model.
 void Launcher::end_frozen_servers() {
   constexpr auto kForNews = std::chrono::seconds(5);  // the figures are of a moment ago
-  const Config::Cluster& cluster = options_.config.cluster;
+  const store::RunSpec::Cluster& cluster = options_.config.cluster;
   for (const Member& member : members_) {
     const std::uint32_t index = member.node.index;
     if (member.node.role != Role::Server || member.ended || member.takes_over) continue;

@@ -28,18 +28,18 @@ constexpr int kLongMs = 60'000;  // far above what anything takes
 
 // ---- what the scripts of a coordinator say
 
-std::string say(const Report& report) { return cat("echo '", to_line(report), "'\n"); }
+std::string send(const Event& event) { return cat("echo '", to_line(event), "'\n"); }
 // Goes on with `then` once training has begun.
 std::string trains(const std::string& then) {
   core::RunStats stats;
   stats.phase = "training";
   stats.training = true;
-  return cat(say({.listening = "unix:x"}), say({.figures = stats}), then, "\n");
+  return cat(send({.listening = "unix:x"}), send({.metrics = stats}), then, "\n");
 }
 // Saves its model when it is told to stop.
 std::string saves_when_told() {
   return trains(cat("while read line; do case \"$line\" in *stop*why*) break;; esac; done\n",
-                    say({.kept = Kept{.model = "last.safetensors"}}), "exit 130"));
+                    send({.kept = store::SavedFiles{.model = "last.safetensors"}}), "exit 130"));
 }
 
 class LauncherTest : public testing::Test {
@@ -53,7 +53,7 @@ class LauncherTest : public testing::Test {
     options_.config.run.dir = root_ / "runs";
     options_.config.cluster.workers = 1;
     options_.config.cluster.servers = 1;
-    options_.folder = make_run_folder(options_.config, {}).value();
+    options_.folder = store::make_run_folder(options_.config, {}).value();
     options_.paceline = root_ / "paceline";
     options_.worker_program = root_ / "worker";
     server("cat >/dev/null");
@@ -121,7 +121,7 @@ class LauncherTest : public testing::Test {
         options_.guard = guard;
         options_.began = std::chrono::steady_clock::now();
         options_.on_notice = [&](const std::string& text) { say_it(text + "\n"); };
-        options_.on_figures = [&](const core::RunStats& stats) { say_it(stats.phase + "\n"); };
+        options_.on_metrics = [&](const core::RunStats& stats) { say_it(stats.phase + "\n"); };
         say_it(cat("launcher ", getpid(), "\n"));
         const LaunchResult result = launch(options_);
         say_it(cat("model '", result.kept.model, "' '", result.kept.problem, "'\n"));
@@ -207,7 +207,7 @@ TEST_F(LauncherTest, NobodyIsLeftWhenTheLauncherOrItsGuardIsKilled) {
     ASSERT_TRUE(run.wait_for("training"));
     const pid_t launcher = std::stoi(run.said.substr(run.said.find("launcher ") + 9));
     const fs::path log = options_.folder.log(worker_node({0}));
-    while (read_file(log).value_or("").find("up") == std::string::npos) poll(nullptr, 0, 10);
+    while (store::read_file(log).value_or("").find("up") == std::string::npos) poll(nullptr, 0, 10);
     fs::remove(log);
     kill(kill_the_guard ? run.pid : launcher, SIGKILL);
     EXPECT_EQ(run.end(), kill_the_guard ? -SIGKILL : 4);  // and all have let go of the pipe
@@ -224,10 +224,10 @@ TEST_F(LauncherTest, AnEvaluatorThatDiedIsStartedAgain) {
   Run run = start();
   EXPECT_EQ(run.end(), 0);
   EXPECT_THAT(run.said, HasSubstr("evaluator is lost: exit code 7; it is started again"));
-  const auto order = parse_order(read_file(root_ / "died").value());
-  ASSERT_TRUE(order && order->died);
-  EXPECT_EQ(order->died->node, kEvaluator);
-  EXPECT_TRUE(order->died->returns);
+  const auto command = parse_command(store::read_file(root_ / "died").value());
+  ASSERT_TRUE(command && command->died);
+  EXPECT_EQ(command->died->node, kEvaluator);
+  EXPECT_TRUE(command->died->returns);
 }
 
 TEST_F(LauncherTest, TooFewOpenFilesAreNamedWithTheNumberNeeded) {
@@ -255,7 +255,7 @@ TEST_F(LauncherTest, TooFewOpenFilesAreNamedWithTheNumberNeeded) {
 TEST_F(LauncherTest, SigtermLeavesTheModelTime) {
   coordinate(
       trains(cat("while read line; do case \"$line\" in *stop*why*) break;; esac; done\nsleep 3\n",
-                 say({.kept = Kept{.model = "last.safetensors"}}), "exit 143")));
+                 send({.kept = store::SavedFiles{.model = "last.safetensors"}}), "exit 143")));
   Run run = start();
   ASSERT_TRUE(run.wait_for("training"));
   kill(run.pid, SIGTERM);

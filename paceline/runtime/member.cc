@@ -20,7 +20,7 @@ constexpr int kWriteTimeoutMs = 1000;
 
 // The last line of a log, unless Paceline wrote it and it reports no trouble. After a Python
 // traceback: the line that names the exception.
-std::string last_words(const std::string& path) {
+std::string last_log_line(const std::string& path) {
   std::ifstream file(path, std::ios::binary);
   file.seekg(0, std::ios::end);
   file.seekg(std::max<std::streamoff>(0, file.tellg() - std::streamoff{8192}));
@@ -47,7 +47,7 @@ bool Restarts::ended(const Ending& how, Clock::time_point now) {
   if (now - std::exchange(last_, now) > kLongAgo) crashes_ = kills_ = 0;
   const bool is_kill = how.signal == SIGKILL || how.signal == SIGTERM;
   const std::uint32_t tries = is_kill ? ++kills_ : ++crashes_;
-  if (tries > (is_kill ? kKillsForACrash * most_ : most_)) return false;
+  if (tries > (is_kill ? kKillsForACrash * max_crashes_ : max_crashes_)) return false;
   const std::uint32_t doublings = is_kill ? 0 : std::min(tries - 1, 6U);
   due_ = now + std::chrono::seconds(1U << doublings);
   return true;
@@ -59,16 +59,16 @@ bool Restarts::is_due(Clock::time_point now) {
   return true;
 }
 
-Result<Member> start_member(NodeId node, const Command& command, const Job& job) {
+Result<Member> start_member(NodeId node, const ProcessSpec& command, const Job& job) {
   auto child = Child::start(command);
   if (!child) return fail(child.error());
   const int out = child->out.get();
   Member member{node, std::move(*child), LineReader(out), command.log};
-  tell(member, to_line(job));
+  send(member, to_line(job));
   return member;
 }
 
-void tell(const Member& member, std::string_view line) {
+void send(const Member& member, std::string_view line) {
   write_line(member.child.in.get(), line, kWriteTimeoutMs);
 }
 
@@ -85,8 +85,9 @@ std::uint64_t EndExplainer::memory_kills() {
 
 std::string EndExplainer::how_it_ended(const Member& member) const {
   const Ending ending = member.ended.value_or(Ending{});
-  std::string text = member.said ? cat(member.said->why, " (exit code ", ending.exit_code, ")")
-                                 : cat("exit code ", ending.exit_code);
+  std::string text = member.stop_reason
+                         ? cat(member.stop_reason->why, " (exit code ", ending.exit_code, ")")
+                         : cat("exit code ", ending.exit_code);
   if (ending.signal != 0) {
     text = cat("killed by signal ", ending.signal, " (", signal_name(ending.signal), ")");
   }
@@ -95,7 +96,8 @@ std::string EndExplainer::how_it_ended(const Member& member) const {
         "; the kernel killed for want of memory meanwhile (see `dmesg`): fewer workers or a "
         "smaller batch need less";
   }
-  const std::string words = member.said || ending.signal == SIGKILL ? "" : last_words(member.log);
+  const std::string words =
+      member.stop_reason || ending.signal == SIGKILL ? "" : last_log_line(member.log);
   return words.empty() ? text : cat(text, "; its last words: ", words);
 }
 

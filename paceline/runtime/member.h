@@ -22,10 +22,10 @@ struct Member {
   LineReader lines;
   std::string log;
   std::optional<Ending> ended = {};
-  std::optional<core::StopRequested> said = {};  // why it ends, in its own words
-  bool is_replaced = false;                      // another process takes its place
-  bool has_thrown = false;                       // a script, after it had joined the run
-  bool hands_over = false;                       // a server that was told to leave
+  std::optional<core::StopRequested> stop_reason = {};  // why it ends, in its own words
+  bool is_replaced = false;                             // another process takes its place
+  bool has_thrown = false;                              // a script, after it had joined the run
+  bool hands_over = false;                              // a server that was told to leave
   // A replica was told to take its server's place, and does not yet.
   std::optional<std::chrono::steady_clock::time_point> takes_over = {};
 
@@ -40,7 +40,7 @@ class Restarts {
  public:
   using Clock = std::chrono::steady_clock;
   // most: crashes in a row. 0: it is never started again.
-  explicit Restarts(std::uint32_t most) : most_(most) {}
+  explicit Restarts(std::uint32_t most) : max_crashes_(most) {}
 
   // It has ended like that. True: it is due again later.
   bool ended(const Ending& how, Clock::time_point now);
@@ -49,16 +49,16 @@ class Restarts {
   bool is_waiting() const { return due_.has_value(); }
 
  private:
-  std::uint32_t most_;
+  std::uint32_t max_crashes_;
   std::uint32_t crashes_ = 0;
   std::uint32_t kills_ = 0;
   Clock::time_point last_;  // end
   std::optional<Clock::time_point> due_;
 };
 
-Result<Member> start_member(NodeId node, const Command& command, const Job& job);
+Result<Member> start_member(NodeId node, const ProcessSpec& command, const Job& job);
 // A line of JSON; lost if the process does not read.
-void tell(const Member& member, std::string_view line);
+void send(const Member& member, std::string_view line);
 
 // Says in words how a process ended, and what the user can do about it.
 class EndExplainer {

@@ -26,11 +26,11 @@ using Clock = std::chrono::steady_clock;
 using namespace std::chrono_literals;
 
 // Runs in the child between fork and exec: only what is safe there.
-[[noreturn]] void become(const Command& command, char* const* arguments, char* const* environment,
-                         int in, int out, int log, pid_t parent) {
+[[noreturn]] void become(const ProcessSpec& command, char* const* arguments,
+                         char* const* environment, int in, int out, int log, pid_t parent) {
   prctl(PR_SET_PDEATHSIG, SIGKILL);
   if (getppid() != parent) _exit(127);  // the parent died before prctl
-  if (command.guest.empty()) {
+  if (command.embedded.empty()) {
     dup2(in, STDIN_FILENO);
     dup2(out, STDOUT_FILENO);
     dup2(log, STDERR_FILENO);
@@ -56,7 +56,7 @@ using namespace std::chrono_literals;
   _exit(127);
 }
 
-tl::unexpected<Error> cannot_start(const Command& command, int error) {
+tl::unexpected<Error> cannot_start(const ProcessSpec& command, int error) {
   return fail(Code::Refused, cat("cannot start ", command.program, ": ", std::strerror(error)),
               "the machine is short of processes, memory or open files");
 }
@@ -101,7 +101,7 @@ bool write_line(int fd, std::string_view line, int timeout_ms) {
   return true;
 }
 
-Result<Child> Child::start(const Command& command) {
+Result<Child> Child::start(const ProcessSpec& command) {
   int in[2];
   int out[2];
   if (pipe2(in, O_CLOEXEC) != 0) return cannot_start(command, errno);
@@ -119,8 +119,8 @@ Result<Child> Child::start(const Command& command) {
     arguments.push_back(const_cast<char*>(argument.c_str()));
   }
   arguments.push_back(nullptr);
-  std::string guest =
-      cat("PACELINE_WORKER=", in_read.get(), " ", out_write.get(), " ", command.guest);
+  std::string embedded =
+      cat("PACELINE_WORKER=", in_read.get(), " ", out_write.get(), " ", command.embedded);
   std::vector<char*> environment;
   std::string gpu = cat("CUDA_VISIBLE_DEVICES=", command.gpu);
   for (char** each = environ; *each != nullptr; ++each) {
@@ -129,7 +129,7 @@ Result<Child> Child::start(const Command& command) {
                              (!command.gpu.empty() && entry.starts_with("CUDA_VISIBLE_DEVICES="));
     if (!is_replaced) environment.push_back(*each);
   }
-  if (!command.guest.empty()) environment.push_back(guest.data());
+  if (!command.embedded.empty()) environment.push_back(embedded.data());
   if (!command.gpu.empty()) environment.push_back(gpu.data());
   environment.push_back(nullptr);
   const pid_t parent = getpid();

@@ -44,14 +44,14 @@ std::vector<std::string> visible_gpus();
 // choice.
 std::string gpu_of(std::uint32_t local);
 
-struct Command {
+struct ProcessSpec {
   std::string program;  // a path
   std::vector<std::string> arguments;
   std::string log;  // takes its standard error, if it can be written
   // Not empty: a program with work of its own. It keeps our standard output and error if it is
   // `shown`, else they go to the log, and it has no input. The pipes are other descriptors: their
   // numbers, "IN OUT ", are put before this text in the environment variable PACELINE_WORKER.
-  std::string guest = {};
+  std::string embedded = {};
   std::string gpu = {};  // the only one that it sees, as CUDA_VISIBLE_DEVICES; empty: as here
   bool is_shown = false;
 };
@@ -60,7 +60,7 @@ struct Command {
 // It ignores Ctrl+C and a closing terminal, which reach every process of the terminal: the parent
 // decides what happens then.
 struct Child {
-  static Result<Child> start(const Command& command);
+  static Result<Child> start(const ProcessSpec& command);
 
   pid_t pid = 0;
   Fd in;

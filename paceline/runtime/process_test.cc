@@ -32,7 +32,7 @@ using ::testing::ElementsAre;
 
 constexpr int kLongMs = 60'000;
 
-Command shell(const std::string& script) { return {"/bin/sh", {"-c", script}, "/dev/null"}; }
+ProcessSpec shell(const std::string& script) { return {"/bin/sh", {"-c", script}, "/dev/null"}; }
 
 // All it says until it ends.
 std::vector<std::string> lines_of(Child& child) {
@@ -158,12 +158,12 @@ TEST(LineReader, TakesALineApartFromHowItArrives) {
 class LineFileTest : public ::testing::Test {
  protected:
   ~LineFileTest() override { unlink(path_.c_str()); }
-  std::string text() const { return read_file(path_).value(); }
+  std::string text() const { return store::read_file(path_).value(); }
   const std::string path_ = cat(::testing::TempDir(), "paceline-lines-", getpid());
 };
 
 TEST_F(LineFileTest, KeepsTheFirstLinesAndCountsTheRest) {
-  LineFile file(path_, 10, LineFile::Full::KeepFirst);
+  store::LineFile file(path_, 10, store::LineFile::Full::KeepFirst);
   for (const char* line : {"one", "two", "three", "4"}) file.append(line);
   file.finish("end");
   EXPECT_EQ(text(), "one\ntwo\nend\n") << "nothing follows what was left out";
@@ -171,7 +171,7 @@ TEST_F(LineFileTest, KeepsTheFirstLinesAndCountsTheRest) {
 }
 
 TEST_F(LineFileTest, ThinsOutEvenly) {
-  LineFile file(path_, 1000, LineFile::Full::ThinOut);
+  store::LineFile file(path_, 1000, store::LineFile::Full::ThinOut);
   std::uint64_t written = 0;
   for (int i = 0; i < 10'000; ++i) {
     file.append(cat(10'000 + i));
@@ -200,7 +200,7 @@ TEST_F(LineFileTest, EndsWithAWholeLineWhenItCannotGrow) {
     signal(SIGXFSZ, SIG_IGN);
     const rlimit limit{10, 10};
     setrlimit(RLIMIT_FSIZE, &limit);
-    LineFile file(path_, 1000, LineFile::Full::KeepFirst);
+    store::LineFile file(path_, 1000, store::LineFile::Full::KeepFirst);
     for (const char* line : {"one", "two", "three"}) file.append(line);
     file.flush();
     file.append("four");
@@ -214,7 +214,7 @@ TEST_F(LineFileTest, EndsWithAWholeLineWhenItCannotGrow) {
 }
 
 TEST(LineFile, OneThatCannotBeMadeIsGivenUp) {
-  LineFile file("/nonexistent/file", 100, LineFile::Full::KeepFirst);
+  store::LineFile file("/nonexistent/file", 100, store::LineFile::Full::KeepFirst);
   file.append("one");
   file.finish("end");
   EXPECT_EQ(file.left_out(), 1U);
@@ -255,19 +255,19 @@ TEST(Job, ComesThroughAsItWas) {
   EXPECT_FALSE(parse_job("not json"));
 }
 
-TEST(Job, OrdersAndReportsComeThrough) {
+TEST(Job, CommandsAndEventsArrive) {
   const auto died =
-      parse_order(to_line(Order{.died = core::ProcessDied{server_node(2), 0, 9, "killed"}}));
+      parse_command(to_line(Command{.died = core::ProcessDied{server_node(2), 0, 9, "killed"}}));
   ASSERT_TRUE(died && died->died && !died->stop);
   EXPECT_EQ(died->died->node, server_node(2));
   EXPECT_EQ(died->died->signal, 9);
   const Error error{Code::Refused, "port 1 is in use", "choose another", "cluster.listen"};
-  const auto failed = parse_report(to_line(Report{.failed = error}));
+  const auto failed = parse_event(to_line(Event{.failed = error}));
   ASSERT_TRUE(failed && failed->failed && !failed->listening);
   EXPECT_EQ(*failed->failed, error);
 }
 
-TEST(Job, FiguresComeThroughWhole) {
+TEST(Job, MetricsArriveWhole) {
   core::RunStats stats;
   stats.phase = "training";
   stats.training = true;
@@ -295,16 +295,16 @@ TEST(Job, FiguresComeThroughWhole) {
   stats.skipped = {{64, 32, {1}, 2, "no memory"}};
   stats.samples_skipped = 32;
   stats.saved = 12;
-  const auto report = parse_report(to_line(Report{.figures = stats}));
-  ASSERT_TRUE(report && report->figures) << to_string(report.error());
-  EXPECT_EQ(*report->figures, stats);
+  const auto event = parse_event(to_line(Event{.metrics = stats}));
+  ASSERT_TRUE(event && event->metrics) << to_string(event.error());
+  EXPECT_EQ(*event->metrics, stats);
   stats.train_loss = std::nan("");  // a run that has diverged
-  EXPECT_TRUE(std::isnan(parse_report(to_line(Report{.figures = stats}))->figures->train_loss));
+  EXPECT_TRUE(std::isnan(parse_event(to_line(Event{.metrics = stats}))->metrics->train_loss));
 }
 
 TEST(Trace, HasStepsAndWaitsAndIsWholeJson) {
   const std::string path = cat(::testing::TempDir(), "paceline-trace-", getpid(), ".json");
-  Trace trace(LineFile(path, 1'000'000, LineFile::Full::KeepFirst));
+  report::Trace trace(store::LineFile(path, 1'000'000, store::LineFile::Full::KeepFirst));
   const NodeId worker = worker_node({0});
   for (std::uint64_t step = 0; step < 3; ++step) {
     const Time now{static_cast<std::int64_t>(step) * 10'000};
@@ -316,7 +316,7 @@ TEST(Trace, HasStepsAndWaitsAndIsWholeJson) {
   }
   trace.finish();
   std::vector<std::string> spans;
-  for (const auto& event : nlohmann::json::parse(*read_file(path))) {
+  for (const auto& event : nlohmann::json::parse(*store::read_file(path))) {
     if (event.at("ph") != "X") continue;
     spans.push_back(cat(event.at("name").get<std::string>(), " ", event.at("dur").get<double>()));
   }

@@ -16,9 +16,9 @@ constexpr std::uint64_t kMaxTrace = 128U << 20U;
 // The first decisions can be replayed, any others cannot. Metrics are a curve.
 Recorder::Recorder(const std::string& decisions, const std::string& metrics,
                    const std::string& trace, bool goes_on)
-    : decisions_(decisions, kMaxDecisions, LineFile::Full::KeepFirst),
-      metrics_(metrics, kMaxMetrics, LineFile::Full::ThinOut, goes_on),
-      trace_(LineFile(trace, kMaxTrace, LineFile::Full::KeepFirst)) {}
+    : decisions_(decisions, kMaxDecisions, store::LineFile::Full::KeepFirst),
+      metrics_(metrics, kMaxMetrics, store::LineFile::Full::ThinOut, goes_on),
+      trace_(store::LineFile(trace, kMaxTrace, store::LineFile::Full::KeepFirst)) {}
 
 void Recorder::on_output(Time now, const core::Output& output) {
   const auto* record = std::get_if<core::Record>(&output);
@@ -30,7 +30,7 @@ void Recorder::on_output(Time now, const core::Output& output) {
 std::string Recorder::flush() {
   std::vector<std::string> given_up;
   std::string why;
-  const auto flush_one = [&](LineFile& file, const char* name) {
+  const auto flush_one = [&](store::LineFile& file, const char* name) {
     file.flush();
     if (file.problem().empty()) return;
     given_up.emplace_back(name);

@@ -35,9 +35,9 @@ class Recorder {
   std::map<std::string, std::uint64_t> left_out() const;
 
  private:
-  LineFile decisions_;
-  LineFile metrics_;
-  Trace trace_;
+  store::LineFile decisions_;
+  store::LineFile metrics_;
+  report::Trace trace_;
   std::size_t given_up_ = 0;  // files, as far as the user was told
 };
 

@@ -25,11 +25,11 @@
 namespace paceline::runtime {
 namespace {
 
-constexpr Duration kFiguresEvery = std::chrono::milliseconds(250);
-constexpr Duration kPaceEvery = std::chrono::seconds(10);
+constexpr Duration kMetricsEvery = std::chrono::milliseconds(250);
+constexpr Duration kThroughputEvery = std::chrono::seconds(10);
 
 // Not 0, and another one for each process: a role's `life`.
-std::uint64_t draw_life() {
+std::uint64_t draw_process_id() {
   std::uint64_t life = 0;
   while (life == 0) {
     if (getrandom(&life, sizeof life, 0) != sizeof life) std::abort();
@@ -41,8 +41,8 @@ std::uint64_t draw_life() {
 // launcher.
 int as_process(NodeId self, const std::string& folder,
                const std::function<Result<int>(RunProcess&)>& body,
-               Channel channel = standard_channel(), const Guest* guest = nullptr) {
-  RunProcess process(self, folder, std::move(channel), guest);
+               Channel channel = standard_channel(), const EmbeddedWorker* embedded = nullptr) {
+  RunProcess process(self, folder, std::move(channel), embedded);
   Result<int> code = 0;
   if (const Status begun = process.begin(); begun) {
     code = body(process);
@@ -51,18 +51,19 @@ int as_process(NodeId self, const std::string& folder,
   }
   if (code) return *code;
   process.log(core::Level::Error, to_string(code.error()));
-  process.say({.failed = code.error()});
-  return exit_code(code.error());
+  process.send({.failed = code.error()});
+  return report::exit_code(code.error());
 }
 
 // The checkpoint that the run goes on from; null: it begins anew.
 Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& process) {
-  const Config& config = process.config();
+  const store::RunSpec& config = process.config();
   const bool rolls_back = process.job().rolls_back;
   if (!rolls_back && (config.run.resume.empty() || process.job().term > 0)) return nullptr;
-  auto found = read_newest_checkpoint(process.folder().checkpoints(), [&](const Error& damage) {
-    process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
-  });
+  auto found =
+      store::read_newest_checkpoint(process.folder().checkpoints(), [&](const Error& damage) {
+        process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
+      });
   if (!found && rolls_back) return nullptr;  // it had not written one: it begins anew
   if (!found || rolls_back) return found;
   const core::Checkpoint& checkpoint = **found;
@@ -87,7 +88,7 @@ Payload find_saved_optimizer(RunProcess& process) {
   const auto& before = process.job().before;
   if (!before || before->local_steps == 1 || before->parameter_count > kMaxParameters)
     return nullptr;
-  const auto found = read_newest_checkpoint(
+  const auto found = store::read_newest_checkpoint(
       process.folder().checkpoints(),
       [&](const Error& damage) { process.log(core::Level::Warning, to_string(damage)); });
   return found ? (*found)->optimizer : nullptr;
@@ -99,7 +100,7 @@ Result<int> coordinate(RunProcess& process) {
   if (!policy) return fail(policy.error());
   auto checkpoint = find_checkpoint(process);
   if (!checkpoint) return fail(checkpoint.error());
-  const RunFolder& folder = process.folder();
+  const store::RunFolder& folder = process.folder();
   // Decisions can be replayed from the first one of a coordinator: each has a file of its own.
   const std::uint64_t term = process.job().term;
   const auto of_term = [&](std::filesystem::path path) {
@@ -112,10 +113,10 @@ Result<int> coordinate(RunProcess& process) {
   Saver saver(
       process.config(), folder,
       [&](core::Level level, const std::string& text) { process.log(level, text); },
-      [&](const Kept& kept) { process.say({.kept = kept}); });
+      [&](const store::SavedFiles& kept) { process.send({.kept = kept}); });
   auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
   if (!made) return fail(made.error());
-  core::CoordinatorOptions options = coordinator_options(process.config());
+  core::CoordinatorOptions options = store::coordinator_options(process.config());
   options.codes = process.codes();
   options.own_steps = !process.job().script.empty();
   options.resume = std::move(*checkpoint);
@@ -137,34 +138,35 @@ Result<int> coordinate(RunProcess& process) {
        .post =
            [&](core::Input input) {
              const auto* stop = std::get_if<core::StopRequested>(&input);
-             if (stop) process.say({.asked = *stop});  // this process may die before it obeys
+             if (stop) process.send({.asked = *stop});  // this process may die before it obeys
              process.driver().post(std::move(input));
            },
-       .on_notice = [&](const std::string& text) { process.say({.notice = text}); },
-       .on_leader = [&](const std::string& address) { process.say({.leader = address}); },
-       .on_scale = [&](std::uint32_t servers) { process.say({.servers = servers}); }});
+       .on_notice = [&](const std::string& text) { process.send({.notice = text}); },
+       .on_leader = [&](const std::string& address) { process.send({.leader = address}); },
+       .on_scale = [&](std::uint32_t servers) { process.send({.servers = servers}); }});
   if (!opened && process.job().gate != kLocalGate) return fail(opened.error());
   const std::unique_ptr<Entrance> entrance = opened ? std::move(*opened) : nullptr;
   if (entrance) {
-    process.say({.gate = entrance->address()});
+    process.send({.gate = entrance->address()});
   } else {
     process.log(core::Level::Warning, to_string(opened.error()));  // trains all the same
   }
-  process.driver().every(kFiguresEvery, [&] {
+  process.driver().every(kMetricsEvery, [&] {
     if (entrance) entrance->update(coordinator.stats());
-    process.offer([&] { return Report{.figures = coordinator.stats()}; });
+    process.offer([&] { return Event{.metrics = coordinator.stats()}; });
   });
   if (entrance && !process.job().script.empty()) {
-    process.driver().every(kPaceEvery, [&] {
-      if (std::string pace = entrance->pace(); !pace.empty()) process.say({.notice = pace});
+    process.driver().every(kThroughputEvery, [&] {
+      if (std::string throughput = entrance->throughput(); !throughput.empty())
+        process.send({.notice = throughput});
     });
   }
   const core::Stop stop = process.run(coordinator);
-  process.say({.figures = coordinator.stats()});
-  Kept kept = saver.kept();
+  process.send({.metrics = coordinator.stats()});
+  store::SavedFiles kept = saver.kept();
   if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
   kept.left_out = recorder.left_out();
-  process.say({.kept = std::move(kept)});
+  process.send({.kept = std::move(kept)});
   if (entrance) entrance->close(coordinator.stats());
   const net::Counters counters = process.driver().counters();
   process.log(core::Level::Info,
@@ -175,28 +177,28 @@ Result<int> coordinate(RunProcess& process) {
 // A worker in a process that has work of its own.
 struct Watched {
   core::Worker& worker;
-  const Guest& guest;
+  const EmbeddedWorker& embedded;
   std::optional<core::KeptModel> kept;  // of the first worker of a host
   protocol::Lease known = {};
 
   core::Outputs step(Time now, const core::Input& input) {
     core::Outputs outputs = worker.step(now, input);
     if (const auto* received = std::get_if<core::Received>(&input)) {
-      guest.on_message(received->message);
+      embedded.on_message(received->message);
       if (kept) kept->note(*received);
     }
-    if (worker.samples() != known) guest.on_samples(known = worker.samples());
+    if (worker.samples() != known) embedded.on_samples(known = worker.samples());
     const auto* stop = std::get_if<core::StopRequested>(&input);
     const bool is_asked = std::holds_alternative<core::SaveNow>(input) || (stop && stop->keeps);
     if (!kept || !is_asked) return outputs;
-    const std::filesystem::path folder = RunFolder{guest.folder}.kept();
+    const std::filesystem::path folder = store::RunFolder{embedded.folder}.kept();
     std::error_code error;
     std::filesystem::create_directory(folder, error);  // so the launcher sees that it comes
     if (auto checkpoint = kept->checkpoint()) {        // written before the process ends
       outputs.insert(outputs.begin(),
                      core::Save{core::Save::When::Running, std::move(*checkpoint)});
     } else {
-      remove_unfinished_model(folder);
+      store::remove_unfinished_model(folder);
     }
     return outputs;
   }
@@ -204,16 +206,16 @@ struct Watched {
 
 Result<int> serve(RunProcess& process) {
   constexpr std::uint64_t kMaxJournal = 256U << 20U;  // bytes
-  const std::uint64_t life = draw_life();
-  std::optional<LineFile> journal;
+  const std::uint64_t life = draw_process_id();
+  std::optional<store::LineFile> journal;
   if (process.config().cluster.journal) {
     journal.emplace(process.folder().journal(process.self().index, life).string(), kMaxJournal,
-                    LineFile::Full::KeepFirst);
+                    store::LineFile::Full::KeepFirst);
   }
   const auto make_driver = [&] {
     return process.make_driver(
         {.journal = journal ? &*journal : nullptr, .replicated = [&](bool is_replicated) {
-           process.say({.is_replicated = is_replicated});
+           process.send({.is_replicated = is_replicated});
            process.log(core::Level::Info, is_replicated ? "its replica has all that it has"
                                                         : "nobody could take its place now");
          }});
@@ -238,19 +240,19 @@ Result<int> serve(RunProcess& process) {
   return process.end(process.run(server));
 }
 
-Result<int> work(RunProcess& process, WorkerParts parts, const Guest* guest = nullptr) {
+Result<int> work(RunProcess& process, WorkerParts parts, const EmbeddedWorker* embedded = nullptr) {
   core::GradientSource& source = *parts.source;
-  const bool keeps = guest != nullptr && guest->local == 0;
+  const bool keeps = embedded != nullptr && embedded->local == 0;
   core::OptimizerStart start = source.optimizer_start();
   const std::size_t state_vectors =
       floats(start.vectors).size() / std::max<std::uint64_t>(source.parameter_count(), 1);
   Effects effects{.source = &source, .optimizer = std::move(start.vectors)};
   if (keeps) {
     effects.save = [&](const core::Save& save) -> Status {
-      const auto path = write_checkpoint(process.folder().kept(), save, {});
+      const auto path = store::write_checkpoint(process.folder().kept(), save, {});
       if (path) return {};
       process.log(core::Level::Warning, to_string(path.error()));
-      remove_unfinished_model(process.folder().kept());
+      store::remove_unfinished_model(process.folder().kept());
       return fail(path.error());
     };
   }
@@ -259,7 +261,7 @@ Result<int> work(RunProcess& process, WorkerParts parts, const Guest* guest = nu
   core::Worker worker(
       {.id = id,
        .coordinator = process.job().coordinator,
-       .life = draw_life(),
+       .life = draw_process_id(),
        .parameter_count = source.parameter_count(),
        .dataset_size = parts.dataset_size,
        .tensors = source.tensors(),
@@ -275,14 +277,14 @@ Result<int> work(RunProcess& process, WorkerParts parts, const Guest* guest = nu
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
        .codes = process.codes(),
-       .step_floor = step_floor(process.config(), guest ? WorkerId{guest->local} : id),
+       .step_floor = store::step_floor(process.config(), embedded ? WorkerId{embedded->local} : id),
        .give_up = process.give_up()},
       process.pool());
-  if (guest == nullptr) return process.end(process.run(worker));
-  Watched watched{worker, *guest, std::nullopt};
+  if (embedded == nullptr) return process.end(process.run(worker));
+  Watched watched{worker, *embedded, std::nullopt};
   if (keeps) watched.kept.emplace(source.tensors(), parts.dataset_size, parts.inputs);
   const core::Stop stop = process.run(watched);
-  guest->on_end(stop);
+  embedded->on_end(stop);
   return process.end(stop);
 }
 
@@ -291,7 +293,7 @@ Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
     return fail(made.error());
   }
   core::Evaluator evaluator({.coordinator = process.job().coordinator,
-                             .life = draw_life(),
+                             .life = draw_process_id(),
                              .parameter_count = evaluation.parameter_count(),
                              .give_up = process.give_up()});
   return process.end(process.run(evaluator));
@@ -312,7 +314,7 @@ int run_replica(const std::string& folder, std::uint32_t index) {
 }
 
 int run_worker(const std::string& folder, std::uint32_t index,
-               const std::function<Result<WorkerParts>(const Config&)>& make) {
+               const std::function<Result<WorkerParts>(const store::RunSpec&)>& make) {
   return as_process(worker_node({index}), folder, [&](RunProcess& process) -> Result<int> {
     auto parts = make(process.config());
     if (!parts) return fail(parts.error());
@@ -320,27 +322,27 @@ int run_worker(const std::string& folder, std::uint32_t index,
   });
 }
 
-void run_guest(const Guest& guest, WorkerParts parts) {
-  const NodeId self = worker_node({guest.index});
-  const std::string log = RunFolder{guest.folder}.log(self).string();
-  Channel channel{Fd(guest.from_launcher), Fd(guest.to_launcher),
+void run_embedded_worker(const EmbeddedWorker& embedded, WorkerParts parts) {
+  const NodeId self = worker_node({embedded.index});
+  const std::string log = store::RunFolder{embedded.folder}.log(self).string();
+  Channel channel{Fd(embedded.from_launcher), Fd(embedded.to_launcher),
                   Fd(open(log.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC))};
   bool is_told = false;
-  Guest watched = guest;
+  EmbeddedWorker watched = embedded;
   watched.on_end = [&](const core::Stop& stop) {
     is_told = true;
-    guest.on_end(stop);
+    embedded.on_end(stop);
   };
   const int code = as_process(
-      self, guest.folder,
+      self, embedded.folder,
       [&](RunProcess& process) { return work(process, std::move(parts), &watched); },
       std::move(channel), &watched);
-  if (!is_told) guest.on_end({code, cat("it could not join the run; see ", log)});
+  if (!is_told) embedded.on_end({code, cat("it could not join the run; see ", log)});
 }
 
 int run_evaluator(
     const std::string& folder,
-    const std::function<Result<std::unique_ptr<core::Evaluation>>(const Config&)>& make) {
+    const std::function<Result<std::unique_ptr<core::Evaluation>>(const store::RunSpec&)>& make) {
   return as_process(kEvaluator, folder, [&](RunProcess& process) -> Result<int> {
     auto evaluation = make(process.config());
     if (!evaluation) return fail(evaluation.error());

@@ -10,7 +10,7 @@
 #include "paceline/core/io.h"
 #include "paceline/core/worker/gradient_source.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/store/config.h"
+#include "paceline/store/run_spec.h"
 
 // The processes that `paceline train` starts, from their first line to their exit code. Two
 // threads, or three: the main thread hears signals and the launcher; the loop owns the role; a
@@ -35,15 +35,15 @@ struct WorkerParts {
   std::uint64_t max_steps = 0;
 };
 int run_worker(const std::string& folder, std::uint32_t index,
-               const std::function<Result<WorkerParts>(const Config&)>& make);
+               const std::function<Result<WorkerParts>(const store::RunSpec&)>& make);
 
 // A worker in a process that has work of its own: a user's script. The process keeps its standard
 // input and output, its signals and its end.
-struct Guest {
+struct EmbeddedWorker {
   std::string folder;  // of the run
   std::uint32_t index = 0;
   std::uint32_t local = 0;  // its number among the workers of this host
-  int from_launcher = -1;   // descriptors, which run_guest() closes
+  int from_launcher = -1;   // descriptors, which run_embedded_worker() closes
   int to_launcher = -1;
   // Both become readable: when the process leaves the run, and when it is to leave after the step
   // that it is in. They stay the caller's.
@@ -62,10 +62,10 @@ struct Guest {
   std::function<void(const core::Stop&)> on_end;
 };
 // Returns when the worker has ended.
-void run_guest(const Guest& guest, WorkerParts parts);
+void run_embedded_worker(const EmbeddedWorker& embedded, WorkerParts parts);
 
 int run_evaluator(
     const std::string& folder,
-    const std::function<Result<std::unique_ptr<core::Evaluation>>(const Config&)>& make);
+    const std::function<Result<std::unique_ptr<core::Evaluation>>(const store::RunSpec&)>& make);
 
 }  // namespace paceline::runtime

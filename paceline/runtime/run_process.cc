@@ -17,15 +17,15 @@
 
 #include "paceline/base/text.h"
 #include "paceline/net/address.h"
+#include "paceline/runtime/load_codes.h"
 #include "paceline/runtime/log.h"
 #include "paceline/runtime/member.h"
-#include "paceline/store/load_codes.h"
 
 namespace paceline::runtime {
 namespace {
 
 constexpr int kJobTimeoutMs = 10'000;
-constexpr int kSayTimeoutMs = 1000;
+constexpr int kSendTimeoutMs = 1000;
 const core::StopRequested kLauncherEnded{143, "the launcher has ended"};
 
 // The value of an eventfd. Sets the descriptor to -1, so that poll() leaves it out.
@@ -44,26 +44,26 @@ Channel standard_channel() {
   return channel;
 }
 
-Speaker::Speaker(Fd out) : out_(std::move(out)) {
+EventSender::EventSender(Fd out) : out_(std::move(out)) {
   fcntl(out_.get(), F_SETFL, fcntl(out_.get(), F_GETFL) | O_NONBLOCK);
 }
 
-void Speaker::say(const Report& report) {
+void EventSender::send(const Event& event) {
   const MutexLock lock(mutex_);
-  rest_ += to_line(report) + "\n";
+  rest_ += to_line(event) + "\n";
   pollfd room{out_.get(), POLLOUT, 0};
-  while (write_some() && poll(&room, 1, kSayTimeoutMs) == 1) {
+  while (write_some() && poll(&room, 1, kSendTimeoutMs) == 1) {
   }
 }
 
-void Speaker::offer(const std::function<Report()>& report) {
+void EventSender::offer(const std::function<Event()>& event) {
   const MutexLock lock(mutex_);
   if (write_some()) return;
-  rest_ = to_line(report()) + "\n";
+  rest_ = to_line(event()) + "\n";
   write_some();
 }
 
-bool Speaker::write_some() {
+bool EventSender::write_some() {
   if (rest_.empty()) return false;
   const ssize_t n = write(out_.get(), rest_.data(), rest_.size());
   if (n > 0) rest_.erase(0, static_cast<std::size_t>(n));
@@ -82,7 +82,7 @@ Status RunProcess::begin() {
   // saved by the coordinator and the servers.
   if (self_ == kCoordinator) {
     for (const int signal : {SIGTERM, SIGUSR1}) std::signal(signal, SIG_IGN);
-  } else if (self_ != kEvaluator && guest_ == nullptr) {
+  } else if (self_ != kEvaluator && embedded_ == nullptr) {
     sigset_t taken_away;  // a worker finishes its step, and a server hands its shard over
     sigemptyset(&taken_away);
     sigaddset(&taken_away, SIGTERM);
@@ -97,7 +97,7 @@ Status RunProcess::begin() {
     if (!codes) return fail(codes.error());
     codes_ = *codes;
   }
-  auto config = parse_config(folder_.config().string());
+  auto config = store::read_run_spec(folder_.config().string());
   if (!config) return fail(config.error());
   config_ = std::move(*config);
   begin_time();
@@ -130,7 +130,7 @@ Status RunProcess::read_job() {
 void RunProcess::log(core::Level level, const std::string& text) {
   log_line(log_.get(), self_, level, text);
   // What the coordinator warns of is for the user's eyes.
-  if (self_ == kCoordinator && level == core::Level::Warning) say({.notice = text});
+  if (self_ == kCoordinator && level == core::Level::Warning) send({.notice = text});
 }
 
 Status RunProcess::make_driver(Effects effects) {
@@ -148,7 +148,7 @@ Status RunProcess::make_driver(Effects effects) {
 
 Result<std::string> RunProcess::listen(std::string wanted) {
   if (!wanted.empty()) {
-  } else if (config_.cluster.transport == Transport::Unix) {
+  } else if (config_.cluster.transport == store::Transport::Unix) {
     wanted = unix_address(job_, self_);
   } else if (self_ == kCoordinator) {
     wanted = config_.cluster.listen;
@@ -161,7 +161,7 @@ Result<std::string> RunProcess::listen(std::string wanted) {
   auto address = driver_->listen(wanted);
   if (!address) return address;
   log(core::Level::Info, cat("listening at ", *address));
-  say({.listening = *address});
+  send({.listening = *address});
   return address;
 }
 
@@ -190,9 +190,9 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
 
 int RunProcess::end(const core::Stop& stop) {
   log(stop.exit_code == 0 ? core::Level::Info : core::Level::Error, cat("ends: ", stop.why));
-  say({.stopped = core::StopRequested{stop.exit_code, stop.why}});
+  send({.stopped = core::StopRequested{stop.exit_code, stop.why}});
   // A gradient under way would be waited for, and nobody needs it any more.
-  if (guest_ == nullptr && driver_->computing()) std::_Exit(stop.exit_code);
+  if (embedded_ == nullptr && driver_->computing()) std::_Exit(stop.exit_code);
   return stop.exit_code;
 }
 
@@ -200,10 +200,10 @@ int RunProcess::end(const core::Stop& stop) {
 void RunProcess::listen_to_launcher(int ended) {
   if (launcher_.closed()) driver_->post(kLauncherEnded);  // before this run of the driver
   handle_launcher();                                      // what came with the job
-  int leave = guest_ == nullptr ? -1 : guest_->leave;
-  int drain = guest_ == nullptr ? signals_.get() : guest_->drain;
-  int script_ended = guest_ == nullptr ? -1 : guest_->script_ended;
-  int retire = guest_ == nullptr ? -1 : guest_->retire;
+  int leave = embedded_ == nullptr ? -1 : embedded_->leave;
+  int drain = embedded_ == nullptr ? signals_.get() : embedded_->drain;
+  int script_ended = embedded_ == nullptr ? -1 : embedded_->script_ended;
+  int retire = embedded_ == nullptr ? -1 : embedded_->retire;
   while (true) {
     // A negative descriptor is left out.
     pollfd wanted[] = {{ended, POLLIN, 0},        {launcher_.closed() ? -1 : in_.get(), POLLIN, 0},
@@ -221,13 +221,13 @@ void RunProcess::listen_to_launcher(int ended) {
     } else if (wanted[3].revents != 0) {
       signalfd_siginfo info{};
       (void)!read(drain, &info, sizeof info);
-      if (self_.role == Role::Server) say({.hands_over = true});
+      if (self_.role == Role::Server) send({.hands_over = true});
     }
-    if (wanted[4].revents != 0) say({.script_ended = read_once(script_ended) - 1});
+    if (wanted[4].revents != 0) send({.script_ended = read_once(script_ended) - 1});
     if (wanted[5].revents != 0) {
       driver_->post(core::StopRequested{.exit_code = 0,
                                         .why = "the script has ended",
-                                        .drains = read_once(retire) == Guest::kPushesSteps,
+                                        .drains = read_once(retire) == EmbeddedWorker::kPushesSteps,
                                         .stays = self_.index == 0});
     }
     handle_launcher();
@@ -239,15 +239,15 @@ void RunProcess::handle_launcher() {
   std::vector<std::string> lines = std::exchange(early_, {});
   for (std::string& line : launcher_.read()) lines.push_back(std::move(line));
   for (const std::string& line : lines) {
-    const auto order = parse_order(line);
-    if (!order) {
-      log(core::Level::Error, to_string(order.error()));
+    const auto command = parse_command(line);
+    if (!command) {
+      log(core::Level::Error, to_string(command.error()));
       continue;
     }
-    if (order->stop) driver_->post(*order->stop);
-    if (order->died) driver_->post(*order->died);
-    if (order->takes_over) driver_->post(core::TakeOver{});
-    if (order->saves) driver_->post(core::SaveNow{});
+    if (command->stop) driver_->post(*command->stop);
+    if (command->died) driver_->post(*command->died);
+    if (command->takes_over) driver_->post(core::TakeOver{});
+    if (command->saves) driver_->post(core::SaveNow{});
   }
   if (launcher_.closed()) driver_->post(kLauncherEnded);
 }

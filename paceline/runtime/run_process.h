@@ -15,8 +15,8 @@
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
-#include "paceline/store/config.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/store/run_spec.h"
 
 // What all processes of a run have in common: they hear the launcher, answer it, and drive a role.
 namespace paceline::runtime {
@@ -32,13 +32,13 @@ struct Channel {
 Channel standard_channel();
 
 // What this process says to the launcher, from any thread.
-class Speaker {
+class EventSender {
  public:
-  explicit Speaker(Fd out);
+  explicit EventSender(Fd out);
   // Sooner or later; waits a little for a launcher that is slow to listen.
-  void say(const Report& report) PACELINE_EXCLUDES(mutex_);
+  void send(const Event& event) PACELINE_EXCLUDES(mutex_);
   // Only if all that was said before is gone: for what is said again soon anyway. Never waits.
-  void offer(const std::function<Report()>& report) PACELINE_EXCLUDES(mutex_);
+  void offer(const std::function<Event()>& event) PACELINE_EXCLUDES(mutex_);
 
  private:
   bool write_some() PACELINE_REQUIRES(mutex_);  // true if there is a rest
@@ -55,13 +55,14 @@ std::string unix_address(const Job& job, NodeId node);
 class RunProcess {
  public:
   // guest: of a process that has work of its own; else null.
-  RunProcess(NodeId self, const std::string& folder, Channel channel, const Guest* guest)
+  RunProcess(NodeId self, const std::string& folder, Channel channel,
+             const EmbeddedWorker* embedded)
       : self_(self),
         folder_{folder},
-        guest_(guest),
+        embedded_(embedded),
         in_(std::move(channel.in)),
         log_(std::move(channel.log)),
-        speaker_(std::move(channel.out)),
+        sender_(std::move(channel.out)),
         launcher_(in_.get()) {}
 
   // Reads the job and the configuration. To be called first, with one thread.
@@ -69,8 +70,8 @@ class RunProcess {
 
   NodeId self() const { return self_; }
   const Job& job() const { return job_; }
-  const Config& config() const { return config_; }
-  const RunFolder& folder() const { return folder_; }
+  const store::RunSpec& config() const { return config_; }
+  const store::RunFolder& folder() const { return folder_; }
   BufferPool& pool() { return pool_; }
   const core::CodeLibrary* codes() const { return codes_; }  // null: the run has no code
   // How long this process goes on without the coordinator or a server. The coordinator is the first
@@ -94,8 +95,8 @@ class RunProcess {
   }
   // Says how it ended; returns the exit code.
   int end(const core::Stop& stop);
-  void say(const Report& report) { speaker_.say(report); }
-  void offer(const std::function<Report()>& report) { speaker_.offer(report); }
+  void send(const Event& event) { sender_.send(event); }
+  void offer(const std::function<Event()>& event) { sender_.offer(event); }
   void log(core::Level level, const std::string& text);
 
  private:
@@ -106,16 +107,16 @@ class RunProcess {
   void handle_launcher();
 
   NodeId self_;
-  RunFolder folder_;
-  const Guest* guest_;
+  store::RunFolder folder_;
+  const EmbeddedWorker* embedded_;
   Fd signals_;  // of a worker program
   Fd in_;
   Fd log_;
-  Speaker speaker_;
+  EventSender sender_;
   LineReader launcher_;
   std::vector<std::string> early_;  // lines that came with the job
   Job job_;
-  Config config_;
+  store::RunSpec config_;
   const core::CodeLibrary* codes_ = nullptr;
   net::Pool pool_;
   std::optional<net::EventLoop> loop_;

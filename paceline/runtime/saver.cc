@@ -22,7 +22,7 @@ Status Saver::operator()(const core::Save& save) {
   for (int tries = 0;; ++tries) {
     auto path = write(save);
     if (!path && tries == 0 && !has_room(save.checkpoint)) {  // the older checkpoint gives way
-      remove_old_checkpoints(folder_.checkpoints(), 1, {});
+      store::remove_old_checkpoints(folder_.checkpoints(), 1, {});
       path = write(save);
     }
     if (path) {
@@ -47,10 +47,11 @@ Status Saver::operator()(const core::Save& save) {
 
 Result<std::filesystem::path> Saver::write(const core::Save& save) {
   const std::string& policy = save.policy.empty() ? config_.sync.policy : save.policy;
-  auto path = write_checkpoint(folder_.checkpoints(), save,
-                               {{"policy", policy}, {"seed", cat(config_.run.seed)}});
+  auto path = store::write_checkpoint(folder_.checkpoints(), save,
+                                      {{"policy", policy}, {"seed", cat(config_.run.seed)}});
   if (path) {
-    remove_old_checkpoints(folder_.checkpoints(), config_.run.checkpoints, path->stem().string());
+    store::remove_old_checkpoints(folder_.checkpoints(), config_.run.checkpoints,
+                                  path->stem().string());
   }
   return path;
 }

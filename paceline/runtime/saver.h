@@ -7,8 +7,8 @@
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
 #include "paceline/runtime/job.h"
-#include "paceline/store/config.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/store/run_spec.h"
 
 namespace paceline::runtime {
 
@@ -17,7 +17,8 @@ class Saver {
  public:
   using Log = std::function<void(core::Level, const std::string&)>;
   // config outlives it. on_kept: called once the last model is written.
-  Saver(const Config& config, RunFolder folder, Log log, std::function<void(const Kept&)> on_kept)
+  Saver(const store::RunSpec& config, store::RunFolder folder, Log log,
+        std::function<void(const store::SavedFiles&)> on_kept)
       : config_(config),
         folder_(std::move(folder)),
         log_(std::move(log)),
@@ -29,7 +30,7 @@ class Saver {
   Status operator()(const core::Save& save);
 
   // Once the role has ended.
-  const Kept& kept() const { return kept_; }
+  const store::SavedFiles& kept() const { return kept_; }
   bool has_made_room() const { return has_made_room_; }
 
  private:
@@ -38,11 +39,11 @@ class Saver {
   bool has_room(const core::Checkpoint& checkpoint) const;
   void make_room(const core::Checkpoint& checkpoint);
 
-  const Config& config_;
-  RunFolder folder_;
+  const store::RunSpec& config_;
+  store::RunFolder folder_;
   Log log_;
-  std::function<void(const Kept&)> on_kept_;
-  Kept kept_;
+  std::function<void(const store::SavedFiles&)> on_kept_;
+  store::SavedFiles kept_;
   bool has_made_room_ = false;
 };
 

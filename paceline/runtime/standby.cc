@@ -23,11 +23,11 @@ using namespace std::chrono_literals;
 
 constexpr auto kAskEvery = 5s;
 constexpr auto kLost = 20s;  // without a word of a host
-constexpr auto kMeetEvery = 3s;
+constexpr auto kReconcileEvery = 3s;
 constexpr int kAgreed = 3;  // rounds, so that everybody has seen that the first host is lost
 constexpr Duration kAnswer = 5s;
 constexpr Duration kShort = 1s;
-constexpr std::uint64_t kPieceLeast = 16U << 10U;  // bytes
+constexpr std::uint64_t kMinPiece = 16U << 10U;  // bytes
 constexpr std::uint64_t kMaxPiece = 1U << 20U;
 constexpr auto kDead = 60s;   // nobody listens there for so long: no other coordinator comes
 constexpr auto kOver = 2min;  // and nobody else leads the run: it has ended
@@ -89,11 +89,11 @@ std::string successor_address(const std::string& address) {
 // ---- the first host ----
 
 // Only the name comes from outside.
-Json Helpers::piece_of(const std::string& name, std::uint64_t offset, std::uint64_t bytes) {
+Json Followers::piece_of(const std::string& name, std::uint64_t offset, std::uint64_t bytes) {
   const Json none = {{"error", "there is no such file"}};
   if (name.find('/') != name.npos || name.starts_with('.')) return none;
   if (!files_.contains(name)) {
-    const std::string newest = newest_checkpoint(checkpoints_);
+    const std::string newest = store::newest_checkpoint(checkpoints_);
     if (newest.empty() || !name.starts_with(newest)) return none;
     if (newest != reading_) files_.clear();
     reading_ = newest;
@@ -111,56 +111,56 @@ Json Helpers::piece_of(const std::string& name, std::uint64_t offset, std::uint6
   return {{"data", encode(data)}, {"is_last", file.eof()}};
 }
 
-Json Helpers::answer(const Json& question, const std::string& from, bool ends,
-                     Clock::time_point now) {
+Json Followers::answer(const Json& question, const std::string& from, bool ends,
+                       Clock::time_point now) {
   try {
     if (question.contains("file")) {
       return piece_of(question.at("file"), question.at("offset"), question.at("bytes"));
     }
     const std::uint64_t first = question.at("first");
-    helpers_[first] = {from, now, question.value("workers", std::uint64_t{1}), ends,
-                       is_this_host(from)};
+    followers_[first] = {from, now, question.value("workers", std::uint64_t{1}), ends,
+                         is_this_host(from)};
     // Hosts that one cut has silenced were last heard of within kAskEvery of each other.
     if (2 * host_count(now, kLost / 2) > host_count()) forget_the_lost(now);
     Json hosts = Json::array();
-    for (const auto& [number, helper] : helpers_) hosts.push_back(helper.address);
-    const auto self = std::distance(helpers_.begin(), helpers_.find(first));
-    if (helpers_.at(first).workers == 0) helpers_.erase(first);  // it leaves
+    for (const auto& [number, follower] : followers_) hosts.push_back(follower.address);
+    const auto self = std::distance(followers_.begin(), followers_.find(first));
+    if (followers_.at(first).workers == 0) followers_.erase(first);  // it leaves
     return {{"hosts", std::move(hosts)},
             {"self", self},
             {"host_count", host_count()},
             {"ends", ends},
-            {"checkpoint", self == 0 ? newest_checkpoint(checkpoints_) : ""}};
+            {"checkpoint", self == 0 ? store::newest_checkpoint(checkpoints_) : ""}};
   } catch (const nlohmann::json::exception&) {
     return {{"error", "this is no question"}};
   }
 }
 
-std::size_t Helpers::host_count(Clock::time_point now, Clock::duration silence) const {
+std::size_t Followers::host_count(Clock::time_point now, Clock::duration silence) const {
   std::set<std::string> hosts;
-  for (const auto& [first, helper] : helpers_) {
-    if (!helper.is_here && now - helper.heard <= silence) hosts.insert(helper.address);
+  for (const auto& [first, follower] : followers_) {
+    if (!follower.is_here && now - follower.heard <= silence) hosts.insert(follower.address);
   }
   return 1 + hosts.size();
 }
 
-bool Helpers::is_minority(Clock::time_point now) const {
+bool Followers::is_minority(Clock::time_point now) const {
   return host_count() > 2 && 2 * host_count(now, kLost) <= host_count();
 }
 
-void Helpers::forget_the_lost(Clock::time_point now) {
-  std::erase_if(helpers_, [&](const auto& each) { return now - each.second.heard > kLost; });
+void Followers::forget_the_lost(Clock::time_point now) {
+  std::erase_if(followers_, [&](const auto& each) { return now - each.second.heard > kLost; });
 }
 
-Helpers::Clock::time_point Helpers::awaited_until(const core::RunStats& stats) const {
+Followers::Clock::time_point Followers::awaited_until(const core::RunStats& stats) const {
   Clock::time_point until;
-  for (const auto& [first, helper] : helpers_) {
+  for (const auto& [first, follower] : followers_) {
     std::uint64_t in = 0;
-    for (std::uint64_t w = first; w < stats.workers.size() && w - first < helper.workers; ++w) {
+    for (std::uint64_t w = first; w < stats.workers.size() && w - first < follower.workers; ++w) {
       in += stats.workers[w].state != core::WorkerStats::State::Out;
     }
-    if (in < helper.workers && !helper.knows_end)
-      until = std::max(until, helper.heard + kAskEvery + kAnswer);
+    if (in < follower.workers && !follower.knows_end)
+      until = std::max(until, follower.heard + kAskEvery + kAnswer);
   }
   return until;
 }
@@ -187,8 +187,8 @@ Standby::End Standby::step() {
     if (!leader_.address.empty()) return End::Moves;
     if (refused_since_ && (ends_ || now - *refused_since_ > kOver)) return End::Over;
     const bool is_lost = now - heard_ > (refused_since_ ? kDead : kLost);
-    if (is_lost) return ends_ ? End::Over : meet();
-    meeting_.reset();
+    if (is_lost) return ends_ ? End::Over : reconcile();
+    election_port_.reset();
     agreed_ = 0;
   } else if (!wanted_.empty() && now >= next_piece_) {
     fetch(now);
@@ -202,9 +202,9 @@ void Standby::say_goodbye() {
 }
 
 void Standby::ask_first_host(Clock::time_point now) {
-  next_question_ = now + (meeting_ ? Clock::duration(kMeetEvery) : kAskEvery);
+  next_question_ = now + (election_port_ ? Clock::duration(kReconcileEvery) : kAskEvery);
   const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};
-  const auto reply = net::ask(run_, question.dump(), meeting_ ? kShort : kAnswer);
+  const auto reply = net::ask(run_, question.dump(), election_port_ ? kShort : kAnswer);
   const bool is_refused = !reply && reply.error().code == Code::NotFound;
   refused_since_ = is_refused ? std::optional(refused_since_.value_or(now)) : std::nullopt;
   const Json answer = reply ? Json::parse(*reply, nullptr, false) : Json();
@@ -221,7 +221,7 @@ void Standby::ask_first_host(Clock::time_point now) {
     if (!wanted_.empty() || newest == have_ || newest.find('/') != newest.npos) return;
     wanted_ = newest;
     part_ = offset_ = 0;
-    piece_ = kPieceLeast;
+    piece_ = kMinPiece;
   } catch (const nlohmann::json::exception&) {  // another version; then nobody can help it
     hosts_.clear();
   }
@@ -234,7 +234,7 @@ void Standby::fetch(Clock::time_point now) {
       ask(run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}}, kAnswer);
   const auto took = Clock::now() - now;
   next_piece_ = Clock::now() + kShare * took;
-  piece_ = took < 500ms ? std::min(2 * piece_, kMaxPiece) : std::max(piece_ / 2, kPieceLeast);
+  piece_ = took < 500ms ? std::min(2 * piece_, kMaxPiece) : std::max(piece_ / 2, kMinPiece);
   if (!answer.is_object() || !answer.contains("data") || !answer["data"].is_string()) {
     return give_up_fetching();  // the first host is lost, or goes on from another checkpoint
   }
@@ -247,44 +247,44 @@ void Standby::fetch(Clock::time_point now) {
   offset_ += bytes.size();
   if (!answer.contains("is_last") || answer["is_last"] != true) return;
   // The older copy is removed soon, so this one must survive a power cut.
-  if (!sync_to_disk(fresh)) return give_up_fetching();
+  if (!store::sync_to_disk(fresh)) return give_up_fetching();
   std::error_code error;
   fs::rename(fresh, checkpoints_ / name, error);
   if (error) return give_up_fetching();
-  sync_to_disk(checkpoints_);
+  store::sync_to_disk(checkpoints_);
   offset_ = 0;
   if (++part_ < kParts.size()) return;
   have_ = std::exchange(wanted_, "");
-  remove_old_checkpoints(checkpoints_, 1, have_);
+  store::remove_old_checkpoints(checkpoints_, 1, have_);
 }
 
 void Standby::give_up_fetching() {
   wanted_.clear();
-  if (!have_.empty()) remove_old_checkpoints(checkpoints_, 1, have_);
+  if (!have_.empty()) store::remove_old_checkpoints(checkpoints_, 1, have_);
 }
 
 // The hosts that are left find each other. If they are more than half of all, the first of them
 // leads. With two hosts nobody can tell who is cut off, and the second one leads.
-Standby::End Standby::meet() {
+Standby::End Standby::reconcile() {
   if (hosts_.empty()) return End::None;
   const auto own = hosts_.begin() + static_cast<std::ptrdiff_t>(std::min(self_, hosts_.size() - 1));
   const bool has_the_port = std::find(hosts_.begin(), own, *own) == own;  // one process of a host
-  if (!meeting_ && has_the_port) {
+  if (!election_port_ && has_the_port) {
     auto opened = net::Gate::open(
         {.key = {successor_address(run_.address), run_.token},
          .answer = [](const std::string&, const std::string&) { return R"({"waits": true})"; },
          .address_of = [](NodeId) { return std::string(); }});
-    if (opened) meeting_ = std::move(*opened);
+    if (opened) election_port_ = std::move(*opened);
   }
   std::set<std::string> here{*own};
-  bool is_first = meeting_ != nullptr;
+  bool is_first = election_port_ != nullptr;
   for (std::size_t i = 0; i < hosts_.size(); ++i) {
     if (i == self_) continue;
     const Json answer = ask(at(hosts_[i]), {{"standby", {{"first", first_}}}}, kShort);
     if (!answer.is_object()) continue;
     if (!answer.contains("waits")) {
       leader_ = at(hosts_[i]);
-      meeting_.reset();
+      election_port_.reset();
       return End::Moves;
     }
     here.insert(hosts_[i]);

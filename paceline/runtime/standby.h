@@ -24,10 +24,10 @@ namespace paceline::runtime {
 std::string successor_address(const std::string& address);
 
 // The first host's side: answers what Standby asks. In the coordinator's process.
-class Helpers {
+class Followers {
  public:
   using Clock = std::chrono::steady_clock;
-  explicit Helpers(std::filesystem::path checkpoints) : checkpoints_(std::move(checkpoints)) {}
+  explicit Followers(std::filesystem::path checkpoints) : checkpoints_(std::move(checkpoints)) {}
   // from: the host that asks, as seen from here. ends: the run is about to end.
   nlohmann::ordered_json answer(const nlohmann::ordered_json& question, const std::string& from,
                                 bool ends, Clock::time_point now = Clock::now());
@@ -40,7 +40,7 @@ class Helpers {
   void forget_the_lost(Clock::time_point now);
 
  private:
-  struct Helper {
+  struct Follower {
     std::string address;
     Clock::time_point heard;
     std::uint64_t workers = 0;
@@ -54,7 +54,7 @@ class Helpers {
                                   std::uint64_t bytes);
 
   std::filesystem::path checkpoints_;
-  std::map<std::uint64_t, Helper> helpers_;  // by the number of their first worker
+  std::map<std::uint64_t, Follower> followers_;  // by the number of their first worker
   // Of the checkpoint that is being read. They stay open, so that it can be read to its end even if
   // it is old by then.
   std::string reading_;
@@ -94,7 +94,7 @@ class Standby {
   void ask_first_host(Clock::time_point now);
   void fetch(Clock::time_point now);
   void give_up_fetching();
-  End meet();
+  End reconcile();
   net::GateKey at(const std::string& host) const;
 
   net::GateKey run_;
@@ -113,7 +113,7 @@ class Standby {
   std::uint64_t offset_ = 0;
   std::uint64_t piece_ = 0;  // bytes: as many as come within a second
   Clock::time_point next_piece_;
-  std::unique_ptr<net::Gate> meeting_;              // open while the first host is lost
+  std::unique_ptr<net::Gate> election_port_;        // open while the first host is lost
   std::optional<Clock::time_point> refused_since_;  // the first host is there, and nobody listens
   bool ends_ = false;
   std::string failure_;

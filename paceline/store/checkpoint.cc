@@ -22,7 +22,7 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/runtime/process.h"
+#include "paceline/net/fd.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline {
@@ -42,7 +42,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, sa
                                                 policy_state)
 }  // namespace paceline::core
 
-namespace paceline::runtime {
+namespace paceline::store {
 namespace {
 
 namespace fs = std::filesystem;
@@ -62,10 +62,10 @@ template <typename T>
 void put(float value, char* to) {
   T number{};
   if constexpr (std::is_integral_v<T>) {
-    constexpr T kLeast = std::numeric_limits<T>::min();
+    constexpr T kMin = std::numeric_limits<T>::min();
     constexpr T kMax = std::numeric_limits<T>::max();
     const auto rounded = std::nearbyint(static_cast<double>(value));
-    number = rounded <= static_cast<double>(kLeast) ? kLeast
+    number = rounded <= static_cast<double>(kMin)   ? kMin
              : rounded >= static_cast<double>(kMax) ? kMax
                                                     : static_cast<T>(rounded);
   } else {
@@ -265,7 +265,7 @@ class Mapping final : public Buffer {
   ~Mapping() override { munmap(bytes().data(), bytes().size()); }
 };
 Result<Payload> map_file(const std::string& path) {
-  const Fd file(open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  const net::Fd file(open(path.c_str(), O_RDONLY | O_CLOEXEC));
   struct stat status {};
   if (!file.is_open() || fstat(file.get(), &status) != 0 || !S_ISREG(status.st_mode)) {
     return fail(Code::NotFound, "there is no such file", "check the path", path);
@@ -485,7 +485,7 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
 }
 
 bool sync_to_disk(const fs::path& path) {
-  return fsync(Fd(open(path.c_str(), O_RDONLY | O_CLOEXEC)).get()) == 0;
+  return fsync(net::Fd(open(path.c_str(), O_RDONLY | O_CLOEXEC)).get()) == 0;
 }
 
 Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
@@ -582,4 +582,4 @@ Result<SavedModel> read_model(const std::string& path) {
   return file ? parse_model(path, std::move(*file)) : fail(file.error());
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

@@ -23,7 +23,7 @@
 // The last one is written last, and each is written under another name first. So a checkpoint is
 // there whole or not at all. NAME is update-VERSION while training, at the end `final` if the run
 // is complete, else `last`.
-namespace paceline::runtime {
+namespace paceline::store {
 
 // metadata: goes into the model's file, beside how its inputs are made, the version and the
 // samples. Returns the path of the model.
@@ -71,4 +71,4 @@ struct SavedModel {
 // Code::Corruption if the file does not hold what it says.
 Result<SavedModel> read_model(const std::string& path);
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

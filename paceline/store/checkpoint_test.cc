@@ -13,7 +13,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 namespace {
 
 using ::testing::ElementsAre;
@@ -277,4 +277,4 @@ TEST_F(CheckpointTest, OneThatWasNotFinishedIsNamed) {
 }
 
 }  // namespace
-}  // namespace paceline::runtime
+}  // namespace paceline::store

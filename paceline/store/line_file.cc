@@ -11,7 +11,7 @@
 #include "paceline/base/text.h"
 #include "paceline/store/run_folder.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 namespace {
 
 constexpr std::size_t kGather = 256U << 10U;  // bytes
@@ -22,17 +22,17 @@ std::uint64_t lines_in(std::string_view text) {
 
 }  // namespace
 
-LineFile::LineFile(std::string path, std::uint64_t bytes_most, Full full, bool goes_on)
-    : path_(std::move(path)), bytes_most_(bytes_most), full_(full) {
+LineFile::LineFile(std::string path, std::uint64_t max_bytes, Full full, bool goes_on)
+    : path_(std::move(path)), max_bytes_(max_bytes), full_(full) {
   const int mode = goes_on ? 0 : O_TRUNC;
-  fd_ = Fd(open(path_.c_str(), O_WRONLY | O_CREAT | mode | O_APPEND | O_CLOEXEC, 0644));
+  fd_ = net::Fd(open(path_.c_str(), O_WRONLY | O_CREAT | mode | O_APPEND | O_CLOEXEC, 0644));
   if (!fd_.is_open()) problem_ = std::strerror(errno);
   size_ = static_cast<std::uint64_t>(std::max<off_t>(lseek(fd_.get(), 0, SEEK_END), 0));
 }
 
 void LineFile::append(std::string_view line) {
-  const bool fits = size_ + buffer_.size() + line.size() < bytes_most_;
-  if (!fits && full_ == Full::KeepFirst) bytes_most_ = 0;  // a shorter one may not follow either
+  const bool fits = size_ + buffer_.size() + line.size() < max_bytes_;
+  if (!fits && full_ == Full::KeepFirst) max_bytes_ = 0;  // a shorter one may not follow either
   const bool is_wanted = offered_++ % every_ == 0;
   if (!fd_.is_open() || !is_wanted || (!fits && full_ == Full::KeepFirst)) {
     ++left_out_;
@@ -44,7 +44,7 @@ void LineFile::append(std::string_view line) {
 }
 
 void LineFile::flush() {
-  if (full_ == Full::ThinOut && size_ + buffer_.size() > bytes_most_) thin_out();
+  if (full_ == Full::ThinOut && size_ + buffer_.size() > max_bytes_) thin_out();
   std::size_t written = 0;
   while (fd_.is_open() && written < buffer_.size()) {
     const ssize_t n = write(fd_.get(), buffer_.data() + written, buffer_.size() - written);
@@ -74,7 +74,8 @@ void LineFile::thin_out() {
   if (!write_file(path_, kept)) return;
   left_out_ += lines_in(*text) - lines_in(kept);
   size_ = kept.size();
-  fd_ = Fd(open(path_.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC));  // write_file() made a new one
+  fd_ =
+      net::Fd(open(path_.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC));  // write_file() made a new one
 }
 
 // The disk is full, most likely. What is there ends with a whole line.
@@ -88,4 +89,4 @@ void LineFile::give_up(std::size_t written) {
   buffer_.clear();
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

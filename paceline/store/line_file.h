@@ -4,9 +4,9 @@
 #include <string>
 #include <string_view>
 
-#include "paceline/runtime/process.h"
+#include "paceline/net/fd.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 
 // A file of lines that grows while a run lasts: decisions.jsonl, metrics.jsonl, trace.json. No run
 // depends on it. Lines beyond a limit are left out and counted, and a file that cannot be written
@@ -19,7 +19,7 @@ class LineFile {
     ThinOut,    // every second line of the file is left out, and of those that follow
   };
   // Makes the file, or empties it. goes_on: appends to what is there.
-  LineFile(std::string path, std::uint64_t bytes_most, Full full, bool goes_on = false);
+  LineFile(std::string path, std::uint64_t max_bytes, Full full, bool goes_on = false);
 
   // line: without the end of line.
   void append(std::string_view line);
@@ -38,8 +38,8 @@ class LineFile {
   void give_up(std::size_t written);
 
   std::string path_;
-  Fd fd_;
-  std::uint64_t bytes_most_;
+  net::Fd fd_;
+  std::uint64_t max_bytes_;
   Full full_;
   std::string buffer_;
   std::uint64_t size_ = 0;     // bytes written, whole lines
@@ -49,4 +49,4 @@ class LineFile {
   std::string problem_;
 };
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

@@ -14,7 +14,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 namespace {
 
 namespace fs = std::filesystem;
@@ -73,8 +73,8 @@ fs::path RunFolder::log(NodeId node) const {
   return path / "logs" / cat(to_string(node.role), "-", node.index, ".log");
 }
 
-Result<RunFolder> make_run_folder(const Config& config, std::chrono::system_clock::time_point now,
-                                  const std::string& helps) {
+Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
+                                  const std::string& follows) {
   const fs::path dir = config.run.dir;
   if (auto ok = make_parent(dir); !ok) return fail(ok.error());
   const std::string_view policy = split(config.sync.policy, ':').front();
@@ -94,7 +94,7 @@ Result<RunFolder> make_run_folder(const Config& config, std::chrono::system_cloc
     if (error) return no_folder(run.path / sub, error);
   }
   if (auto ok = write_file(run.config(), to_toml(config)); !ok) return fail(ok.error());
-  if (helps.empty() || !is_run(dir / helps)) point_latest(run.path);
+  if (follows.empty() || !is_run(dir / follows)) point_latest(run.path);
   return run;
 }
 
@@ -173,4 +173,4 @@ Result<RunFolder> find_run(const fs::path& dir, const std::string& run) {
   return fail(Code::NotFound, cat("there is no run '", run, "' below ", dir.string()), fix, run);
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

@@ -2,15 +2,16 @@
 
 #include <chrono>
 #include <filesystem>
+#include <map>
 #include <string>
 #include <string_view>
 #include <vector>
 
 #include "paceline/base/ids.h"
 #include "paceline/base/result.h"
-#include "paceline/store/config.h"
+#include "paceline/store/run_spec.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 
 // The folder of one run. It holds what docs/reference/json.md lists; who writes what is theirs.
 struct RunFolder {
@@ -29,10 +30,17 @@ struct RunFolder {
   std::filesystem::path gate() const { return path / "gate"; }  // while it runs: net::GateKey
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
   // Of one process that has held this shard, as its server or as a replica.
-  std::filesystem::path journal(std::uint32_t shard, std::uint64_t life) const {
+  std::filesystem::path journal(std::uint32_t shard, std::uint64_t process_id) const {
     return path / "logs" /
-           ("journal-" + std::to_string(shard) + "-" + std::to_string(life) + ".jsonl");
+           ("journal-" + std::to_string(shard) + "-" + std::to_string(process_id) + ".jsonl");
   }
+};
+
+// Says which files a run has left in its folder.
+struct SavedFiles {
+  std::string model;    // This names the file in checkpoints/. It is empty if no model was saved.
+  std::string problem;  // This says why no model was saved.
+  std::map<std::string, std::uint64_t> left_out;  // This counts the lines that each file lacks.
 };
 
 // Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and
@@ -40,8 +48,8 @@ struct RunFolder {
 // Code::Refused if the machine says no. config: completed.
 // helps: name of the run that this one helps. If that one has its folder here too, as on a shared
 // disk, it stays the latest.
-Result<RunFolder> make_run_folder(const Config& config, std::chrono::system_clock::time_point now,
-                                  const std::string& helps = {});
+Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
+                                  const std::string& follows = {});
 
 // Writes a file whole or not at all: under another name first, then renamed.
 Status write_file(const std::filesystem::path& path, std::string_view content);
@@ -53,4 +61,4 @@ Result<std::vector<RunFolder>> list_runs(const std::filesystem::path& dir);
 // run: a name below dir, a path of a run's folder, or "latest". Code::NotFound with what there is.
 Result<RunFolder> find_run(const std::filesystem::path& dir, const std::string& run);
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

@@ -9,9 +9,8 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
-#include "paceline/report/summary.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 namespace {
 
 namespace fs = std::filesystem;
@@ -35,7 +34,7 @@ class RunFolderTest : public testing::Test {
   std::string refusal() {
     const auto run = make();
     if (run) return "made";
-    EXPECT_EQ(exit_code(run.error()), 5);
+    EXPECT_EQ(run.error().code, Code::Refused);
     EXPECT_FALSE(run.error().fix.empty());
     return to_string(run.error());
   }
@@ -43,7 +42,7 @@ class RunFolderTest : public testing::Test {
   // 2026-11-30 21:45:01 UTC
   static constexpr std::chrono::system_clock::time_point kNow{std::chrono::seconds(1796075101)};
   fs::path root_;
-  Config config_;
+  RunSpec config_;
 };
 
 TEST_F(RunFolderTest, HoldsTheCompletedConfigurationAndIsTheLatest) {
@@ -52,7 +51,7 @@ TEST_F(RunFolderTest, HoldsTheCompletedConfigurationAndIsTheLatest) {
   EXPECT_EQ(run->name(), "20261130-214501-elastic_bsp-1");
   EXPECT_TRUE(fs::is_directory(run->path / "logs"));
   EXPECT_TRUE(fs::is_directory(run->checkpoints()));
-  EXPECT_EQ(parse_config(run->config().string()).value(), config_);
+  EXPECT_EQ(read_run_spec(run->config().string()).value(), config_);
   EXPECT_EQ(run->log(worker_node(WorkerId{2})), run->path / "logs" / "worker-2.log");
   EXPECT_EQ(find_run(config_.run.dir, "latest")->name(), run->name());
 }
@@ -68,7 +67,7 @@ TEST_F(RunFolderTest, RunsOfOneSecondDoNotShareAFolder) {
   EXPECT_EQ(runs->at(0).name(), first->name());
 }
 
-TEST_F(RunFolderTest, OnASharedDiskTheRunStaysTheLatestAndNotWhoHelpsIt) {
+TEST_F(RunFolderTest, AFollowerOnASharedDiskDoesNotBecomeTheLatestRun) {
   const auto run = make();
   ASSERT_TRUE(make_run_folder(config_, kNow, run->name()));
   EXPECT_EQ(find_run(config_.run.dir, "latest")->name(), run->name());
@@ -104,20 +103,6 @@ TEST_F(RunFolderTest, ARunIsFoundByNameByPathAndNearlyByName) {
   EXPECT_FALSE(list_runs(run.config()));
 }
 
-TEST_F(RunFolderTest, ASummaryIsReadOrItsLackExplained) {
-  const RunFolder run = make().value();
-  EXPECT_EQ(read_summary(run).error().code, Code::NotFound);
-  ASSERT_TRUE(write_file(run.summary(), "{\"run\": \"x\", \"pol"));
-  EXPECT_EQ(read_summary(run).error().code, Code::Corruption);
-  for (const char* other : {"[1]", "{\"run\": \"x\"}", "{\"policy\": \"bsp\"}", ""}) {
-    ASSERT_TRUE(write_file(run.summary(), other));
-    EXPECT_EQ(read_summary(run).error().code, Code::Corruption) << other;
-  }
-  const Json summary = summary_json(config_, {}, {.run = run.name()});
-  ASSERT_TRUE(write_file(run.summary(), summary_text(summary)));
-  EXPECT_EQ(read_summary(run).value(), summary);
-}
-
 TEST_F(RunFolderTest, AFileIsWrittenWholeOrNotAtAll) {
   const fs::path file = root_ / "a.txt";
   ASSERT_TRUE(write_file(file, "one"));
@@ -131,4 +116,4 @@ TEST_F(RunFolderTest, AFileIsWrittenWholeOrNotAtAll) {
 }
 
 }  // namespace
-}  // namespace paceline::runtime
+}  // namespace paceline::store

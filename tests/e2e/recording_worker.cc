@@ -121,11 +121,11 @@ class Measured final : public core::Evaluation {
   std::vector<float> start_;
 };
 
-train::Builtin builtin_of(const runtime::Config& config) {
+train::Builtin builtin_of(const store::RunSpec& config) {
   return {config.model.name, config.data.name, config.data.path, config.run.seed};
 }
 
-Result<std::unique_ptr<core::Evaluation>> make_evaluation(const runtime::Config& config) {
+Result<std::unique_ptr<core::Evaluation>> make_evaluation(const store::RunSpec& config) {
   auto source = train::make_source(builtin_of(config));
   if (!source) return fail(source.error());
   auto evaluation = train::make_evaluation(builtin_of(config));
@@ -137,7 +137,7 @@ Result<std::unique_ptr<core::Evaluation>> make_evaluation(const runtime::Config&
 
 int main(int argc, char** argv) {
   const std::filesystem::path folder = argc > 1 ? argv[1] : ".";
-  const auto make_worker = [&](const runtime::Config& config) -> Result<runtime::WorkerParts> {
+  const auto make_worker = [&](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
     auto source = train::make_source(builtin_of(config));
     if (!source) return fail(source.error());
     return runtime::WorkerParts{

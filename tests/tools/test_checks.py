@@ -81,7 +81,7 @@ def test_every_key_of_the_configuration_is_read():
     def code(path):  # without comments and texts
         return re.sub(r'"(?:\\.|[^"\\\n])*"', '""', re.sub(r"//[^\n]*", "", path.read_text()))
 
-    config = ROOT / "paceline/store/config.cc"
+    config = ROOT / "paceline/store/run_spec.cc"
     keys = re.findall(r'Key\{\s*"([a-z0-9_.]+)"', config.read_text())
     readers = code(config).split("void complete(")[1]
     for folder in ("node", "cli"):

@@ -58,7 +58,7 @@ std::vector<protocol::OptimizerConfig> rules_of(const nlohmann::json& list) {
 
 class Member {
  public:
-  Member(runtime::Guest guest, std::shared_ptr<script::Exchange> exchange,
+  Member(runtime::EmbeddedWorker guest, std::shared_ptr<script::Exchange> exchange,
          runtime::WorkerParts parts)
       : exchange_(std::move(exchange)) {
     guest.leave = leave_.get();
@@ -69,7 +69,7 @@ class Member {
     guest.on_message = [this](const protocol::Message& message) { exchange_->heard(message); };
     guest.on_end = [this](const core::Stop& stop) { exchange_->end(stop); };
     thread_ = std::thread([guest = std::move(guest), parts = std::move(parts)]() mutable {
-      runtime::run_guest(guest, std::move(parts));
+      runtime::run_embedded_worker(guest, std::move(parts));
     });
   }
   ~Member() {
@@ -80,7 +80,8 @@ class Member {
   void drain() { signal(drain_); }
   void retire(bool pushes) {
     pushes ? exchange_->decline_steps() : exchange_->withhold_model();
-    signal(retire_, pushes ? runtime::Guest::kPushesSteps : runtime::Guest::kDropsSteps);
+    signal(retire_,
+           pushes ? runtime::EmbeddedWorker::kPushesSteps : runtime::EmbeddedWorker::kDropsSteps);
   }
   void end_script(int exit_code) { signal(script_ended_, exit_code == 0 ? 1 : 5); }
   Member(const Member&) = delete;
@@ -136,11 +137,11 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
         core::OptimizerStart{payload_of({vectors, vector_count}),
                              {scalars, scalars + scalar_count}});
     member = std::make_unique<Member>(
-        runtime::Guest{.folder = folder,
-                       .index = index,
-                       .local = local,
-                       .from_launcher = from_launcher,
-                       .to_launcher = to_launcher},
+        runtime::EmbeddedWorker{.folder = folder,
+                                .index = index,
+                                .local = local,
+                                .from_launcher = from_launcher,
+                                .to_launcher = to_launcher},
         exchange,
         runtime::WorkerParts{.source = exchange,
                              .dataset_size = batches,

@@ -383,13 +383,13 @@ Result<std::unique_ptr<core::Evaluation>> make_evaluation(Task task) {
 }
 
 void load_tensors(const std::vector<NamedTensor>& tensors, const std::string& path) {
-  auto saved = runtime::read_model(path);
+  auto saved = store::read_model(path);
   TORCH_CHECK(saved, to_string(saved.error()));
   const at::NoGradGuard no_grad;
   for (const NamedTensor& tensor : tensors) {
     const auto found = saved->tensors.find(tensor.name);
     TORCH_CHECK(found != saved->tensors.end(), path, " holds no ", tensor.name);
-    const runtime::SavedModel::Entry& entry = found->second;
+    const store::SavedModel::Entry& entry = found->second;
     const auto type =
         std::ranges::find(type_names(), entry.type, [](const auto& t) { return t.second; });
     TORCH_CHECK(type != type_names().end() && tensor.value.sizes() == entry.shape &&

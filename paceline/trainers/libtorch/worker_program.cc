@@ -79,7 +79,7 @@ int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
 }
 
 int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>& make) {
-  const auto make_worker = [&make](const runtime::Config& config) -> Result<runtime::WorkerParts> {
+  const auto make_worker = [&make](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
     auto task = try_make([&] { return make({config.run.seed, false}); });
     if (!task) return fail(task.error());
     runtime::WorkerParts parts{.dataset_size = task->samples, .inputs = task->inputs};
@@ -89,7 +89,7 @@ int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>
     return parts;
   };
   const auto make_evaluator =
-      [&make](const runtime::Config& config) -> Result<std::unique_ptr<core::Evaluation>> {
+      [&make](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {
     auto task = try_make([&] { return make({config.run.seed, true}); });
     if (!task) return fail(task.error());
     return make_evaluation(std::move(*task));

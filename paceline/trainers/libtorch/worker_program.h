@@ -13,8 +13,8 @@ namespace paceline::train {
 void prepare_process();
 
 struct WorkerProgram {
-  std::function<Result<runtime::WorkerParts>(const runtime::Config&)> make_worker;
-  std::function<Result<std::unique_ptr<core::Evaluation>>(const runtime::Config&)> make_evaluation;
+  std::function<Result<runtime::WorkerParts>(const store::RunSpec&)> make_worker;
+  std::function<Result<std::unique_ptr<core::Evaluation>>(const store::RunSpec&)> make_evaluation;
 };
 
 // The main function of a program that `paceline train` starts as worker or evaluator, whatever it

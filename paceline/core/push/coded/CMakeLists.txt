@@ -4,7 +4,7 @@ paceline_module(coded DEPS base sync coding optim protocol core
   SOURCES code_word.cc coded_bsp.cc library.cc partitions.cc sketched_push.cc
   TESTS coded_bsp_test.cc coded_push_test.cc sketched_push_test.cc)
 
-# A run loads it when its configuration names a code (store/load_codes.h): beside the programs, or installed in lib/paceline.
+# A run loads it when its configuration names a code (runtime/load_codes.h): beside the programs, or installed in lib/paceline.
 add_library(paceline_codes MODULE plugin.cc)
 target_link_libraries(paceline_codes PRIVATE paceline_coded)
 target_link_options(paceline_codes PRIVATE -Wl,--exclude-libs,ALL)  # nothing of it mixes with the program's own copy

@@ -1,4 +1,4 @@
-#include "paceline/report/pace.h"
+#include "paceline/report/throughput.h"
 
 #include <algorithm>
 
@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 namespace {
 
 using Json = nlohmann::ordered_json;
@@ -24,7 +24,7 @@ double batch_size(const std::string& start) {
 
 }  // namespace
 
-void Pace::update(const core::RunStats& stats) {
+void Throughput::update(const core::RunStats& stats) {
   stats_ = stats;
   if (!stats.training || (!moments_.empty() && stats.now - moments_.back().at < kApart)) return;
   Moment& moment = moments_.emplace_back(Moment{.at = stats.now});
@@ -35,7 +35,7 @@ void Pace::update(const core::RunStats& stats) {
   if (moments_.size() > kMoments) moments_.pop_front();
 }
 
-Json Pace::json(const std::vector<std::string>& hosts) const {
+Json Throughput::json(const std::vector<std::string>& hosts) const {
   constexpr const char* kStates[] = {"out", "waiting", "computing", "done"};
   const double seconds =
       moments_.empty() ? 0 : to_seconds(moments_.back().at - moments_.front().at);
@@ -80,7 +80,7 @@ Json Pace::json(const std::vector<std::string>& hosts) const {
   return status;
 }
 
-std::string pace_text(const Json& status) {
+std::string throughput_text(const Json& status) {
   const double all = status.value("steps_per_second", 0.0);
   if (all <= 0) return {};
   std::vector<std::pair<std::string, double>> hosts;  // in the order in which they came
@@ -103,4 +103,4 @@ std::string pace_text(const Json& status) {
   return text;
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

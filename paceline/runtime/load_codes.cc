@@ -1,4 +1,4 @@
-#include "paceline/store/load_codes.h"
+#include "paceline/runtime/load_codes.h"
 
 #include <filesystem>
 

@@ -22,7 +22,7 @@ struct CoordinatorOptions;
 
 // A run's configuration: read from TOML, checked, completed, and printed again. Reading, defaults,
 // help and docs/reference/config.md all come from one table of keys in config.cc.
-namespace paceline::runtime {
+namespace paceline::store {
 
 enum class Transport : std::uint8_t { Unix, Tcp };
 std::string_view to_string(Transport transport);
@@ -33,7 +33,7 @@ struct LocalSteps {
   bool operator==(const LocalSteps&) const = default;
 };
 
-struct Config {
+struct RunSpec {
   struct Run {
     std::uint64_t seed = 1;
     std::string dir = "runs";
@@ -110,7 +110,7 @@ struct Config {
     bool operator==(const Cluster&) const = default;
   } cluster;
 
-  bool operator==(const Config&) const = default;
+  bool operator==(const RunSpec&) const = default;
 };
 
 // One setting of the command line, stronger than the file.
@@ -124,28 +124,28 @@ Result<Override> parse_override(std::string_view text);
 
 // What the caller knows and this folder does not: models and data sets. An error names the key in
 // `where`.
-using ConfigCheck = std::function<Status(const Config&)>;
+using SpecCheck = std::function<Status(const RunSpec&)>;
 
 // Code::InvalidArgument for all that is wrong, with file and line (or the option) in `where`.
-Result<Config> parse_config(const std::string& path, std::span<const Override> overrides = {},
-                            const ConfigCheck& check = {});
+Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override> overrides = {},
+                              const SpecCheck& check = {});
 // name: what errors call the text.
-Result<Config> parse_config_text(std::string_view text, const std::string& name,
-                                 std::span<const Override> overrides = {},
-                                 const ConfigCheck& check = {});
+Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
+                               std::span<const Override> overrides = {},
+                               const SpecCheck& check = {});
 
 // The budget in samples. dataset_size: of the training set.
-void complete(Config& config, std::uint64_t dataset_size);
+void complete(RunSpec& config, std::uint64_t dataset_size);
 
-// The whole configuration; parse_config_text() gives the same again.
-std::string to_toml(const Config& config);
+// The whole configuration; parse_run_spec() gives the same again.
+std::string to_toml(const RunSpec& config);
 
 // config: completed. The policy comes from sync::make_policy(config.sync.policy, local_steps).
-core::CoordinatorOptions coordinator_options(const Config& config);
+core::CoordinatorOptions coordinator_options(const RunSpec& config);
 // Of that worker's steps; zero if none is set.
-Duration step_floor(const Config& config, WorkerId worker);
+Duration step_floor(const RunSpec& config, WorkerId worker);
 // The servers of a low-rank code keep more between two steps than a copy holds.
-bool can_have_replicas(const Config& config);
+bool can_have_replicas(const RunSpec& config);
 
 // What may stand in a configuration, in order, and what stands there in this one.
 struct KeyDoc {
@@ -154,8 +154,8 @@ struct KeyDoc {
   std::string value;  // as TOML, and JSON as well; empty: not set
   std::string doc;
 };
-std::vector<KeyDoc> config_keys(const Config& config = {});
+std::vector<KeyDoc> config_keys(const RunSpec& config = {});
 // As a table for docs/reference/config.md.
 std::string config_keys_markdown();
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

@@ -1,4 +1,4 @@
-#include "paceline/store/config.h"
+#include "paceline/store/run_spec.h"
 
 #include <algorithm>
 #include <cmath>
@@ -22,12 +22,11 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/coordinator.h"
-#include "paceline/store/load_codes.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 namespace {
 
-constexpr std::size_t kFileBytesMax = 1 << 20;
+constexpr std::size_t kMaxFileBytes = 1 << 20;
 constexpr double kNoLimit = std::numeric_limits<double>::infinity();
 
 tl::unexpected<Error> wrong(std::string what, std::string fix, std::string where = {}) {
@@ -446,12 +445,12 @@ class Reader {
 
   Status read_file(std::string_view text);
   Status read_override(const Override& override);
-  Result<Config> finish(const ConfigCheck& check) &&;
+  Result<RunSpec> finish(const SpecCheck& check) &&;
 
  private:
   Status take(const std::string& key, const toml::node& node);
   Status take_table(const std::string& prefix, const toml::table& table);
-  std::string place(const toml::node& node) const {
+  std::string location(const toml::node& node) const {
     return option_.empty() ? cat(name_, ":", node.source().begin.line) : option_;
   }
   // Where the key stands that an error names in `where`.
@@ -460,22 +459,22 @@ class Reader {
   Status check_policy() const;
   Status check_cluster() const;
 
-  Config config_;
+  RunSpec config_;
   std::string name_;
   std::string option_;  // not empty: an override is being read
-  std::map<std::string, std::string, std::less<>> places_;
+  std::map<std::string, std::string, std::less<>> locations_;
 };
 
 Status Reader::located(const Status& status) const {
   if (status) return status;
   Error error = status.error();
-  const auto found = places_.find(error.where);
-  error.where = found == places_.end() ? name_ : found->second;
+  const auto found = locations_.find(error.where);
+  error.where = found == locations_.end() ? name_ : found->second;
   return fail(std::move(error));
 }
 
 Status Reader::take(const std::string& name, const toml::node& node) {
-  places_[name] = place(node);
+  locations_[name] = location(node);
   std::optional<Status> taken;
   each_key(config_, [&](const Key& key, auto& member) {
     if (key.name == name) taken = set(key, member, node);
@@ -489,7 +488,7 @@ Status Reader::take(const std::string& name, const toml::node& node) {
   if (!taken) return take_table(name + ".", *node.as_table());
   if (*taken) return {};
   Error error = taken->error();
-  error.where = place(node);
+  error.where = location(node);
   return fail(std::move(error));
 }
 
@@ -539,7 +538,7 @@ Status Reader::read_override(const Override& override) {
 // ---- what cannot be together: `where` is the key ----
 
 Status Reader::check_train() const {
-  const Config::Train& train = config_.train;
+  const RunSpec::Train& train = config_.train;
   if (!train.samples && !train.epochs) {
     return wrong("the run has no budget", "set train.samples (150000, say) or train.epochs");
   }
@@ -587,15 +586,11 @@ Status Reader::check_policy() const {
     return wrong("a gradient code does not go with local steps",
                  "set sync.local_steps = 1, or code.scheme = \"none\"", "code.scheme");
   }
-  const auto codes = load_codes();
-  if (!codes) return fail(Code::Refused, codes.error().what, codes.error().fix, "code.scheme");
-  const auto plan =
-      (*codes)->plan({config_.code.scheme, config_.cluster.workers, config_.run.seed});
-  return plan ? Status{} : at(plan.error(), "code.scheme");
+  return {};
 }
 
 Status Reader::check_cluster() const {
-  const Config::Cluster& cluster = config_.cluster;
+  const RunSpec::Cluster& cluster = config_.cluster;
   if (cluster.tls && cluster.transport == Transport::Unix) {
     return wrong("cluster.tls goes with tcp only",
                  "set cluster.transport = \"tcp\", or cluster.tls = false", "cluster.tls");
@@ -625,7 +620,7 @@ Status Reader::check_cluster() const {
   return {};
 }
 
-Result<Config> Reader::finish(const ConfigCheck& check) && {
+Result<RunSpec> Reader::finish(const SpecCheck& check) && {
   Status ok = check_train();
   if (ok) ok = optim::check(config_.optimizer.rule);
   if (ok) ok = optim::check(config_.optimizer.schedule);
@@ -654,8 +649,8 @@ Result<Override> parse_override(std::string_view text) {
                   .option = cat("--set ", name)};
 }
 
-Result<Config> parse_config_text(std::string_view text, const std::string& name,
-                                 std::span<const Override> overrides, const ConfigCheck& check) {
+Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
+                               std::span<const Override> overrides, const SpecCheck& check) {
   Reader reader(name);
   if (auto ok = reader.read_file(text); !ok) return fail(ok.error());
   for (const Override& override : overrides) {
@@ -664,8 +659,8 @@ Result<Config> parse_config_text(std::string_view text, const std::string& name,
   return std::move(reader).finish(check);
 }
 
-Result<Config> parse_config(const std::string& path, std::span<const Override> overrides,
-                            const ConfigCheck& check) {
+Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override> overrides,
+                              const SpecCheck& check) {
   const auto unusable = [&](std::string what) {
     return wrong(std::move(what), "give the path of a TOML file", path);
   };
@@ -674,21 +669,21 @@ Result<Config> parse_config(const std::string& path, std::span<const Override> o
   if (!std::filesystem::exists(path, error)) return unusable("there is no such file");
   std::ifstream file(path, std::ios::binary);
   if (!file) return unusable("the file cannot be read");
-  std::string text(kFileBytesMax + 1, '\0');
+  std::string text(kMaxFileBytes + 1, '\0');
   file.read(text.data(), static_cast<std::streamsize>(text.size()));
   text.resize(static_cast<std::size_t>(file.gcount()));
-  if (text.size() > kFileBytesMax) return unusable("the file is larger than a megabyte");
-  return parse_config_text(text, path, overrides, check);
+  if (text.size() > kMaxFileBytes) return unusable("the file is larger than a megabyte");
+  return parse_run_spec(text, path, overrides, check);
 }
 
-void complete(Config& config, std::uint64_t dataset_size) {
+void complete(RunSpec& config, std::uint64_t dataset_size) {
   if (!config.train.epochs) return;
   const double samples = *config.train.epochs * static_cast<double>(dataset_size);
   config.train.samples = std::max<std::uint64_t>(1, static_cast<std::uint64_t>(samples + 0.5));
   config.train.epochs.reset();
 }
 
-std::string to_toml(const Config& config) {
+std::string to_toml(const RunSpec& config) {
   std::map<std::string, std::string> defaults;
   for (const KeyDoc& key : config_keys()) defaults[key.key] = key.value;
   std::string out;
@@ -709,9 +704,9 @@ std::string to_toml(const Config& config) {
   return out;
 }
 
-core::CoordinatorOptions coordinator_options(const Config& config) {
+core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   PACELINE_CHECK(config.train.samples.has_value(), "the configuration is completed");
-  const Config::Cluster& cluster = config.cluster;
+  const RunSpec::Cluster& cluster = config.cluster;
   core::CoordinatorOptions options;
   options.workers = cluster.workers;
   options.servers = cluster.servers;
@@ -748,16 +743,16 @@ core::CoordinatorOptions coordinator_options(const Config& config) {
   return options;
 }
 
-Duration step_floor(const Config& config, WorkerId worker) {
+Duration step_floor(const RunSpec& config, WorkerId worker) {
   const std::vector<double>& floors = config.cluster.step_floor_ms;
   return worker.value < floors.size() ? from_seconds(floors[worker.value] * 1e-3) : Duration{};
 }
 
-bool can_have_replicas(const Config& config) {
+bool can_have_replicas(const RunSpec& config) {
   return !trim(config.code.scheme).starts_with("lowrank");
 }
 
-std::vector<KeyDoc> config_keys(const Config& config) {
+std::vector<KeyDoc> config_keys(const RunSpec& config) {
   std::vector<KeyDoc> out;
   each_key(config, [&](const Key& key, const auto& member) {
     out.push_back(
@@ -775,4 +770,4 @@ std::string config_keys_markdown() {
   return out;
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::store

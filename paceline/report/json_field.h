@@ -7,7 +7,7 @@
 
 // Fields of JSON that somebody may have written by hand: what is missing, null or of another type
 // is not there.
-namespace paceline::runtime {
+namespace paceline::report {
 
 using Json = nlohmann::ordered_json;
 
@@ -37,4 +37,4 @@ inline const Json& list(const Json& object, const char* name) {
   return value.is_array() ? value : kEmpty;
 }
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

@@ -1,4 +1,4 @@
-#include "paceline/store/config.h"
+#include "paceline/store/run_spec.h"
 
 #include <fstream>
 #include <set>
@@ -10,15 +10,15 @@
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/coordinator.h"
 
-namespace paceline::runtime {
+namespace paceline::store {
 namespace {
 
 using testing::AllOf;
 using testing::ElementsAre;
 using testing::HasSubstr;
 
-Result<Config> parse(std::string_view text, std::vector<Override> overrides = {}) {
-  return parse_config_text(text, "demo.toml", overrides);
+Result<RunSpec> parse(std::string_view text, std::vector<Override> overrides = {}) {
+  return parse_run_spec(text, "demo.toml", overrides);
 }
 
 Override set(std::string_view text) { return parse_override(text).value(); }
@@ -68,7 +68,7 @@ lost_after = 20
 give_up_after = 90.5
 )";
 
-TEST(ConfigTest, ReadsEveryKeyOfTheContract) {
+TEST(RunSpecTest, ReadsEveryKeyOfTheContract) {
   const auto config = parse(kContract);
   ASSERT_TRUE(config) << to_string(config.error());
   EXPECT_EQ(config->run.seed, 7U);
@@ -83,15 +83,15 @@ TEST(ConfigTest, ReadsEveryKeyOfTheContract) {
   EXPECT_THAT(config->cluster.step_floor_ms, ElementsAre(60, 60, 60, 180));
 }
 
-TEST(ConfigTest, OneLineIsEnough) {
+TEST(RunSpecTest, OneLineIsEnough) {
   const auto config = parse("train.epochs = 2");
   ASSERT_TRUE(config) << to_string(config.error());
-  Config expected;
+  RunSpec expected;
   expected.train.epochs = 2;
   EXPECT_EQ(*config, expected);
 }
 
-TEST(ConfigTest, EpochsBecomeSamples) {
+TEST(RunSpecTest, EpochsBecomeSamples) {
   auto config = parse("train.epochs = 2.5").value();
   complete(config, 60000);
   EXPECT_EQ(config.train.samples, 150000U);
@@ -101,7 +101,7 @@ TEST(ConfigTest, EpochsBecomeSamples) {
   EXPECT_EQ(config.train.samples, 1U) << "a run applies something";
 }
 
-TEST(ConfigTest, ErrorsNameLineAndWayOut) {
+TEST(RunSpecTest, ErrorsNameLineAndWayOut) {
   const auto in_line_3 = [](std::string_view line) {
     return error_of(cat("train.samples = 100\n\n", line, "\n"));
   };
@@ -139,7 +139,7 @@ TEST(ConfigTest, ErrorsNameLineAndWayOut) {
   EXPECT_THAT(in_line_3("optimizer.lr = 1e39"), HasSubstr("above 0 and at most 3.4"));
 }
 
-TEST(ConfigTest, WhatCannotBeTogetherIsAnError) {
+TEST(RunSpecTest, WhatCannotBeTogetherIsAnError) {
   const auto with = [](std::string_view line) {
     return error_of(cat("[train]\nsamples = 100\n", line, "\n"));
   };
@@ -182,7 +182,7 @@ TEST(ConfigTest, WhatCannotBeTogetherIsAnError) {
   }
 }
 
-TEST(ConfigTest, OptionsAreStrongerThanTheFile) {
+TEST(RunSpecTest, OptionsAreStrongerThanTheFile) {
   const auto config =
       parse(kContract, {set("optimizer.lr=0.25"),
                         set(" run.dir = some where "),
@@ -206,7 +206,7 @@ TEST(ConfigTest, OptionsAreStrongerThanTheFile) {
   EXPECT_EQ(config->train.samples, std::nullopt) << "the file's budget gives way";
 }
 
-TEST(ConfigTest, ErrorsOfOptionsNameTheOption) {
+TEST(RunSpecTest, ErrorsOfOptionsNameTheOption) {
   const auto with = [](Override override) { return error_of(kContract, {std::move(override)}); };
   EXPECT_THAT(with({.key = "sync.policy", .value = "sssp:3", .option = "--sync"}),
               HasSubstr("--sync: "));
@@ -223,13 +223,13 @@ TEST(ConfigTest, ErrorsOfOptionsNameTheOption) {
   EXPECT_THAT(to_string(parse_override("=3").error()), HasSubstr("--set key=value"));
 }
 
-TEST(ConfigTest, FilesThatAreNone) {
+TEST(RunSpecTest, FilesThatAreNone) {
   const std::string dir = testing::TempDir();
-  EXPECT_THAT(to_string(parse_config(dir).error()), HasSubstr("this is a folder"));
-  EXPECT_THAT(to_string(parse_config(dir + "/no.toml").error()), HasSubstr("no such file"));
+  EXPECT_THAT(to_string(read_run_spec(dir).error()), HasSubstr("this is a folder"));
+  EXPECT_THAT(to_string(read_run_spec(dir + "/no.toml").error()), HasSubstr("no such file"));
   const std::string large = dir + "/large.toml";
   std::ofstream(large) << std::string(2 << 20, '#');
-  EXPECT_THAT(to_string(parse_config(large).error()), HasSubstr("larger than a megabyte"));
+  EXPECT_THAT(to_string(read_run_spec(large).error()), HasSubstr("larger than a megabyte"));
 }
 
 // ---- what is printed is read again ----
@@ -273,9 +273,9 @@ optim::Schedule random_schedule(Rng& rng) {
   return schedule;
 }
 
-Config random_config(Rng& rng) {
+RunSpec random_config(Rng& rng) {
   constexpr const char* kPolicies[] = {"bsp", "asp", "ssp:3", "dssp:3-15", "elastic_bsp:15"};
-  Config config;
+  RunSpec config;
   config.run = {.seed = rng.next() >> 1U, .dir = random_text(rng)};
   config.model = {.name = random_text(rng), .program = rng.chance(1, 2) ? "" : random_text(rng)};
   config.data = {.name = random_text(rng), .path = rng.chance(1, 2) ? "" : random_text(rng)};
@@ -317,11 +317,11 @@ Config random_config(Rng& rng) {
   return config;
 }
 
-TEST(ConfigTest, WhatIsPrintedIsReadAgain) {
+TEST(RunSpecTest, WhatIsPrintedIsReadAgain) {
   Rng root(1);
   for (std::uint64_t seed = 0; seed < 2000; ++seed) {
     Rng rng = root.stream("config", seed);
-    const Config config = random_config(rng);
+    const RunSpec config = random_config(rng);
     const std::string text = to_toml(config);
     const auto again = parse(text);
     ASSERT_TRUE(again) << "seed " << seed << ": " << to_string(again.error()) << '\n' << text;
@@ -331,7 +331,7 @@ TEST(ConfigTest, WhatIsPrintedIsReadAgain) {
 }
 
 // Whatever a line is broken into: an error or a configuration, never more.
-TEST(ConfigTest, BrokenFilesAreErrorsWithAPlace) {
+TEST(RunSpecTest, BrokenFilesAreErrorsWithAPlace) {
   Rng root(2);
   for (std::uint64_t seed = 0; seed < 2000; ++seed) {
     Rng rng = root.stream("broken", seed);
@@ -356,8 +356,8 @@ TEST(ConfigTest, BrokenFilesAreErrorsWithAPlace) {
 
 // ---- what follows from it ----
 
-TEST(ConfigTest, TheCoordinatorGetsWhatIsConfigured) {
-  const Config config = parse(kContract).value();
+TEST(RunSpecTest, TheCoordinatorGetsWhatIsConfigured) {
+  const RunSpec config = parse(kContract).value();
   const core::CoordinatorOptions options = coordinator_options(config);
   EXPECT_EQ(options.workers, 4U);
   EXPECT_EQ(options.servers, 2U);
@@ -377,10 +377,10 @@ TEST(ConfigTest, TheCoordinatorGetsWhatIsConfigured) {
   EXPECT_EQ(options.target_accuracy, 0.88);
   EXPECT_TRUE(options.evaluator);
   EXPECT_EQ(step_floor(config, WorkerId{3}), std::chrono::milliseconds(180));
-  EXPECT_EQ(step_floor(Config{}, WorkerId{3}), Duration{});
+  EXPECT_EQ(step_floor(RunSpec{}, WorkerId{3}), Duration{});
 }
 
-TEST(ConfigTest, TheTableOfKeysHasEachOnceWithItsDefault) {
+TEST(RunSpecTest, TheTableOfKeysHasEachOnceWithItsDefault) {
   std::set<std::string> names;
   for (const KeyDoc& key : config_keys()) {
     EXPECT_TRUE(names.insert(key.key).second) << key.key;
@@ -424,4 +424,4 @@ TEST(ConfigTest, TheTableOfKeysHasEachOnceWithItsDefault) {
 }
 
 }  // namespace
-}  // namespace paceline::runtime
+}  // namespace paceline::store

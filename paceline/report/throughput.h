@@ -9,11 +9,11 @@
 
 #include "paceline/core/run_stats.h"
 
-namespace paceline::runtime {
+namespace paceline::report {
 
 // How a run goes right now: how fast it is, which machine does how much of it, and how near the
 // whole is to the sum of its parts. By the last ten seconds.
-class Pace {
+class Throughput {
  public:
   void update(const core::RunStats& stats);
   const core::RunStats& stats() const { return stats_; }
@@ -34,6 +34,6 @@ class Pace {
 // A line: "682 samples a second: gpubox 71 %, laptop 29 %; 0.97 of the sum of the parts". It says
 // steps instead if the script draws its own data. status: of Pace::json(). Empty before anybody has
 // made a step.
-std::string pace_text(const nlohmann::ordered_json& status);
+std::string throughput_text(const nlohmann::ordered_json& status);
 
-}  // namespace paceline::runtime
+}  // namespace paceline::report

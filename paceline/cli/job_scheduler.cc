@@ -1,4 +1,4 @@
-#include "paceline/cli/engine.h"
+#include "paceline/cli/job_scheduler.h"
 
 #include <algorithm>
 #include <array>
@@ -37,7 +37,7 @@ struct Variables {
   std::array<const char*, 3> job;
 };
 // An engine may start another one: the inner one counts.
-constexpr std::array<Variables, 3> kEngines{
+constexpr std::array<Variables, 3> kSchedulers{
     {{"torchrun",
       "TORCHELASTIC_RUN_ID",
       "RANK",
@@ -70,7 +70,7 @@ std::uint32_t number_in(const std::string& value, std::uint32_t otherwise) {
   return number && *number < (1U << 16U) ? static_cast<std::uint32_t>(*number) : otherwise;
 }
 
-Result<std::optional<Engine>> look_for(const Variables& its) {
+Result<std::optional<JobScheduler>> look_for(const Variables& its) {
   const std::string rank = get(its.rank);
   const std::string size = get(its.size);
   const bool is_here = !get(its.mark).empty();
@@ -89,21 +89,21 @@ Result<std::optional<Engine>> look_for(const Variables& its) {
     return fail(Code::InvalidArgument, cat(they_say, ", but torchrun has not started this process"),
                 "start the others with `paceline join`, and unset both here", its.rank);
   }
-  Engine engine{.name = its.name,
-                .rank = static_cast<std::uint32_t>(*number),
-                .size = static_cast<std::uint32_t>(*count),
-                .local = number_in(get(its.local), 0),
-                .locals = number_in(get(its.locals), 1)};
+  JobScheduler scheduler{.name = its.name,
+                         .rank = static_cast<std::uint32_t>(*number),
+                         .size = static_cast<std::uint32_t>(*count),
+                         .local = number_in(get(its.local), 0),
+                         .locals = number_in(get(its.locals), 1)};
   for (const char* const part : its.job) {
     if (const std::string value = get(part); !value.empty()) {
-      engine.job += cat(engine.job.empty() ? "" : "-", value);
+      scheduler.job += cat(scheduler.job.empty() ? "" : "-", value);
     }
   }
-  return engine;
+  return scheduler;
 }
 
-fs::path meeting_place(const Engine& engine, const std::string& folder) {
-  std::string name = cat(".", engine.name, "-", engine.job);
+fs::path rendezvous_file(const JobScheduler& scheduler, const std::string& folder) {
+  std::string name = cat(".", scheduler.name, "-", scheduler.job);
   for (char& c : name) c = c == '/' || c == ' ' ? '-' : c;
   return fs::path(folder) / name;
 }
@@ -120,12 +120,12 @@ else:
     print(store.get("paceline").decode())
 )";
 
-Result<std::string> ask_store(const Engine& engine, const std::string& python,
+Result<std::string> ask_store(const JobScheduler& scheduler, const std::string& python,
                               const std::string& text) {
   std::fflush(nullptr);
   if (!text.empty()) setenv("PACELINE_JOIN", text.c_str(), 1);
   std::FILE* const output =
-      popen(cat(quoted(python), " -c ", quoted(kStore), " ", quoted(engine.job)).c_str(), "re");
+      popen(cat(quoted(python), " -c ", quoted(kStore), " ", quoted(scheduler.job)).c_str(), "re");
   unsetenv("PACELINE_JOIN");
   if (output == nullptr) return fail(Code::Refused, cat("cannot start ", python));
   std::string answer;
@@ -136,10 +136,10 @@ Result<std::string> ask_store(const Engine& engine, const std::string& python,
 
 }  // namespace
 
-Result<std::optional<Engine>> find_engine() {
-  for (const Variables& its : kEngines) {
-    auto engine = look_for(its);
-    if (!engine || *engine) return engine;
+Result<std::optional<JobScheduler>> find_job_scheduler() {
+  for (const Variables& its : kSchedulers) {
+    auto scheduler = look_for(its);
+    if (!scheduler || *scheduler) return scheduler;
   }
   // That of MPICH or Intel, which does not say what tells its jobs apart.
   if (const auto size = parse_uint(get("PMI_SIZE")); size && *size > 1) {
@@ -151,41 +151,41 @@ Result<std::optional<Engine>> find_engine() {
   return std::nullopt;
 }
 
-Status publish(const Engine& engine, const std::string& folder, const std::string& python,
+Status publish(const JobScheduler& scheduler, const std::string& folder, const std::string& python,
                const std::vector<net::GateKey>& keys) {
   std::vector<std::string> lines;
   for (const net::GateKey& key : keys) lines.push_back(net::to_string(key));
   const std::string text = join(lines, " ");
-  if (engine.name == "torchrun") {
-    const auto done = ask_store(engine, python, text);
+  if (scheduler.name == "torchrun") {
+    const auto done = ask_store(scheduler, python, text);
     return done ? Status{} : fail(done.error());
   }
   std::error_code error;
   fs::create_directories(folder, error);
-  const fs::path place = meeting_place(engine, folder);
+  const fs::path place = rendezvous_file(scheduler, folder);
   const auto old = umask(0077);
-  Status written = runtime::write_file(place, text);
+  Status written = store::write_file(place, text);
   umask(old);
   return written;
 }
 
-Result<std::vector<net::GateKey>> await_run(const Engine& engine, const std::string& folder,
-                                            const std::string& python) {
+Result<std::vector<net::GateKey>> await_run(const JobScheduler& scheduler,
+                                            const std::string& folder, const std::string& python) {
   const auto until = std::chrono::steady_clock::now() + kPatience;
-  const fs::path place = meeting_place(engine, folder);
+  const fs::path place = rendezvous_file(scheduler, folder);
   Result<std::string> text = fail(Code::NotFound, "");
-  if (engine.name == "torchrun") {
-    text = ask_store(engine, python, "");
+  if (scheduler.name == "torchrun") {
+    text = ask_store(scheduler, python, "");
     if (!text) return fail(text.error());
   }
   while (!text && std::chrono::steady_clock::now() < until) {
-    text = runtime::read_file(place);
+    text = store::read_file(place);
     if (!text) poll(nullptr, 0, 200);
   }
   if (!text) {
     return fail(
         Code::DeadlineExceeded,
-        cat("the first process of ", engine.name, "'s job has not started a run: there is no ",
+        cat("the first process of ", scheduler.name, "'s job has not started a run: there is no ",
             place.string()),
         "start it in a folder that all machines share, or name one with --set run.dir=FOLDER");
   }
@@ -198,13 +198,14 @@ Result<std::vector<net::GateKey>> await_run(const Engine& engine, const std::str
   return keys;
 }
 
-void withdraw(const Engine& engine, const std::string& folder) {
+void withdraw(const JobScheduler& scheduler, const std::string& folder) {
   std::error_code error;
-  fs::remove(meeting_place(engine, folder), error);
+  fs::remove(rendezvous_file(scheduler, folder), error);
 }
 
-void forget_engine(const Engine& engine) {
-  if (const std::string gpu = runtime::gpu_of(engine.local); engine.locals > 1 && !gpu.empty()) {
+void hide_job_scheduler(const JobScheduler& scheduler) {
+  if (const std::string gpu = runtime::gpu_of(scheduler.local);
+      scheduler.locals > 1 && !gpu.empty()) {
     setenv("CUDA_VISIBLE_DEVICES", gpu.c_str(), 1);
   }
   constexpr std::array<std::string_view, 14> kNames{
