@@ -1,33 +1,34 @@
-# What every target of Paceline has in common, and paceline_module(): one line a folder.
+# This file has the settings that all targets share, and paceline_module(), which builds a folder.
 
 find_program(CCACHE ccache)
 if(CCACHE)
-  # Relative paths, so that two clones of the project share their objects.
+  # ccache makes the paths relative, so two clones of the project share their objects.
   set(CMAKE_CXX_COMPILER_LAUNCHER
-      ${CMAKE_COMMAND} -E env CCACHE_BASEDIR=${CMAKE_SOURCE_DIR} CCACHE_NOHASHDIR=1
-      CCACHE_SLOPPINESS=pch_defines,time_macros ${CCACHE})
+      ${CMAKE_COMMAND} -E env CCACHE_BASEDIR=${CMAKE_SOURCE_DIR} CCACHE_NOHASHDIR=1 ${CCACHE})
 endif()
 
 find_package(Threads REQUIRED)
 find_package(OpenSSL REQUIRED)
 find_package(nlohmann_json REQUIRED)
 find_package(ZLIB REQUIRED)
-if(PACELINE_LAB)
-  find_package(Eigen3 3.3 REQUIRED)
-endif()
+find_package(Eigen3 3.3 REQUIRED)
 if(BUILD_TESTING)
   find_package(GTest REQUIRED)
 endif()
 
-# In an interface target, so that tests get the warnings too.
+# Libraries and tests get these warnings. Only the developers' presets turn them into errors.
 add_library(paceline_options INTERFACE)
 target_include_directories(paceline_options INTERFACE
   $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}> $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}>)
 target_compile_options(paceline_options INTERFACE
-  $<BUILD_INTERFACE:-Wall -Wextra -Wpedantic -Wshadow -Wconversion -Werror
-    $<$<CXX_COMPILER_ID:Clang>:-Wthread-safety>
-    $<$<CXX_COMPILER_ID:GNU>:-Wno-missing-field-initializers>
-    $<$<CXX_COMPILER_ID:Clang>:-Wno-missing-field-initializers>>)
+  $<BUILD_INTERFACE:-Wall -Wextra -Wpedantic -Wconversion -Wno-missing-field-initializers
+    $<$<CXX_COMPILER_ID:Clang>:-Wthread-safety>>)
+# In a unit, a variable may shadow a name of another file, which does no harm.
+if(NOT PACELINE_UNITY)
+  target_compile_options(paceline_options INTERFACE $<BUILD_INTERFACE:-Wshadow>)
+elseif(CMAKE_CXX_COMPILER_ID STREQUAL GNU)
+  target_compile_options(paceline_options INTERFACE $<BUILD_INTERFACE:-Wshadow=local>)
+endif()
 if(PACELINE_SANITIZE)
   target_compile_options(paceline_options INTERFACE
     -fsanitize=${PACELINE_SANITIZE} -fno-sanitize-recover=all -fno-omit-frame-pointer)
@@ -35,47 +36,121 @@ if(PACELINE_SANITIZE)
 endif()
 install(TARGETS paceline_options EXPORT PacelineTargets)
 
-# paceline_module(sync DEPS base HEADERS ssp.h SOURCES ssp.cc TESTS ssp_test.cc)
+# paceline_sources(target a.cc b.cc ...)
 #
-# Makes the library paceline_sync (alias paceline::sync) of this folder, one test program sync_test
-# of all TESTS and a fuzzer of each FUZZERS. HEADERS are those that users may include: they are
-# installed. LINK names foreign libraries that the sources need; LINK_PUBLIC those that the headers
-# need too. ONE_UNIT compiles all sources as one file: faster where their headers take most time.
-function(paceline_module name)
-  cmake_parse_arguments(ARG "ONE_UNIT" "" "DEPS;HEADERS;SOURCES;TESTS;FUZZERS;LINK;LINK_PUBLIC;TEST_LINK" ${ARGN})
-  add_library(paceline_${name} STATIC ${ARG_SOURCES})
-  add_library(paceline::${name} ALIAS paceline_${name})
-  set_target_properties(paceline_${name} PROPERTIES EXPORT_NAME ${name} POSITION_INDEPENDENT_CODE ON)
-  target_sources(paceline_${name} PUBLIC FILE_SET HEADERS BASE_DIRS ${PROJECT_SOURCE_DIR}
-                 FILES ${ARG_HEADERS})
-  if(ARG_ONE_UNIT)
-    set_target_properties(paceline_${name} PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0)
-    # GCC takes the sources for headers, where an anonymous namespace would be a mistake.
-    target_compile_options(paceline_${name} PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-subobject-linkage>)
+# Compiles the files as one unit. A file alone spends most of its time on the same headers and
+# templates as its neighbours, so this is several times faster. In return, the files must give
+# different names to the things in their unnamed namespaces.
+#
+# CMake's own unity build writes absolute paths, with which ccache finds nothing of another clone.
+function(paceline_sources target)
+  if(NOT PACELINE_UNITY)
+    target_sources(${target} PRIVATE ${ARGN})
+    return()
   endif()
-  target_link_libraries(paceline_${name} PUBLIC paceline_options ${ARG_LINK_PUBLIC}
-                        PRIVATE ${ARG_LINK})
-  foreach(dep ${ARG_DEPS})
-    target_link_libraries(paceline_${name} PUBLIC paceline_${dep})
-  endforeach()
-  install(TARGETS paceline_${name} EXPORT PacelineTargets
-          ARCHIVE DESTINATION ${CMAKE_INSTALL_LIBDIR} FILE_SET HEADERS)
-  if(BUILD_TESTING AND ARG_TESTS)
-    add_executable(${name}_test ${ARG_TESTS})
-    if(PACELINE_SANITIZE AND NOT name STREQUAL coding)  # whose tests are Eigen's loops
-      # Compiled once and run once: with sanitizers, optimising test code takes longer than running it.
-      target_compile_options(${name}_test PRIVATE -O0)
+  set(includes "")
+  foreach(source ${ARGN})
+    cmake_path(ABSOLUTE_PATH source NORMALIZE)
+    get_source_file_property(own_options ${source} COMPILE_OPTIONS)
+    if(own_options)
+      target_sources(${target} PRIVATE ${source})
+    else()
+      cmake_path(RELATIVE_PATH source BASE_DIRECTORY ${PROJECT_SOURCE_DIR})
+      string(APPEND includes "#include \"${source}\"\n")
     endif()
-    target_link_libraries(${name}_test PRIVATE paceline_${name} ${ARG_TEST_LINK} ${ARG_LINK}
-                          GTest::gmock_main)
-    include(GoogleTest)
-    gtest_discover_tests(${name}_test DISCOVERY_TIMEOUT 120 PROPERTIES LABELS "unit;${name}" TIMEOUT 600)
+  endforeach()
+  file(CONFIGURE OUTPUT ${target}_unit.cc CONTENT "${includes}")
+  target_sources(${target} PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/${target}_unit.cc)
+  # GCC takes the included files for headers, where an unnamed namespace would be a mistake.
+  target_compile_options(${target} PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-subobject-linkage>)
+endfunction()
+
+# Lists the sources and headers that match these patterns, in this folder and below. It leaves out
+# subfolders that have their own CMakeLists.txt.
+function(paceline_glob result)
+  set(files "")
+  if(ARGN)
+    file(GLOB_RECURSE files RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} CONFIGURE_DEPENDS ${ARGN})
+  endif()
+  list(FILTER files INCLUDE REGEX "\\.(cc|h)$")
+  file(GLOB_RECURSE lists RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} CMakeLists.txt)
+  list(REMOVE_ITEM lists CMakeLists.txt)
+  foreach(each ${lists})
+    cmake_path(GET each PARENT_PATH folder)
+    list(FILTER files EXCLUDE REGEX "^${folder}/")
+  endforeach()
+  set(${result} ${files} PARENT_SCOPE)
+endfunction()
+
+# paceline_module(sync DEPS base)
+#
+# Builds the files of this folder: the library paceline_sync (alias paceline::sync), the program
+# sync_test of all *_test.cc, and a fuzzer of each *_fuzz.cc. A new file needs no entry anywhere.
+#
+#   DEPS           modules that this one uses
+#   LINK           foreign libraries that the sources need; LINK_PUBLIC if the headers need them too
+#   TEST_LINK      libraries that only the tests need
+#   TEST_SOURCES   further sources of the test program
+#   ONLY, EXCEPT   patterns, if the folder has a second module or a program's main file
+function(paceline_module name)
+  cmake_parse_arguments(ARG "" "" "DEPS;LINK;LINK_PUBLIC;TEST_LINK;TEST_SOURCES;ONLY;EXCEPT" ${ARGN})
+  if(NOT ARG_ONLY)
+    set(ARG_ONLY *.cc *.h)
+  endif()
+  paceline_glob(files ${ARG_ONLY})
+  paceline_glob(excepted ${ARG_EXCEPT})
+  list(REMOVE_ITEM files "" ${excepted})
+  foreach(kind headers tests fuzzers sources)
+    set(${kind} ${files})
+  endforeach()
+  list(FILTER headers INCLUDE REGEX "\\.h$")
+  list(FILTER tests INCLUDE REGEX "_test\\.cc$")
+  list(FILTER fuzzers INCLUDE REGEX "_fuzz\\.cc$")
+  list(FILTER sources EXCLUDE REGEX "(\\.h|_test\\.cc|_fuzz\\.cc)$")
+  list(FILTER headers EXCLUDE REGEX "(testing|_fuzz_target)\\.h$")
+
+  add_library(paceline_${name} STATIC)
+  add_library(paceline::${name} ALIAS paceline_${name})
+  paceline_sources(paceline_${name} ${sources})
+  set_target_properties(paceline_${name} PROPERTIES EXPORT_NAME ${name} POSITION_INDEPENDENT_CODE ON)
+  target_sources(paceline_${name} PUBLIC FILE_SET HEADERS BASE_DIRS ${PROJECT_SOURCE_DIR} FILES ${headers})
+  list(TRANSFORM ARG_DEPS PREPEND paceline_)
+  target_link_libraries(paceline_${name} PUBLIC paceline_options ${ARG_DEPS} ${ARG_LINK_PUBLIC} PRIVATE ${ARG_LINK})
+  install(TARGETS paceline_${name} EXPORT PacelineTargets ARCHIVE DESTINATION ${CMAKE_INSTALL_LIBDIR} FILE_SET HEADERS)
+
+  if(BUILD_TESTING AND tests)
+    add_executable(${name}_test ${ARG_TEST_SOURCES})
+    paceline_sources(${name}_test ${tests})
+    # A test runs once, so optimising it would take longer than running it.
+    target_compile_options(${name}_test PRIVATE -O0)
+    target_link_libraries(${name}_test PRIVATE paceline_${name} ${ARG_TEST_LINK} ${ARG_LINK} GTest::gmock_main)
+    add_test(NAME ${name} COMMAND ${name}_test --gtest_brief=1)
+    set_tests_properties(${name} PROPERTIES TIMEOUT 900)
   endif()
   if(PACELINE_FUZZ)
-    foreach(fuzzer ${ARG_FUZZERS})
+    foreach(fuzzer ${fuzzers})
       cmake_path(GET fuzzer STEM stem)
       add_executable(${stem} ${fuzzer})
       target_link_libraries(${stem} PRIVATE paceline_${name} ${ARG_LINK} -fsanitize=fuzzer)
     endforeach()
+  endif()
+endfunction()
+
+# paceline_program(paceline-lab main.cc): a program for users. `make build` builds it, and it is installed.
+add_custom_target(programs)
+function(paceline_program name)
+  add_executable(${name})
+  paceline_sources(${name} ${ARGN})
+  target_link_libraries(${name} PRIVATE paceline_options)
+  add_dependencies(programs ${name})
+  install(TARGETS ${name} DESTINATION ${CMAKE_INSTALL_BINDIR})
+  install(TARGETS ${name} RUNTIME DESTINATION paceline/bin COMPONENT python EXCLUDE_FROM_ALL)  # for the wheel
+endfunction()
+
+function(paceline_use_jemalloc name)
+  if(NOT PACELINE_SANITIZE)  # Sanitizers have their own malloc.
+    find_library(JEMALLOC jemalloc REQUIRED)
+    target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/paceline/cli/memory.cc)
+    target_link_libraries(${name} PRIVATE ${JEMALLOC})
   endif()
 endfunction()

@@ -5,21 +5,22 @@
 if(NOT Python_EXECUTABLE AND EXISTS ${PROJECT_SOURCE_DIR}/.venv/bin/python)
   set(Python_EXECUTABLE ${PROJECT_SOURCE_DIR}/.venv/bin/python)
 endif()
-find_package(Python 3.9 COMPONENTS Interpreter Development.Module)
-if(Python_FOUND)
-  execute_process(COMMAND ${Python_EXECUTABLE} -m nanobind --cmake_dir OUTPUT_STRIP_TRAILING_WHITESPACE
-                  OUTPUT_VARIABLE nanobind_ROOT ERROR_QUIET)
-  find_package(nanobind CONFIG)
-endif()
-if(NOT Python_FOUND OR NOT nanobind_FOUND)
-  message(WARNING "The Python package is not built: it needs Python's headers and nanobind; run "
-                  "tools/setup, or leave it out with -DPACELINE_PYTHON=OFF")
-  return()
+find_package(Python 3.10 REQUIRED COMPONENTS Interpreter Development.Module)
+execute_process(COMMAND ${Python_EXECUTABLE} -m nanobind --cmake_dir OUTPUT_STRIP_TRAILING_WHITESPACE
+                OUTPUT_VARIABLE nanobind_ROOT ERROR_QUIET)
+find_package(nanobind CONFIG)
+if(NOT nanobind_FOUND)
+  message(FATAL_ERROR "The Python package needs nanobind. Run `tools/setup build`, or configure with -DPACELINE_PYTHON=OFF.")
 endif()
 
-nanobind_add_module(paceline_python NB_STATIC NOMINSIZE NB_SUPPRESS_WARNINGS
-                    module.cc bind_codes.cc bind_sim.cc bind_sync.cc errors.cc)
-target_link_libraries(paceline_python PRIVATE paceline_training Eigen3::Eigen)
+# The package nanobind-backend has the part of nanobind that depends on the version of Python. So this
+# module uses only the stable ABI, and one build serves Python 3.10 and newer.
+nanobind_add_module(paceline_python BACKEND_MODULE nanobind_backend NB_SUPPRESS_WARNINGS)
+paceline_glob(sources *.cc)
+paceline_sources(paceline_python ${sources})
+target_link_libraries(paceline_python PRIVATE paceline_lab Eigen3::Eigen)
+target_link_options(paceline_python PRIVATE -Wl,--exclude-libs,ALL)
+add_dependencies(programs paceline_python)
 set(package ${CMAKE_CURRENT_BINARY_DIR}/paceline)
 set_target_properties(paceline_python PROPERTIES OUTPUT_NAME _paceline
                       LIBRARY_OUTPUT_DIRECTORY ${package})
@@ -32,5 +33,5 @@ foreach(name ${files})
   file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paceline/${name} ${package}/${name} SYMBOLIC)
 endforeach()
 
-# For `pip install .` alone (pyproject.toml), which adds the files in Python itself.
+# The wheel takes this file. scikit-build-core adds the Python files.
 install(TARGETS paceline_python LIBRARY DESTINATION paceline COMPONENT python EXCLUDE_FROM_ALL)

@@ -13,7 +13,7 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 ALGO = {"algo/sync", "algo/optim", "algo/compression"}
 PURE = ALGO | {"base", "protocol", "core"}
 LIVE = PURE | {"net", "store", "report", "runtime"}
-CODES = {"algo/coding", "core/push/coded"}  # linear algebra: whatever a plain run links may not need it
+CODES = {"algo/coding", "core/push/coded"}  # The roles see them only through core/push/codes.h.
 MAY_INCLUDE = {
     "base": set(),
     **{folder: {"base"} for folder in ALGO | {"algo/coding", "protocol"}},
@@ -23,9 +23,9 @@ MAY_INCLUDE = {
     "net": {"base", "protocol"},
     "store": PURE | {"net"},  # It needs only net/fd.h.
     "report": PURE | {"store"},
-    "runtime": LIVE,
+    "runtime": LIVE | {"core/push/coded"},
     "trainers": LIVE,
-    "cli": LIVE | {"trainers"},
+    "cli": LIVE | {"trainers", "core/push/coded"},
     "lab": LIVE | {"trainers", "cli", "sim"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')

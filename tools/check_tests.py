@@ -1,6 +1,5 @@
 #!/usr/bin/env python3
-"""Finds tests that nothing runs: a *_test.cc or *_fuzz.cc that no CMakeLists.txt names,
-a folder of Python tests without one, and tests that are switched off.
+"""Finds tests that nothing runs: outside every module, in a file that pytest ignores, or switched off.
 
     tools/check_tests.py             exits 1 and names each
 """
@@ -10,21 +9,18 @@ import re
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-OFF = re.compile(r"\b(GTEST_SKIP|DISABLED_\w+)|pytest\.mark\.(skip|xfail)|pytest\.(skip|xfail)")
+OFF = re.compile(r"\b(GTEST_SKIP|DISABLED_\w+)|pytest\.mark\.(skip|xfail)|pytest\.(skip|xfail|importorskip)")
 
 
 def problems(root):
     for pattern in ("*_test.cc", "*_fuzz.cc"):
         for path in sorted((root / "paceline").rglob(pattern)):
-            listed = next((up / "CMakeLists.txt" for up in path.parents if (up / "CMakeLists.txt").exists()), None)
-            if not listed or str(path.relative_to(listed.parent)) not in re.split(r"[\s()]+", listed.read_text()):
-                yield f"{path.relative_to(root)}: named by no CMakeLists.txt"
-    for path in sorted((root / "tests").rglob("test_*.py")):
-        listed = path.parent / "CMakeLists.txt"
-        if not listed.exists():
-            yield f"{path.relative_to(root)}: its folder has no CMakeLists.txt"
-        elif path.name not in listed.read_text() and "paceline_pytest" not in listed.read_text():
-            yield f"{path.relative_to(root)}: named by no CMakeLists.txt"
+            lists = [up / "CMakeLists.txt" for up in path.parents if up.is_relative_to(root) and (up / "CMakeLists.txt").exists()]
+            if not lists or "paceline_module(" not in lists[0].read_text():
+                yield f"{path.relative_to(root)}: no paceline_module() builds its folder"
+    for path in sorted((root / "tests").rglob("*.py")):
+        if not path.name.startswith("test_") and re.search(r"^def test_", path.read_text(), re.M):
+            yield f"{path.relative_to(root)}: pytest collects only files whose names begin with test_"
     for folder in ("paceline", "tests"):
         for path in sorted((root / folder).rglob("*")):
             if path.suffix not in {".cc", ".py"}:

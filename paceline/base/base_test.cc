@@ -17,7 +17,7 @@
 #include "paceline/base/worker_table.h"
 
 namespace paceline {
-namespace {
+namespace base_test {
 
 // A seed means the same run on every machine, so the generator's values are part of the contract.
 TEST(Rng, GivesThePublishedSequence) {
@@ -160,5 +160,5 @@ TEST(WorkerTable, KeepsWhatIsSaidOfAnyId) {
   EXPECT_EQ(seen, (std::vector<int>{2, 1, 3, 4, 5, 6})) << "by id, those far out as well";
 }
 
-}  // namespace
+}  // namespace base_test
 }  // namespace paceline

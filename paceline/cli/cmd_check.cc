@@ -9,8 +9,8 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
+#include "paceline/core/push/coded/library.h"
 #include "paceline/report/summary.h"
-#include "paceline/runtime/load_codes.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 
@@ -47,9 +47,8 @@ Plan make_plan(const store::RunSpec& config) {
     if (policy.name == name) plan.policy = &policy;
   }
   if (config.code.scheme != "none") {  // which can be made, else the configuration is refused
-    plan.code =
-        std::move(*(*runtime::load_codes())
-                       ->plan({config.code.scheme, config.cluster.workers, config.run.seed}));
+    plan.code = std::move(*core::coded::library().plan(
+        {config.code.scheme, config.cluster.workers, config.run.seed}));
   }
   if (!config.model.program.empty()) return plan;
   plan.data = *train::find_data(config.data.name);

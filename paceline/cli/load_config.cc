@@ -5,8 +5,8 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/core/push/coded/library.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/runtime/load_codes.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 
@@ -27,9 +27,8 @@ Status check_own_program(const store::RunSpec& config) {
 }
 
 Result<std::unique_ptr<core::CodePlan>> plan_code(const store::RunSpec& config) {
-  const auto codes = runtime::load_codes();
-  if (!codes) return fail(Code::Refused, codes.error().what, codes.error().fix, "code.scheme");
-  auto plan = (*codes)->plan({config.code.scheme, config.cluster.workers, config.run.seed});
+  auto plan =
+      core::coded::library().plan({config.code.scheme, config.cluster.workers, config.run.seed});
   if (plan) return plan;
   return fail(Code::InvalidArgument, plan.error().what, plan.error().fix, "code.scheme");
 }

@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::core {
-namespace {
+namespace decision_json_test {
 
 PushId push(std::uint32_t worker, Step step) { return {WorkerId{worker}, 7, step}; }
 
@@ -150,5 +150,5 @@ TEST(DecisionJson, WhatIsNoLineIsAnError) {
   }
 }
 
-}  // namespace
+}  // namespace decision_json_test
 }  // namespace paceline::core

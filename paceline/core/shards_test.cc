@@ -5,7 +5,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::core {
-namespace {
+namespace shards_test {
 
 using ::testing::ElementsAre;
 
@@ -72,5 +72,5 @@ TEST(Shards, KnowTheirPartsWhereverTheyAreCut) {
               ElementsAre(ShardPart{2, TensorKind::Trained}, ShardPart{1, TensorKind::Buffer}));
 }
 
-}  // namespace
+}  // namespace shards_test
 }  // namespace paceline::core

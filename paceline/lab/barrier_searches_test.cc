@@ -7,7 +7,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::lab {
-namespace {
+namespace barrier_searches_test {
 
 using Matrix = std::vector<std::vector<double>>;
 
@@ -66,5 +66,5 @@ TEST(BarrierSearches, WhereFullGridScanMissesTheBest) {
   EXPECT_EQ(barrier_searches().back().find(rows).wait, 6);
 }
 
-}  // namespace
+}  // namespace barrier_searches_test
 }  // namespace paceline::lab

@@ -14,7 +14,7 @@
 namespace paceline::sim {
 namespace {
 
-using Json = nlohmann::json;
+using FileJson = nlohmann::json;
 
 // Each object keeps the lines of its fields under this name. No field is called so.
 constexpr const char* kLines = "\n";
@@ -44,11 +44,11 @@ constexpr Range kBandwidth{1, 1e15, "bytes a second: 1 to 1e15, or null for no b
 // An object of the file. Its fields are asked for by name; finish() refuses those nobody asked for.
 class Fields {
  public:
-  Fields(const Json& object, std::string path, std::string file)
+  Fields(const FileJson& object, std::string path, std::string file)
       : object_(object), path_(std::move(path)), file_(std::move(file)) {}
 
   // Null: it is not there, or null.
-  const Json* find(const std::string& name) {
+  const FileJson* find(const std::string& name) {
     if (std::ranges::find(known_, name) == known_.end()) known_.push_back(name);
     const auto found = object_.find(name);
     return found == object_.end() || found->is_null() ? nullptr : &*found;
@@ -56,7 +56,7 @@ class Fields {
   bool has(const char* name) const { return object_.contains(name); }
 
   std::optional<double> number(const char* name, const Range& range) {
-    const Json* value = find(name);
+    const FileJson* value = find(name);
     if (value == nullptr) return std::nullopt;
     return checked(name, *value, range);
   }
@@ -72,38 +72,38 @@ class Fields {
     return from_seconds(needed(name, range));
   }
   std::string text(const char* name, std::string otherwise) {
-    const Json* value = find(name);
+    const FileJson* value = find(name);
     if (value == nullptr) return otherwise;
     if (!value->is_string() || *value == "") wrong(name, "is no text", "put one between quotes");
     return *value;
   }
   std::vector<Duration> durations(const char* name, const Range& range) {
-    const Json* value = find(name);
+    const FileJson* value = find(name);
     if (value == nullptr || !value->is_array() || value->empty()) {
       wrong(name, "is no list of numbers", cat("give at least one, each in ", range.allowed));
     }
     std::vector<Duration> all;
-    for (const Json& each : *value) all.push_back(from_seconds(checked(name, each, range)));
+    for (const FileJson& each : *value) all.push_back(from_seconds(checked(name, each, range)));
     return all;
   }
   // The elements of a list. One object alone is a list of one.
   std::vector<Fields> objects(const char* name) {
-    const Json* value = find(name);
+    const FileJson* value = find(name);
     std::vector<Fields> all;
     if (value == nullptr) return all;
-    const auto add = [&](const Json& each, std::string path) {
+    const auto add = [&](const FileJson& each, std::string path) {
       if (!each.is_object()) wrong(name, "holds no object", "give {...}, or a list of them");
       all.emplace_back(each, std::move(path), file_);
     };
     if (!value->is_array()) {
       add(*value, path_of(name));
     } else {
-      for (const Json& each : *value) add(each, cat(path_of(name), "[", all.size(), "]"));
+      for (const FileJson& each : *value) add(each, cat(path_of(name), "[", all.size(), "]"));
     }
     return all;
   }
   std::optional<Fields> object(const char* name) {
-    const Json* value = find(name);
+    const FileJson* value = find(name);
     if (value == nullptr) return std::nullopt;
     if (!value->is_object()) wrong(name, "is no object", "give one {...}");
     return Fields(*value, path_of(name), file_);
@@ -134,11 +134,11 @@ class Fields {
   }
   // "my.json:7", of the field, or of the object that should have it.
   std::string line_of(const std::string& name) const {
-    const Json& lines = object_.at(kLines);
+    const FileJson& lines = object_.at(kLines);
     const auto line = lines.find(name);
     return cat(file_, ":", (line == lines.end() ? lines.at(kLines) : *line).get<std::size_t>());
   }
-  double checked(const char* name, const Json& value, const Range& range) const {
+  double checked(const char* name, const FileJson& value, const Range& range) const {
     const std::string fix = cat("give ", range.allowed);
     if (!value.is_number()) wrong(name, "is no number", fix);
     const auto number = value.get<double>();
@@ -147,7 +147,7 @@ class Fields {
     wrong(name, cat("is ", number), fix);
   }
 
-  const Json& object_;
+  const FileJson& object_;
   std::string path_;  // "workers[1].step"
   std::string file_;
   std::vector<std::string> known_;
@@ -291,7 +291,7 @@ class Groups {
 
 WorkerSpec worker_of(Fields& fields, const LinkSpec& network, Groups& groups) {
   WorkerSpec worker;
-  const Json* step = fields.find("step");
+  const FileJson* step = fields.find("step");
   worker.speed.step = step != nullptr && step->is_object()
                           ? distribution_of(*fields.object("step"))
                           : Constant{fields.duration("step", kStep)};
@@ -377,22 +377,22 @@ Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& wher
     counted = read;
     return line;
   };
-  std::vector<Json> lines;  // of the objects that are open
-  const auto note_lines = [&](int, Json::parse_event_t event, Json& parsed) {
-    if (event == Json::parse_event_t::object_start) lines.push_back({{kLines, here()}});
-    if (event == Json::parse_event_t::key) lines.back()[parsed.get<std::string>()] = here();
-    if (event != Json::parse_event_t::object_end) return true;
+  std::vector<FileJson> lines;  // of the objects that are open
+  const auto note_lines = [&](int, FileJson::parse_event_t event, FileJson& parsed) {
+    if (event == FileJson::parse_event_t::object_start) lines.push_back({{kLines, here()}});
+    if (event == FileJson::parse_event_t::key) lines.back()[parsed.get<std::string>()] = here();
+    if (event != FileJson::parse_event_t::object_end) return true;
     parsed[kLines] = std::move(lines.back());
     lines.pop_back();
     return true;
   };
   try {
-    const Json root = Json::parse(text, note_lines);
+    const FileJson root = FileJson::parse(text, note_lines);
     if (!root.is_object()) {
       refuse(cat(where, ":1"), "this is no cluster", "give {\"workers\": [{\"step\": 1.0}, ...]}");
     }
     return cluster_of(Fields(root, "", where), where);
-  } catch (const Json::exception& error) {
+  } catch (const FileJson::exception& error) {
     const std::string_view what = error.what();  // "[json.exception.parse_error.101] parse ..."
     return fail(Code::InvalidArgument, cat("this is no JSON: ", what.substr(what.find(' ') + 1)),
                 "JSON knows finite numbers, \"texts\", true, false, null, [lists] and {objects}",

@@ -15,7 +15,7 @@
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size);
 
 namespace paceline::sim {
-namespace {
+namespace cluster_spec_test {
 
 using std::chrono::milliseconds;
 using std::chrono::seconds;
@@ -439,5 +439,5 @@ TEST(Corpus, IsReadOrRefused) {
   EXPECT_GT(files, 20U);
 }
 
-}  // namespace
+}  // namespace cluster_spec_test
 }  // namespace paceline::sim

@@ -11,7 +11,7 @@
 #include "paceline/sim/quadratic.h"
 
 namespace paceline::sim {
-namespace {
+namespace compare_test {
 
 using ::testing::AnyOf;
 using ::testing::Contains;
@@ -477,5 +477,5 @@ TEST(Spelling, BackupMustWaitForSomebody) {
   EXPECT_THAT(none.error().what, HasSubstr("none of 4 workers"));
 }
 
-}  // namespace
+}  // namespace compare_test
 }  // namespace paceline::sim

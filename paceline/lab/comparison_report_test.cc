@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::lab {
-namespace {
+namespace comparison_report_test {
 
 using sim::Segment;
 using testing::HasSubstr;
@@ -47,5 +47,5 @@ TEST(ComparisonReportTest, IsSmallWhateverTheNumberOfWorkers) {
   EXPECT_LT(comparison_html(comparison_of(100'000)).size(), 1'000'000U);
 }
 
-}  // namespace
+}  // namespace comparison_report_test
 }  // namespace paceline::lab

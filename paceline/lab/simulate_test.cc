@@ -6,7 +6,7 @@
 #include "paceline/sim/testing.h"
 
 namespace paceline::sim {
-namespace {
+namespace simulate_test {
 
 using namespace testing;
 using ::testing::HasSubstr;
@@ -248,5 +248,5 @@ TEST(Evaluation, ASlowEvaluatorIsAskedForNoMoreThanItCanHold) {
   EXPECT_EQ(result.stats.evaluations.back().version, 60U);
 }
 
-}  // namespace
+}  // namespace simulate_test
 }  // namespace paceline::sim

@@ -10,7 +10,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::net {
-namespace {
+namespace event_loop_test {
 
 using std::chrono::milliseconds;
 
@@ -197,5 +197,5 @@ TEST(EventLoop, CountsFromTheEpoch) {
   EXPECT_LT(loop.now(), std::chrono::hours(2));
 }
 
-}  // namespace
+}  // namespace event_loop_test
 }  // namespace paceline::net

@@ -15,7 +15,7 @@
 #include "paceline/net/tls.h"
 
 namespace paceline::net {
-namespace {
+namespace gate_test {
 
 using namespace std::chrono_literals;
 using ::testing::HasSubstr;
@@ -104,5 +104,5 @@ TEST_F(GateTest, ManyWhoSayNothingAreClosed) {
   EXPECT_EQ(silent.front().rest(), "") << "the oldest had to go";
 }
 
-}  // namespace
+}  // namespace gate_test
 }  // namespace paceline::net

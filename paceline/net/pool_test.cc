@@ -14,7 +14,7 @@
 #include "paceline/net/shared_memory.h"
 
 namespace paceline::net {
-namespace {
+namespace pool_test {
 
 TEST(Pool, GivesAlignedBuffersOfTheSizeAskedFor) {
   Pool pool;
@@ -149,5 +149,5 @@ TEST(Pool, ManyThreadsTakeAndGiveBack) {
   EXPECT_EQ(pool.statistics().taken, 12'000U);
 }
 
-}  // namespace
+}  // namespace pool_test
 }  // namespace paceline::net

@@ -12,7 +12,7 @@
 #include "paceline/net/test_node.h"
 
 namespace paceline::net {
-namespace {
+namespace tls_test {
 
 using testing::Node;
 using testing::options_of;
@@ -100,5 +100,5 @@ TEST(Tls, UnixSocketsStayAsTheyAre) {
   EXPECT_TRUE(worker.wait_for_event("up server 0"));
 }
 
-}  // namespace
+}  // namespace tls_test
 }  // namespace paceline::net

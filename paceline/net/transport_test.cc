@@ -17,7 +17,7 @@
 #include "paceline/protocol/frame.h"
 
 namespace paceline::net {
-namespace {
+namespace transport_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -758,5 +758,5 @@ TEST(TransportAddress, AHostThatNobodyKnowsIsTriedAgain) {
   EXPECT_TRUE(worker.wait_for_log(host + ":1"));
 }
 
-}  // namespace
+}  // namespace transport_test
 }  // namespace paceline::net

@@ -13,7 +13,7 @@
 #include "paceline/protocol/reflect.h"
 
 namespace paceline::protocol {
-namespace {
+namespace codec_test {
 
 std::span<const std::byte> bytes_of(const std::string& text) {
   return std::as_bytes(std::span(text));
@@ -181,5 +181,5 @@ TEST(Codec, CutsALongTextAndRefusesOneThatWasNotCut) {
             "a message of type Expelled with a text that is too long");
 }
 
-}  // namespace
+}  // namespace codec_test
 }  // namespace paceline::protocol

@@ -11,7 +11,7 @@
 #include "paceline/protocol/handshake_fuzz_target.h"
 
 namespace paceline::protocol::testing {
-namespace {
+namespace corpus_test {
 
 using Target = std::function<void(std::span<const std::byte>)>;
 
@@ -32,5 +32,5 @@ TEST(Corpus, Codec) { replay("codec_fuzz", fuzz_codec); }
 TEST(Corpus, Frame) { replay("frame_fuzz", fuzz_frame); }
 TEST(Corpus, Handshake) { replay("handshake_fuzz", fuzz_handshake); }
 
-}  // namespace
+}  // namespace corpus_test
 }  // namespace paceline::protocol::testing

@@ -12,7 +12,7 @@
 #include "paceline/protocol/message_generator.h"
 
 namespace paceline::protocol {
-namespace {
+namespace frame_test {
 
 // Counts what is asked of it; refuses to give more than it may.
 class CountingPool final : public BufferPool {
@@ -199,5 +199,5 @@ TEST(Frame, APayloadAbove2GiBKeepsItsLength) {
   EXPECT_FALSE(decode_header(encode_header({1, 0, Limits{}.payload_bytes + 1}), Limits{}));
 }
 
-}  // namespace
+}  // namespace frame_test
 }  // namespace paceline::protocol

@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::protocol {
-namespace {
+namespace handshake_test {
 
 constexpr NodeId kServer = server_node(1);
 constexpr NodeId kWorker = worker_node(WorkerId{2});
@@ -252,5 +252,5 @@ TEST(Handshake, ReadsASecretFromItsHex) {
   }
 }
 
-}  // namespace
+}  // namespace handshake_test
 }  // namespace paceline::protocol

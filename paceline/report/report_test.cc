@@ -12,7 +12,7 @@
 #include "paceline/report/table.h"
 
 namespace paceline::report {
-namespace {
+namespace report_test {
 
 using testing::DoubleNear;
 using testing::ElementsAre;
@@ -211,5 +211,5 @@ TEST(ReportTextTest, SaysWhichVersionWasMeasured) {
   EXPECT_THAT(text_of(late), HasSubstr("not measured; it died"));
 }
 
-}  // namespace
+}  // namespace report_test
 }  // namespace paceline::report

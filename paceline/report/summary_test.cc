@@ -10,7 +10,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::report {
-namespace {
+namespace summary_test {
 
 using namespace std::chrono_literals;
 
@@ -190,5 +190,5 @@ TEST(SummaryTest, IsReadOrItsLackIsExplained) {
   std::filesystem::remove_all(run.path);
 }
 
-}  // namespace
+}  // namespace summary_test
 }  // namespace paceline::report

@@ -31,7 +31,7 @@
 // Whole runs in one process: each role on a loop and a thread of its own, over Unix sockets. What
 // they compute is a least-squares fit, so that no LibTorch is needed.
 namespace paceline::runtime {
-namespace {
+namespace driver_test {
 
 namespace fs = std::filesystem;
 using ::testing::Each;
@@ -638,5 +638,5 @@ TEST(Driver, TheProcessEndsOnceTheModelIsSaved) {
   }
 }
 
-}  // namespace
+}  // namespace driver_test
 }  // namespace paceline::runtime

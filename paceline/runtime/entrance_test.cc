@@ -15,7 +15,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::runtime {
-namespace {
+namespace entrance_test {
 
 using ::testing::Contains;
 using ::testing::ElementsAre;
@@ -287,5 +287,5 @@ TEST_F(EntranceTest, AWorkerThatIsGoneIsMarkedAndItsRateGoes) {
   EXPECT_DOUBLE_EQ((*status)["workers"][0]["steps_per_second"], 1);
 }
 
-}  // namespace
+}  // namespace entrance_test
 }  // namespace paceline::runtime

@@ -23,7 +23,6 @@ struct Job {
   protocol::Secret secret{};
   std::string folder;       // of the run
   std::string coordinator;  // its address; empty to the coordinator itself
-  std::string codes;        // the library of gradient codes; empty: the run has none
   std::int64_t epoch = 0;   // nanoseconds of the steady clock: when the run's time is zero
   // To the coordinator: where other machines and commands reach the run, and what opens the way
   // (net/gate.h). To a worker on another host: how it reaches the run. Else empty.

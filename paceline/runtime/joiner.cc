@@ -26,11 +26,11 @@ using Clock = std::chrono::steady_clock;
 using namespace std::chrono_literals;
 
 constexpr int kTickMs = 200;
-constexpr auto kLastWork = 10s;  // of a script, once its worker has left the run
-constexpr auto kNotAgain = 2s;   // a question that the run did not answer
-constexpr auto kWriting = 2min;  // the last merged model, by a worker
-constexpr auto kSilent = 20s;    // the first machine; then the user is told
-constexpr auto kAlone = 12h;     // without workers, until the run answers again
+constexpr auto kScriptGrace = 10s;  // of a script, once its worker has left the run
+constexpr auto kNotAgain = 2s;      // a question that the run did not answer
+constexpr auto kWriting = 2min;     // the last merged model, by a worker
+constexpr auto kSilent = 20s;       // the first machine; then the user is told
+constexpr auto kAlone = 12h;        // without workers, until the run answers again
 
 class Joiner {
  public:
@@ -202,7 +202,7 @@ class Joiner {
     }
     const auto has_left = [](const Member& each) { return each.stop_reason || each.ended; };
     if (returns() || !std::ranges::all_of(members_, has_left)) return;
-    const auto soon = Clock::now() + kLastWork;
+    const auto soon = Clock::now() + kScriptGrace;
     deadline_ = std::min(deadline_.value_or(soon), soon);
   }
 
@@ -247,7 +247,7 @@ class Joiner {
   void end_workers(int exit_code, const std::string& why, bool keeps = false) {
     is_alone_ = false;
     has_ended_them_ = true;
-    deadline_ = Clock::now() + (keeps ? Clock::duration(kWriting) : kLastWork);
+    deadline_ = Clock::now() + (keeps ? Clock::duration(kWriting) : kScriptGrace);
     for (const Member& member : members_) {
       send(member,
            to_line(Command{.stop = core::StopRequested{exit_code, why, leaving_ != 0, keeps}}));

@@ -18,7 +18,6 @@
 #include "paceline/base/text.h"
 #include "paceline/runtime/entrance.h"
 #include "paceline/runtime/launcher_class.h"
-#include "paceline/runtime/load_codes.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -117,7 +116,6 @@ Status Launcher::prepare() {
   job_.id = cat(options_.folder.name(), "-", random);
   job_.folder = options_.folder.path.string();
   job_.epoch = std::chrono::nanoseconds(options_.began.time_since_epoch()).count();
-  if (options_.config.code.scheme != "none") job_.codes = find_codes();
   job_.gate = options_.gate;
   job_.script = options_.script_sha256;
   job_.token = options_.token;

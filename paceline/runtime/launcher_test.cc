@@ -18,7 +18,7 @@
 
 // The launcher with shell scripts for programs: what it does with processes, whatever they compute.
 namespace paceline::runtime {
-namespace {
+namespace launcher_test {
 
 namespace fs = std::filesystem;
 using testing::HasSubstr;
@@ -265,5 +265,5 @@ TEST_F(LauncherTest, SigtermLeavesTheModelTime) {
   EXPECT_THAT(run.said, HasSubstr("model 'last.safetensors' ''"));
 }
 
-}  // namespace
+}  // namespace launcher_test
 }  // namespace paceline::runtime

@@ -26,7 +26,7 @@
 #include "paceline/store/run_folder.h"
 
 namespace paceline::runtime {
-namespace {
+namespace process_test {
 
 using ::testing::ElementsAre;
 
@@ -324,5 +324,5 @@ TEST(Trace, HasStepsAndWaitsAndIsWholeJson) {
   unlink(path.c_str());
 }
 
-}  // namespace
+}  // namespace process_test
 }  // namespace paceline::runtime

@@ -40,7 +40,8 @@ std::string Recorder::flush() {
   flush_one(metrics_, "metrics.jsonl");
   flush_one(trace_.file(), "trace.json");
   if (std::exchange(given_up_, given_up.size()) == given_up.size()) return {};
-  return cat("cannot write ", join(given_up), " any more: ", why, "; the run goes on without");
+  return cat("cannot write ", paceline::join(given_up), " any more: ", why,
+             "; the run goes on without");
 }
 
 std::string Recorder::finish() {

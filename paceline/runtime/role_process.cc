@@ -12,6 +12,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/push/coded/library.h"
 #include "paceline/core/server/replica.h"
 #include "paceline/core/worker/evaluator.h"
 #include "paceline/core/worker/kept_model.h"
@@ -117,7 +118,7 @@ Result<int> coordinate(RunProcess& process) {
   auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
   if (!made) return fail(made.error());
   core::CoordinatorOptions options = store::coordinator_options(process.config());
-  options.codes = process.codes();
+  options.codes = &core::coded::library();
   options.own_steps = !process.job().script.empty();
   options.resume = std::move(*checkpoint);
   if (!options.resume) options.saved_optimizer = find_saved_optimizer(process);
@@ -228,7 +229,7 @@ Result<int> serve(RunProcess& process) {
                                  .coordinator = process.job().coordinator,
                                  .address = *address,
                                  .life = life,
-                                 .codes = process.codes(),
+                                 .codes = &core::coded::library(),
                                  .give_up = process.give_up(),
                                  .keeps_journal = journal.has_value()},
                                 process.pool(), follows);
@@ -276,7 +277,7 @@ Result<int> work(RunProcess& process, WorkerParts parts, const EmbeddedWorker* e
        .own_steps = source.own_steps() != nullptr,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
-       .codes = process.codes(),
+       .codes = &core::coded::library(),
        .step_floor = store::step_floor(process.config(), embedded ? WorkerId{embedded->local} : id),
        .give_up = process.give_up()},
       process.pool());

@@ -17,7 +17,6 @@
 
 #include "paceline/base/text.h"
 #include "paceline/net/address.h"
-#include "paceline/runtime/load_codes.h"
 #include "paceline/runtime/log.h"
 #include "paceline/runtime/member.h"
 
@@ -92,11 +91,6 @@ Status RunProcess::begin() {
   }
   fcntl(in_.get(), F_SETFL, fcntl(in_.get(), F_GETFL) | O_NONBLOCK);
   if (const Status job = read_job(); !job) return job;
-  if (!job_.codes.empty()) {
-    const auto codes = load_codes(job_.codes);
-    if (!codes) return fail(codes.error());
-    codes_ = *codes;
-  }
   auto config = store::read_run_spec(folder_.config().string());
   if (!config) return fail(config.error());
   config_ = std::move(*config);

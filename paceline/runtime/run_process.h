@@ -8,7 +8,6 @@
 
 #include "paceline/base/mutex.h"
 #include "paceline/base/result.h"
-#include "paceline/core/push/codes.h"
 #include "paceline/net/event_loop.h"
 #include "paceline/net/pool.h"
 #include "paceline/runtime/driver.h"
@@ -73,7 +72,6 @@ class RunProcess {
   const store::RunSpec& config() const { return config_; }
   const store::RunFolder& folder() const { return folder_; }
   BufferPool& pool() { return pool_; }
-  const core::CodeLibrary* codes() const { return codes_; }  // null: the run has no code
   // How long this process goes on without the coordinator or a server. The coordinator is the first
   // to give up: it has the model saved, and says who is missing.
   Duration give_up() const {
@@ -117,7 +115,6 @@ class RunProcess {
   std::vector<std::string> early_;  // lines that came with the job
   Job job_;
   store::RunSpec config_;
-  const core::CodeLibrary* codes_ = nullptr;
   net::Pool pool_;
   std::optional<net::EventLoop> loop_;
   std::optional<Driver> driver_;

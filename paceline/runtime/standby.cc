@@ -25,8 +25,8 @@ constexpr auto kAskEvery = 5s;
 constexpr auto kLost = 20s;  // without a word of a host
 constexpr auto kReconcileEvery = 3s;
 constexpr int kAgreed = 3;  // rounds, so that everybody has seen that the first host is lost
-constexpr Duration kAnswer = 5s;
-constexpr Duration kShort = 1s;
+constexpr Duration kAskTimeout = 5s;
+constexpr Duration kShortAskTimeout = 1s;
 constexpr std::uint64_t kMinPiece = 16U << 10U;  // bytes
 constexpr std::uint64_t kMaxPiece = 1U << 20U;
 constexpr auto kDead = 60s;   // nobody listens there for so long: no other coordinator comes
@@ -160,7 +160,7 @@ Followers::Clock::time_point Followers::awaited_until(const core::RunStats& stat
       in += stats.workers[w].state != core::WorkerStats::State::Out;
     }
     if (in < follower.workers && !follower.knows_end)
-      until = std::max(until, follower.heard + kAskEvery + kAnswer);
+      until = std::max(until, follower.heard + kAskEvery + kAskTimeout);
   }
   return until;
 }
@@ -198,13 +198,14 @@ Standby::End Standby::step() {
 
 void Standby::say_goodbye() {
   if (std::exchange(workers_, 0) == 0) return;
-  ask(run_, {{"standby", {{"first", first_}, {"workers", 0}}}}, kShort);
+  ask(run_, {{"standby", {{"first", first_}, {"workers", 0}}}}, kShortAskTimeout);
 }
 
 void Standby::ask_first_host(Clock::time_point now) {
   next_question_ = now + (election_port_ ? Clock::duration(kReconcileEvery) : kAskEvery);
   const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};
-  const auto reply = net::ask(run_, question.dump(), election_port_ ? kShort : kAnswer);
+  const auto reply =
+      net::ask(run_, question.dump(), election_port_ ? kShortAskTimeout : kAskTimeout);
   const bool is_refused = !reply && reply.error().code == Code::NotFound;
   refused_since_ = is_refused ? std::optional(refused_since_.value_or(now)) : std::nullopt;
   const Json answer = reply ? Json::parse(*reply, nullptr, false) : Json();
@@ -230,8 +231,8 @@ void Standby::ask_first_host(Clock::time_point now) {
 // Slowly, as the network is there for training.
 void Standby::fetch(Clock::time_point now) {
   const std::string name = cat(wanted_, kParts[part_]);
-  const Json answer =
-      ask(run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}}, kAnswer);
+  const Json answer = ask(
+      run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}}, kAskTimeout);
   const auto took = Clock::now() - now;
   next_piece_ = Clock::now() + kShare * took;
   piece_ = took < 500ms ? std::min(2 * piece_, kMaxPiece) : std::max(piece_ / 2, kMinPiece);
@@ -280,7 +281,7 @@ Standby::End Standby::reconcile() {
   bool is_first = election_port_ != nullptr;
   for (std::size_t i = 0; i < hosts_.size(); ++i) {
     if (i == self_) continue;
-    const Json answer = ask(at(hosts_[i]), {{"standby", {{"first", first_}}}}, kShort);
+    const Json answer = ask(at(hosts_[i]), {{"standby", {{"first", first_}}}}, kShortAskTimeout);
     if (!answer.is_object()) continue;
     if (!answer.contains("waits")) {
       leader_ = at(hosts_[i]);

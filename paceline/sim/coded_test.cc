@@ -4,7 +4,7 @@
 // Policies and codes that do not wait for everybody, in simulated runs in which the checkers hold
 // all promises.
 namespace paceline::sim {
-namespace {
+namespace coded_test {
 
 using namespace testing;
 using ::testing::HasSubstr;
@@ -144,5 +144,5 @@ TEST(KSync, FollowsTheLiveCount) {
   EXPECT_LT(result.stats.last_applied - result.stats.started, seconds(5));
 }
 
-}  // namespace
+}  // namespace coded_test
 }  // namespace paceline::sim

@@ -15,7 +15,7 @@
 
 // The simulator as the laboratory's engine: without checkers, with what clusters are made of.
 namespace paceline::sim {
-namespace {
+namespace engine_test {
 
 using namespace testing;
 using ::testing::DoubleNear;
@@ -451,5 +451,5 @@ TEST(Network, EachMessageHasAFateOfItsOwn) {
   EXPECT_NEAR(static_cast<double>(listener.came), 500, 80);
 }
 
-}  // namespace
+}  // namespace engine_test
 }  // namespace paceline::sim

@@ -3,7 +3,7 @@
 
 // One fault each, by name. The checkers hold all promises in every one of these runs.
 namespace paceline::sim {
-namespace {
+namespace faults_test {
 
 using namespace testing;
 using ::testing::HasSubstr;
@@ -447,5 +447,5 @@ TEST(Messages, AStepWithTwoServersTakesTen) {
   EXPECT_EQ(messages(8) - messages(3), 5U * 10U);
 }
 
-}  // namespace
+}  // namespace faults_test
 }  // namespace paceline::sim

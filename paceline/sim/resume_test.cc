@@ -5,7 +5,7 @@
 
 // Runs that go on from a checkpoint of another run, with other workers and servers.
 namespace paceline::sim {
-namespace {
+namespace resume_test {
 
 using namespace testing;
 
@@ -308,5 +308,5 @@ TEST(Replicas, AKilledServerCostsSecondsAndNoBit) {
   }
 }
 
-}  // namespace
+}  // namespace resume_test
 }  // namespace paceline::sim

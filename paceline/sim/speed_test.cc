@@ -13,7 +13,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::sim {
-namespace {
+namespace speed_test {
 
 using std::chrono::milliseconds;
 using std::chrono::seconds;
@@ -300,5 +300,5 @@ TEST(Speed, AGroupIsSlowTogether) {
   EXPECT_GT(differ, kSteps / 4);
 }
 
-}  // namespace
+}  // namespace speed_test
 }  // namespace paceline::sim

@@ -1,7 +1,7 @@
 #include "paceline/sim/testing.h"
 
 namespace paceline::sim {
-namespace {
+namespace swarm_test {
 
 // The first seeds of paceline-swarm; CI runs a thousand.
 TEST(Swarm, KeepsEveryPromise) {
@@ -20,5 +20,5 @@ TEST(Swarm, ASeedGivesTheSameRunTwice) {
   }
 }
 
-}  // namespace
+}  // namespace swarm_test
 }  // namespace paceline::sim

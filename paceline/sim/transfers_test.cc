@@ -5,7 +5,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::sim {
-namespace {
+namespace transfers_test {
 
 // Ends are numbered by hand here; the rates are in bytes a second.
 class TransfersTest : public ::testing::Test {
@@ -71,5 +71,5 @@ TEST_F(TransfersTest, WithoutABoundTakeNoTime) {
   EXPECT_NEAR(ends_[0], 0, 1e-6);
 }
 
-}  // namespace
+}  // namespace transfers_test
 }  // namespace paceline::sim

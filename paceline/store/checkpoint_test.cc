@@ -14,7 +14,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::store {
-namespace {
+namespace checkpoint_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -276,5 +276,5 @@ TEST_F(CheckpointTest, OneThatWasNotFinishedIsNamed) {
   EXPECT_THAT(damages_[0].what, HasSubstr("was not finished"));
 }
 
-}  // namespace
+}  // namespace checkpoint_test
 }  // namespace paceline::store

@@ -11,7 +11,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::store {
-namespace {
+namespace run_folder_test {
 
 namespace fs = std::filesystem;
 using testing::HasSubstr;
@@ -115,5 +115,5 @@ TEST_F(RunFolderTest, AFileIsWrittenWholeOrNotAtAll) {
   EXPECT_FALSE(fs::exists(root_ / "folder.new")) << "nothing is left behind";
 }
 
-}  // namespace
+}  // namespace run_folder_test
 }  // namespace paceline::store

@@ -11,7 +11,7 @@
 #include "paceline/core/coordinator/coordinator.h"
 
 namespace paceline::store {
-namespace {
+namespace run_spec_test {
 
 using testing::AllOf;
 using testing::ElementsAre;
@@ -423,5 +423,5 @@ TEST(RunSpecTest, TheTableOfKeysHasEachOnceWithItsDefault) {
   EXPECT_THAT(table, HasSubstr("| `cluster.transport` | text | `\"unix\"` | "));
 }
 
-}  // namespace
+}  // namespace run_spec_test
 }  // namespace paceline::store

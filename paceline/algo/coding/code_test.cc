@@ -10,7 +10,7 @@
 #include "paceline/algo/coding/weighted_sum.h"
 
 namespace paceline::coding {
-namespace {
+namespace code_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -114,5 +114,5 @@ TEST(Registry, SaysWhatIsWrongAndTheWayOut) {
   EXPECT_THAT(error("lowrank(frc:s=1),rank=auto", 4), HasSubstr("here a linear code is needed"));
 }
 
-}  // namespace
+}  // namespace code_test
 }  // namespace paceline::coding

@@ -12,7 +12,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::coding {
-namespace {
+namespace codes_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -490,5 +490,5 @@ TEST(SurvivorSets, AreAllOfThemOrRunsAndRandomOnes) {
   EXPECT_THAT(without(4, {1, 2}), ElementsAre(0, 3));
 }
 
-}  // namespace
+}  // namespace codes_test
 }  // namespace paceline::coding

@@ -12,7 +12,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::coding {
-namespace {
+namespace layered_test {
 
 using ::testing::HasSubstr;
 
@@ -242,5 +242,5 @@ TEST(LayeredRun, RefusesRanksThatAreNotOfItsTensors) {
   EXPECT_THAT(why({{}, {}}, {{}, {5, 9}}, false), HasSubstr("that is not the first one"));
 }
 
-}  // namespace
+}  // namespace layered_test
 }  // namespace paceline::coding

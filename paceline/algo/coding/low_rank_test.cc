@@ -11,7 +11,7 @@
 #include "paceline/algo/coding/testing.h"
 
 namespace paceline::coding {
-namespace {
+namespace low_rank_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -499,5 +499,5 @@ TEST(LowRank, ReadsItsSpelling) {
   EXPECT_THAT(error("lowrank(frc:s=1),ranks=3"), HasSubstr("'ranks' is unknown"));
 }
 
-}  // namespace
+}  // namespace low_rank_test
 }  // namespace paceline::coding

@@ -7,7 +7,7 @@
 #include "paceline/algo/optim/rules_test.h"
 
 namespace paceline::optim {
-namespace {
+namespace adam_test {
 
 constexpr float kLr = 0.1F;
 
@@ -56,5 +56,5 @@ TEST(Adam, TheCorrectionsAreComputedInDouble) {
   EXPECT_NEAR(w[0], -3 * kLr, 1e-5);
 }
 
-}  // namespace
+}  // namespace adam_test
 }  // namespace paceline::optim

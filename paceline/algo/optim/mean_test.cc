@@ -5,7 +5,7 @@
 #include "paceline/algo/optim/rules_test.h"
 
 namespace paceline::optim {
-namespace {
+namespace mean_test {
 
 using ::testing::ElementsAre;
 
@@ -74,5 +74,5 @@ TEST(MeanDeathTest, OfNothingOrOfDifferentSizesIsABug) {
   EXPECT_DEATH(mean_into(out, std::vector<Weighted>{{three, 1}}, 1), "have its size");
 }
 
-}  // namespace
+}  // namespace mean_test
 }  // namespace paceline::optim

@@ -9,7 +9,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::optim {
-namespace {
+namespace momentum_test {
 
 constexpr MomentumScale kAll[] = {MomentumScale::None, MomentumScale::Samples,
                                   MomentumScale::Staleness, MomentumScale::Backdated};
@@ -161,5 +161,5 @@ TEST(Momentum, NamesGoBothWays) {
             "optimizer.momentum_scale");
 }
 
-}  // namespace
+}  // namespace momentum_test
 }  // namespace paceline::optim

@@ -9,7 +9,7 @@
 #include "paceline/algo/optim/rules_test.h"
 
 namespace paceline::optim {
-namespace {
+namespace optimizer_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -209,5 +209,5 @@ TEST(OptimizerDeathTest, AWrongSizeIsABug) {
   }
 }
 
-}  // namespace
+}  // namespace optimizer_test
 }  // namespace paceline::optim

@@ -6,7 +6,7 @@
 #include <gmock/gmock.h>
 
 namespace paceline::optim {
-namespace {
+namespace schedule_test {
 
 using ::testing::HasSubstr;
 
@@ -140,5 +140,5 @@ TEST(Schedule, AnUnknownNameIsMetWithTheNearest) {
             "per_sample, per_update");
 }
 
-}  // namespace
+}  // namespace schedule_test
 }  // namespace paceline::optim

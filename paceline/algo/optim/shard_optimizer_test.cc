@@ -5,7 +5,7 @@
 #include "paceline/algo/optim/rules_test.h"
 
 namespace paceline::optim {
-namespace {
+namespace shard_optimizer_test {
 
 using ::testing::ElementsAre;
 
@@ -146,5 +146,5 @@ TEST(ShardOptimizer, WithoutPartsAllIsTrained) {
   EXPECT_THAT(w, ElementsAre(-1, -2));
 }
 
-}  // namespace
+}  // namespace shard_optimizer_test
 }  // namespace paceline::optim

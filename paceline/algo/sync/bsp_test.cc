@@ -12,7 +12,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::sync {
-namespace {
+namespace bsp_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -243,5 +243,5 @@ TEST(ASPTest, AppliesAndReleasesAtOnce) {
   EXPECT_THAT(asp.step(leave(1)).reason, HasSubstr("worker 1 left"));
 }
 
-}  // namespace
+}  // namespace bsp_test
 }  // namespace paceline::sync

@@ -16,7 +16,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::sync {
-namespace {
+namespace contract_test {
 
 using namespace testing;
 using ::testing::AnyOf;
@@ -366,5 +366,5 @@ TEST(ContractDeathTest, ALiveRunDoesNotGoOnWithABrokenPolicy) {
   EXPECT_DEATH(Wordless().step(join(0)), "without its reason");
 }
 
-}  // namespace
+}  // namespace contract_test
 }  // namespace paceline::sync

@@ -8,7 +8,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::sync {
-namespace {
+namespace dssp_test {
 
 using namespace testing;
 using ::testing::HasSubstr;
@@ -169,5 +169,5 @@ TEST(DSSPTest, TheGapStaysInTheRange) {
   EXPECT_EQ(largest, 7u);
 }
 
-}  // namespace
+}  // namespace dssp_test
 }  // namespace paceline::sync

@@ -9,7 +9,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::sync {
-namespace {
+namespace elastic_bsp_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -271,5 +271,5 @@ TEST(ElasticBSPTest, ThroughputOnAnUnevenCluster) {
   EXPECT_NEAR(mean_total({.lookahead = 60, .predictor = Last}), 9273, 40);
 }
 
-}  // namespace
+}  // namespace elastic_bsp_test
 }  // namespace paceline::sync

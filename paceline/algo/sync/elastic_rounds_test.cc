@@ -19,7 +19,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::sync {
-namespace {
+namespace elastic_rounds_test {
 
 using testing::id;
 using testing::join;
@@ -439,5 +439,5 @@ TEST(ElasticRounds, IsElasticBspWithLocalSteps) {
   EXPECT_FALSE((*make_policy("bsp", 8))->calls());
 }
 
-}  // namespace
+}  // namespace elastic_rounds_test
 }  // namespace paceline::sync

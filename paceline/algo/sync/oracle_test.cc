@@ -13,7 +13,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::sync {
-namespace {
+namespace oracle_test {
 
 using namespace testing;
 
@@ -535,5 +535,5 @@ TEST(OracleTest, ElasticBSP) {
       });
 }
 
-}  // namespace
+}  // namespace oracle_test
 }  // namespace paceline::sync

@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::sync {
-namespace {
+namespace registry_test {
 
 using ::testing::AllOf;
 using ::testing::ElementsAre;
@@ -94,5 +94,5 @@ TEST(RegistryTest, ListsAreSplitBeforeNamesOnly) {
   EXPECT_THAT(split_policies("bsp,spp:3").error().fix, HasSubstr("did you mean 'ssp'"));
 }
 
-}  // namespace
+}  // namespace registry_test
 }  // namespace paceline::sync

@@ -7,7 +7,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::sync {
-namespace {
+namespace ssp_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -109,5 +109,5 @@ TEST(SSPTest, GapAndStalenessStayBelowTheirBounds) {
   }
 }
 
-}  // namespace
+}  // namespace ssp_test
 }  // namespace paceline::sync

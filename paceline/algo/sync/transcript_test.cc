@@ -16,7 +16,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::sync {
-namespace {
+namespace transcript_test {
 
 Event parse_event(std::string_view text, Time now) {
   const std::vector<std::string_view> words = split(text, ' ');
@@ -85,5 +85,5 @@ TEST(TranscriptTest, EveryConversationIsTheOneThatWasReviewed) {
   }
 }
 
-}  // namespace
+}  // namespace transcript_test
 }  // namespace paceline::sync

@@ -8,7 +8,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::sync {
-namespace {
+namespace zipline_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -205,5 +205,5 @@ TEST(EndTimes, WhatIsNoneIsNamedWithItsLine) {
   EXPECT_THAT(to_string(parse_end_times("1 1e400", "e").error()), HasSubstr("out of range"));
 }
 
-}  // namespace
+}  // namespace zipline_test
 }  // namespace paceline::sync

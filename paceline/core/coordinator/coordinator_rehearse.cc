@@ -19,7 +19,7 @@ constexpr Duration kShort =
     std::chrono::seconds(5);  // then the first try, which is cold, is repeated
 // For a run without a budget, of which only the length of an epoch is known.
 constexpr std::uint64_t kFewestMergesAnEpoch = 15;
-constexpr std::uint64_t kMaxLocalSteps = 500;
+constexpr std::uint64_t kMaxAutoSteps = 500;
 // The number of local steps is looked at after so many rounds, and so long.
 constexpr std::uint64_t kRoundsAWindow = 8;
 constexpr Duration kWindow = std::chrono::milliseconds(500);
@@ -204,7 +204,7 @@ void Coordinator::adapt_local_steps() {
   } else if (waiting < kMaxWaiting / 2 && local_steps_ > tried_.too_few) {
     next = std::max(local_steps_ - (local_steps_ + 7) / 8, tried_.too_few + 1);
   }
-  const std::uint64_t most = std::min(most_local_steps(), kMaxLocalSteps);
+  const std::uint64_t most = std::min(most_local_steps(), kMaxAutoSteps);
   const bool is_limited = next > most && waiting > kMaxWaiting && options_.samples > 0;
   if (is_limited && !std::exchange(is_limited_, true)) {
     log(Level::Warning,

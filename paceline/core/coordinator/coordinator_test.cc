@@ -4,7 +4,7 @@
 #include "paceline/core/testing.h"
 
 namespace paceline::core {
-namespace {
+namespace coordinator_test {
 
 using namespace testing;
 using ::testing::Contains;
@@ -1123,5 +1123,5 @@ TEST_F(CoordinatorTest, AWorkerThatIsGoneIsOutOfTheFigures) {
   EXPECT_DOUBLE_EQ(stats().train_loss, 1);
 }
 
-}  // namespace
+}  // namespace coordinator_test
 }  // namespace paceline::core

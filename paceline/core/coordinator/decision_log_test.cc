@@ -5,7 +5,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::core {
-namespace {
+namespace decision_log_test {
 
 using std::chrono::seconds;
 
@@ -42,5 +42,5 @@ TEST(DecisionLog, BelievesNoAbsurdAnswer) {
   EXPECT_EQ(log.done(0), 1U);
 }
 
-}  // namespace
+}  // namespace decision_log_test
 }  // namespace paceline::core

@@ -3,7 +3,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::core {
-namespace {
+namespace evaluations_test {
 
 TEST(Evaluations, AreDueOnceForSoManySamples) {
   Evaluations evaluations(100);
@@ -35,5 +35,5 @@ TEST(Evaluations, AnAnswerBelongsToItsVersion) {
   EXPECT_TRUE(evaluations.open().empty());
 }
 
-}  // namespace
+}  // namespace evaluations_test
 }  // namespace paceline::core

@@ -8,7 +8,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::core {
-namespace {
+namespace ledger_test {
 
 constexpr WorkerId kOne{1};
 constexpr WorkerId kTwo{2};
@@ -91,5 +91,5 @@ TEST(Ledger, AppliesEverySampleOnce) {
   EXPECT_EQ(ledger.leased_count(), 0U);
 }
 
-}  // namespace
+}  // namespace ledger_test
 }  // namespace paceline::core

@@ -8,7 +8,7 @@
 #include "paceline/core/coordinator/server_set.h"
 
 namespace paceline::core {
-namespace {
+namespace loss_mean_test {
 
 TEST(LossMean, IsTheMeanOfTheWorkersRunningMeans) {
   LossMean mean(3);
@@ -62,5 +62,5 @@ TEST(ServerSet, HasAllOnceEachWasThere) {
   }
 }
 
-}  // namespace
+}  // namespace loss_mean_test
 }  // namespace paceline::core

@@ -3,7 +3,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::core {
-namespace {
+namespace membership_test {
 
 using namespace std::chrono_literals;
 using Verdict = Membership::Verdict;
@@ -80,5 +80,5 @@ TEST(Membership, CountsAndKnowsWhoWasHeardOfLeastRecently) {
   EXPECT_EQ(membership.oldest_heard(Time{9}), Time{8});
 }
 
-}  // namespace
+}  // namespace membership_test
 }  // namespace paceline::core

@@ -4,7 +4,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::core {
-namespace {
+namespace roster_test {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -86,5 +86,5 @@ TEST_F(RosterTest, NamesWhoIsMissingAndWhoIsSilent) {
               ElementsAre(WorkerId{1}));
 }
 
-}  // namespace
+}  // namespace roster_test
 }  // namespace paceline::core

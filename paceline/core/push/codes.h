@@ -11,9 +11,8 @@
 #include "paceline/core/push/push.h"
 #include "paceline/protocol/messages.h"
 
-// What a gradient code adds to a run. A plain run has none and needs no linear algebra: so this is
-// an interface, and paceline/core/push/coded, which implements it, is loaded when a configuration
-// names a code.
+// This interface has what a gradient code adds to a run. core/push/coded implements it, so the
+// roles compile without linear algebra.
 namespace paceline::core {
 
 // The coordinator's side of a code.

@@ -12,7 +12,7 @@
 #include "paceline/core/small_run.h"
 
 namespace paceline::core {
-namespace {
+namespace compressed_push_test {
 
 std::vector<float> normal(std::size_t count, Rng& rng) {
   std::vector<float> values(count);
@@ -194,5 +194,5 @@ TEST(Matrices, CoverAShardWhereverItIsCut) {
   }
 }
 
-}  // namespace
+}  // namespace compressed_push_test
 }  // namespace paceline::core

@@ -11,7 +11,7 @@
 #include "paceline/core/small_run.h"
 
 namespace paceline::core {
-namespace {
+namespace local_push_test {
 
 using ::testing::FloatNear;
 using ::testing::Pointwise;
@@ -118,5 +118,5 @@ TEST_F(LocalPushTest, AnUnknownRuleIsRefused) {
       make_local_maker({.shards = {{0, "", 0, 4}}, .local = {.name = "sgdd"}, .pool = &pool_}));
 }
 
-}  // namespace
+}  // namespace local_push_test
 }  // namespace paceline::core

@@ -4,7 +4,7 @@
 #include "paceline/core/small_run.h"
 
 namespace paceline::core {
-namespace {
+namespace push_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -112,5 +112,5 @@ TEST(Push, ARunWithACodeIsRefusedWhereThereAreNone) {
   EXPECT_FALSE(make_push_merger({.coding = {"frc:s=1", 4, 1}}, nullptr));
 }
 
-}  // namespace
+}  // namespace push_test
 }  // namespace paceline::core

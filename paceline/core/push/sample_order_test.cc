@@ -8,7 +8,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::core {
-namespace {
+namespace sample_order_test {
 
 std::vector<std::uint64_t> epoch_of(const SampleOrder& order, std::uint64_t epoch) {
   std::vector<std::uint64_t> samples;
@@ -68,5 +68,5 @@ TEST(SampleOrder, TakesSetsOfAnySize) {
   for (std::uint64_t i = 0; i < 1000; ++i) EXPECT_LT(order.sample_at(i * 12'345'678'901), kSize);
 }
 
-}  // namespace
+}  // namespace sample_order_test
 }  // namespace paceline::core

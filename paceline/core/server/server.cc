@@ -10,7 +10,7 @@
 namespace paceline::core {
 namespace {
 
-constexpr Duration kTick = std::chrono::milliseconds(500);
+constexpr Duration kServerTick = std::chrono::milliseconds(500);
 constexpr Duration kReportMax = std::chrono::seconds(8);
 
 // All workers follow one schedule. The highest counts: one that skips its step pushes a rate of 0.
@@ -59,7 +59,7 @@ void Server::on(const Started&) {
   coordinator_heard_ = now_;
   ticked_ = now_;
   out_.emplace_back(Connect{kCoordinator, options_.coordinator});
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
 }
 
 void Server::on(const PeerUp& up) {
@@ -477,7 +477,7 @@ void Server::take(NodeId from, const protocol::Pull& pull) {
 
 void Server::on(const TimerFired& fired) {
   if (fired.id != TimerId::Tick) return;
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
   if (now_ - std::exchange(ticked_, now_) > kFrozen) coordinator_heard_ = now_;
   if (now_ - coordinator_heard_ > options_.give_up) {
     return fail(4, cat("the coordinator at ", options_.coordinator, " has said nothing for ",

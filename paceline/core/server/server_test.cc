@@ -3,7 +3,7 @@
 #include "paceline/core/testing.h"
 
 namespace paceline::core {
-namespace {
+namespace server_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -264,5 +264,5 @@ TEST_F(ServerTest, HoldsOnePushOfEachWorkerHoweverManyCome) {
   EXPECT_EQ(server_.held(), 64U);
 }
 
-}  // namespace
+}  // namespace server_test
 }  // namespace paceline::core

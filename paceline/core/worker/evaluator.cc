@@ -8,7 +8,7 @@
 namespace paceline::core {
 namespace {
 
-constexpr Duration kTick = std::chrono::milliseconds(500);
+constexpr Duration kEvaluatorTick = std::chrono::milliseconds(500);
 
 }  // namespace
 
@@ -43,7 +43,7 @@ void Evaluator::on(const Started&) {
   coordinator_heard_ = now_;
   ticked_ = now_;
   out_.emplace_back(Connect{kCoordinator, options_.coordinator});
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kEvaluatorTick});
 }
 
 void Evaluator::join() {
@@ -154,7 +154,7 @@ void Evaluator::on(const Measured& measured) {
 
 void Evaluator::on(const TimerFired& fired) {
   if (fired.id != TimerId::Tick) return;
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kEvaluatorTick});
   if (now_ - std::exchange(ticked_, now_) > kFrozen) coordinator_heard_ = now_;
   if (now_ - coordinator_heard_ > options_.give_up) {
     return stop(4, cat("the coordinator at ", options_.coordinator, " has said nothing for ",

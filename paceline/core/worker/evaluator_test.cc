@@ -3,7 +3,7 @@
 #include "paceline/core/testing.h"
 
 namespace paceline::core {
-namespace {
+namespace evaluator_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -87,5 +87,5 @@ TEST_F(EvaluatorTest, AFailedMeasurementEndsIt) {
   EXPECT_THAT(sent<protocol::Failed>(outputs), SizeIs(1));
 }
 
-}  // namespace
+}  // namespace evaluator_test
 }  // namespace paceline::core

@@ -4,7 +4,7 @@
 #include "paceline/core/testing.h"
 
 namespace paceline::core {
-namespace {
+namespace kept_model_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -82,5 +82,5 @@ TEST_F(KeptModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
   EXPECT_THAT(checkpoint.scalars, ElementsAre(8)) << "it is of another model";
 }
 
-}  // namespace
+}  // namespace kept_model_test
 }  // namespace paceline::core

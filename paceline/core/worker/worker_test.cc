@@ -4,7 +4,7 @@
 #include "paceline/core/testing.h"
 
 namespace paceline::core {
-namespace {
+namespace worker_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
@@ -509,5 +509,5 @@ TEST_F(LocalWorkerTest, AModelThatIsInfiniteCostsAllSamplesOfItsRound) {
   EXPECT_EQ(begin_of(parameters(1, 1)), 216U);
 }
 
-}  // namespace
+}  // namespace worker_test
 }  // namespace paceline::core

@@ -11,7 +11,7 @@
 #include "paceline/trainers/catalog/data.h"
 
 namespace paceline::train {
-namespace {
+namespace catalog_test {
 
 using ::testing::HasSubstr;
 
@@ -142,5 +142,5 @@ TEST(InitialValues, AreGlorotUniform) {
   }
 }
 
-}  // namespace
+}  // namespace catalog_test
 }  // namespace paceline::train

@@ -19,7 +19,7 @@
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size);  // data_fuzz.cc
 
 namespace paceline::train {
-namespace {
+namespace data_test {
 
 namespace fs = std::filesystem;
 using ::testing::HasSubstr;
@@ -368,5 +368,5 @@ TEST(DataSources, AnnounceAsManySamplesAsTheirFilesHold) {
   }
 }
 
-}  // namespace
+}  // namespace data_test
 }  // namespace paceline::train

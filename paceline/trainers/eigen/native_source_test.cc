@@ -13,7 +13,7 @@
 #include "paceline/base/random.h"
 
 namespace paceline::train {
-namespace {
+namespace native_source_test {
 
 using ::testing::HasSubstr;
 using Samples = std::vector<std::uint64_t>;
@@ -355,5 +355,5 @@ TEST(NativeSource, RefusesOtherModels) {
               HasSubstr("cnn is not of dense layers alone"));
 }
 
-}  // namespace
+}  // namespace native_source_test
 }  // namespace paceline::train

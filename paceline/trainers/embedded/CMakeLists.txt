@@ -1,12 +1,10 @@
-paceline_module(script
-  DEPS runtime core base
-  SOURCES exchange.cc
-  TESTS exchange_test.cc)
+paceline_module(script DEPS runtime core base EXCEPT library.cc)
 # What `import paceline` loads in a script: it shows its C functions and nothing else.
 add_library(paceline_worker_library MODULE library.cc)
 target_link_libraries(paceline_worker_library PRIVATE paceline_script)
 target_link_options(paceline_worker_library PRIVATE -Wl,--exclude-libs,ALL)
 set_target_properties(paceline_worker_library PROPERTIES
   OUTPUT_NAME paceline_worker LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/python/paceline)
+add_dependencies(programs paceline_worker_library)
 # For pip (pyproject.toml).
 install(TARGETS paceline_worker_library LIBRARY DESTINATION paceline COMPONENT python EXCLUDE_FROM_ALL)

@@ -7,7 +7,7 @@
 #include <gtest/gtest.h>
 
 namespace paceline::script {
-namespace {
+namespace exchange_test {
 
 using testing::ElementsAre;
 using Answer = Exchange::Answer;
@@ -163,5 +163,5 @@ TEST_F(ExchangeTest, ANewLoopReadsAgainWhatWasNotTrained) {
   worker.join();
 }
 
-}  // namespace
+}  // namespace exchange_test
 }  // namespace paceline::script

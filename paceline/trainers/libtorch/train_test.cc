@@ -26,7 +26,7 @@
 #include "paceline/trainers/libtorch/task.h"
 
 namespace paceline::train {
-namespace {
+namespace train_test {
 
 using ::testing::HasSubstr;
 using Samples = std::vector<std::uint64_t>;
@@ -363,5 +363,5 @@ TEST(Builtin, MeasuresFashionMnistAndNamesWhatIsMissing) {
   EXPECT_NEAR(blank.loss, std::log(10), 1e-6);
 }
 
-}  // namespace
+}  // namespace train_test
 }  // namespace paceline::train

@@ -5,7 +5,7 @@
 #include "paceline/algo/sync/testing.h"
 
 namespace paceline::core::coded {
-namespace {
+namespace coded_bsp_test {
 
 using namespace sync::testing;
 using ::testing::ElementsAre;
@@ -40,5 +40,5 @@ TEST(CodedBSP, ACodeGoesWithBspAlone) {
   EXPECT_FALSE(make_run_policy("asp", "frc:s=1", 4, 1));
 }
 
-}  // namespace
+}  // namespace coded_bsp_test
 }  // namespace paceline::core::coded

@@ -4,7 +4,7 @@
 #include "paceline/core/small_run.h"
 
 namespace paceline::core::coded {
-namespace {
+namespace coded_push_test {
 
 using namespace testing;
 using ::testing::FloatNear;
@@ -73,5 +73,5 @@ TEST(CodedPush, AGradientThatCannotBeEncodedEndsTheWorker) {
   EXPECT_THAT(why(), HasSubstr("finite gradients are encoded into is not finite"));
 }
 
-}  // namespace
+}  // namespace coded_push_test
 }  // namespace paceline::core::coded

@@ -8,7 +8,7 @@
 #include "paceline/core/testing.h"
 
 namespace paceline::core::coded {
-namespace {
+namespace sketched_push_test {
 
 using namespace testing;
 using Outputs;
@@ -188,5 +188,5 @@ TEST_F(SketchedPushTest, RefusesWhatIsMixedOtherwiseOrNoSketch) {
   EXPECT_FALSE(library().merger({.count = 10, .coding = kCoding, .tensors = {{3, 3}}}));
 }
 
-}  // namespace
+}  // namespace sketched_push_test
 }  // namespace paceline::core::coded

@@ -1,1 +1,0 @@
-paceline_pytest(docs LABELS docs TIMEOUT 300)

@@ -1,1 +1,0 @@
-paceline_pytest(tools LABELS tools)
