@@ -1,4 +1,4 @@
-# Local hooks: nothing is downloaded.
+# The hooks download nothing. `tools/setup lint` installs their programs.
 repos:
   - repo: local
     hooks:
@@ -7,6 +7,17 @@ repos:
         entry: clang-format-15 --dry-run --Werror
         language: system
         files: \.(cc|h)$
+      - id: ruff
+        name: ruff
+        entry: .venv/bin/ruff check --force-exclude
+        language: system
+        types: [python]
+      - id: mypy
+        name: mypy
+        entry: .venv/bin/mypy
+        language: system
+        files: ^python/.*\.pyi?$
+        pass_filenames: false
       - id: layers
         name: layers
         entry: python3 tools/check_layers.py

@@ -1,47 +1,67 @@
-# `make demo` and `make test` install, build and run everything they need.
+# Each command first installs the packages that it needs, and no others.
 .DEFAULT_GOAL := help
 JOBS ?= $(shell nproc)
 BUILD = build/release
+# Live tests often wait, so pytest gets one more process than there are cores.
+PYTEST = .venv/bin/python -m pytest -q -n $$(($(JOBS) + 1))
 
 help:
-	@echo "make demo      train a small network twice and compare: ready in about five minutes"
-	@echo "make build     build all programs: $(BUILD)/bin/paceline"
-	@echo "make test      build, then run every test that needs no special hardware"
-	@echo "make wheel     one file in dist/, which pip installs on other machines"
-	@echo "make fuzz      each decoder for a minute (SECONDS=600 for ten)"
-	@echo "make format    clang-format over the tree"
-	@echo "make tidy      clang-tidy over what differs from origin/main"
+	@echo "make demo       train a small network twice and compare: ready in about five minutes"
+	@echo "make build      build all programs: $(BUILD)/bin/paceline"
+	@echo "make wheel      build one file in dist/, which pip installs on other machines"
+	@echo "make test       run unit tests, simulated faults, Python tests and a live case of each kind"
+	@echo "make test-full  also test Ray, Slurm, MPI, lost hosts, the wheel, the notebook and all examples"
+	@echo "make lint       check format, types and layers"
+	@echo "make format     format the C++ sources"
+	@echo "make tidy       run clang-tidy on what differs from origin/main"
+	@echo "make fuzz       fuzz each decoder for a minute (SECONDS=600 for ten)"
 	@echo "All of them first install what is missing. make demo FULL=1 trains for six minutes."
 
-setup:
-	@tools/setup
-
-# Builds only what trains. `make build` later adds the rest and keeps what is built.
+# This builds only what trains. `make build` later adds the rest to the same folder.
 demo:
 	@tools/setup demo
 	@[ -f $(BUILD)/build.ninja ] || cmake --preset demo --log-level=WARNING
-	@cmake --build $(BUILD) -j $(JOBS) --target paceline paceline-worker
+	@cmake --build $(BUILD) -j $(JOBS) --target paceline-worker paceline
 	@tools/demo $(if $(FULL),--full)
 
-build: setup
-	@grep -qs PACELINE_LAB:BOOL=ON $(BUILD)/CMakeCache.txt || cmake --preset release --log-level=WARNING
+CONFIGURE = grep -qs PACELINE_PYTHON:BOOL=ON $(BUILD)/CMakeCache.txt && [ -f $(BUILD)/build.ninja ] || \
+	cmake --preset release --log-level=WARNING
+
+build:
+	@tools/setup build
+	@$(CONFIGURE)
+	@cmake --build $(BUILD) -j $(JOBS) --target programs
+
+wheel:
+	@tools/setup wheel
+	@JOBS=$(JOBS) tools/wheel
+
+test:
+	@tools/setup test
+	@$(CONFIGURE)
 	@cmake --build $(BUILD) -j $(JOBS)
-
-test: build
 	@ctest --preset release -j $(JOBS)
+	@$(PYTEST) -m "not full" --ignore tests/full
 
-# One file for pip, with the program inside: other machines need Python, PyTorch and this file.
-wheel: setup
-	@tools/wheel
+test-full: test
+	@tools/setup full
+	@$(PYTEST) -m full
 
-SECONDS ?= 60
-fuzz: setup
-	@tools/fuzz $(SECONDS)
+lint:
+	@tools/setup lint
+	@tools/lint
 
 format:
+	@tools/setup lint
 	@tools/format
 
-tidy: build
+tidy:
+	@tools/setup clang
 	@tools/tidy
 
-.PHONY: help setup build demo test wheel fuzz format tidy
+SECONDS ?= 60
+fuzz:
+	@tools/setup clang
+	@tools/fuzz $(SECONDS)
+
+.PHONY: help demo build wheel test test-full lint format tidy fuzz

@@ -50,7 +50,7 @@ def count(samples):
 
 
 def read_journals(folder):
-    """Counts what the servers say: `pushes` and `samples` that were applied, pushes that all held and then `dropped`, and what is `wrong`."""
+    """Counts the applied `pushes` and `samples`, the pushes that all servers held and then `dropped`, and what is `wrong`."""
     shards = collections.defaultdict(lambda: collections.defaultdict(set))
     for path in folder.glob("logs/journal-*.jsonl"):  # of all processes that have held a shard
         said = shards[path.name.split("-")[1]]

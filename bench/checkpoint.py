@@ -29,7 +29,7 @@ def train(programs, steps, every):
         command = [programs / "paceline", "train", config, "--sync", "bsp", "--json"]
         for key, value in settings.items():
             command += ["--set", f"{key}={value}"]
-        run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, check=False)
+        run = subprocess.run(command, capture_output=True, text=True, check=False)
     if run.returncode != 0:
         sys.exit(run.stderr)
     summary = json.loads(run.stdout)

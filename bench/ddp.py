@@ -43,7 +43,7 @@ def paceline_step(programs, model, steps, folder):
     config = folder / "run.toml"
     config.write_text("".join(f"{key} = {value}\n" for key, value in settings.items()))
     command = [programs / "paceline", "train", config, "--sync", "bsp", "--json"]
-    run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, check=False)
+    run = subprocess.run(command, capture_output=True, text=True, check=False)
     if run.returncode != 0:
         sys.exit(run.stderr)
     summary = json.loads(run.stdout)
@@ -55,7 +55,7 @@ def script_step(programs, model, steps, folder):
     command = [programs / "paceline", "run", "-np", str(WORKERS), "--sync", "bsp", "--local-steps", "1",
                "--set", f"run.dir={folder}", __file__, "--rank", "-1", "--models", model, "--steps", str(steps)]
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
-    run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, check=False,
+    run = subprocess.run(command, capture_output=True, text=True, check=False,
                          env=os.environ | KEEP_MEMORY | {"PATH": path, "OMP_NUM_THREADS": "1"})
     if run.returncode != 0:
         sys.exit(run.stderr)

@@ -56,8 +56,7 @@ def train(scheme, seed, args, folder):
         subprocess.run([*inside, "ip", "link", "set", "lo", "mtu", "1500", "up"], check=True)
         subprocess.run([*inside, "tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate",
                         f"{RATE:.0f}bit", "burst", "64kb", "latency", "5s"], check=True)
-        run = subprocess.run([*inside, *command], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-                             text=True, check=False)
+        run = subprocess.run([*inside, *command], capture_output=True, text=True, check=False)
     finally:
         subprocess.run(["ip", "netns", "delete", space], check=True)
     if run.returncode != 0:

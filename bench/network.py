@@ -99,7 +99,8 @@ def live(hosts, folder, model, policy, local_steps):
 
 def simulated(model, policy, local_steps):
     parameters, rate, step, _ = MODELS[model]
-    cluster = {"server_host": "first", "parameters": parameters, "workers": [{"step": step + GRADIENT * parameters / local_steps, "jitter": 0.02, "count": 4}],
+    cluster = {"server_host": "first", "parameters": parameters,
+               "workers": [{"step": step + GRADIENT * parameters / local_steps, "jitter": 0.02, "count": 4}],
                "network": {"bandwidth": PAYLOAD * rate * 1e6 / 8}}
     with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
         json.dump(cluster, file)

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy
+from numpy.typing import NDArray
 
 from paceline import _paceline
 from paceline.errors import InvalidArgument
@@ -89,7 +90,7 @@ class Code:
             weights = numpy.array(self._code.encoding_of(worker))
             self.encoding[worker, held] = weights.reshape(len(held), self.components)
 
-    def encode(self, worker: int, gradients: Any) -> numpy.ndarray:
+    def encode(self, worker: int, gradients: Any) -> NDArray[Any]:
         """What that worker sends, [ceil(size / m)].
 
         gradients: array [k, size]; only the rows of the worker's own partitions are read.
@@ -104,7 +105,7 @@ class Code:
         parts = padded.reshape(len(mine), self.components, length)
         return numpy.einsum("pc,pcl->l", self.encoding[worker, held], parts).astype(mine.dtype)
 
-    def decoding(self, survivors: Any) -> numpy.ndarray:
+    def decoding(self, survivors: Any) -> NDArray[Any]:
         """The weights [m, len(survivors)] that turn their payloads into the sum's components.
 
         survivors: workers, ascending. Raises Unavailable if they do not suffice.
@@ -114,7 +115,7 @@ class Code:
         workers = [_count("survivors", each, 0, self.workers - 1) for each in survivors]
         return numpy.array(self._code.decoding_of(workers)).reshape(self.components, len(workers))
 
-    def decode(self, payloads: Mapping[int, Any] | Sequence[Any], size: int) -> numpy.ndarray:
+    def decode(self, payloads: Mapping[int, Any] | Sequence[Any], size: int) -> NDArray[Any]:
         """The sum of all partitions' gradients, [size].
 
         payloads: by worker, as `encode` made them; a list or array has those of all workers. size:
@@ -140,7 +141,7 @@ class Code:
         """
         return Sketch(self, shape, rank, seed)
 
-    def _gradients(self, gradients: Any) -> numpy.ndarray:
+    def _gradients(self, gradients: Any) -> NDArray[Any]:
         array = _real("gradients", gradients)
         if array.ndim != 2 or len(array) != self.partitions:
             raise InvalidArgument(
@@ -152,7 +153,7 @@ class Code:
         return f"<code {self.spec} of {self.workers} workers>"
 
 
-def _real(name: str, numbers: Any) -> numpy.ndarray:
+def _real(name: str, numbers: Any) -> NDArray[Any]:
     """float32 as it is, all else as float64."""
     try:
         array = numpy.asarray(numbers)
@@ -196,7 +197,7 @@ class Sketch:
             code._code, *self.shape, self.rank, _count("seed", seed, 0, 2**64 - 1)
         )
 
-    def encode(self, worker: int, gradients: Any) -> numpy.ndarray:
+    def encode(self, worker: int, gradients: Any) -> NDArray[Any]:
         """What that worker sends. gradients: array [k, rows, columns]."""
         array = _real("gradients", gradients).astype(numpy.float32)
         if array.shape != (self.code.partitions, *self.shape):
@@ -209,7 +210,7 @@ class Sketch:
             raise InvalidArgument("gradients holds NaN or infinity", "give finite numbers")
         return numpy.frombuffer(self._sketch.encode(worker, mine), numpy.float32).copy()
 
-    def decode(self, payloads: Mapping[int, Any] | Sequence[Any]) -> numpy.ndarray:
+    def decode(self, payloads: Mapping[int, Any] | Sequence[Any]) -> NDArray[Any]:
         """The sum of all partitions' gradients, [rows, columns].
 
         Raises InvalidArgument if its rank is higher than the sketch's.

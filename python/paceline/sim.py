@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Union
+from typing import TYPE_CHECKING, Any
 
 from paceline import _paceline
 from paceline.errors import InvalidArgument, NotFound
@@ -21,13 +21,13 @@ from paceline.sync import SyncPolicy, _count, _factory
 
 if TYPE_CHECKING:
     import matplotlib.axes
-    import numpy
     import pandas
+    from numpy.typing import NDArray
 
 __all__ = ["Advice", "Cluster", "Comparison", "PolicyOutcome", "advise", "cluster", "compare", "profiles"]
 
 Cluster = _paceline.Cluster
-Candidate = Union[str, Callable[[], SyncPolicy]]
+Candidate = str | Callable[[], SyncPolicy]
 
 
 def profiles() -> list[Cluster]:
@@ -188,7 +188,7 @@ class Comparison:
     def __contains__(self, policy: object) -> bool:
         return policy in (*self, *self._asked)
 
-    def pushes(self, policy: str) -> dict[str, numpy.ndarray]:
+    def pushes(self, policy: str) -> dict[str, NDArray[Any]]:
         """Every push of the first seed, in the order of their updates, as arrays of one length.
 
         `worker` and its `step`; `start`, `end` and `applied`, in virtual seconds: the worker was
@@ -361,10 +361,10 @@ def _training(train: Any) -> tuple[str, list[str]] | None:
     raise TypeError(f"train is {train!r}; it must be a configuration file or a dict of settings")
 
 
-def _candidates(policies: Any) -> list[tuple[str, Callable[[], SyncPolicy] | None]]:
+def _candidates(policies: Any) -> list[tuple[str, Callable[[], object] | None]]:
     if isinstance(policies, str) or callable(policies) or not isinstance(policies, Iterable):
         raise TypeError(f"policies is {policies!r}; it must be a list: ['bsp', MyPolicy]")
-    candidates: list[tuple[str, Callable[[], SyncPolicy] | None]] = []
+    candidates: list[tuple[str, Callable[[], object] | None]] = []
     for policy in policies:
         make = _factory(policy)
         made = make()

@@ -17,7 +17,7 @@ import operator
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Union
+from typing import Any, NamedTuple
 
 from paceline import _paceline
 from paceline.errors import InvalidArgument
@@ -92,7 +92,7 @@ class Left:
         return _paceline.event_text(*_told(self))
 
 
-Event = Union[Joined, Pushed, Left]
+Event = Joined | Pushed | Left
 
 
 @dataclass
@@ -420,7 +420,7 @@ class Superstep(NamedTuple):
     barrier: float
     wait: float
     total_wait: float
-    index: list[int]
+    index: list[int]  # type: ignore[assignment]  # The field hides tuple.index.
 
 
 def zipline(rows: Sequence[Sequence[float]]) -> Superstep:

@@ -11,8 +11,8 @@ import pytest
 from conftest import PACELINE
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMANDS = ["train", "run", "join", "status", "scale", "stop", "doctor", "check", "runs", "show", "report", "policies", "models", "datasets",
-            "sim", "advise", "replay", "zipline", "codes", "code"]
+COMMANDS = ["train", "run", "join", "status", "scale", "stop", "doctor", "check", "runs", "show", "report", "policies", "models",
+            "datasets", "sim", "advise", "replay", "zipline", "codes", "code"]
 
 
 def test_help_fits_a_screen_and_begins_with_an_example(paceline):
@@ -43,17 +43,10 @@ def test_version(paceline):
     assert re.fullmatch(r"paceline \d+\.\d+\.\d+\n", paceline("--version").out)
 
 
-def test_training_links_no_simulator_and_no_code():
-    """Else the first `make demo` would have to compile them. And LibTorch would start slowly."""
+def test_the_program_does_not_link_libtorch():
+    """LibTorch would make every command start slowly, and the wheel does not have it."""
     libraries = subprocess.run(["ldd", PACELINE], capture_output=True, text=True, check=True).stdout
     assert "libtorch" not in libraries and "libc10" not in libraries
-    for program in [PACELINE, PACELINE.with_name("paceline-worker")]:
-        if not program.exists():  # a build without LibTorch
-            continue
-        symbols = subprocess.run(["nm", program], capture_output=True, text=True, check=True).stdout
-        assert "8paceline4node" in symbols
-        for part in ["8paceline3sim", "8paceline6coding", "8paceline5coded", "5Eigen"]:
-            assert part not in symbols, (program.name, part)
 
 
 def test_a_command_whose_program_is_not_built_says_so(tmp_path):

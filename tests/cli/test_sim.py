@@ -126,7 +126,7 @@ def test_the_report_of_a_training_has_its_curves(paceline, tmp_path):
 ])
 def test_a_report_of_anything_is_whole_and_small(paceline, tmp_path, words):
     name = '<b>\\u0001&\\"' + 200 * "x"
-    (tmp_path / "c.json").write_text('{"name": "%s", "workers": [{"step": 1}]}' % name)
+    (tmp_path / "c.json").write_text(f'{{"name": "{name}", "workers": [{{"step": 1}}]}}')
     many = ",".join(["bsp", "asp", "ssp:1", "ssp:3", "dssp:1-4", "dssp_literal:1-4", "elastic_bsp:4",
                      "elastic_bsp:30,predictor=last", "ssp:30"])
     assert paceline("sim", *words, "--compare", many, "--report", "r.html").code == 0

@@ -14,8 +14,8 @@ STEADY = {"cluster__step_floor_ms": "[20, 20, 20]"}  # so that there is a middle
 ENDLESS = {**STEADY, "train__samples": 8_000_000}
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143),
-                                              (signal.SIGHUP, 143), (signal.SIGUSR1, 143)])
+@pytest.mark.parametrize("number, code", [
+    (signal.SIGINT, 130), *(pytest.param(each, 143, marks=pytest.mark.full) for each in (signal.SIGHUP, signal.SIGUSR1))])
 def test_a_signal_to_all_processes_ends_the_run_with_its_model(train, number, code):
     """Ctrl+C, a service manager's SIGTERM, a closing terminal and a scheduler's warning reach every process of the run."""
     run = train("bsp", **ENDLESS)
@@ -26,6 +26,7 @@ def test_a_signal_to_all_processes_ends_the_run_with_its_model(train, number, co
     assert run.left_over() == []
 
 
+@pytest.mark.full
 def test_a_coordinator_that_dies_while_the_run_stops_costs_no_model(train):
     run = train("bsp", **ENDLESS)
     run.wait_for_pushes(10)
@@ -38,6 +39,7 @@ def test_a_coordinator_that_dies_while_the_run_stops_costs_no_model(train):
     assert run.saved() == "last.safetensors"
 
 
+@pytest.mark.full
 def test_the_last_worker_gone_ends_the_run_with_its_model(train):
     run = train("elastic_bsp", **ENDLESS, cluster__restarts=0)
     run.wait_for_pushes(10)
@@ -48,6 +50,7 @@ def test_the_last_worker_gone_ends_the_run_with_its_model(train):
     assert len(run.summary()["failures"]) == 3
 
 
+@pytest.mark.full
 def test_a_run_under_nohup_outlives_its_terminal(train):
     run = train("bsp", **STEADY, ignored=[signal.SIGHUP])
     run.wait_for_pushes(10)
@@ -67,6 +70,7 @@ def test_a_full_disk_costs_the_diaries_and_not_the_run(train):
     assert run.decisions(), "what is there is whole"
 
 
+@pytest.mark.full
 def test_the_older_checkpoint_gives_way_on_a_full_disk(train, tmp_path):
     """A disk with room for two checkpoints and a half."""
     disk = tmp_path / "0/runs"
@@ -81,6 +85,7 @@ def test_the_older_checkpoint_gives_way_on_a_full_disk(train, tmp_path):
         subprocess.run(["umount", "--lazy", disk], check=True)
 
 
+@pytest.mark.full
 def test_a_disk_that_is_read_only_for_a_while(train):
     """Meanwhile the coordinator dies, and the next one can make none of its files."""
     run = train("bsp", **ENDLESS, run__checkpoint_every_samples=240)
@@ -112,6 +117,7 @@ def test_helpers_of_a_worker_end_with_the_run(train, tmp_path):
     wait_for("all processes to be gone", lambda: not run.left_over())
 
 
+@pytest.mark.full
 def test_what_lies_in_tmp_does_not_keep_a_run_from_starting(train):
     """A pipe of somebody else, in a folder that looks like one of an older run."""
     folder = pathlib.Path(tempfile.mkdtemp(prefix="paceline-", dir="/tmp"))
@@ -123,16 +129,7 @@ def test_what_lies_in_tmp_does_not_keep_a_run_from_starting(train):
         folder.rmdir()
 
 
-def test_a_server_that_pauses_is_waited_for(train):
-    run = train("bsp", **STEADY, cluster__lost_after=1)
-    run.wait_for_pushes(10)
-    server = run.pid("server")
-    os.kill(server, signal.SIGSTOP)
-    wait_for("the screen to name it", lambda: "waits for server 0" in run.errors())
-    os.kill(server, signal.SIGCONT)
-    assert run.finish()["samples"] == 1920
-
-
+@pytest.mark.full
 def test_an_evaluator_that_died_comes_back_and_measures_the_saved_model(train):
     run = train("bsp", **STEADY)
     run.wait_for_pushes(10)

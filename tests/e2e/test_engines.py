@@ -10,6 +10,9 @@ import sys
 import pytest
 from conftest import BIN, wait_for
 
+# Under an engine the first process opens the default port, so these tests run one after the other.
+pytestmark = pytest.mark.xdist_group("default port")
+
 SCRIPT = """
 import os, sys, torch, paceline
 assert "RANK" not in os.environ, "the script takes itself for the only one"
@@ -82,12 +85,14 @@ def check(done, workers):
     assert f"{workers} workers trained" in done.stderr
 
 
+@pytest.mark.full
 def test_open_mpi(tmp_path):
     done = subprocess.run(["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3", *paceline(tmp_path, 3)],
                           cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=600)
     check(done, 3)
 
 
+@pytest.mark.full
 def test_torchrun(tmp_path):
     done = subprocess.run(["torchrun", "--nproc-per-node", "2", "--no-python", *paceline(tmp_path, 2)],
                           cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=600)
@@ -131,6 +136,7 @@ def slurm(tmp_path):
         daemon.wait()
 
 
+@pytest.mark.full
 def test_slurm(tmp_path, slurm):
     done = subprocess.run(["srun", "-N3", "--no-kill", *paceline(tmp_path, 3)], cwd=tmp_path, env=slurm,
                           capture_output=True, text=True, timeout=600)

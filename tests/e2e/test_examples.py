@@ -3,6 +3,8 @@
 import pytest
 from conftest import ROOT, run_script
 
+pytestmark = pytest.mark.full
+
 
 def run(folder, name, *words):
     done = run_script(ROOT / "examples" / name, *words, options=["-np", 2], cwd=folder)

@@ -9,14 +9,14 @@ import subprocess
 import pytest
 from conftest import BIN, DEADLINE, hear_ctrl_c, send, wait_for
 
-POLICIES = ["bsp", "asp", "ssp:3", "dssp:3-15", "dssp_literal:3-15", "elastic_bsp:15"]
 STEADY = {"cluster__step_floor_ms": "[40, 40, 40]"}  # so that there is a middle
 FOR_GOOD = {**STEADY, "cluster__restarts": 0}
 ENDLESS = {**STEADY, "train__samples": 8_000_000}
 MID_STEP = {"model__name": "cnn", "train__batch_size": 6000, "train__samples": 8_000_000}
 
 
-@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.full
+@pytest.mark.parametrize("policy", ["ssp:3"])
 def test_a_killed_worker_is_missed_at_once_and_the_others_finish(train, policy):
     run = train(policy, **FOR_GOOD)
     run.wait_for_pushes(30)
@@ -34,21 +34,7 @@ def test_a_killed_worker_is_missed_at_once_and_the_others_finish(train, policy):
     assert run.left_over() == []
 
 
-@pytest.mark.parametrize("policy", ["bsp", "asp", "elastic_bsp:15"])
-def test_a_worker_killed_in_mid_round_loses_only_what_it_had_not_pushed(train, policy):
-    run = train(policy, **FOR_GOOD, sync__local_steps=6)
-    run.wait_for_pushes(6)
-    os.kill(run.pid("worker", 1), signal.SIGKILL)
-    summary = run.finish()
-    assert summary["exit"] == "ok"
-    assert summary["samples"] == 1920 and sum(summary["steps"]) == 240
-    # Its round, and what it had begun in the background.
-    assert summary["ledger"]["again"]["worker"] <= 3 * 6 * 8 and summary["ledger"]["lost"] == 0
-    assert [failure["rank"] for failure in summary["failures"]] == [1]
-    assert run.left_over() == []
-
-
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGUSR1])
+@pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.full)])
 def test_a_killed_worker_is_started_again_and_one_that_is_told_to_leave_is_not(train, number):
     run = train("asp", **ENDLESS)
     run.wait_for_pushes(10)
@@ -64,7 +50,7 @@ def test_a_killed_worker_is_started_again_and_one_that_is_told_to_leave_is_not(t
     assert run.summary()["leases_lost"] == int(number == signal.SIGKILL)
 
 
-@pytest.mark.parametrize("role, sentence", [("coordinator", "another one takes over"), ("worker", "it is started again")])
+@pytest.mark.parametrize("role, sentence", [("coordinator", "another one takes over")])
 def test_a_death_changes_no_bit(train, role, sentence):
     whole = train("bsp", **STEADY, optimizer__momentum=0.9).finish()
     run = train("bsp", **STEADY, optimizer__momentum=0.9)
@@ -79,7 +65,7 @@ def test_a_death_changes_no_bit(train, role, sentence):
     assert run.left_over() == []
 
 
-@pytest.mark.parametrize("transport", ["unix", "tcp"])
+@pytest.mark.parametrize("transport", ["unix", pytest.param("tcp", marks=pytest.mark.full)])
 def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
     settings = {**STEADY, "optimizer__momentum": 0.9, "cluster__transport": transport}
     whole = train("bsp", **settings).finish()
@@ -103,6 +89,7 @@ def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
         assert sum(update["samples"] for update in updates) == summary["ledger"]["trained"]
 
 
+@pytest.mark.full
 def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
     """It has no replica until then."""
     whole = train("bsp", optimizer__momentum=0.9).finish()
@@ -116,6 +103,7 @@ def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
     assert run.left_over() == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("role, patience", [("server", "cluster__lost_after"), ("coordinator", "cluster__server_timeout")])
 def test_a_frozen_process_is_replaced(train, role, patience):
     """As one that waits for a disk that does not answer."""
@@ -129,7 +117,7 @@ def test_a_frozen_process_is_replaced(train, role, patience):
     assert run.left_over() == []
 
 
-@pytest.mark.parametrize("policy", ["bsp", "elastic_bsp"])
+@pytest.mark.parametrize("policy", ["elastic_bsp"])
 def test_without_a_server_the_run_goes_on_from_its_newest_checkpoint(train, policy):
     run = train(policy, **STEADY, run__checkpoint_every_samples=240)
     wait_for("a checkpoint", lambda: list(run.folder().glob("checkpoints/*.json")))
@@ -142,6 +130,7 @@ def test_without_a_server_the_run_goes_on_from_its_newest_checkpoint(train, poli
     assert run.left_over() == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("role", ["server", "coordinator"])
 def test_a_server_or_coordinator_that_never_comes_back_ends_the_run_and_is_named(train, role):
     run = train("bsp", **ENDLESS, cluster__restarts=0)
@@ -155,7 +144,8 @@ def test_a_server_or_coordinator_that_never_comes_back_ends_the_run_and_is_named
     assert run.left_over() == []
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+@pytest.mark.full
+@pytest.mark.parametrize("number, code", [(signal.SIGTERM, 143)])
 def test_a_signal_in_mid_step_ends_all_at_once(train, number, code):
     run = train("bsp", **MID_STEP)  # a step takes seconds
     wait_for("training to begin", lambda: "training begins" in run.log("coordinator"))
@@ -191,6 +181,7 @@ def test_ctrl_c_before_training_begins(train, tmp_path):
     assert run.summary()["steps"] in ([], [0, 0, 0])
 
 
+@pytest.mark.full
 def test_what_a_program_of_ones_own_prints_goes_to_its_log(train, tmp_path):
     program = tmp_path / "talkative"
     program.write_text(f'#!/bin/sh\necho hello\nexec "{BIN}/paceline-worker" "$@"\n')

@@ -154,6 +154,7 @@ def status_of(hosts, i, folder):
                                      cwd=folder / str(i), check=True, capture_output=True, text=True).stdout)
 
 
+@pytest.mark.full
 def test_hosts_join_leave_and_come_back(hosts, tmp_path):
     with open_run(hosts, tmp_path) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
@@ -224,6 +225,7 @@ def trained_alone(epochs):
     return model.state_dict()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("returns, is_killed", [(False, False), (False, True), (True, False)],
                          ids=["for good", "with all its processes", "for a while"])
 def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, is_killed):
@@ -267,6 +269,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
         assert right(saved) > right(trained_alone(8)) - 0.02
 
 
+@pytest.mark.full
 def test_of_two_hosts_both_go_on_when_the_cable_is_pulled(hosts, tmp_path):
     """Nobody can tell who is cut off. When they meet again, the one that has trained less helps the other."""
     with open_run(hosts, tmp_path, floor="10", options=["--set", "run.checkpoint_every=3"]) as (run, key):
@@ -283,6 +286,7 @@ def test_of_two_hosts_both_go_on_when_the_cable_is_pulled(hosts, tmp_path):
         assert second.wait(300) == 0, (tmp_path / "1/err").read_text()
 
 
+@pytest.mark.full
 def test_the_first_host_saves_and_waits_while_it_reaches_no_majority(hosts, tmp_path):
     with open_run(hosts, tmp_path) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
@@ -302,6 +306,7 @@ def test_the_first_host_saves_and_waits_while_it_reaches_no_majority(hosts, tmp_
         assert (second.wait(300), third.wait(300)) == (0, 143), (tmp_path / "1/err").read_text()
 
 
+@pytest.mark.full
 def test_a_host_that_is_cut_off_for_long_waits_and_helps_again(hosts, tmp_path):
     with open_run(hosts, tmp_path, options=["--set", "cluster.server_timeout=25"]) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
@@ -338,6 +343,7 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
         assert sorted(epochs[epoch]) == list(range(960)), f"epoch {epoch}"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("starts_again", [False, True], ids=["while it trains", "while its script starts again"])
 def test_a_host_that_helps_hears_that_the_run_has_failed(hosts, tmp_path, starts_again):
     with open_run(hosts, tmp_path) as (run, key):
@@ -351,6 +357,7 @@ def test_a_host_that_helps_hears_that_the_run_has_failed(hosts, tmp_path, starts
     assert "the run has failed: the script has failed" in (tmp_path / "1/err").read_text()
 
 
+@pytest.mark.full
 def test_one_open_port_is_enough_and_each_trouble_is_named(hosts, tmp_path):
     inside(hosts.names[0], "nft", "add table inet t; add chain inet t in { type filter hook input priority 0; }; "
            "add rule inet t in tcp dport 7077 accept; add rule inet t in ct state established accept; "
@@ -379,6 +386,7 @@ def test_one_open_port_is_enough_and_each_trouble_is_named(hosts, tmp_path):
         assert "Mbit a second" in doctor.stdout
 
 
+@pytest.mark.full
 def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
     hosts.slow(1, tmp_path, milliseconds=50, megabits=10)
     with open_run(hosts, tmp_path, floor="20") as (_, key):
@@ -393,6 +401,7 @@ def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
         assert len(trained(tmp_path, 1)) - far > 160, "with an exchange after each batch it would be 80"
 
 
+@pytest.mark.full
 def test_a_slow_way_for_a_large_model_is_named_with_its_rate(hosts, tmp_path):
     inside(hosts.names[1], "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "4mbit", "burst", "16kb", "latency", "100ms")
     large = SCRIPT.replace("optimizer = torch", "model.large = torch.nn.Parameter(torch.zeros(1_100_000))\noptimizer = torch")

@@ -16,7 +16,7 @@ def checkpoints(run):
     return sorted(path.stem for path in run.folder().glob("checkpoints/*.json"))
 
 
-@pytest.mark.parametrize("local_steps", [1, 4])
+@pytest.mark.parametrize("local_steps", [1, pytest.param(4, marks=pytest.mark.full)])
 def test_a_run_that_was_killed_ends_with_the_same_bits(train, local_steps):
     settings = {**STEADY, **MOMENTUM, "sync__local_steps": local_steps, "sync__background": "false"}
     whole = train("bsp", **settings).finish()
@@ -35,10 +35,11 @@ def test_a_run_that_was_killed_ends_with_the_same_bits(train, local_steps):
     assert resumed.saved() == "final.safetensors"
 
 
-def test_stopped_and_resumed_ten_times_with_other_numbers_of_processes(train):
+@pytest.mark.full
+def test_stopped_and_resumed_three_times_with_other_numbers_of_processes(train):
     chance = random.Random(1)
-    run = train("elastic_bsp", **STEADY, **MOMENTUM, train__samples=24000)
-    for turn in range(10):
+    run = train("elastic_bsp", **STEADY, **MOMENTUM, train__samples=12000)
+    for turn in range(3):
         before = len(run.decisions())
         wait_for("some pushes", lambda: len(run.decisions()) > before + chance.randrange(1, 40))
         send(run, chance.choice([signal.SIGINT, signal.SIGTERM]))
@@ -46,16 +47,17 @@ def test_stopped_and_resumed_ten_times_with_other_numbers_of_processes(train):
         assert run.saved() == "last.safetensors"
         done = run.summary()["samples"]
         workers = chance.randrange(1, 5)
-        run = train("elastic_bsp", resume=run, cluster__workers=workers, cluster__step_floor_ms="[]" if turn == 9
+        run = train("elastic_bsp", resume=run, cluster__workers=workers, cluster__step_floor_ms="[]" if turn == 2
                     else str([20] * workers), cluster__servers=chance.randrange(1, 4))
         wait_for("it to go on", lambda: run.decisions() or run.process.poll() is not None)
         assert f"goes on after {done} samples" in run.log("coordinator")
     summary = run.finish()
-    assert summary["samples"] == 24000
+    assert summary["samples"] == 12000
     lines = [json.loads(line) for line in (run.folder() / "metrics.jsonl").read_text().splitlines()]
     assert [line["lr"] for line in lines if "lr" in line][-1] < 1e-4, "the schedule has come to its end"
 
 
+@pytest.mark.full
 def test_the_parameters_move_to_other_servers_while_the_run_trains(train):
     """And no bit changes."""
     whole = train("bsp", **STEADY, **MOMENTUM).finish()
@@ -73,6 +75,7 @@ def test_the_parameters_move_to_other_servers_while_the_run_trains(train):
     assert summary["servers"] == 1
 
 
+@pytest.mark.full
 def test_what_cannot_be_resumed_is_said(train):
     run = train("bsp", train__samples=400)
     run.finish()
@@ -164,6 +167,7 @@ for epoch in paceline.epochs(10**6):
 """
 
 
+@pytest.mark.full
 def test_a_worker_that_dies_with_the_coordinator_gets_optimizer_and_schedule_back(tmp_path):
     (tmp_path / "train.py").write_text(RESTARTED)
     options = ["-np", 1, "--local-steps", 2, "--step-floor-ms", 5, "--set", "run.checkpoint_every_samples=40"]

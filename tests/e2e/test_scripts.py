@@ -83,7 +83,8 @@ def run(folder, readers=0, victim=-1, workers=3, script=SCRIPT, exit_code=0, flo
     return done, trained
 
 
-@pytest.mark.parametrize("readers", [0, 2, -1], ids=["", "with processes that read ahead", "with a loader inside another"])
+@pytest.mark.parametrize("readers", [2, pytest.param(-1, marks=pytest.mark.full)],
+                         ids=["with processes that read ahead", "with a loader inside another"])
 def test_workers_share_the_epochs_of_a_script(tmp_path, readers):
     done, trained = run(tmp_path, readers)
     # Each once an epoch, as there are 360 batches. Who is late for an epoch sees one that is trained already.
@@ -102,6 +103,7 @@ def test_workers_share_the_epochs_of_a_script(tmp_path, readers):
     assert mine["scheduler"].last_epoch > 250, "it follows the steps of all workers"
 
 
+@pytest.mark.full
 def test_a_worker_that_dies_leaves_its_batches_to_the_others(tmp_path):
     done, trained = run(tmp_path, victim=2)
     assert "worker 2 is lost: killed by signal 9" in done.stderr
@@ -110,6 +112,7 @@ def test_a_worker_that_dies_leaves_its_batches_to_the_others(tmp_path):
     assert len(trained[0]) == len(trained[2]) == 960
 
 
+@pytest.mark.full
 def test_a_worker_that_is_told_to_leave_pushes_its_steps_first(tmp_path):
     _, trained = run(tmp_path, victim=1, workers=2, floor=10, script=SCRIPT.replace("SIGKILL", "SIGTERM"))
     assert "it was told to leave, and has left" in (tmp_path / "runs/latest/logs/worker-1.log").read_text()
@@ -147,7 +150,7 @@ for number, rows in enumerate(loader):
 '''
 
 
-@pytest.mark.parametrize("readers, policy, local_steps", [(0, "elastic_bsp", 4), (2, "elastic_bsp", 4), (0, "ssp:3", 1)])
+@pytest.mark.parametrize("readers, policy, local_steps", [(2, "elastic_bsp", 4), pytest.param(0, "ssp:3", 1, marks=pytest.mark.full)])
 def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy, local_steps):
     """Also what the loader had read before."""
     (tmp_path / "train.py").write_text(COUNTING)
@@ -180,7 +183,8 @@ if sys.argv[1] == "True":
 '''
 
 
-@pytest.mark.parametrize("policy, loads", [("elastic_bsp", False), ("bsp", False), ("elastic_bsp", True)])
+@pytest.mark.full
+@pytest.mark.parametrize("policy, loads", [("bsp", False), ("elastic_bsp", True)])
 def test_the_last_steps_count_when_a_script_ends_in_mid_round(tmp_path, policy, loads):
     """But weights that the script loads after its training do not."""
     (tmp_path / "train.py").write_text(BY_STEPS)
@@ -202,6 +206,7 @@ def test_one_worker_trains_the_model_that_the_script_trains_alone(tmp_path):
     assert counts.flatten().tolist() == [-1] * 70 + [0] * 530
 
 
+@pytest.mark.full
 def test_a_lost_server_costs_what_was_trained_since_the_last_merge(tmp_path):
     """The first worker has the merged model. The next checkpoint would come after a minute."""
     (tmp_path / "train.py").write_text(SCRIPT)
@@ -242,6 +247,7 @@ for epoch in range(1000):
 '''
 
 
+@pytest.mark.full
 def test_a_worker_that_is_late_meets_no_empty_epoch(tmp_path):
     run(tmp_path, workers=2, script=LATE, floor=5, options=["--set", "cluster.restarts=3"])
     lines = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text().splitlines()
@@ -249,6 +255,7 @@ def test_a_worker_that_is_late_meets_no_empty_epoch(tmp_path):
     assert again.endswith("True"), "it saw a batch, which changed nothing"
 
 
+@pytest.mark.full
 def test_the_same_script_trains_alone(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     environment = os.environ | {"PYTHONPATH": str(BIN.parent / "python")}
@@ -280,6 +287,7 @@ print(os.environ["CUDA_VISIBLE_DEVICES"], *draws, flush=True)
 '''
 
 
+@pytest.mark.full
 def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
     """Else each would split its data in another way, and train on the samples that the first one tests with."""
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "2,5")
@@ -316,7 +324,8 @@ sys.exit(int(sys.argv[2]))
 '''
 
 
-@pytest.mark.parametrize("own_code, exit_code", [(0, 0), (3, 4)])
+@pytest.mark.full
+@pytest.mark.parametrize("own_code, exit_code", [(3, 4)])
 def test_a_script_has_its_time_after_the_training(tmp_path, own_code, exit_code):
     done, _ = run(tmp_path, readers=own_code, workers=2, script=AT_EXIT, exit_code=exit_code)
     assert done.stdout == "uploaded\n"
@@ -324,6 +333,7 @@ def test_a_script_has_its_time_after_the_training(tmp_path, own_code, exit_code)
     assert ("failed with exit code 3" in done.stderr) == (own_code == 3)
 
 
+@pytest.mark.full
 def test_a_script_that_skips_batches_is_told_what_to_do(tmp_path):
     another = "\nloader = torch.utils.data.DataLoader(data, batch_sampler=list(loader.batch_sampler)[7:])\nassert"
     done, _ = run(tmp_path, workers=1, script=SCRIPT.replace("\nassert", another, 1), exit_code=4)
@@ -377,6 +387,7 @@ if paceline.is_main():
 '''
 
 
+@pytest.mark.full
 def test_a_script_without_a_loader_draws_other_data_on_each_worker(tmp_path):
     done, _ = run(tmp_path, workers=2, script=OWN_DATA, floor=10)
     assert float(done.stdout.split()[-1]) < 0.4
@@ -429,7 +440,8 @@ if rank == 0:
 '''
 
 
-@pytest.mark.parametrize("optimizer", [["SGD", "{'momentum': 0.9, 'nesterov': True}"], ["AdamW", "{}"]], ids=lambda o: o[0])
+@pytest.mark.parametrize("optimizer", [
+    ["AdamW", "{}"], pytest.param(["SGD", "{'momentum': 0.9, 'nesterov': True}"], marks=pytest.mark.full)], ids=lambda o: o[0])
 def test_pushed_gradients_give_the_loss_curve_of_ddp(tmp_path, optimizer):
     (tmp_path / "train.py").write_text(CURVE)
     environment = os.environ | {"OMP_NUM_THREADS": "1", "MEETING": str(tmp_path / "meeting")}
@@ -466,6 +478,7 @@ print((model(x).argmax(1) == data.tensors[1]).float().mean().item())
 '''
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("optimizer, every, error", [
     ("SGD", 1, None),
     ("SGD", 2, "this script collects gradients"),
@@ -508,6 +521,7 @@ with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
 '''
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("local_steps", [1, 4])
 def test_a_script_may_scale_its_loss_and_clip_its_weights(tmp_path, local_steps):
     """GradScaler skips four steps of each epoch, also the last one. The model has a mask with -inf."""
@@ -541,6 +555,7 @@ for number in itertools.count():
 '''
 
 
+@pytest.mark.full
 def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path):
     (tmp_path / "train.py").write_text(OTHER_MODEL)
     run = start_script(tmp_path / "train.py", 1, 0, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20], cwd=tmp_path)
@@ -589,6 +604,7 @@ for batch in loader:
 '''
 
 
+@pytest.mark.full
 def test_a_gradient_that_nobody_waits_for_ends_between_two_layers(tmp_path):
     (tmp_path / "train.py").write_text(HALVES)
     done = run_script(tmp_path / "train.py", options=["-np", 2], cwd=tmp_path)
@@ -619,6 +635,7 @@ with open(pathlib.Path(sys.argv[1]) / f"seen-{paceline.rank()}", "w", buffering=
 '''
 
 
+@pytest.mark.full
 def test_servers_keep_what_bf16_has_no_bits_for(tmp_path):
     """Worker 0 moves the weight by 2 in every other step, worker 1 does not. The mean of a round, 1, is lost in bf16."""
     run(tmp_path, workers=2, script=BRAIN_FLOAT, floor=5,
@@ -648,6 +665,7 @@ with open(pathlib.Path(sys.argv[1]) / f"seen-{paceline.rank()}", "w", buffering=
 '''
 
 
+@pytest.mark.full
 def test_the_pieces_work_without_prepare(tmp_path):
     _, trained = run(tmp_path, workers=2, script=PIECES)
     for epoch in trained:

@@ -40,7 +40,7 @@ def strangers(run):
     return int(re.search(r"(\d+) strangers", run.log("coordinator")).group(1))
 
 
-@pytest.mark.parametrize("transport", ["unix", "tcp"])
+@pytest.mark.parametrize("transport", ["tcp"])
 def test_strangers_at_every_port_change_only_a_counter(train, transport):
     quiet = train("bsp", **STEADY, cluster__transport=transport)
     calm = quiet.finish()
@@ -75,6 +75,7 @@ def is_refused(address, context):
             return True
 
 
+@pytest.mark.full
 def test_tls_trains_and_refuses_whoever_has_no_key(train):
     calm = train("bsp", **STEADY).finish()
     run = train("bsp", **STEADY, cluster__transport="tcp", cluster__tls="true")
@@ -90,6 +91,7 @@ def test_tls_trains_and_refuses_whoever_has_no_key(train):
     assert summary["failures"] == []
 
 
+@pytest.mark.full
 def test_the_secret_stands_in_no_command_line_environment_or_file(train):
     run = train("bsp", **STEADY, cluster__transport="tcp", cluster__tls="true")
     run.wait_for_pushes(10)

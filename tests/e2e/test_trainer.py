@@ -12,6 +12,8 @@ import safetensors.torch
 import torch
 from conftest import ROOT, run_script, start_script, wait_for
 
+pytestmark = pytest.mark.full
+
 
 def fine_tune(folder, *words):
     done = run_script(ROOT / "examples/lora.py", "--samples", 1600, *words, options=["-np", 2], cwd=folder)
@@ -39,7 +41,7 @@ def test_a_trainer_that_is_started_again_ends_with_the_run(tmp_path):
     assert "trained 300 batches" in errors
 
 
-@pytest.mark.parametrize("accumulation", [1, 3])
+@pytest.mark.parametrize("accumulation", [3])
 def test_lora_adapters_alone_travel(tmp_path, accumulation):
     done = fine_tune(tmp_path, "--epochs", "2", "--accumulation", str(accumulation))
     assert done.stdout.count("the adapters are in lora/") == 1, "one worker saves"

@@ -1,12 +1,12 @@
 """A project outside the tree finds an installed Paceline and trains its own model with it."""
 
 import json
-import os
-import pathlib
 import subprocess
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-BUILD = pathlib.Path(os.environ.get("BUILD_DIR", ROOT / "build" / "release"))
+import pytest
+from conftest import BUILD, ROOT
+
+pytestmark = pytest.mark.full
 
 
 def run(*command, cwd=None):

@@ -5,7 +5,10 @@ import pathlib
 import subprocess
 import sys
 
+import pytest
 import torch
+
+pytestmark = pytest.mark.full
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SCRIPT = """
@@ -19,22 +22,37 @@ for inputs, outputs in loader:
     torch.nn.functional.mse_loss(model(inputs), outputs).backward()
     optimizer.step()
 """
+LABORATORY = """
+from paceline import codes, sim
+print(list(sim.compare(sim.cluster(3), ["bsp", "asp"], steps=5)), len(codes.codes()) > 5)
+"""
 
 
 def run(*command, **options):
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=1500, **options)
     assert done.returncode == 0, f"{command}\n{done.stdout[-4000:]}\n{done.stderr[-4000:]}"
-    return done.stderr
+    return done.stdout + done.stderr
 
 
-def test_a_script_trains_with_the_wheel_alone(tmp_path):
+def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     run(ROOT / "tools/wheel", tmp_path)
     run(sys.executable, "-m", "venv", tmp_path / "venv")
-    run(tmp_path / "venv/bin/pip", "install", "--no-deps", *tmp_path.glob("*.whl"))
+    run(tmp_path / "venv/bin/pip", "install", *tmp_path.glob("*.whl"))
+    bare = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ} | {"PATH": "/usr/bin:/bin"}
+    paceline = tmp_path / "venv/bin/paceline"
+
+    # The laboratory needs no PyTorch.
+    for words, expected in [
+        (["sim", "--workers", 8, "--compare", "bsp,elastic_bsp", "--steps", 50], "elastic_bsp"),
+        (["advise", "--cluster", "one_slow_of_eight", "--compare", "bsp,asp", "--seeds", 2], "asp"),
+        (["code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000], "ye_abbe"),
+    ]:
+        assert expected in run(paceline, *words, cwd=tmp_path, env=bare)
+    assert run(tmp_path / "venv/bin/python", "-c", LABORATORY, cwd=tmp_path, env=bare) == "['bsp', 'asp'] True\n"
+
     packages = next(tmp_path.glob("venv/lib/python*/site-packages"))
     (packages / "torch.pth").write_text(str(pathlib.Path(torch.__file__).parents[1]))
     (tmp_path / "train.py").write_text(SCRIPT)
-    bare = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ} | {"PATH": "/usr/bin:/bin"}
-    said = run(tmp_path / "venv/bin/paceline", "run", "-np", 2, "train.py", cwd=tmp_path, env=bare)
+    said = run(paceline, "run", "-np", 2, "train.py", cwd=tmp_path, env=bare)
     assert "2 workers trained 80 batches" in said
     assert list(tmp_path.glob("runs/latest/checkpoints/final.safetensors"))

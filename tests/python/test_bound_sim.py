@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 
+import matplotlib
 import numpy
 import own_policies as own
 import paceline
@@ -88,7 +89,6 @@ def test_every_push_as_arrays(policy):
 
 
 def test_frames_and_pictures():
-    matplotlib = pytest.importorskip("matplotlib")
     matplotlib.use("Agg")
     settings = {"train.samples": numpy.int64(12_800), "train.eval_every_samples": 3200}
     result = sim.compare(CLUSTER, ["bsp", own.ASP], train=settings, seeds=2)

@@ -3,7 +3,6 @@
 import ctypes
 import math
 
-import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
 from paceline import exchange, optimizer_state, server_state

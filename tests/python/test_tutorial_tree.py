@@ -4,7 +4,10 @@ import os
 import re
 import shutil
 
+import pytest
 import tutorial
+
+pytestmark = pytest.mark.full
 
 COPIED = ["CMakeLists.txt", "CMakePresets.json", "bench", "cmake", "examples", "paceline", "tests/transcripts"]
 

@@ -15,7 +15,7 @@ import sys
 import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-BUILD = pathlib.Path(os.environ.get("BUILD_DIR", ROOT / "build/release"))
+BUILD = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).parent
 PAGE = ROOT / "docs/tutorial/write-a-policy.md"
 EXAMPLE = ROOT / "examples/policies"
 

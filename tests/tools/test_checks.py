@@ -43,11 +43,12 @@ def test_every_test_of_the_tree_is_run():
     assert result.returncode == 0, result.stdout
 
 
-def test_a_test_that_nothing_names_is_found(tmp_path):
-    plant(tmp_path, "paceline/algo/sync/CMakeLists.txt", "paceline_module(sync TESTS b_test.cc)\n")
+def test_a_test_that_nothing_runs_is_found(tmp_path):
+    plant(tmp_path, "paceline/algo/sync/CMakeLists.txt", "paceline_module(sync)\n")
     plant(tmp_path, "paceline/algo/sync/a_test.cc", "")
     plant(tmp_path, "paceline/algo/sync/b_test.cc", "TEST(X, DISABLED_" + "Y) {}\n")
-    plant(tmp_path, "tests/e2e/test_a.py", "")
+    plant(tmp_path, "paceline/algo/c_test.cc", "")
+    plant(tmp_path, "tests/e2e/scripts.py", "def test_a(): pass\n")
     result = run("check_tests.py", tmp_path)
     assert result.returncode == 1
     assert len(result.stdout.splitlines()) == 3, result.stdout

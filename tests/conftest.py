@@ -1,4 +1,4 @@
-"""Runs of `paceline train` as real processes, to be watched, stopped and killed.
+"""What all Python tests share: the programs of the build, and live runs to watch, stop and kill.
 
 Nothing here waits for a length of time: it waits for something to be seen in the run's files, with
 a deadline far above what it takes.
@@ -16,13 +16,24 @@ import signal
 import subprocess
 import sys
 import time
+from dataclasses import dataclass
 
 import pytest
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-BIN = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin"))
+ROOT = pathlib.Path(__file__).resolve().parents[1]
+BIN = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve()
+BUILD = BIN.parent
+PACELINE = BIN / "paceline"
 FASHION = pathlib.Path("/usr/share/datasets/fashion-mnist")
 DEADLINE = float(os.environ.get("DEADLINE", 180))  # seconds; machines that test are busy
+
+sys.path.insert(0, str(BUILD / "python"))
+os.environ["BUILD_BIN"] = str(BIN)
+# tools/setup installs no bytecode. If Python could not keep it, each worker would compile its imports again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
+# Several tests run at once, so none of them gets a pool of threads.
+os.environ["OMP_NUM_THREADS"] = "1"
 
 CONFIG = """
 [model]
@@ -45,7 +56,7 @@ def start_script(script, *words, options=(), cwd=None, command="run", **environm
     """`paceline run` or `join` of a PyTorch script, with one thread a worker."""
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
     line = [BIN / "paceline", command, *options, script, *words]
-    return subprocess.Popen(list(map(str, line)), env=os.environ | {"OMP_NUM_THREADS": "1", "PATH": path} | environment,
+    return subprocess.Popen(list(map(str, line)), env=os.environ | {"PATH": path} | environment,
                             cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=hear_ctrl_c)
 
 
@@ -263,3 +274,54 @@ def train(tmp_path, data):
 
 def send(run, number=signal.SIGINT):
     run.process.send_signal(number)
+
+
+@dataclass
+class Done:
+    code: int
+    out: str
+    err: str
+
+    @property
+    def json(self):
+        """Standard output as exactly one JSON value: no NaN, nothing before or after."""
+
+        def refuse(word):
+            raise AssertionError(f"{word} is no JSON")
+
+        return json.loads(self.out, parse_constant=refuse)
+
+
+@pytest.fixture
+def paceline(tmp_path):
+    """Runs the program in an empty folder."""
+
+    def run(*words, stdin="", env=None):
+        clean = {k: v for k, v in os.environ.items() if not k.startswith("PACELINE_")}
+        done = subprocess.run(
+            [PACELINE, *map(str, words)], cwd=tmp_path, input=stdin, text=True,
+            capture_output=True, timeout=180, env=clean | (env or {}))
+        return Done(done.returncode, done.stdout, done.stderr)
+
+    return run
+
+
+@pytest.fixture
+def refused(paceline):
+    """Runs what must fail, plain and with --json, and returns the error object."""
+
+    def run(code, *words, **more):
+        plain = paceline(*words, **more)
+        assert plain.code == code, plain
+        assert plain.err.startswith("paceline: ") and plain.err.count("\n") == 1, plain.err
+        done = paceline(*words, "--json", **more)
+        assert done.code == code
+        assert set(done.json) == {"error"}
+        error = done.json["error"]
+        assert list(error) == ["code", "where", "what", "fix"]
+        assert error["code"] == code
+        assert error["what"] in plain.err
+        assert error["fix"], "an error says what to do"
+        return error
+
+    return run

@@ -2,12 +2,14 @@
 
 import concurrent.futures
 import os
-import sys
 
+import pytest
 import ray
 import torch
-from conftest import BIN, wait_for
+from conftest import BIN, ROOT, wait_for
 from ray.cluster_utils import Cluster
+
+pytestmark = pytest.mark.full
 
 
 def train(folder):
@@ -42,8 +44,7 @@ def train(folder):
 
 
 def test_a_machine_is_removed_and_another_one_comes(tmp_path, monkeypatch):
-    sys.path.insert(0, str(BIN.parent / "python"))  # the package, for this process and for the cluster's
-    monkeypatch.setenv("PYTHONPATH", f"{BIN.parent / 'python'}:{os.path.dirname(__file__)}")
+    monkeypatch.setenv("PYTHONPATH", f"{BIN.parent / 'python'}:{ROOT / 'tests'}:{ROOT / 'tests/full'}")
     monkeypatch.setenv("PATH", f"{BIN}:{os.environ['PATH']}")
     monkeypatch.setenv("RAY_worker_niceness", "0")
     import paceline.ray

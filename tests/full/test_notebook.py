@@ -3,8 +3,11 @@
 import os
 
 import nbformat
+import pytest
 from conftest import BUILD, ROOT
 from nbclient import NotebookClient
+
+pytestmark = pytest.mark.full
 
 
 def test_a_policy_of_ones_own_wins(monkeypatch):

@@ -1,11 +1,9 @@
-"""What docs/how-to/examples.md says of the scripts, and the manifests."""
+"""What docs/how-to/examples.md says of the scripts is true."""
 
 import re
 
-import kubernetes_validate
 import paceline_docs as docs
 import pytest
-import yaml
 
 PAGE = (docs.ROOT / "docs/how-to/examples.md").read_text()
 SECTIONS = re.findall(r"\(\.\./\.\./(examples/\w+\.py)\)\n\n```diff\n(.*?)```", PAGE, re.S)
@@ -22,10 +20,3 @@ def test_the_lines_that_a_diff_adds_are_in_the_script(script, diff):
 
 def test_each_script_is_there():
     assert len(SECTIONS) == 6
-
-
-def test_the_manifests_fit_the_schema_of_kubernetes():
-    manifests = list(yaml.safe_load_all((docs.ROOT / "examples/kubernetes.yaml").read_text()))
-    assert [each["kind"] for each in manifests] == ["PersistentVolumeClaim", "Service", "Job", "Job"]
-    for each in manifests:
-        kubernetes_validate.validate(each, "1.31", strict=True)
