@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Is the advice good? Asks `advise` about eight odd clusters, then tries all its candidates with new seeds.
 
-    PYTHONPATH=build/release/python bench/advice.py       about 7 minutes
+    PYTHONPATH=build/release/python .venv/bin/python bench/advice.py       about 7 minutes
 
 *Lost* is how much longer the advised policy takes to the target than the best one, in the geometric mean over
 the same seeds. The time is that of the samples it needed, at the mean speed of the whole run: until the target, a few

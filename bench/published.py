@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """The tables of the DSSP and ElasticBSP papers, simulated (docs/explanation/reproduction.md).
 
-    PYTHONPATH=build/release/python bench/published.py              speed: less than a minute
-    PYTHONPATH=build/release/python bench/published.py --train      learning too: about half an hour
+    PYTHONPATH=build/release/python .venv/bin/python bench/published.py              speed: less than a minute
+    PYTHONPATH=build/release/python .venv/bin/python bench/published.py --train      learning too: about half an hour
 """
 
 import argparse

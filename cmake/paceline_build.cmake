@@ -92,6 +92,7 @@ endfunction()
 #   TEST_LINK      libraries that only the tests need
 #   TEST_SOURCES   further sources of the test program
 #   ONLY, EXCEPT   patterns, if the folder has a second module or a program's main file
+add_custom_target(unit_tests)
 function(paceline_module name)
   cmake_parse_arguments(ARG "" "" "DEPS;LINK;LINK_PUBLIC;TEST_LINK;TEST_SOURCES;ONLY;EXCEPT" ${ARGN})
   if(NOT ARG_ONLY)
@@ -124,6 +125,7 @@ function(paceline_module name)
     # A test runs once, so optimising it would take longer than running it.
     target_compile_options(${name}_test PRIVATE -O0)
     target_link_libraries(${name}_test PRIVATE paceline_${name} ${ARG_TEST_LINK} ${ARG_LINK} GTest::gmock_main)
+    add_dependencies(unit_tests ${name}_test)
     add_test(NAME ${name} COMMAND ${name}_test --gtest_brief=1)
     set_tests_properties(${name} PROPERTIES TIMEOUT 900)
   endif()

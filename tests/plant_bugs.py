@@ -56,13 +56,14 @@ def main():
     parser.add_argument("--all", action="store_true", help="every bug instead of 30")
     arguments = parser.parse_args()
     name = arguments.file.resolve().relative_to(ROOT)
-    folder = name.parts[1]
+    lists = next(up / "CMakeLists.txt" for up in (ROOT / name).parents if (up / "CMakeLists.txt").exists())
+    folder = re.search(r"paceline_module\((\w+)", lists.read_text()).group(1)
     with tempfile.TemporaryDirectory() as temporary:
         tree = pathlib.Path(temporary)
         subprocess.run(f"git ls-files -z --deduplicate | xargs -0 cp --parents -t '{tree}' 2>/dev/null", shell=True,
                        cwd=ROOT, check=False)
         subprocess.run(["cmake", "-G", "Ninja", "-S", tree, "-B", tree / "build", "-DPACELINE_TORCH=OFF",
-                        "-DCMAKE_CXX_FLAGS=-O1 -w"], check=True, capture_output=True)
+                        "-DCMAKE_BUILD_TYPE=Debug", "-DCMAKE_CXX_FLAGS_DEBUG=-O1 -w"], check=True, capture_output=True)
         if by := test(tree, folder):
             sys.exit(f"the tree as it is does not pass {folder}_test: {by}")
         lines = (tree / name).read_text().splitlines(keepends=True)

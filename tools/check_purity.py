@@ -9,7 +9,9 @@ import re
 import subprocess
 import sys
 
-PURE = ["base", "algo/sync", "algo/coding", "algo/optim", "algo/compression", "protocol", "core", "core/push/coded", "sim"]
+# The modules, and the folders that build them.
+PURE = {"base": "base", "sync": "algo/sync", "coding": "algo/coding", "optim": "algo/optim", "compression": "algo/compression",
+        "protocol": "protocol", "core": "core", "coded": "core/push/coded", "sim": "sim", "compare": "lab"}
 # Undefined symbols that a pure archive must not ask for.
 IMPURE = re.compile(
     r"steady_clock::now|system_clock::now|high_resolution_clock::now|std::random_device"
@@ -36,21 +38,17 @@ def undefined(archive):
 
 def main():
     build = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "build/release")
-    found = []
-    seen = 0
-    for folder in PURE:
-        archive = build / "paceline" / folder / f"libpaceline_{pathlib.Path(folder).name}.a"
-        if not archive.exists():
-            continue
-        for member, symbol in undefined(archive):
-            seen += 1
-            if IMPURE.search(symbol):
-                found.append(f"paceline/{folder}: {member} asks for {symbol}")
-    if seen == 0:
-        print(f"purity: no archive below {build}; build it first", file=sys.stderr)
+    archives = [build / "paceline" / folder / f"libpaceline_{name}.a" for name, folder in PURE.items()]
+    found = [f"{archive}: {member} asks for {symbol}" for archive in archives if archive.exists()
+             for member, symbol in undefined(archive) if IMPURE.search(symbol)]
+    if found:
+        print("\n".join(found))
+        return 1
+    if missing := [str(archive) for archive in archives if not archive.exists()]:
+        print(f"purity: {', '.join(missing)} not found; run `make build` first", file=sys.stderr)
         return 2
-    print("\n".join(found) if found else f"purity: kept ({seen} symbols)")
-    return 1 if found else 0
+    print("purity: kept")
+    return 0
 
 
 if __name__ == "__main__":

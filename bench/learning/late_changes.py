@@ -5,7 +5,7 @@ Each worker makes 16 steps on its own and pushes what has changed. The laborator
 and PyTorch trains `mlp`. Compared are Paceline's rule (`momentum_scale = "backdated"`, paceline/algo/optim/momentum.h) and delayed
 Nesterov (Liu et al. 2024, arXiv 2401.09135). Prints the mean accuracy of the seeds.
 
-    PYTHONPATH=build/release/python bench/learning/late_changes.py       about two minutes
+    PYTHONPATH=build/release/python .venv/bin/python bench/learning/late_changes.py       about two minutes
 """
 
 import concurrent.futures

@@ -6,8 +6,8 @@ rule: the full learning rate for each update, momentum 0.9. They are applied *at
 *at the barrier*. The momentum is kept by the *server*, or each *worker* has its own and pushes that. Prints the mean accuracy of the
 seeds at the end.
 
-    PYTHONPATH=build/release/python bench/learning/updates.py                  mlp, about 10 minutes on one core
-    PYTHONPATH=build/release/python bench/learning/updates.py --model cnn      about 40 minutes
+    PYTHONPATH=build/release/python .venv/bin/python bench/learning/updates.py                  mlp, about 10 minutes on one core
+    PYTHONPATH=build/release/python .venv/bin/python bench/learning/updates.py --model cnn      about 40 minutes
 """
 
 import argparse
