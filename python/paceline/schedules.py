@@ -6,6 +6,7 @@ import collections
 import copyreg
 import hashlib
 import inspect
+import math
 import warnings
 from typing import TYPE_CHECKING, Any
 
@@ -105,12 +106,19 @@ class Schedule:
         return values and {"first": self._first, "values": values}
 
     def restore(self, snapshot: dict[str, Any] | None) -> None:
-        """Goes on from another worker's snapshot, if both schedulers began with the same `state_dict()` and options."""
+        """Goes on from another worker's snapshot, if both schedulers began with the same `state_dict()` and options.
+
+        Raises ValueError, and changes nothing, if a value in the snapshot has the wrong type.
+        """
         if not snapshot or self._worker.has_begun or snapshot["first"] != self._fingerprint():
             return
-        values = snapshot["values"]
-        if values.keys() != (self._values() or {}).keys():
+        values, own = snapshot["values"], self._values() or {}
+        if values.keys() != own.keys():
             return
+        for path, value in values.items():
+            is_number = all(isinstance(each, (int, float)) for each in (value, own[path])) and math.isfinite(value)
+            if not is_number and value != own[path]:  # Steps change only the numbers.
+                raise ValueError(f"{path} is {value!r:.40}, and this scheduler has {own[path]!r}")
         state, groups = _map_leaves(self._state(), values.get)
         self._scheduler.load_state_dict(state)
         for group, options in zip(self._scheduler.optimizer.param_groups, groups):

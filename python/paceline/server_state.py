@@ -7,7 +7,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
-from paceline.optimizer_state import laid_out_as, tensors_in
+from paceline.optimizer_state import laid_out_as
 
 if TYPE_CHECKING:
     import pathlib
@@ -87,6 +87,9 @@ def fetch(
     if found is None:
         return
     scalars, vectors = found
+    if not _fits(scalars, vectors, sum(each.numel() for each in tensors.values()), rules):
+        print("paceline: the optimizer's state is unknown, because the run's checkpoint does not fit it", file=sys.stderr)
+        return
     begins, begin = {}, 0
     for each in tensors.values():
         begins[id(each)] = begin
@@ -106,8 +109,21 @@ def fetch(
                 state["step"] = torch.tensor(float(steps))
 
 
+def _fits(scalars: Any, vectors: list[Any], size: int, rules: list[dict[str, Any]]) -> bool:
+    """Says whether the servers' state has the shapes and types that `give` produces for `size` parameters."""
+    return (
+        len(vectors) == max(len(_names(rule)) for rule in rules)
+        and all(each.shape == (size,) and each.is_floating_point() for each in vectors)
+        and isinstance(scalars, list)
+        and len(scalars) == 2 * sum(rule["name"] != "sgd" for rule in rules)
+        and all(isinstance(each, (int, float)) for each in scalars)
+    )
+
+
 def _newest(folder: pathlib.Path, names: list[str], version: int) -> tuple[list[float], list[Any]] | None:
     """The optimizer's scalars and vectors, of the newest checkpoint of that model. version: the least one."""
+    import safetensors.torch
+
     found = []
     for path in folder.glob("*.json"):
         try:
@@ -120,8 +136,8 @@ def _newest(folder: pathlib.Path, names: list[str], version: int) -> tuple[list[
             found.append(entry)
     for _, path, scalars in sorted(found, reverse=True):
         try:
-            tensors = tensors_in(path.read_bytes())[0]
-        except _UNREADABLE:
+            tensors = safetensors.torch.load(path.read_bytes())
+        except (*_UNREADABLE, safetensors.SafetensorError):
             continue
         vectors = [tensors[name] for name in sorted(tensors) if name.startswith("optimizer.")]
         if vectors:
