@@ -34,21 +34,6 @@
 namespace paceline::cli {
 namespace {
 
-constexpr const char* kScriptRun = R"(
-[train]
-samples = 0  # until the script ends
-batch_size = 1  # a sample of the run is a batch of the script
-evaluate = false
-[sync]
-local_steps = "auto"
-[optimizer]
-lr = 1  # of the script's own, where the servers apply gradients
-[outer]
-momentum = 0.5  # more does not go with a learning rate that was chosen for one process
-[cluster]
-servers = 1
-start_timeout = 7200  # a script may load its data for long
-)";
 constexpr std::string_view kOpenPort = "0.0.0.0:7077";
 
 void notify(const std::string& text) { std::fprintf(stderr, "paceline: %s\n", text.c_str()); }
@@ -62,12 +47,11 @@ void set_environment(std::uint32_t workers) {
   set_package_path();
 }
 
-// What the script and this host add to a configuration.
+// This host runs the script with this interpreter and this many workers.
 struct Script {
   std::string python;
   std::string sha256;
   std::uint32_t workers = 1;
-  std::vector<std::string> settings;  // as --set takes them
 };
 Result<Script> look_at(const ScriptArgs& args) {
   if (args.script.empty()) {
@@ -76,7 +60,7 @@ Result<Script> look_at(const ScriptArgs& args) {
   }
   const std::string& name = args.script.front();
   const auto text = store::read_file(name);
-  if (!text) return fail(Code::NotFound, cat("there is no file ", name), "mend the path", "SCRIPT");
+  if (!text) return fail(Code::NotFound, cat("there is no file ", name), "fix the path", "SCRIPT");
   auto python = find_python();
   if (!python) return fail(python.error());
   Sha256 hash;
@@ -88,21 +72,39 @@ Result<Script> look_at(const ScriptArgs& args) {
   if (script.workers == 0) {
     return fail(Code::InvalidArgument, "nobody trains with 0 workers", "take 1 or more", "-np");
   }
-  script.settings = {cat("model.program=", script.python), cat("model.name=", name),
-                     cat("cluster.workers=", script.workers), "cluster.step_floor_ms=[]"};
+  return script;
+}
+
+// Puts this host's command and workers into the spec, and applies the options.
+Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
+                                    const Script& script) {
+  spec.model = {.name = args.script.front(), .program = script.python, .script = args.script};
+  if (std::exchange(spec.cluster.workers, script.workers) != script.workers) {
+    spec.cluster.step_floor_ms.clear();
+    spec.cluster.batch_sizes.clear();
+  }
+  std::vector<store::Override> more;
   if (args.step_floor_ms) {
     std::vector<std::string> floors;
     for (const std::string_view floor : split(*args.step_floor_ms, ',')) floors.emplace_back(floor);
     if (floors.size() == 1) floors.resize(script.workers, floors.front());
-    script.settings.back() = cat("cluster.step_floor_ms=[", join(floors), "]");
+    more.push_back({"cluster.step_floor_ms", cat("[", join(floors), "]"), "--step-floor-ms"});
   }
-  return script;
+  return apply_options(std::move(spec), args, std::move(more));
 }
 
-std::vector<std::string> command_of(const Script& script, const ScriptArgs& args) {
-  std::vector<std::string> command = args.script;
-  command.insert(command.begin(), script.python);
-  return command;
+// A follower takes the leader's spec, except for what describes the leader's host.
+Result<store::RunSpec> follower_spec(const std::string& of_leader, ScriptArgs args,
+                                     const Script& script) {
+  auto spec = store::parse_run_spec(of_leader, "the leader's configuration");
+  if (!spec) return spec;
+  spec->run.dir = store::RunSpec{}.run.dir;
+  spec->run.resume.clear();
+  spec->cluster.step_floor_ms.clear();
+  args.sync = args.local_steps = std::nullopt;  // The leader has decided these.
+  spec = on_this_host(std::move(*spec), args, script);
+  if (spec) spec->cluster.workers = script.workers;  // The leader has granted so many slots.
+  return spec;
 }
 
 // ---- join ----
@@ -130,7 +132,6 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
          const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard);
 int follow_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
                  const std::string& run, int exit_code, pid_t guard);
-std::vector<std::string> settings_of(const store::RunSpec& config, const Script& script);
 
 // Another host leads the run from now on. It may still be starting.
 Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script& script) {
@@ -153,11 +154,7 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
   if (!admission) return report_error(admission.error(), false);
   const net::GateKey key{admission->job.gate, admission->job.token};
   const std::string run = admission->run;
-  ConfigArgs settings;
-  settings.set = script.settings;
-  settings.set.push_back("run.dir=runs");
-  settings.set.insert(settings.set.end(), args.set.begin(), args.set.end());
-  const auto config = load_config_text(admission->config, settings);
+  const auto config = follower_spec(admission->config, args, script);
   if (!config) return report_error(config.error(), false);
   runtime::block_stop_signals();  // this process must live to remove its key file
   const auto folder = store::make_run_folder(*config, std::chrono::system_clock::now(), run);
@@ -168,17 +165,11 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
   notify(cat("joined the run ", admission->run, " at ", key.address, " with ", script.workers,
              script.workers == 1 ? " worker" : " workers", "; their output is in ",
              (folder->path / "logs").string()));
-  const runtime::JoinResult result =
-      runtime::join({.admission = std::move(*admission),
-                     .workers = script.workers,
-                     .seed = config->run.seed,
-                     .local_steps = config->sync.local_steps.count,
-                     .restarts = config->cluster.restarts,
-                     .folder = *folder,
-                     .script = command_of(script, args),
-                     .patience = from_seconds(config->cluster.server_timeout),
-                     .guard = guard,
-                     .on_notice = notify});
+  const runtime::JoinResult result = runtime::join({.admission = std::move(*admission),
+                                                    .config = *config,
+                                                    .folder = *folder,
+                                                    .guard = guard,
+                                                    .on_notice = notify});
   runtime::remove_gate_key(*folder);
   if (result.end == runtime::Standby::End::Leads) {
     return lead(args, script, *config, *folder, {key, run}, guard);
@@ -227,18 +218,13 @@ int join_run(const JoinArgs& args, pid_t guard) {
 
 // ---- run ----
 
-Result<store::RunSpec> configure(const RunArgs& args, const Script& script) {
-  ConfigArgs settings = args;
-  settings.set.insert(settings.set.begin(), script.settings.begin(), script.settings.end());
-  auto config = load_config_text(kScriptRun, settings);
-  if (config && config->code.scheme != "none") {
-    return fail(Code::InvalidArgument, "a script computes plain gradients, and no coded ones",
-                "leave code.scheme out, or train a model of C++ with `paceline train`", "--set");
-  }
-  if (!config || config->sync.local_steps.count != 1) return config;
-  // Each step waits for the servers: two of them take half as long.
-  settings.set.insert(settings.set.begin(), "cluster.servers=2");
-  return load_config_text(kScriptRun, settings);
+// Returns the spec of a run that neither resumes nor takes over another run.
+Result<store::RunSpec> fresh_spec(const RunArgs& args, const Script& script) {
+  store::RunSpec defaults = store::script_defaults();
+  auto spec = on_this_host(defaults, args, script);
+  if (!spec || spec->sync.local_steps.count != 1) return spec;
+  defaults.cluster.servers = 2;  // Each step waits for the servers, and two take half as long.
+  return on_this_host(std::move(defaults), args, script);
 }
 
 // The user may choose the token in PACELINE_JOIN. On Kubernetes nobody can copy the line that
@@ -323,7 +309,9 @@ Result<runtime::Admission> await_slots(const JobScheduler& scheduler, const std:
   }
 }
 
-int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun>& former = {}) {
+// After a failover, `former` is the run that this host followed, and `saved` is its spec.
+int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun>& former = {},
+               std::optional<store::RunSpec> saved = {}) {
   const auto began = std::chrono::steady_clock::now();
   const auto found = find_job_scheduler();
   if (!found) return report_error(found.error(), false);
@@ -336,20 +324,23 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   }
   if (scheduler.locals > 1 && !args.workers) args.workers = 1;  // each process brings one
   hide_job_scheduler(scheduler);
+  if (!args.resume.empty() && scheduler.rank == 0) {
+    auto resumed = resumed_spec(args);
+    if (resumed && !resumed->is_script()) {
+      resumed = fail(Code::InvalidArgument, cat(resumed->run.resume, " trains no script"),
+                     cat("type: paceline train --resume ", args.resume), "--resume");
+    }
+    if (!resumed) return report_error(resumed.error(), false);
+    saved = std::move(*resumed);
+  }
+  if (saved && !args.workers) args.workers = saved->cluster.workers;
   const auto script = look_at(args);
   if (!script) return report_error(script.error(), false);
-  const ScriptArgs as_given = args;
-  if (!args.resume.empty() && scheduler.rank == 0) {
-    const auto before = resume_from(args);
-    if (!before) return report_error(before.error(), false);
-    const auto old = store::read_run_spec(before->config().string());
-    if (!old) return report_error(old.error(), false);
-    const std::vector<std::string> kept = settings_of(*old, *script);
-    args.set.insert(args.set.begin(), kept.begin(), kept.end());
-  }
-  auto config = configure(args, *script);
+  auto config = saved ? on_this_host(*saved, args, *script) : fresh_spec(args, *script);
   if (!config) return report_error(config.error(), false);
-  const std::string rendezvous = config->run.dir;
+  // The other processes of a scheduler's job do not read the resumed run. They know only the
+  // options.
+  const std::string rendezvous = runs_folder(args);
   if (scheduler.rank > 0) {
     args.set.push_back(cat("run.dir=", rendezvous, "/others"));  // all may share one folder
     return follow(args, *script, await_slots(scheduler, rendezvous, *script), guard);
@@ -364,20 +355,17 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   const auto token = args.open.is_given ? given_token() : std::string();
   if (!token) return report_error(token.error(), false);
   withdraw(scheduler, rendezvous);  // what an earlier try may have left
-  auto made = make_folder(*config);
-  if (!made) return report_error(made.error(), false);
-  const Prepared run{std::move(*config), std::move(*made), script->python};
-  set_environment(script->workers);
+  const auto prepared = prepare(std::move(*config));
+  if (!prepared) return report_error(prepared.error(), false);
+  const Prepared& run = *prepared;
+  set_environment(run.config.cluster.workers);
   runtime::LaunchOptions options{
       .config = run.config,
       .folder = run.folder,
       .paceline = runtime::program_folder() + "/paceline",
-      .script = command_of(*script, args),
       .script_sha256 = script->sha256,
       .token = *token,
       .former = former,
-      .replicates_once_joined = std::ranges::none_of(
-          args.set, [](const std::string& each) { return each.starts_with("cluster.replicas"); }),
       .guard = guard,
       .began = began,
       .on_notice = notify,
@@ -403,7 +391,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   if (result.leader) {
     notify(cat("this machine helps the run at ", result.leader->address,
                " from now on. What it trained alone is in ", run.folder.checkpoints().string()));
-    return follow(as_given, *script, await_leader(*result.leader, *script), guard);
+    return follow(args, *script, await_leader(*result.leader, *script), guard);
   }
   if (result.setup_seconds) {
     notify(cat(who_did_what(result.stats), "; ", where_the_model_is(run, result.kept)));
@@ -423,36 +411,6 @@ int follow_again(const ScriptArgs& args, const Script& script, const net::GateKe
   return admission ? follow(args, script, std::move(admission), guard) : exit_code;
 }
 
-// What the run was told when it was started, and is to know again where it goes on.
-std::vector<std::string> settings_of(const store::RunSpec& config, const Script& script) {
-  constexpr std::string_view kOfTheRun[] = {"sync.",
-                                            "outer.",
-                                            "run.seed",
-                                            "run.checkpoint",
-                                            "run.save_",
-                                            "cluster.replicas",
-                                            "cluster.restarts",
-                                            "cluster.start_timeout",
-                                            "cluster.lost_after",
-                                            "cluster.give_up",
-                                            "cluster.server_t",
-                                            "cluster.minority_",
-                                            "cluster.journal"};
-  ConfigArgs nothing_else;
-  nothing_else.set = script.settings;
-  const auto plain = load_config_text(kScriptRun, nothing_else);
-  const auto usual = plain ? store::config_keys(*plain) : store::config_keys();
-  const auto keys = store::config_keys(config);
-  std::vector<std::string> settings;
-  for (std::size_t i = 0; i < keys.size(); ++i) {
-    const bool is_of_the_run = std::ranges::any_of(
-        kOfTheRun, [&](std::string_view each) { return keys[i].key.starts_with(each); });
-    if (!is_of_the_run || keys[i].value == usual[i].value) continue;
-    settings.push_back(cat(keys[i].key, "=", keys[i].value));
-  }
-  return settings;
-}
-
 // The run's first machine is lost, and this one takes its part. The others come here by themselves.
 int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
          const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard) {
@@ -461,13 +419,13 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
   const std::string here = runtime::successor_address(former.gate.address);
   run.open = {true, here};
   const bool has_checkpoint = !store::newest_checkpoint(folder.checkpoints()).empty();
-  if (has_checkpoint) run.resume = folder.path.string();
-  const std::vector<std::string> settings = settings_of(before, script);
-  run.set.insert(run.set.begin(), settings.begin(), settings.end());
+  run.resume.clear();
+  store::RunSpec spec = before;
+  if (has_checkpoint) spec.run.resume = folder.path.string();
   notify(cat("the run's first machine is lost; this one leads the run from now on, ",
              has_checkpoint ? "from its newest checkpoint" : "from its beginning"));
   setenv("PACELINE_JOIN", cat(here, "/", former.gate.token).c_str(), 1);
-  const int exit_code = run_script(run, guard, former);
+  const int exit_code = run_script(run, guard, former, std::move(spec));
   if (exit_code != 143) return exit_code;
   return follow_again(args, script, former.gate, former.run, exit_code, guard);
 }

@@ -3,7 +3,6 @@
 #include <chrono>
 #include <cmath>
 #include <cstdio>
-#include <filesystem>
 #include <string>
 #include <utility>
 #include <vector>
@@ -25,39 +24,29 @@
 namespace paceline::cli {
 namespace {
 
-namespace fs = std::filesystem;
-
-// One's own, or the one beside this program, as in a build folder and in an installation.
-Result<std::string> worker_program(const store::RunSpec& config) {
+// Without model.program the workers are paceline-worker, which lies beside this program.
+Status check_worker_program(const store::RunSpec& config) {
   if (const std::string& own = config.model.program; !own.empty()) {
-    if (access(own.c_str(), X_OK) == 0) return fs::absolute(own).string();
+    if (access(own.c_str(), X_OK) == 0) return {};
     return fail(Code::NotFound, cat("there is no program ", own, " that can be run"),
-                "build it, or mend the path", "model.program");
+                "build it, or fix the path", "model.program");
   }
   const std::string path = runtime::program_folder() + "/paceline-worker";
-  if (access(path.c_str(), X_OK) == 0) return path;
+  if (access(path.c_str(), X_OK) == 0) return {};
   return fail(Code::Refused,
               cat("there is no program paceline-worker in ", runtime::program_folder()),
               "it needs LibTorch: configure with -DPACELINE_TORCH=ON (tools/setup fetches it) and "
               "build the target paceline-worker");
 }
 
-Result<Prepared> prepare(TrainArgs args) {
-  if (!args.resume.empty()) {
-    const auto before = resume_from(args);
-    if (!before) return fail(before.error());
-    if (args.config.empty()) args.config = before->config().string();
-  }
-  if (args.config.empty()) {
+Result<Prepared> prepare_training(const TrainArgs& args) {
+  if (args.config.empty() && args.resume.empty()) {
     return fail(Code::InvalidArgument, "CONFIG is required", "see: paceline train --help", "train");
   }
   auto config = load_config(args, true);
   if (!config) return fail(config.error());
-  auto worker = worker_program(*config);
-  if (!worker) return fail(worker.error());
-  auto folder = make_folder(*config);
-  if (!folder) return fail(folder.error());
-  return Prepared{std::move(*config), std::move(*folder), std::move(*worker)};
+  if (auto ok = check_worker_program(*config); !ok) return fail(ok.error());
+  return prepare(std::move(*config));
 }
 
 int train(const TrainArgs& args, pid_t guard) {
@@ -65,7 +54,7 @@ int train(const TrainArgs& args, pid_t guard) {
   if (!args.report.empty()) {
     if (auto ok = check_writable(args.report); !ok) return report_error(ok.error(), args.json);
   }
-  auto run = prepare(args);
+  auto run = prepare_training(args);
   if (!run) return report_error(run.error(), args.json);
 
   Progress progress(stderr);
@@ -77,7 +66,6 @@ int train(const TrainArgs& args, pid_t guard) {
       runtime::launch({.config = run->config,
                        .folder = run->folder,
                        .paceline = runtime::program_folder() + "/paceline",
-                       .worker_program = run->worker,
                        .guard = guard,
                        .began = began,
                        .on_metrics = [&](const core::RunStats& stats) { progress.update(stats); },

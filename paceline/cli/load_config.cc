@@ -7,6 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/push/coded/library.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 
@@ -80,9 +81,18 @@ Status check_names(const store::RunSpec& config) {
   return {};
 }
 
+// Checks that the files of the data set exist.
+Status check_data(const store::RunSpec& config) {
+  if (!config.model.program.empty()) return {};
+  const train::DataSource& data = **train::find_data(config.data.name);
+  const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
+  const Status ok = train::check_files(config.data.name, path);
+  return ok ? ok : at(ok.error(), "data.path");
+}
+
 template <typename Parse>
-Result<store::RunSpec> completed(const ConfigArgs& args, const Parse& parse) {
-  std::vector<store::Override> overrides;
+Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Override> overrides,
+                                 const Parse& parse) {
   for (const std::string& text : args.set) {
     auto setting = store::parse_override(text);
     if (!setting) return fail(setting.error());
@@ -103,30 +113,69 @@ Result<store::RunSpec> completed(const ConfigArgs& args, const Parse& parse) {
 }  // namespace
 
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data) {
-  const auto check = [&](const store::RunSpec& config) {
-    const Status ok = check_names(config);
-    // Not for a script's run, which other machines may join.
+  const auto check = [&](const store::RunSpec& config) -> Status {
+    if (with_data && config.is_script()) {
+      return fail(Code::InvalidArgument, "this run trains a script",
+                  cat("type: paceline run --resume RUN ", config.model.name), "model.script");
+    }
+    if (auto ok = check_names(config); !ok) return ok;
+    // apply_options() leaves this out, because other machines may join a script's run.
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
-    if (ok && !fits) return at(fits.error(), "sync.policy");
-    return ok && with_data ? check_data(config) : ok;
+    if (!fits) return at(fits.error(), "sync.policy");
+    return with_data ? check_data(config) : Status{};
   };
-  return completed(args, [&](const auto& overrides) {
-    return store::read_run_spec(args.config, overrides, check);
+  std::string file = args.config;
+  std::vector<store::Override> resumes;
+  if (!args.resume.empty()) {
+    const auto saved = resumed_spec(args);
+    if (!saved) return saved;
+    if (file.empty()) file = store::RunFolder{saved->run.resume}.config();
+    resumes = {{"run.resume", saved->run.resume, "--resume"},
+               {"run.seed", cat(saved->run.seed), "--resume"}};
+  }
+  return completed(args, std::move(resumes), [&](const auto& overrides) {
+    return store::read_run_spec(file, overrides, check);
   });
 }
 
 Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs& args) {
-  return completed(args, [&](const auto& overrides) {
+  return completed(args, {}, [&](const auto& overrides) {
     return store::parse_run_spec(text, "the built-in task", overrides, check_names);
   });
 }
 
-Status check_data(const store::RunSpec& config) {
-  if (!config.model.program.empty()) return {};
-  const train::DataSource& data = **train::find_data(config.data.name);
-  const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
-  const Status ok = train::check_files(config.data.name, path);
-  return ok ? ok : at(ok.error(), "data.path");
+Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args,
+                                     std::vector<store::Override> more) {
+  return completed(args, std::move(more), [&](const auto& overrides) {
+    return store::with_overrides(std::move(spec), "the run's configuration", overrides,
+                                 check_names);
+  });
+}
+
+std::string runs_folder(const ConfigArgs& args, std::string otherwise) {
+  for (const std::string& setting : args.set) {
+    const auto override = store::parse_override(setting);
+    if (!override || override->key != "run.dir") continue;
+    store::RunSpec any;  // The parser removes the value's quotes.
+    any.train.samples = 1;
+    const auto spec = store::with_overrides(any, "", std::span(&*override, 1));
+    if (spec) otherwise = spec->run.dir;
+  }
+  return otherwise;
+}
+
+Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
+  std::string dir = store::RunSpec{}.run.dir;
+  if (!args.config.empty()) {
+    const auto given = store::read_run_spec(args.config);
+    if (!given) return given;
+    dir = given->run.dir;
+  }
+  const auto run = store::find_run(runs_folder(args, dir), args.resume);
+  if (!run) return fail(run.error());
+  auto spec = store::read_run_spec(run->config().string());
+  if (spec) spec->run.resume = run->path.string();
+  return spec;
 }
 
 }  // namespace paceline::cli

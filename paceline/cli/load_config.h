@@ -1,6 +1,7 @@
 #pragma once
 
 #include <string_view>
+#include <vector>
 
 #include "paceline/base/result.h"
 #include "paceline/cli/commands.h"
@@ -8,13 +9,22 @@
 
 namespace paceline::cli {
 
-// The configuration as a run needs it: file and options, names of model and data looked up, path
-// and samples filled in. A run that cannot work is refused here. with_data: the files of the data
-// set must be there too, as far as their sizes tell.
+// These functions make every RunSpec of the command line. Each one applies the options in `args`,
+// looks up the model and the data set, fills in the data's path and the budget, and refuses a run
+// that cannot work.
+
+// Begins with the file args.config. Without a file it begins with the run that args.resume names.
+// If `with_data` is set, the files of the data set must exist and have the right sizes.
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data = false);
-// The same of a text of ours, with the options.
+// Begins with TOML text.
 Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs& args);
-// Are the files of the data set there? The error names the key.
-Status check_data(const store::RunSpec& config);
+// Begins with a spec. `more` overrides it before the options in `args` do.
+Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args,
+                                     std::vector<store::Override> more = {});
+
+// Returns run.dir as --set gives it.
+std::string runs_folder(const ConfigArgs& args, std::string otherwise = store::RunSpec{}.run.dir);
+// Reads the whole spec of the run that args.resume names, and points its run.resume at that run.
+Result<store::RunSpec> resumed_spec(const ConfigArgs& args);
 
 }  // namespace paceline::cli

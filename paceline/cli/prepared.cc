@@ -12,37 +12,24 @@
 
 namespace paceline::cli {
 
-Result<store::RunFolder> resume_from(ConfigArgs& args) {
-  std::string dir = store::RunSpec{}.run.dir;
-  if (!args.config.empty()) {
-    const auto config = store::read_run_spec(args.config);
-    if (!config) return fail(config.error());
-    dir = config->run.dir;
+Result<Prepared> prepare(store::RunSpec config) {
+  for (std::string* path : {&config.data.path, &config.model.program}) {
+    if (!path->empty()) *path = store::absolute_path(*path);
   }
-  for (const std::string& setting : args.set) {
-    if (setting.starts_with("run.dir=")) dir = setting.substr(setting.find('=') + 1);
-  }
-  auto run = store::find_run(dir, args.resume);
-  if (!run) return run;
-  const auto config = store::read_run_spec(run->config().string());
-  if (!config) return fail(config.error());
-  args.set.insert(args.set.begin(),
-                  {cat("run.resume=", run->path.string()), cat("run.seed=", config->run.seed)});
-  return run;
-}
-
-Result<store::RunFolder> make_folder(const store::RunSpec& config) {
   std::optional<store::RunFolder> before;
   if (!config.run.resume.empty()) {
     auto found = store::find_run(config.run.dir, config.run.resume);
-    if (!found) return found;
+    if (!found) return fail(found.error());
     before = std::move(*found);
   }
-  runtime::block_stop_signals();  // a run that has a folder gets a summary, too
+  runtime::block_stop_signals();  // A run that has a folder must live to write its summary.
   auto folder = store::make_run_folder(config, std::chrono::system_clock::now());
-  if (!folder || !before) return folder;
-  const Status adopted = store::adopt_checkpoints(before->checkpoints(), folder->checkpoints());
-  return adopted ? folder : fail(adopted.error());
+  if (!folder) return fail(folder.error());
+  if (before) {
+    const Status adopted = store::adopt_checkpoints(before->checkpoints(), folder->checkpoints());
+    if (!adopted) return fail(adopted.error());
+  }
+  return Prepared{std::move(config), std::move(*folder)};
 }
 
 report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result) {

@@ -14,14 +14,11 @@ namespace paceline::cli {
 struct Prepared {
   store::RunSpec config;
   store::RunFolder folder;
-  std::string worker;  // the program
 };
 
-// The run that --resume names, below the folder of runs that --set names. Its name and its seed go
-// into the settings, before the user's own.
-Result<store::RunFolder> resume_from(ConfigArgs& args);
-// The folder of a run that can begin, with the checkpoint that it goes on from.
-Result<store::RunFolder> make_folder(const store::RunSpec& config);
+// Makes the run's folder, with the spec and with the checkpoint that the run goes on from. The
+// paths that workers open become absolute, so that a worker may change its working directory.
+Result<Prepared> prepare(store::RunSpec config);
 
 report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result);
 // The summary and the page. That a run has trained does not depend on them. report: another place

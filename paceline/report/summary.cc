@@ -118,7 +118,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["policy"] = stats.policy.empty() ? config.sync.policy : stats.policy;
   out["code"] = config.code.scheme;
   const bool own = !config.model.program.empty();
-  out["model"] = own ? config.model.program : config.model.name;
+  out["model"] = own && !config.is_script() ? config.model.program : config.model.name;
   out["data"] = own ? Json(nullptr) : Json(config.data.name);
   out["seed"] = config.run.seed;
   out["workers"] = config.cluster.workers;

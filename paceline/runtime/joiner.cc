@@ -36,20 +36,22 @@ class Joiner {
  public:
   explicit Joiner(const JoinOptions& options)
       : options_(options),
-        standby_(gate(), options.admission.first, options.workers, options.folder.checkpoints()) {}
+        standby_(gate(), options.admission.first, options.config.cluster.workers,
+                 options.folder.checkpoints()) {}
 
   JoinResult run() {
     auto signals = become_launcher();
     if (signals) {
       signals_ = std::move(*signals);
-      for (std::uint32_t i = 0; i < options_.workers && !problem_; ++i) start(i);
+      for (std::uint32_t i = 0; i < options_.config.cluster.workers && !problem_; ++i) start(i);
     } else {
       problem_ = signals.error();
     }
+    const Duration patience = from_seconds(options_.config.cluster.server_timeout);
     while (!problem_ && !is_over()) {
       wait_and_handle();
       const bool is_cut_off = !deadline_ && end_ == Standby::End::None;
-      if (is_cut_off && standby_.silence() > options_.patience) be_alone();
+      if (is_cut_off && standby_.silence() > patience) be_alone();
     }
     if (is_alone_ && end_ == Standby::End::None && !is_orphan()) {
       options_.on_notice("the run has not answered for twelve hours: this machine gives up");
@@ -92,17 +94,12 @@ class Joiner {
 
   void start(std::uint32_t local) {
     const NodeId node = worker_node({options_.admission.first + local});
-    const std::string folder = options_.folder.path.string();
-    ProcessSpec command{.program = options_.script.front(),
-                        .arguments = {options_.script.begin() + 1, options_.script.end()},
-                        .log = options_.folder.log(node).string()};
-    command.embedded = cat(node.index, " ", options_.admission.size, " ", options_.seed, " ", local,
-                           " ", options_.local_steps, " ", folder);
-    command.gpu = gpu_of(local);
+    const ProcessSpec process =
+        worker_process(options_.config, options_.folder, node, local, options_.admission.size);
     Job job = options_.admission.job;
-    job.folder = folder;
+    job.folder = store::absolute_path(options_.folder.path);
     job.epoch = Clock::now().time_since_epoch() / 1ns;
-    auto member = start_member(node, command, job);
+    auto member = start_member(node, process, job);
     if (member) {
       members_.push_back(std::move(*member));
     } else {
@@ -210,7 +207,7 @@ class Joiner {
   void report_ending(const Member& member) {
     const std::uint32_t local = member.node.index - options_.admission.first;
     const bool returns = !deadline_ && (member.ended->signal != 0 || member.has_thrown) &&
-                         restarts_.try_emplace(local, options_.restarts)
+                         restarts_.try_emplace(local, options_.config.cluster.restarts)
                              .first->second.ended(*member.ended, Clock::now());
     const std::string how = explainer_.how_it_ended(member);
     options_.on_notice(

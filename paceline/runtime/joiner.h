@@ -14,14 +14,9 @@ namespace paceline::runtime {
 
 struct JoinOptions {
   Admission admission;
-  std::uint32_t workers = 1;        // as it was asked for
-  std::uint64_t seed = 1;           // of the run
-  std::uint64_t local_steps = 0;    // of the run, as sync.local_steps; 0: "auto"
-  std::uint32_t restarts = 0;       // as cluster.restarts
-  store::RunFolder folder;          // on this host, with the configuration for its workers
-  std::vector<std::string> script;  // an interpreter, a script and its words
-  Duration patience{};              // with a run that does not answer; then the workers end
-  pid_t guard = 0;                  // as in LaunchOptions
+  store::RunSpec config;    // This is the leader's spec with this host's command and workers.
+  store::RunFolder folder;  // This folder is on this host.
+  pid_t guard = 0;          // See LaunchOptions::guard.
   std::function<void(const std::string&)> on_notice;
 };
 

@@ -66,7 +66,8 @@ LaunchResult Launcher::run() {
   say_goodbye();
   await_the_script();
   // After Ctrl+C a script may have something to save, as without Paceline.
-  const bool has_last_work = !options_.script.empty() && stopping_ && stopping_->exit_code == 130;
+  const bool has_last_work =
+      options_.config.is_script() && stopping_ && stopping_->exit_code == 130;
   end_descendants(error_ || hurry_ ? 0s
                   : has_last_work  ? kLastWork
                                    : kEndGrace,
@@ -114,7 +115,7 @@ Status Launcher::prepare() {
     return fail(Code::Refused, "the machine gives no random numbers");
   }
   job_.id = cat(options_.folder.name(), "-", random);
-  job_.folder = options_.folder.path.string();
+  job_.folder = store::absolute_path(options_.folder.path);
   job_.epoch = std::chrono::nanoseconds(options_.began.time_since_epoch()).count();
   job_.gate = options_.gate;
   job_.script = options_.script_sha256;
@@ -132,7 +133,7 @@ Status Launcher::prepare() {
 Status Launcher::raise_file_limit() const {
   constexpr rlim_t kOthers = 16;  // libraries, data, logs
   const store::RunSpec::Cluster& cluster = options_.config.cluster;
-  const rlim_t servers = rlim_t{cluster.servers} * (1 + cluster.replicas);
+  const rlim_t servers = rlim_t{cluster.servers} * (1 + cluster.replicas.count);
   const rlim_t needed = kOthers + 2 * (2 + servers + cluster.workers);
   rlimit limit{};
   if (getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur >= needed) return {};
@@ -146,33 +147,19 @@ Status Launcher::raise_file_limit() const {
 }
 
 Status Launcher::start(NodeId node) {
-  const std::string folder = options_.folder.path.string();
+  const store::RunSpec& config = options_.config;
+  const std::string& folder = job_.folder;
   const std::string index = std::to_string(node.index);
-  ProcessSpec command{options_.worker_program, {folder}, options_.folder.log(node).string()};
-  switch (node.role) {
-    case Role::Coordinator:
-      command = {options_.paceline, {"coordinator", folder}, command.log};
-      break;
-    case Role::Server:
-      command = {options_.paceline, {"server", folder, "--index", index}, command.log};
-      break;
-    case Role::Replica:
-      command = {options_.paceline, {"replica", folder, "--index", index}, command.log};
-      break;
-    case Role::Worker:
-      command.arguments = {folder, "--index", index};
-      if (options_.script.empty()) break;
-      command.program = options_.script.front();
-      command.arguments.assign(options_.script.begin() + 1, options_.script.end());
-      command.embedded =
-          cat(index, " ", options_.config.cluster.workers, " ", options_.config.run.seed, " ",
-              index, " ", options_.config.sync.local_steps.count, " ", folder);
-      command.gpu = gpu_of(node.index);
-      command.is_shown = node == kMainScript;
-      break;
-    case Role::Evaluator:
-      command.arguments = {folder, "--evaluate"};
-      break;
+  ProcessSpec process{options_.paceline, {}, options_.folder.log(node).string()};
+  if (node.role == Role::Worker || node == kEvaluator) {
+    process = worker_process(config, options_.folder, node, node.index, config.cluster.workers);
+    if (process.program.empty()) process.program = options_.paceline + "-worker";
+    process.is_shown = config.is_script() && node == kMainScript;
+  } else if (node == kCoordinator) {
+    process.arguments = {"coordinator", folder};
+  } else {
+    process.arguments = {node.role == Role::Server ? "server" : "replica", folder, "--index",
+                         index};
   }
   Job job = job_;
   if (node != kCoordinator) job.gate = job.token = job.script = "";
@@ -185,7 +172,7 @@ Status Launcher::start(NodeId node) {
     if (!adopted) notice(to_string(adopted.error()));
   }
   if (node.role == Role::Replica) job.follows = servers_[node.index];
-  auto member = start_member(node, command, job);
+  auto member = start_member(node, process, job);
   if (!member) return fail(member.error());
   members_.push_back(std::move(*member));
   return {};

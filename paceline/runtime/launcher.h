@@ -21,11 +21,8 @@ namespace paceline::runtime {
 struct LaunchOptions {
   store::RunSpec config;  // completed
   store::RunFolder folder;
-  std::string paceline;        // the program with the coordinator and the servers
-  std::string worker_program;  // the one with LibTorch
-  // Instead of it: an interpreter, a script and its words, for each worker. The run ends with the
-  // script of the first one, unless that one is killed.
-  std::vector<std::string> script = {};
+  // This program contains the coordinator and the servers. paceline-worker lies beside it.
+  std::string paceline;
   std::string script_sha256 = {};  // others that join must have the same
   // Where commands and other machines reach the run (net/gate.h). Nothing else listens beyond this
   // host.
@@ -34,8 +31,6 @@ struct LaunchOptions {
   // This host leads the run because another one was lost. If that one is back, one of the two
   // gives way.
   std::optional<FormerRun> former = {};
-  // Once another machine helps, each server has a replica. For users who did not set the number.
-  bool replicates_once_joined = false;
   pid_t guard = 0;  // of guarded(): the run ends when this process does. 0: none
   std::chrono::steady_clock::time_point began;
   std::function<void(const core::RunStats&)> on_metrics;         // several a second

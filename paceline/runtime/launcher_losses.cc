@@ -47,7 +47,7 @@ void Launcher::handle_ending(const Member& member) {
   // Told to go, the run is over and nobody minds; by itself, the coordinator waits for it in vain.
   const bool in_order = member.ended_well() || (member.has_left() && !stopping_);
   const bool returns = !in_order && !stopping_ && !error_ && may_return(member);
-  if (!options_.script.empty() && member.node.role == Role::Worker) {
+  if (options_.config.is_script() && member.node.role == Role::Worker) {
     const bool is_main = member.node == kMainScript || is_main_lost_;
     if (is_main && member.ended_well()) return stop(0, "the script has ended");
     if (is_main && !returns && member.ended->signal == 0 && !member.has_left()) {
@@ -72,7 +72,7 @@ void Launcher::handle_ending(const Member& member) {
 bool Launcher::wants_replicas() const {
   const store::RunSpec::Cluster& cluster = options_.config.cluster;
   const bool has_followers = stats_.workers.size() > cluster.workers;
-  return cluster.replicas > 0 || (options_.replicates_once_joined && has_followers);
+  return cluster.replicas.count > 0 || (cluster.replicas.is_auto && has_followers);
 }
 
 void Launcher::start_replicas() {
@@ -276,7 +276,7 @@ bool Launcher::may_return(const Member& member) {
   if (node.role == Role::Worker) {
     const bool has_trained =
         node.index < stats_.workers.size() && stats_.workers[node.index].steps > 0;
-    const bool is_main = node == kMainScript && !options_.script.empty();
+    const bool is_main = node == kMainScript && options_.config.is_script();
     const bool is_killed = member.ended->signal != 0;
     if (!is_killed && (!has_trained || is_main)) return false;
     if (!has_trained) how = {1, 0};  // perhaps it never fits into memory

@@ -55,7 +55,7 @@ class LauncherTest : public testing::Test {
     options_.config.cluster.servers = 1;
     options_.folder = store::make_run_folder(options_.config, {}).value();
     options_.paceline = root_ / "paceline";
-    options_.worker_program = root_ / "worker";
+    options_.config.model.program = root_ / "worker";
     server("cat >/dev/null");
     worker("cat >/dev/null");
   }

@@ -56,6 +56,11 @@ class Restarts {
   std::optional<Clock::time_point> due_;
 };
 
+// Returns the command of a worker or of the evaluator. `local` numbers the workers of this host,
+// and the run began with `size` workers. The process may change its working directory, so it gets
+// the run's folder as an absolute path.
+ProcessSpec worker_process(const store::RunSpec& spec, const store::RunFolder& folder, NodeId node,
+                           std::uint32_t local, std::uint32_t size);
 Result<Member> start_member(NodeId node, const ProcessSpec& command, const Job& job);
 // A line of JSON; lost if the process does not read.
 void send(const Member& member, std::string_view line);

@@ -98,6 +98,12 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
   return run;
 }
 
+std::string absolute_path(const fs::path& path) {
+  std::error_code error;
+  const fs::path absolute = fs::absolute(path, error);
+  return error ? path : absolute;
+}
+
 Status write_file(const fs::path& name, std::string_view content) {
   // A link stays one; a device or a pipe is not replaced by a file.
   std::error_code unknown;

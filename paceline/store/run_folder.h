@@ -51,6 +51,9 @@ struct SavedFiles {
 Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
                                   const std::string& follows = {});
 
+// Returns the path as it is seen from any working directory. Links are not resolved.
+std::string absolute_path(const std::filesystem::path& path);
+
 // Writes a file whole or not at all: under another name first, then renamed.
 Status write_file(const std::filesystem::path& path, std::string_view content);
 // Code::NotFound, or Code::Refused if it cannot be read.

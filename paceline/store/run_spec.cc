@@ -88,8 +88,13 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"model.name", "See `paceline models`.", kName}, model.name);
   visit(Key{"model.program",
             "A worker program of your own, with its own model and data; the names of both are then "
-            "not looked up. Empty: paceline-worker."},
+            "not looked up. Empty: paceline-worker. For a script this is the Python interpreter."},
         model.program);
+  visit(Key{"model.script",
+            "The script and its arguments. `paceline run` and `paceline join` set it.",
+            {},
+            false},
+        model.script);
   visit(Key{"data.name", "The data set; see `paceline datasets`.", kName}, data.name);
   visit(Key{"data.path",
             "Folder of its published files, as they are. Empty: where its package puts them."},
@@ -187,8 +192,8 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},
         cluster.servers);
   visit(Key{"cluster.replicas",
-            "1: a second process holds each shard as well. If a server dies, nothing is lost. The "
-            "default for a script once another machine helps.",
+            "1: a second process holds each shard as well. If a server dies, nothing is lost. "
+            "\"auto\": 1 as soon as another machine joins.",
             {0, 1}},
         cluster.replicas);
   visit(Key{"cluster.transport", "unix (sockets on one host) or tcp."}, cluster.transport);
@@ -263,6 +268,10 @@ bool read(const toml::node& node, LocalSteps& value) {
   }
   return read(node, value.count) && value.count > 0;
 }
+bool read(const toml::node& node, Replicas& value) {
+  value.is_auto = node.value_exact<std::string>() == "auto";
+  return value.is_auto || read(node, value.count);
+}
 template <typename T>
 bool read(const toml::node& node, std::vector<T>& values) {
   return node.is_array() && std::ranges::all_of(*node.as_array(), [&](const toml::node& item) {
@@ -282,6 +291,7 @@ std::string print(T value) {
 }
 std::string print(Compression value) { return print(std::string(compression::to_string(value))); }
 std::string print(LocalSteps value) { return value.count == 0 ? "\"auto\"" : print(value.count); }
+std::string print(Replicas value) { return value.is_auto ? "\"auto\"" : print(value.count); }
 std::string print(double value) {  // with a point where so many digits would be no whole number
   const std::string text = to_text(value);
   const bool is_whole = text.find_first_of(".e") == std::string::npos;
@@ -295,7 +305,7 @@ std::string print(T value) {
 template <typename T>
 std::string print(const std::vector<T>& values) {
   std::vector<std::string> parts;
-  for (const T value : values) parts.push_back(print(value));
+  for (const T& value : values) parts.push_back(print(value));
   return cat("[", join(parts), "]");
 }
 template <typename T>
@@ -315,7 +325,10 @@ struct Held<std::optional<T>> {
 template <typename T>
 std::string_view type_of(const T&) {
   using Type = typename Held<T>::Type;
-  if (std::same_as<Type, LocalSteps>) return "a whole number, or \"auto\"";
+  if (std::same_as<Type, LocalSteps> || std::same_as<Type, Replicas>) {
+    return "a whole number, or \"auto\"";
+  }
+  if (std::same_as<Type, std::vector<std::string>>) return "a list of texts";
   if (std::same_as<Type, bool>) return "true or false";
   if (std::integral<Type>) return "a whole number";
   if (std::floating_point<Type>) return "a number";
@@ -336,13 +349,15 @@ bool hold(const Limits& limits, const T& value) {
     return limits.hold(static_cast<double>(value.size()));
   } else if constexpr (std::same_as<T, LocalSteps>) {
     return value.count == 0 || hold(limits, value.count);
+  } else if constexpr (std::same_as<T, Replicas>) {
+    return hold(limits, value.count);
   } else {
     return limits.hold(static_cast<double>(value));
   }
 }
 template <typename T>
 bool hold(const Limits& limits, const std::vector<T>& values) {
-  return std::ranges::all_of(values, [&](T value) { return hold(limits, value); });
+  return std::ranges::all_of(values, [&](const T& value) { return hold(limits, value); });
 }
 
 std::string round_number(double value) {  // 1000000, not 1e+06
@@ -441,13 +456,13 @@ Error unknown(std::string_view name, bool is_table) {
 // What has been read so far, and where each key stands.
 class Reader {
  public:
-  explicit Reader(std::string name) : name_(std::move(name)) {}
+  Reader(RunSpec base, std::string name) : config_(std::move(base)), name_(std::move(name)) {}
 
   Status read_file(std::string_view text);
-  Status read_override(const Override& override);
-  Result<RunSpec> finish(const SpecCheck& check) &&;
+  Result<RunSpec> finish(std::span<const Override> overrides, const SpecCheck& check) &&;
 
  private:
+  Status read_override(const Override& override);
   Status take(const std::string& key, const toml::node& node);
   Status take_table(const std::string& prefix, const toml::table& table);
   std::string location(const toml::node& node) const {
@@ -574,6 +589,11 @@ Status Reader::check_policy() const {
                  "give a number from 0 to less than 1", "outer.momentum");
   }
   if (config_.code.scheme == "none") return {};
+  if (config_.is_script()) {
+    return wrong("a script cannot use a gradient code",
+                 "leave code.scheme out, or train a C++ model with `paceline train`",
+                 "code.scheme");
+  }
   if (config_.sync.policy != "bsp") {
     return wrong(cat("a gradient code goes with bsp, not with '", config_.sync.policy, "'"),
                  "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
@@ -595,7 +615,7 @@ Status Reader::check_cluster() const {
     return wrong("cluster.tls goes with tcp only",
                  "set cluster.transport = \"tcp\", or cluster.tls = false", "cluster.tls");
   }
-  if (cluster.replicas > 0 && !can_have_replicas(config_)) {
+  if (cluster.replicas.count > 0 && !can_have_replicas(config_)) {
     return wrong("a low-rank code does not go with replicas",
                  "set cluster.replicas = 0, or use its inner code alone", "cluster.replicas");
   }
@@ -620,7 +640,10 @@ Status Reader::check_cluster() const {
   return {};
 }
 
-Result<RunSpec> Reader::finish(const SpecCheck& check) && {
+Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCheck& check) && {
+  for (const Override& override : overrides) {
+    if (auto ok = read_override(override); !ok) return fail(ok.error());
+  }
   Status ok = check_train();
   if (ok) ok = optim::check(config_.optimizer.rule);
   if (ok) ok = optim::check(config_.optimizer.schedule);
@@ -637,6 +660,21 @@ std::string_view to_string(Transport transport) {
   return transport == Transport::Unix ? "unix" : "tcp";
 }
 
+RunSpec script_defaults() {
+  RunSpec spec;
+  spec.train.samples = 0;     // The run ends when the script does.
+  spec.train.batch_size = 1;  // Each step takes one position, which is a batch of the script.
+  spec.train.evaluate = false;
+  spec.sync.local_steps.count = 0;
+  spec.optimizer.lr = 1;  // Where the servers apply gradients, this scales the script's own rate.
+  // More momentum does not suit a learning rate that was chosen for one process.
+  spec.outer.momentum = 0.5;
+  spec.cluster.servers = 1;
+  spec.cluster.replicas.is_auto = true;
+  spec.cluster.start_timeout = 7200;  // A script may take long to load its data.
+  return spec;
+}
+
 Result<Override> parse_override(std::string_view text) {
   const std::size_t equals = text.find('=');
   const std::string_view name = trim(text.substr(0, equals));
@@ -651,12 +689,14 @@ Result<Override> parse_override(std::string_view text) {
 
 Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
                                std::span<const Override> overrides, const SpecCheck& check) {
-  Reader reader(name);
+  Reader reader({}, name);
   if (auto ok = reader.read_file(text); !ok) return fail(ok.error());
-  for (const Override& override : overrides) {
-    if (auto ok = reader.read_override(override); !ok) return fail(ok.error());
-  }
-  return std::move(reader).finish(check);
+  return std::move(reader).finish(overrides, check);
+}
+
+Result<RunSpec> with_overrides(RunSpec spec, const std::string& name,
+                               std::span<const Override> overrides, const SpecCheck& check) {
+  return Reader(std::move(spec), name).finish(overrides, check);
 }
 
 Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override> overrides,
@@ -763,8 +803,13 @@ std::vector<KeyDoc> config_keys(const RunSpec& config) {
 
 std::string config_keys_markdown() {
   std::string out = "| key | type | default | means |\n|---|---|---|---|\n";
+  const std::vector<KeyDoc> of_scripts = config_keys(script_defaults());
+  auto of_script = of_scripts.begin();
   for (const KeyDoc& key : config_keys()) {
-    const std::string value = key.value.empty() ? "" : cat("`", key.value, "`");
+    std::string value = key.value.empty() ? "" : cat("`", key.value, "`");
+    if (const std::string& other = of_script++->value; other != key.value) {
+      value += cat(value.empty() ? "" : "; ", "scripts: `", other, "`");
+    }
     out += cat("| `", key.key, "` | ", key.type, " | ", value, " | ", key.doc, " |\n");
   }
   return out;

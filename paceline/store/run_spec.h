@@ -20,8 +20,10 @@ namespace paceline::core {
 struct CoordinatorOptions;
 }
 
-// A run's configuration: read from TOML, checked, completed, and printed again. Reading, defaults,
-// help and docs/reference/config.md all come from one table of keys in config.cc.
+// A RunSpec is the whole description of a run. `train` and `run` make it from a file and the
+// command line, and save it as config.toml. Every process of the run, a resumed run and a new
+// leader read that file whole. The parser, the printer and docs/reference/config.md all come from
+// one table of keys in run_spec.cc.
 namespace paceline::store {
 
 enum class Transport : std::uint8_t { Unix, Tcp };
@@ -31,6 +33,13 @@ std::string_view to_string(Transport transport);
 struct LocalSteps {
   std::uint64_t count = 1;  // 0: "auto"
   bool operator==(const LocalSteps&) const = default;
+};
+
+// Each server has this many replicas.
+struct Replicas {
+  std::uint32_t count = 0;
+  bool is_auto = false;  // Each server gets one replica as soon as another machine joins.
+  bool operator==(const Replicas&) const = default;
 };
 
 struct RunSpec {
@@ -46,7 +55,9 @@ struct RunSpec {
   } run;
   struct Model {
     std::string name = "cnn";
-    std::string program;  // a worker of one's own, with its model and data; empty: ours
+    // These two are the workers' command. An empty program means paceline-worker.
+    std::string program;
+    std::vector<std::string> script;  // If this is not empty, `program` is its interpreter.
     bool operator==(const Model&) const = default;
   } model;
   struct Data {
@@ -93,7 +104,7 @@ struct RunSpec {
   struct Cluster {
     std::uint32_t workers = 4;
     std::uint32_t servers = 2;
-    std::uint32_t replicas = 0;  // of each server
+    Replicas replicas;
     Transport transport = Transport::Unix;
     bool tls = false;
     bool journal = false;
@@ -110,8 +121,14 @@ struct RunSpec {
     bool operator==(const Cluster&) const = default;
   } cluster;
 
+  bool is_script() const { return !model.script.empty(); }
+  // The coordinator leases positions of a stream. This names what one position is.
+  std::string_view unit() const { return is_script() ? "batches" : "samples"; }
   bool operator==(const RunSpec&) const = default;
 };
+
+// `paceline run` begins with these values. `paceline train` begins with RunSpec{}.
+RunSpec script_defaults();
 
 // One setting of the command line, stronger than the file.
 struct Override {
@@ -133,6 +150,10 @@ Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override>
 Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
                                std::span<const Override> overrides = {},
                                const SpecCheck& check = {});
+
+// Applies the overrides to a spec and checks the result. Errors call the spec `name`.
+Result<RunSpec> with_overrides(RunSpec spec, const std::string& name,
+                               std::span<const Override> overrides, const SpecCheck& check = {});
 
 // The budget in samples. dataset_size: of the training set.
 void complete(RunSpec& config, std::uint64_t dataset_size);

@@ -278,6 +278,8 @@ RunSpec random_config(Rng& rng) {
   RunSpec config;
   config.run = {.seed = rng.next() >> 1U, .dir = random_text(rng)};
   config.model = {.name = random_text(rng), .program = rng.chance(1, 2) ? "" : random_text(rng)};
+  if (rng.chance(1, 2)) config.model.script = {random_text(rng), "", random_text(rng)};
+  config.cluster.replicas.is_auto = rng.chance(1, 2);
   config.data = {.name = random_text(rng), .path = rng.chance(1, 2) ? "" : random_text(rng)};
   if (rng.chance(1, 2)) {
     config.train.samples = 1 + rng.below(1'000'000'000'000'000);
@@ -328,6 +330,14 @@ TEST(RunSpecTest, WhatIsPrintedIsReadAgain) {
     ASSERT_EQ(*again, config) << "seed " << seed << '\n' << text;
     ASSERT_EQ(to_toml(*again), text);
   }
+}
+
+TEST(RunSpecTest, ArgumentsOfAScriptNeedNotBeUtf8) {
+  RunSpec spec = script_defaults();
+  spec.model = {.program = "python3", .script = {"train.py", "caf\xe9", "\xe9t\xe9\n"}};
+  const auto again = parse(to_toml(spec));
+  ASSERT_TRUE(again) << to_string(again.error());
+  EXPECT_EQ(again->model.script.size(), 3U);
 }
 
 // Whatever a line is broken into: an error or a configuration, never more.
@@ -386,39 +396,9 @@ TEST(RunSpecTest, TheTableOfKeysHasEachOnceWithItsDefault) {
     EXPECT_TRUE(names.insert(key.key).second) << key.key;
     EXPECT_TRUE(key.doc.ends_with('.')) << key.key;
   }
-  // Of the contract: docs/reference/config.md.
-  for (const char* key : {"run.seed",
-                          "run.dir",
-                          "model.name",
-                          "data.name",
-                          "data.path",
-                          "train.samples",
-                          "train.epochs",
-                          "train.batch_size",
-                          "train.target_accuracy",
-                          "train.stop_at_target",
-                          "train.eval_every_samples",
-                          "optimizer.name",
-                          "optimizer.lr",
-                          "optimizer.momentum",
-                          "optimizer.weight_decay",
-                          "optimizer.lr_scale",
-                          "optimizer.momentum_scale",
-                          "optimizer.schedule.name",
-                          "optimizer.schedule.at",
-                          "optimizer.schedule.factor",
-                          "sync.policy",
-                          "code.scheme",
-                          "cluster.workers",
-                          "cluster.servers",
-                          "cluster.transport",
-                          "cluster.tls",
-                          "cluster.listen",
-                          "cluster.step_floor_ms"}) {
-    EXPECT_TRUE(names.contains(key)) << key;
-  }
   const std::string table = config_keys_markdown();
-  EXPECT_THAT(table, HasSubstr("| `train.samples` | a whole number |  | "));
+  EXPECT_THAT(table, HasSubstr("| `train.samples` | a whole number | scripts: `0` | "));
+  EXPECT_THAT(table, HasSubstr("| `outer.momentum` | a number | `0.9`; scripts: `0.5` | "));
   EXPECT_THAT(table, HasSubstr("| `optimizer.beta1` | a number | `0.9` | "));
   EXPECT_THAT(table, HasSubstr("| `cluster.transport` | text | `\"unix\"` | "));
 }

@@ -15,11 +15,12 @@ import torch
 from conftest import BIN, hear_ctrl_c, wait_for
 
 SCRIPT = '''
-import pathlib, sys
+import os, pathlib, sys
 import torch
 import paceline
 
 folder, epochs = pathlib.Path(sys.argv[1]), int(sys.argv[2])
+os.chdir("/")  # No path of the run may depend on a worker's working directory.
 torch.manual_seed(0)
 x = torch.randn(960, 8)
 y = (x @ torch.arange(-3.0, 5.0) > 0).long()

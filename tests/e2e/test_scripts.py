@@ -19,6 +19,7 @@ import torch
 import paceline
 
 folder, readers, victim = pathlib.Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
+os.chdir("/")  # Hydra does that too. No path of the run may depend on it.
 torch.manual_seed(0)
 x = torch.randn(960, 8)
 y = (x @ torch.arange(-3.0, 5.0) > 0).long()
@@ -48,6 +49,7 @@ optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360)
 model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
 assert len(loader) == 120
+assert paceline.status()["samples"] is None
 
 with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
     for epoch in range(3):

@@ -1,0 +1,74 @@
+"""Tests that a run's description is saved and read whole. Shell scripts stand in for the workers."""
+
+import json
+import tomllib
+
+import pytest
+
+# Each key has a value here that is not the default of `train`, and not that of a script.
+SETTINGS = {
+    "run.seed": 7, "run.dir": "elsewhere", "run.save_timeout": 11, "run.checkpoint_every": 12,
+    "run.checkpoint_every_samples": 13, "run.checkpoints": 3,
+    "data.name": "mnist", "data.path": "/data",
+    "train.samples": 1000, "train.batch_size": 2, "train.target_accuracy": 0.5, "train.stop_at_target": True,
+    "train.eval_every_samples": 14, "train.evaluate": True,
+    "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
+    "optimizer.momentum_scale": "none", "optimizer.schedule.name": "step", "optimizer.schedule.at": [0.5],
+    "optimizer.schedule.factor": 0.75, "optimizer.schedule.warmup": 0.25,
+    "sync.policy": "ssp:2", "sync.local_steps": 4, "sync.background": False, "sync.compression": "int8",
+    "outer.name": "average", "outer.lr": 0.25, "outer.momentum": 0.25,
+    "cluster.servers": 3, "cluster.replicas": 1, "cluster.transport": "tcp", "cluster.tls": True,
+    "cluster.journal": True, "cluster.listen": "127.0.0.2:0", "cluster.batch_sizes": [1, 2],
+    "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22,
+    "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,
+}  # fmt: skip
+SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
+ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
+# The command line sets the first five in other ways, and a script may not set the last two.
+OTHERS = {"run.resume", "model.name", "model.program", "model.script", "cluster.workers", "train.epochs", "code.scheme"}
+SHELL = {"PACELINE_PYTHON": "/bin/sh"}
+
+
+def flatten(table, prefix=""):
+    keys = {}
+    for name, value in table.items():
+        keys |= flatten(value, f"{prefix}{name}.") if isinstance(value, dict) else {prefix + name: value}
+    return keys
+
+
+def newest_spec(runs):
+    return flatten(tomllib.loads((runs / "latest/config.toml").read_text()))
+
+
+def test_the_round_trip_covers_every_key(paceline):
+    keys = {key["key"] for key in paceline("check", "--keys", "--json").json}
+    assert keys == {*SETTINGS, *SGD, *ADAM, *OTHERS}
+
+
+@pytest.mark.parametrize("settings", [SETTINGS | SGD, SETTINGS | ADAM, {"cluster.replicas": 0}], ids=["sgd", "adam", "defaults"])
+def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
+    (tmp_path / "train.sh").write_text("exit 1")
+    runs = tmp_path / settings.get("run.dir", "runs")
+    options = [word for key, value in settings.items() for word in ("--set", f"{key}={json.dumps(value)}")]
+    paceline("run", "-np", 2, *options, "train.sh", "--epochs", 3, env=SHELL)
+    first, folder = newest_spec(runs), (runs / "latest").resolve()
+    assert first.items() >= (settings | {"cluster.workers": 2, "model.script": ["train.sh", "--epochs", "3"]}).items()
+    assert first["outer.momentum"] == settings.get("outer.momentum", 0.5)
+
+    paceline("run", "--resume", folder, "train.sh", "--epochs", 3, env=SHELL)
+    assert newest_spec(runs) == first | {"run.resume": str(folder)}
+
+    done = paceline("train", "--resume", folder)
+    assert done.code == 2 and "paceline run --resume" in done.err
+
+
+def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, tmp_path):
+    worker = tmp_path / "worker.sh"
+    worker.write_text(f'#!/bin/sh\ncd /\ncp "$1/config.toml" "{tmp_path}/seen.toml"\nexit 1\n')
+    worker.chmod(0o755)
+    (tmp_path / "run.toml").write_text(
+        'model.program = "./worker.sh"\ndata.path = "data"\ntrain = { samples = 1, evaluate = false }\n'
+        "cluster = { workers = 1, restarts = 0 }\n"
+    )
+    paceline("train", "run.toml")
+    assert tomllib.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")
