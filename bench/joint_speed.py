@@ -74,7 +74,7 @@ def measure(scheme):
                        env=os.environ | {"PATH": path})
         summary = json.loads((pathlib.Path(folder) / "runs/latest/summary.json").read_text())
         alone = sum(json.loads(path.read_text()) for path in pathlib.Path(folder).glob("?.json"))
-    return summary["samples"] / summary["seconds"] / alone
+    return summary["batches"] / summary["seconds"] / alone
 
 
 def main():

@@ -61,7 +61,7 @@ def until(folder, pattern):
 
 def rate(folder):
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
-    return summary["samples"] / summary["seconds"], summary
+    return summary["batches"] / summary["seconds"], summary
 
 
 def main():

@@ -52,12 +52,12 @@ def is_last_copy(process, processes):
 
 
 class Watch:
-    """Follows metrics.jsonl: when did the number of samples change last?"""
+    """Follows metrics.jsonl: when did the model last change?"""
 
     def __init__(self, folder):
         self.path = folder / "metrics.jsonl"
         self.read = 0
-        self.samples = 0
+        self.batches = 0
         self.changed = time.monotonic()
         self.pauses = []  # seconds, and when each ended
 
@@ -69,11 +69,11 @@ class Watch:
             whole = text[: text.rfind("\n") + 1]
             self.read += len(whole.encode())
             for line in whole.splitlines():
-                samples = json.loads(line)["samples"]
-                if samples != self.samples:
+                batches = json.loads(line).get("batches", self.batches)  # An evaluation's line has none.
+                if batches != self.batches:
                     now = time.monotonic()
                     self.pauses.append((now - self.changed, now))
-                    self.samples, self.changed = samples, now
+                    self.batches, self.changed = batches, now
 
 
 class HereRun:
@@ -209,7 +209,7 @@ def main():
         print(f"no progress for {length:.1f} s, {(end - begun) / 60:.1f} minutes after the start. Killed: {killed}")
     if ended_early is not None:
         sys.exit(f"the run ended by itself with {ended_early}: {summary.get('error')}")
-    print(f"samples                        {summary['ledger']}")
+    print(f"ledger                         {summary['ledger']}")
     third = max(len(memory) // 3, 1)
     first, last = statistics.median(memory[:third]), statistics.median(memory[-third:])
     print(f"memory                         {first:.0f} MB at first, {last:.0f} MB at the end")

@@ -73,11 +73,11 @@ def main():
             floors = [FAST * int(each) for each in speeds.split(",")]
             for floor in set(floors) - set(alone):
                 summary, _, _ = run(folder, [floor], stop_after=ALONE)
-                alone[floor] = summary["samples"] / summary["seconds"]
+                alone[floor] = summary["batches"] / summary["seconds"]
             parts = sum(alone[floor] for floor in floors)
             for seed in range(1, args.seeds + 1):
                 summary, output, cpu = run(folder, floors, "--epochs", str(args.epochs), "--seed", str(seed))
-                rate = summary["samples"] / summary["seconds"]
+                rate = summary["batches"] / summary["seconds"]
                 print(f"{speeds:16}{parts:12.1f}/s{rate:13.1f}/s{rate / parts:8.3f}{cpu / summary['seconds']:8.2f}"
                       f"{summary['local_steps']:14}{accuracy(output[output.rindex('epoch'):]):8.2f} %", flush=True)
 

@@ -38,8 +38,8 @@ Json listed(const store::RunFolder& run) {
   Json out;
   out["run"] = run.name();
   out["path"] = run.path.string();
-  for (const char* name : {"exit", "policy", "model", "seed", "workers", "seconds", "samples",
-                           "test_accuracy", "seconds_to_target"}) {
+  for (const char* name : {"exit", "policy", "model", "seed", "workers", "seconds", "batches",
+                           "samples", "test_accuracy", "seconds_to_target"}) {
     out[name] = report::field(known, name);
   }
   if (summary) return out;
@@ -63,6 +63,7 @@ std::string runs_text(const std::vector<Json>& runs) {
                {"policy"},
                {"model"},
                {"workers", Table::Align::Right},
+               {"batches", Table::Align::Right},
                {"samples", Table::Align::Right},
                {"seconds", Table::Align::Right},
                {"to target", Table::Align::Right},
@@ -71,8 +72,8 @@ std::string runs_text(const std::vector<Json>& runs) {
     const std::string exit = report::text(run, "exit");
     table.add({report::text(run, "run"), exit.empty() ? "no summary" : exit,
                report::text(run, "policy"), report::text(run, "model"), cell(run, "workers", 0),
-               cell(run, "samples", 0), cell(run, "seconds", 1), cell(run, "seconds_to_target", 1),
-               cell(run, "test_accuracy", 4)});
+               cell(run, "batches", 0), cell(run, "samples", 0), cell(run, "seconds", 1),
+               cell(run, "seconds_to_target", 1), cell(run, "test_accuracy", 4)});
   }
   return table.text();
 }

@@ -81,6 +81,12 @@ std::string each(const Json& values, Show show) {
 }
 std::string whole(const std::optional<double>& value) { return shown(value, 0); }
 
+// Returns "32 samples", or "32 batches" for a script.
+std::string in_ledger_units(const Json& summary, const std::optional<double>& count) {
+  const bool is_batches = text(field(summary, "ledger"), "unit") == "batches";
+  return cat(whole(count), is_batches ? " batches" : " samples");
+}
+
 std::string to_target(const Json& summary) {
   const auto target = number(summary, "target_accuracy");
   if (!target) return std::string(kNone);
@@ -149,19 +155,20 @@ constexpr Row kRows[] = {
     {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, " s"); }},
     {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, " s"); }},
     {"samples", [](const Json& s) { return whole(number(s, "samples")); }},
-    {"samples trained again",
+    {"batches", [](const Json& s) { return whole(number(s, "batches")); }},
+    {"trained again",
      [](const Json& s) {
        const Json& again = field(field(s, "ledger"), "again");
        double all = 0;
        for (const char* lost : {"worker", "coordinator", "server"}) {
          all += number(again, lost).value_or(0);
        }
-       return all > 0 ? whole(all) : std::string();
+       return all > 0 ? in_ledger_units(s, all) : std::string();
      }},
-    {"samples set aside",
+    {"skipped",
      [](const Json& s) {
-       const auto count = number(s, "samples_skipped");
-       return count && *count > 0 ? whole(count) : std::string();
+       const auto count = number(field(s, "ledger"), "lost");
+       return count && *count > 0 ? in_ledger_units(s, count) : std::string();
      }},
     {"steps, by worker", [](const Json& s) { return each(list(s, "steps"), whole); }},
     {"local steps between two merges",
@@ -347,8 +354,8 @@ std::vector<std::string> troubles(const Json& summary) {
                       step ? cat(", step ", whole(step)) : ""));
   }
   for (const Json& batch : list(summary, "skipped")) {
-    out.push_back(cat(whole(number(batch, "count")), " samples from position ",
-                      whole(number(batch, "begin")), " are set aside: ", text(batch, "why")));
+    out.push_back(cat(in_ledger_units(summary, number(batch, "count")), " from position ",
+                      whole(number(batch, "begin")), " were skipped: ", text(batch, "why")));
   }
   return out;
 }

@@ -192,7 +192,7 @@ TEST(ReportTextTest, SaysWhatWentWrong) {
   for (const char* what :
        {"process (exit code 4)", "88.0 %: not reached", "12 lines of decisions.jsonl",
         "worker 1: killed <by> somebody at 31.4 s, step 517", "server 1: it died; see its log",
-        "1 samples from position 96 are set aside: one sample"}) {
+        "1 samples from position 96 were skipped: one sample"}) {
     EXPECT_THAT(text, HasSubstr(what));
   }
   EXPECT_THAT(text, Not(HasSubstr("metrics")));

@@ -97,6 +97,14 @@ std::uint64_t saved_bytes(const core::RunStats& stats) {
 
 }  // namespace
 
+Json trained_json(const store::RunSpec& config, const core::RunStats& stats) {
+  if (config.is_script()) return {{"batches", stats.samples}, {"samples", nullptr}};
+  const std::uint64_t size = config.train.batch_size;
+  const bool is_known = config.cluster.batch_sizes.empty();
+  return {{"batches", is_known ? Json((stats.samples + size - 1) / size) : Json()},
+          {"samples", stats.samples}};
+}
+
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                   const RunOutcome& outcome) {
   const std::optional<double> seconds = seconds_of(stats);
@@ -107,6 +115,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   const auto steps = [](const core::WorkerStats& worker) -> Json { return worker.steps; };
   const core::EvaluationStats* evaluation = last_evaluation(stats);
   const bool is_saved = !outcome.kept.model.empty();
+  const auto as_samples = [&](const Json& count) { return config.is_script() ? Json() : count; };
   std::optional<double> to_target;
   if (stats.target_reached) to_target = to_seconds(*stats.target_reached);
 
@@ -127,9 +136,11 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["local_steps_reason"] = or_null(stats.local_steps_reason);
   out["seconds"] = or_null(seconds);
   out["setup_seconds"] = or_null(outcome.setup_seconds);
-  out["samples"] = stats.samples;
-  out["samples_before"] = stats.samples_before;
-  out["ledger"] = {{"trained", stats.samples},
+  out.update(trained_json(config, stats));
+  out["samples_before"] = as_samples(stats.samples_before);
+  out["ledger"] = {{"unit", config.unit()},
+                   {"trained", stats.samples},
+                   {"before", stats.samples_before},
                    {"again",
                     {{"worker", stats.again.worker},
                      {"coordinator", stats.again.coordinator},
@@ -137,7 +148,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                    {"lost", stats.samples_skipped}};
   out["resumed"] = or_null(config.run.resume);
   out["checkpoints"] = stats.checkpoints;
-  out["samples_budget"] = or_null(config.train.samples);
+  out["samples_budget"] = as_samples(or_null(config.train.samples));
   out["target_accuracy"] = or_null(config.train.target_accuracy);
   out["seconds_to_target"] = or_null(to_target);
   out["test_accuracy"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->accuracy);
@@ -166,7 +177,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["clock_gap_max"] = stats.clock_gap_max;
   out["leases_lost"] = stats.leases_lost;
   out["failures"] = list(stats.failures, failure_json);
-  out["samples_skipped"] = stats.samples_skipped;
+  out["samples_skipped"] = as_samples(stats.samples_skipped);
   out["skipped"] = list(stats.skipped, set_aside_json);
   out["left_out"] = outcome.kept.left_out;
   out["param_sha256"] = or_null(stats.param_sha256);

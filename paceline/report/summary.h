@@ -24,6 +24,10 @@ struct RunOutcome {
   store::SavedFiles kept;
 };
 
+// Returns {"batches": ..., "samples": ...} for what the run has trained. The run does not know how
+// many samples the batches of a script hold, so `samples` is null for a script.
+Json trained_json(const store::RunSpec& config, const core::RunStats& stats);
+
 // summary.json, and what `train --json` prints. A field that does not apply is null.
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                   const RunOutcome& outcome);

@@ -8,6 +8,8 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/report/report.h"
+#include "paceline/report/throughput.h"
 
 namespace paceline::report {
 namespace summary_test {
@@ -70,7 +72,7 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
   // As in docs/reference/json.md, in its order; other fields may stand between.
   const Json contract = Json::parse(R"({
     "run": "a-run", "exit": "ok", "policy": "elastic_bsp:15", "code": "none", "seed": 7,
-    "workers": 2, "servers": 2, "seconds": 10.0, "setup_seconds": 2.1, "samples": 640,
+    "workers": 2, "servers": 2, "seconds": 10.0, "setup_seconds": 2.1, "batches": 20, "samples": 640,
     "target_accuracy": 0.88, "seconds_to_target": 5.0, "test_accuracy": 0.89, "train_loss": 0.25,
     "steps": [15, 5], "wait_share": [0.1, 0.25], "staleness": {"p50": 1, "p95": 2, "max": 7},
     "pushes": {"applied": 20, "dropped": 2, "repeated": 3, "failed": 2, "cancelled": 0},
@@ -174,6 +176,23 @@ TEST(SummaryTest, ErrorsHaveTheExitCodeThatScriptsKeyOn) {
             Json::parse(R"({"error": {"code": 5, "where": "cluster.listen",
                             "what": "port 80 is taken", "fix": "choose another"}})"));
   EXPECT_TRUE(error_json({.what = "x"})["error"]["where"].is_null());
+}
+
+TEST(SummaryTest, NeverCallsTheBatchesOfAScriptSamples) {
+  store::RunSpec script = store::script_defaults();
+  script.model.script = {"train.py"};
+  const Json summary = summary_json(script, ended(), {});
+  Throughput throughput;
+  throughput.update(ended());
+  for (const Json& fields : {summary, throughput.json(script, {})}) {
+    EXPECT_EQ(fields["batches"], 640);
+    for (const auto& [name, value] : fields.items()) {
+      EXPECT_TRUE(!name.starts_with("samples") || value.is_null()) << name;
+    }
+  }
+  EXPECT_EQ(summary["ledger"]["unit"], "batches");
+  const std::vector<ReportRun> runs{{summary, {}}};
+  EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("samples")));
 }
 
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {

@@ -5,11 +5,10 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/report/summary.h"
 
 namespace paceline::report {
 namespace {
-
-using Json = nlohmann::ordered_json;
 
 constexpr Duration kApart = std::chrono::seconds(1);
 constexpr std::size_t kMoments = 11;
@@ -35,7 +34,7 @@ void Throughput::update(const core::RunStats& stats) {
   if (moments_.size() > kMoments) moments_.pop_front();
 }
 
-Json Throughput::json(const std::vector<std::string>& hosts) const {
+Json Throughput::json(const store::RunSpec& config, const std::vector<std::string>& hosts) const {
   constexpr const char* kStates[] = {"out", "waiting", "computing", "done"};
   const double seconds =
       moments_.empty() ? 0 : to_seconds(moments_.back().at - moments_.front().at);
@@ -68,7 +67,7 @@ Json Throughput::json(const std::vector<std::string>& hosts) const {
   Json status;
   status["phase"] = stats_.phase;
   status["seconds"] = stats_.training ? to_seconds(stats_.now - stats_.started) : 0;
-  status["samples"] = stats_.samples;
+  status.update(trained_json(config, stats_));
   status["version"] = stats_.version;
   status["train_loss"] = stats_.train_loss;
   status["steps_per_second"] = all;

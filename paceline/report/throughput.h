@@ -8,6 +8,7 @@
 #include <nlohmann/json_fwd.hpp>
 
 #include "paceline/core/run_stats.h"
+#include "paceline/store/run_spec.h"
 
 namespace paceline::report {
 
@@ -19,7 +20,8 @@ class Throughput {
   const core::RunStats& stats() const { return stats_; }
 
   // What `paceline status --json` prints, but for the run's name. hosts: of each worker.
-  nlohmann::ordered_json json(const std::vector<std::string>& hosts) const;
+  nlohmann::ordered_json json(const store::RunSpec& config,
+                              const std::vector<std::string>& hosts) const;
 
  private:
   struct Moment {

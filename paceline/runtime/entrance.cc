@@ -158,7 +158,7 @@ void Entrance::watch_the_hosts() {
 
 std::string Entrance::throughput() {
   const MutexLock lock(mutex_);
-  return report::throughput_text(throughput_.json(hosts_));
+  return report::throughput_text(throughput_.json(options_.config, hosts_));
 }
 
 std::string Entrance::answer(const std::string& question, const std::string& from) {
@@ -199,7 +199,7 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
   }
   Json status{{"run", store::RunFolder{options_.job.folder}.name()},
               {"protocol", protocol::kProtocolVersion}};
-  status.update(throughput_.json(hosts_));
+  status.update(throughput_.json(options_.config, hosts_));
   status["parameter_count"] = throughput_.stats().parameter_count;
   if (minority_since_ && !is_stopping_) status["phase"] = "waiting";
   return dump(status);

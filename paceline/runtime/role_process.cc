@@ -75,9 +75,10 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
                 "leave run.seed out", "run.seed");
   }
   if (budget > 0 && checkpoint.samples + checkpoint.samples_skipped >= budget) {
-    return fail(Code::InvalidArgument,
-                cat("the run ", config.run.resume, " has trained all its ", budget, " samples"),
-                cat("to train longer, add --set train.samples=", 2 * budget), "--resume");
+    return fail(
+        Code::InvalidArgument,
+        cat("the run ", config.run.resume, " has trained all its ", budget, " ", config.unit()),
+        cat("to train longer, add --set train.samples=", 2 * budget), "--resume");
   }
   return found;
 }
@@ -250,7 +251,8 @@ Result<int> work(RunProcess& process, WorkerParts parts, const EmbeddedWorker* e
   Effects effects{.source = &source, .optimizer = std::move(start.vectors)};
   if (keeps) {
     effects.save = [&](const core::Save& save) -> Status {
-      const auto path = store::write_checkpoint(process.folder().kept(), save, {});
+      const auto path =
+          store::write_checkpoint(process.folder().kept(), save, process.config().unit());
       if (path) return {};
       process.log(core::Level::Warning, to_string(path.error()));
       store::remove_unfinished_model(process.folder().kept());

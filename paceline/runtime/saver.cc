@@ -47,7 +47,7 @@ Status Saver::operator()(const core::Save& save) {
 
 Result<std::filesystem::path> Saver::write(const core::Save& save) {
   const std::string& policy = save.policy.empty() ? config_.sync.policy : save.policy;
-  auto path = store::write_checkpoint(folder_.checkpoints(), save,
+  auto path = store::write_checkpoint(folder_.checkpoints(), save, config_.unit(),
                                       {{"policy", policy}, {"seed", cat(config_.run.seed)}});
   if (path) {
     store::remove_old_checkpoints(folder_.checkpoints(), config_.run.checkpoints,

@@ -455,13 +455,14 @@ std::vector<Listed> list_checkpoints(const fs::path& folder) {
 }  // namespace
 
 Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save,
+                                  std::string_view unit,
                                   std::map<std::string, std::string> metadata) {
   const core::Checkpoint& checkpoint = save.checkpoint;
   auto entries = entries_of(checkpoint);
   if (!entries) return fail(entries.error());
   metadata["inputs"] = checkpoint.inputs;
   metadata["version"] = cat(checkpoint.version);
-  metadata["samples"] = cat(checkpoint.samples);
+  metadata[std::string(unit)] = cat(checkpoint.samples);
   std::string number = cat(checkpoint.version);
   number.insert(0, 9 - std::min<std::size_t>(number.size(), 9), '0');
   const std::string name = save.when == core::Save::When::Complete  ? "final"
@@ -550,7 +551,7 @@ Result<fs::path> adopt_kept_model(const fs::path& kept, const fs::path& to) {
     }
     core::take_optimizers(save.checkpoint, **last);
   }
-  auto written = write_checkpoint(to, save, {});
+  auto written = write_checkpoint(to, save, "batches");  // Only scripts keep a model.
   if (written) fs::remove_all(kept, error);
   return written;
 }

@@ -8,6 +8,7 @@
 #include <memory>
 #include <span>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "paceline/base/result.h"
@@ -25,11 +26,11 @@
 // is complete, else `last`.
 namespace paceline::store {
 
-// metadata: goes into the model's file, beside how its inputs are made, the version and the
-// samples. Returns the path of the model.
+// Writes a checkpoint and returns the path of its model. The model's file gets `metadata`, the
+// version, the description of the inputs, and the progress under the name `unit` (RunSpec::unit()).
 Result<std::filesystem::path> write_checkpoint(const std::filesystem::path& folder,
-                                               const core::Save& save,
-                                               std::map<std::string, std::string> metadata);
+                                               const core::Save& save, std::string_view unit,
+                                               std::map<std::string, std::string> metadata = {});
 
 // Waits until a file, or the names in a folder, are on the disk. False: that has failed.
 bool sync_to_disk(const std::filesystem::path& path);

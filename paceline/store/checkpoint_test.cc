@@ -55,7 +55,8 @@ class CheckpointTest : public ::testing::Test {
             .policy_state = {9, 1000, 2.5, 0.1}}};
   }
   std::filesystem::path write(Version version, When when = When::Running) {
-    return write_checkpoint(folder_, save_of(version, when), {{"policy", "bsp"}}).value();
+    return write_checkpoint(folder_, save_of(version, when), "samples", {{"policy", "bsp"}})
+        .value();
   }
   auto newest() {
     damages_.clear();
@@ -89,7 +90,7 @@ TEST_F(CheckpointTest, KeepsNamesShapesAndTypes) {
                       {.name = "flag", .saved_as = "BOOL"}},
           .inputs = "as they are",
           .version = 7}};
-  const auto path = write_checkpoint(folder_, save, {{"policy", "bsp"}}).value();
+  const auto path = write_checkpoint(folder_, save, "samples", {{"policy", "bsp"}}).value();
   EXPECT_EQ(path, folder_ / "final.safetensors");
   const SavedModel model = read_model(path.string()).value();
   EXPECT_EQ(model.tensors.size(), 5U);
@@ -181,7 +182,7 @@ TEST_F(CheckpointTest, KilledAtAnyByteOfItsWritingItIsNone) {
       const rlimit limit{offset, offset};
       setrlimit(RLIMIT_FSIZE, &limit);
       std::signal(SIGXFSZ, SIG_DFL);
-      _exit(write_checkpoint(folder_, save_of(2), {}) ? 0 : 1);
+      _exit(write_checkpoint(folder_, save_of(2), "samples") ? 0 : 1);
     }
     int status = 0;
     waitpid(child, &status, 0);
@@ -245,7 +246,7 @@ TEST_F(CheckpointTest, AKeptModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   save.checkpoint.rules = {};
   save.checkpoint.samples = 7;
   save.checkpoint.settled = {{0, 9}};
-  ASSERT_TRUE(write_checkpoint(kept, save, {}));
+  ASSERT_TRUE(write_checkpoint(kept, save, "samples"));
   ASSERT_TRUE(adopt_kept_model(kept, folder_));
   const auto adopted = newest();
   ASSERT_TRUE(adopted) << to_string(adopted.error());
@@ -257,7 +258,7 @@ TEST_F(CheckpointTest, AKeptModelTakesWhatTheOptimizersHadFromTheNewestOne) {
 }
 
 TEST_F(CheckpointTest, WhatCannotBeWrittenOrReadIsAnError) {
-  EXPECT_EQ(write_checkpoint("/nonexistent/x", save_of(1), {}).error().code, Code::Refused);
+  EXPECT_EQ(write_checkpoint("/nonexistent/x", save_of(1), "samples").error().code, Code::Refused);
   const std::string path = write(1, When::Stopped).string();
   EXPECT_EQ(path, (folder_ / "last.safetensors").string());
   EXPECT_TRUE(read_model(path));

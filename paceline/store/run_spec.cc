@@ -81,7 +81,8 @@ void each_key(C& config, const Visit& visit) {
             {0, 1e9}},
         run.checkpoint_every);
   visit(Key{"run.checkpoint_every_samples",
-            "Another checkpoint each time so many more samples are applied. 0: by time alone."},
+            "The run also writes a checkpoint each time it has trained this many more samples. For "
+            "a script this counts batches. 0: it goes by time alone."},
         run.checkpoint_every_samples);
   visit(Key{"run.checkpoints", "How many checkpoints are kept, the newest ones.", {1, 1e6}},
         run.checkpoints);
@@ -102,7 +103,8 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"train.samples",
             "Budget of the whole run, over all workers. Set this or `train.epochs`. 0, with a "
             "program "
-            "of your own: epoch after epoch, until the run is stopped.",
+            "of your own: epoch after epoch, until the run is stopped. For a script this counts "
+            "batches.",
             {0, 1e15}},
         train.samples);
   visit(Key{"train.epochs", "The budget in passes over the training set.", {0, 1e6, true}},

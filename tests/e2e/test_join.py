@@ -265,7 +265,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
         assert "2 workers trained" in (tmp_path / "1/err").read_text()
         assert ("local_steps = 1\n" in (tmp_path / "1/runs/latest/config.toml").read_text()) == is_killed
         log = (tmp_path / "1/runs/latest/logs/coordinator-0.log").read_text()
-        assert int(re.search(r"it goes on after (\d+) samples", log).group(1)) > before / 2, "the last merged model"
+        assert int(re.search(r"it goes on after (\d+) batches", log).group(1)) > before / 2, "the last merged model"
         saved = safetensors.torch.load_file(tmp_path / "1/runs/latest/checkpoints/final.safetensors")
         assert right(saved) > right(trained_alone(8)) - 0.02
 
@@ -300,7 +300,7 @@ def test_the_first_host_saves_and_waits_while_it_reaches_no_majority(hosts, tmp_
         status = status_of(hosts, 0, tmp_path)
         assert (tmp_path / f"0/runs/latest/checkpoints/update-{status['version']:09}.json").exists()
         hosts.plug(1, "up")  # two of three
-        wait_for("it to go on", lambda: status_of(hosts, 0, tmp_path)["samples"] > status["samples"] + 240)
+        wait_for("it to go on", lambda: status_of(hosts, 0, tmp_path)["batches"] > status["batches"] + 240)
         third.terminate()
         (tmp_path / "enough").touch()
         assert run.wait(300) == 0
@@ -407,7 +407,7 @@ def test_a_slow_way_for_a_large_model_is_named_with_its_rate(hosts, tmp_path):
     inside(hosts.names[1], "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "4mbit", "burst", "16kb", "latency", "100ms")
     large = SCRIPT.replace("optimizer = torch", "model.large = torch.nn.Parameter(torch.zeros(1_100_000))\noptimizer = torch")
     with open_run(hosts, tmp_path, floor="20", script=large) as (_, key):
-        wait_for("training", lambda: status_of(hosts, 0, tmp_path)["samples"] > 0)
+        wait_for("training", lambda: status_of(hosts, 0, tmp_path)["batches"] > 0)
         second = join(hosts, 1, tmp_path, key)
         wait_for("the second host", lambda: trained(tmp_path, 1))
         said = re.search(r"carries about ([\d.]+) Mbit a second, so the model of 4 MB", (tmp_path / "1/err").read_text())

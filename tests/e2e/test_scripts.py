@@ -97,6 +97,9 @@ def test_workers_share_the_epochs_of_a_script(tmp_path, readers):
     assert last.startswith("epoch 2: ")
     assert float(last.split()[-1]) > 0.8
     assert "trained 360 batches" in done.stderr
+    metrics = json.loads((tmp_path / "runs/latest/metrics.jsonl").read_text().splitlines()[-1])
+    with safetensors.safe_open(tmp_path / "runs/latest/checkpoints/final.safetensors", "pt") as file:
+        assert (metrics["batches"], metrics["samples"], file.metadata()["batches"]) == (360, None, "360")
     # At the end of an epoch the main worker has everybody's model, which is also the saved one.
     saved = safetensors.torch.load_file(next(tmp_path.glob("runs/2*/checkpoints/final.safetensors")))
     mine = torch.load(tmp_path / "mine.pt", weights_only=False)
@@ -219,7 +222,7 @@ def test_a_lost_server_costs_what_was_trained_since_the_last_merge(tmp_path):
     _, errors = run.communicate(timeout=300)
     assert run.returncode == 0 and "the run goes on from the newest model" in errors, errors
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert summary["samples"] == 360 and summary["ledger"]["again"]["server"] < 90, summary["ledger"]
+    assert summary["batches"] == 360 and summary["ledger"]["again"]["server"] < 90, summary["ledger"]
 
 
 LATE = '''

@@ -33,7 +33,7 @@ def test_a_trainer_that_is_started_again_ends_with_the_run(tmp_path):
     options = ["-np", 2, "--step-floor-ms", "60,60"]
     run = start_script(ROOT / "examples/lora.py", "--samples", 1600, "--epochs", 3, options=options, cwd=tmp_path)
     metrics = tmp_path / "runs/latest/metrics.jsonl"
-    wait_for("the second epoch", lambda: metrics.exists() and re.search(r'"samples":1\d\d', metrics.read_text()))
+    wait_for("the second epoch", lambda: metrics.exists() and re.search(r'"batches":1\d\d', metrics.read_text()))
     processes = json.loads((tmp_path / "runs/latest/processes.json").read_text())["processes"]
     os.kill(next(each["pid"] for each in processes if each["role"] == "worker" and each["rank"] == 0), signal.SIGKILL)
     _, errors = run.communicate(timeout=300)

@@ -152,7 +152,7 @@ void run(const Setting& setting) {
   core::Save save{.when = core::Save::When::Complete};
   save.checkpoint.shards = {{source->parameter_count(), parameters}};
   save.checkpoint.tensors = source->tensors();
-  const auto path = store::write_checkpoint(setting.folder, save, {});
+  const auto path = store::write_checkpoint(setting.folder, save, "samples");
 
   const Made again = make(setting);
   train::load_tensors(again.tensors, path.value().string());

@@ -450,7 +450,7 @@ void Coordinator::start() {
   epochs_ = stats_.samples / std::max<std::uint64_t>(roster_.dataset_size(), 1);
   log(Level::Info,
       cat("training begins: ", roster_.ready_count(), " workers, ", options_.servers, " servers, ",
-          roster_.parameter_count(), " parameters, ", ledger_.samples(), " samples"));
+          roster_.parameter_count(), " parameters, ", ledger_.samples(), unit()));
   for (std::uint32_t w = 0; w < workers_.size(); ++w) {
     if (roster_.is_ready(WorkerId{w})) workers_[w].place = Place::Held;
   }

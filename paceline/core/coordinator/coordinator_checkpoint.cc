@@ -174,7 +174,7 @@ void Coordinator::go_on_from_checkpoint() {
   if (!checkpoint) return;
   go_on_from(checkpoint->standing(),
              checkpoint->policy.empty() || checkpoint->policy == policy_->spec());
-  log(Level::Info, cat("it goes on after ", checkpoint->samples, " samples"));
+  log(Level::Info, cat("it goes on after ", checkpoint->samples, unit()));
 }
 
 // with_policy: it is the same one as then.

@@ -165,7 +165,10 @@ void Coordinator::record_metrics() {
   nlohmann::ordered_json line;
   line["seconds"] = seconds;
   line["version"] = stats_.version;
+  line["batches"] = (stats_.samples + options_.batch_size - 1) / options_.batch_size;
+  if (!options_.batch_sizes.empty()) line["batches"] = nullptr;
   line["samples"] = stats_.samples;
+  if (options_.own_steps) line["samples"] = nullptr;
   line["lr"] = stats_.lr;
   line["train_loss"] = stats_.train_loss;
   line["steps"] = nlohmann::ordered_json::array();

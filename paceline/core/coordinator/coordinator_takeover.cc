@@ -191,7 +191,7 @@ bool Coordinator::take_over() {
   for (std::uint32_t s = 0; s < options_.servers; ++s) resend(s, log_.missing(s, now_));
   read_the_servers();
   checkpoint_number_ = most;
-  log(Level::Info, cat("took the run over after ", stats_.samples, " samples"));
+  log(Level::Info, cat("took the run over after ", stats_.samples, unit()));
   std::erase_if(left_.pushes, [&](const PushId& push) { return is_kept(push); });
   protocol::Decide decide;
   std::ranges::set_difference(left_.pushes, decided, std::back_inserter(decide.drop));
