@@ -101,7 +101,7 @@ class HostsRun:
 
     def __init__(self, args, settings, base):
         self.names = [f"paceline-{os.getpid()}-{i}" for i in range(args.hosts + 1)]
-        self.helpers = []
+        self.followers = []
         connect(self.names, "1gbit")
         self.folder = base / "0/runs/latest"
         self.errors = base / "0/err"
@@ -114,7 +114,7 @@ class HostsRun:
                 self.close()
                 sys.exit(f"the run did not begin: {self.errors.read_text()}")
             time.sleep(0.1)  # look again
-        self.helpers = [self.start(i, base, "join", key[1], "--step-floor-ms", 20 * (i + 1), *script)
+        self.followers = [self.start(i, base, "join", key[1], "--step-floor-ms", 20 * (i + 1), *script)
                         for i in range(1, args.hosts)]
 
     def start(self, host, base, *words):
@@ -126,7 +126,7 @@ class HostsRun:
             stderr=(base / f"{host}/err").open("w"))
 
     def others(self):
-        """Scripts on the hosts that help."""
+        """Returns the scripts' processes on the followers."""
         found = []
         for name in self.names[2:]:
             pids = subprocess.run(["ip", "netns", "pids", name], capture_output=True, text=True, check=True).stdout
@@ -136,11 +136,11 @@ class HostsRun:
                 except OSError:
                     continue
                 if "python" in words[0]:
-                    found.append({"role": "far worker", "rank": 0, "pid": int(pid)})
+                    found.append({"role": "remote worker", "rank": 0, "pid": int(pid)})
         return found
 
     def close(self):
-        for process in [*self.helpers, self.process]:
+        for process in [*self.followers, self.process]:
             process.terminate()
             process.wait(120)
         for name in self.names:

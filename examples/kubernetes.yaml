@@ -1,8 +1,8 @@
-# One run on a Kubernetes cluster: a first machine, and others that help it.
+# One run on a Kubernetes cluster: a first machine, and others that join it.
 #
 #   kubectl create secret generic paceline --from-literal=join=paceline:7077/$(openssl rand -hex 16)
 #   kubectl apply -f examples/kubernetes.yaml
-#   kubectl patch job paceline-helpers -p '{"spec": {"parallelism": 8}}'     more machines, at any time
+#   kubectl patch job paceline-followers -p '{"spec": {"parallelism": 8}}'     more machines, at any time
 #
 # The image has Python, PyTorch, Paceline's wheel, your script and its data.
 apiVersion: v1
@@ -67,7 +67,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: paceline-helpers
+  name: paceline-followers
 spec:
   parallelism: 3
   backoffLimit: 1000

@@ -88,7 +88,7 @@ std::string help_of_all(const std::vector<Command>& commands) {
   return out +
          "\nOptions: --version, and --help, of a command too: paceline COMMAND --help\n\n"
          "With --json a command prints one JSON value and nothing else.\n"
-         "Exit codes: 0 done, 2 wrong words, 3 data, 4 a process, 5 the machine, 1 our bug.\n";
+         "Exit codes: 0 done, 2 usage, 3 data, 4 a process, 5 the machine, 1 our bug.\n";
 }
 
 std::string help_of(const Command& command) {

@@ -56,7 +56,7 @@ struct Script {
 Result<Script> look_at(const ScriptArgs& args) {
   if (args.script.empty()) {
     return fail(Code::InvalidArgument, "a script is missing",
-                "name it last, and behind it its words", "SCRIPT");
+                "name it last, followed by its arguments", "SCRIPT");
   }
   const std::string& name = args.script.front();
   const auto text = store::read_file(name);
@@ -177,7 +177,7 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
   if (result.end == runtime::Standby::End::Moves) {
     const bool is_back = result.leader.address == key.address;
     notify(is_back
-               ? "this machine helps the run again"
+               ? "this machine joins the run again"
                : cat("another machine leads the run now: it goes on at ", result.leader.address));
     const int exit_code =
         follow(args, script, await_leader(result.leader, script), guard, folder->checkpoints());
@@ -389,7 +389,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   if (auto written = write_results(run, summary, {}); !written) notify(to_string(written.error()));
   if (result.error) report_error(*result.error, false);
   if (result.leader) {
-    notify(cat("this machine helps the run at ", result.leader->address,
+    notify(cat("this machine follows the leader at ", result.leader->address,
                " from now on. What it trained alone is in ", run.folder.checkpoints().string()));
     return follow(args, *script, await_leader(*result.leader, *script), guard);
   }

@@ -39,7 +39,7 @@ std::vector<Option> script_options(ScriptArgs& args) {
            &args.step_floor_ms},
           {"--set KEY=VALUE", "A key of the configuration; may come again", &args.set},
           {.name = "SCRIPT",
-           .doc = "The script, and behind it its own words",
+           .doc = "The script, followed by its arguments",
            .target = &args.script,
            .is_required = true,
            .takes_rest = true}};
@@ -117,7 +117,7 @@ int main(int argc, char** argv) {
        "see docs/how-to/pytorch.md.",
        run_options, [&] { return cmd_run(run); }},
       {"join", "paceline join 192.168.1.20:7077/TOKEN train.py",
-       "This machine helps a run that was started on another one.", join_options,
+       "Adds this machine to a run that was started on another one.", join_options,
        [&] {
          hide_token(argv, join.key);
          return cmd_join(join);
@@ -159,7 +159,7 @@ int main(int argc, char** argv) {
        [&] { return cmd_runs(runs); }},
       {"show",
        "paceline show latest",
-       "One run in detail: figures, workers, staleness, decisions.",
+       "One run in detail: metrics, workers, staleness, decisions.",
        {{"RUN", kRun, &show.run}, {"--dir DIR", kRuns, &show.dir}, json_option(show.json)},
        [&] { return cmd_show(show); }},
       {"report",

@@ -38,7 +38,7 @@ struct Frame {
   }
 };
 
-std::string place(double value) { return fixed(value, 1); }
+std::string coordinate(double value) { return fixed(value, 1); }
 
 // Short, as an axis has it: "150k", "0.25".
 std::string short_number(double value) {
@@ -53,12 +53,12 @@ std::string y_text(const ChartText& text, double value) {
 }
 
 std::string label(double x, double y, std::string_view css, std::string_view text) {
-  return cat("<text x=\"", place(x), "\" y=\"", place(y), "\" class=\"", css, "\">",
+  return cat("<text x=\"", coordinate(x), "\" y=\"", coordinate(y), "\" class=\"", css, "\">",
              escape_html(text), "</text>");
 }
 std::string line(double x1, double y1, double x2, double y2, std::string_view css) {
-  return cat("<line x1=\"", place(x1), "\" y1=\"", place(y1), "\" x2=\"", place(x2), "\" y2=\"",
-             place(y2), "\" class=\"", css, "\"/>");
+  return cat("<line x1=\"", coordinate(x1), "\" y1=\"", coordinate(y1), "\" x2=\"", coordinate(x2), "\" y2=\"",
+             coordinate(y2), "\" class=\"", css, "\"/>");
 }
 
 std::string begin(const ChartText& text) {
@@ -67,7 +67,7 @@ std::string begin(const ChartText& text) {
           escape_html(text.title), "\">", label(kLeft, 18, "title", text.title),
           label((kLeft + kWidth - kRight) / 2, kHeight - 8, "axis mid", text.x));
   if (!text.y.empty()) {
-    out += cat("<text transform=\"translate(13 ", place((kHeight + kTop - kBottom) / 2),
+    out += cat("<text transform=\"translate(13 ", coordinate((kHeight + kTop - kBottom) / 2),
                ") rotate(-90)\" class=\"axis mid\">", escape_html(text.y), "</text>");
   }
   return out;
@@ -110,8 +110,8 @@ std::string drawn(const ChartText& text, const Frame& frame, const Series& serie
   std::string path;
   std::string dots;
   for (const auto& [x, y] : series.points) {
-    path += cat(path.empty() ? "M" : " L", place(frame.x_at(x)), " ", place(frame.y_at(y)));
-    dots += cat("<circle cx=\"", place(frame.x_at(x)), "\" cy=\"", place(frame.y_at(y)), "\" r=\"",
+    path += cat(path.empty() ? "M" : " L", coordinate(frame.x_at(x)), " ", coordinate(frame.y_at(y)));
+    dots += cat("<circle cx=\"", coordinate(frame.x_at(x)), "\" cy=\"", coordinate(frame.y_at(y)), "\" r=\"",
                 radius, "\"><title>", escape_html(series.name), ": ", y_text(text, y), " at ",
                 short_number(x), " ", escape_html(text.x), "</title></circle>");
   }
@@ -193,9 +193,9 @@ std::string bar_chart(const ChartText& text, std::span<const std::string> groups
       if (g >= series[i].values.size() || !series[i].values[g]) continue;
       const double value = *series[i].values[g];
       const double top = frame.y_at(value);
-      out += cat("<rect class=\"", colour(i), "\" x=\"", place(left + static_cast<double>(i) * bar),
-                 "\" y=\"", place(top), "\" width=\"", place(std::max(bar * 0.92, 0.5)),
-                 "\" height=\"", place(kHeight - kBottom - top), "\"><title>",
+      out += cat("<rect class=\"", colour(i), "\" x=\"", coordinate(left + static_cast<double>(i) * bar),
+                 "\" y=\"", coordinate(top), "\" width=\"", coordinate(std::max(bar * 0.92, 0.5)),
+                 "\" height=\"", coordinate(kHeight - kBottom - top), "\"><title>",
                  escape_html(series[i].name), ", ", escape_html(groups[g]), ": ",
                  y_text(text, value), "</title></rect>");
     }

@@ -412,7 +412,7 @@ std::string report_html(std::span<const ReportRun> runs, std::string_view more) 
   const std::string title = escape_html(join(names, " against "));
   return page(
       title, cat("<h1>", title, "</h1>\n<p>", escape_html(subtitle(runs.front().summary)), "</p>\n",
-                 charts(runs, names), more, "<h2>Figures</h2>\n", table_of(runs, names),
+                 charts(runs, names), more, "<h2>Metrics</h2>\n", table_of(runs, names),
                  troubles(runs, names), configurations(runs, names)));
 }
 

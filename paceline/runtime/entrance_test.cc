@@ -157,7 +157,7 @@ TEST_F(EntranceTest, TheLeaderThatHasTrainedLessStepsDown) {
   EXPECT_EQ(meets("a-run", 101), Reconciliation::ItStepsDown) << "the answer may have been lost";
   EXPECT_EQ(leaders_, std::vector{there}) << "once";
   Standby follower(key_, 2, 1, ::testing::TempDir());
-  EXPECT_EQ(follower.step(), Standby::End::Moves) << "whoever helps here is to help there";
+  EXPECT_EQ(follower.step(), Standby::End::Moves) << "the followers move to the new leader";
   EXPECT_EQ(follower.leader().address, there);
 }
 

@@ -124,7 +124,7 @@ class Joiner {
   // it has, waits, and helps again.
   void be_alone() {
     options_.on_notice(cat("the run cannot be reached. This machine waits until ", gate().address,
-                           " answers, and then helps again. If the other machines are lost, press "
+                           " answers, and then joins again. If the other machines are lost, press "
                            "Ctrl+C, and then `paceline run --open --resume latest SCRIPT`"));
     await_the_model("the run cannot be reached");
     end_descendants(0s);

@@ -374,7 +374,7 @@ void Launcher::reconcile_with_former_run() {
     stop(kStopped, cat("the run's first machine is back, and has trained more. The last ",
                        stats_.samples - stats_.samples_before, " batches here do not count"));
   } else if (outcome == Reconciliation::ItStepsDown) {
-    notice("the run's first machine is back, and helps from now on");
+    notice("the run's first machine is back, and follows this one from now on");
   }
 }
 

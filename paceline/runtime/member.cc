@@ -114,7 +114,7 @@ std::string EndExplainer::how_it_ended(const Member& member) const {
   }
   const std::string words =
       member.stop_reason || ending.signal == SIGKILL ? "" : last_log_line(member.log);
-  return words.empty() ? text : cat(text, "; its last words: ", words);
+  return words.empty() ? text : cat(text, "; the last line of its log: ", words);
 }
 
 Result<Fd> become_launcher() {

@@ -37,11 +37,11 @@ tl::unexpected<Error> wrong(std::string what, std::string fix, std::string where
 
 // Of a number, of each number in a list, or of a text's length.
 struct Limits {
-  double least = -kNoLimit;
-  double most = kNoLimit;
-  bool is_above = false;  // more than `least`
+  double min = -kNoLimit;
+  double max = kNoLimit;
+  bool is_above = false;  // more than `min`
   bool hold(double value) const {
-    return value <= most && (is_above ? value > least : value >= least);
+    return value <= max && (is_above ? value > min : value >= min);
   }
 };
 
@@ -63,7 +63,7 @@ void each_key(C& config, const Visit& visit) {
   constexpr Limits kName{1};
   constexpr Limits kAbove0{0, kNoLimit, true};
   constexpr Limits kSeconds{0, 1e6, true};
-  visit(Key{"run.seed", "Of all that is drawn: first parameters, order of the samples, dropout."},
+  visit(Key{"run.seed", "Seeds the first parameters, the order of the samples and dropout."},
         run.seed);
   visit(Key{"run.dir", "Each run makes its own folder below it.", kName}, run.dir);
   visit(
@@ -98,7 +98,7 @@ void each_key(C& config, const Visit& visit) {
         model.script);
   visit(Key{"data.name", "The data set; see `paceline datasets`.", kName}, data.name);
   visit(Key{"data.path",
-            "Folder of its published files, as they are. Empty: where its package puts them."},
+            "Folder of the data set's published files, as they are. Empty: where its package puts them."},
         data.path);
   visit(Key{"train.samples",
             "Budget of the whole run, over all workers. Set this or `train.epochs`. 0, with a "
@@ -222,7 +222,7 @@ void each_key(C& config, const Visit& visit) {
             kSeconds},
         cluster.lost_after);
   visit(Key{"cluster.give_up_after",
-            "Seconds that a lost worker's place is kept, and that a run waits without any worker.",
+            "Seconds that a lost worker's slot is kept, and that a run waits without any worker.",
             kSeconds},
         cluster.give_up_after);
   visit(Key{"cluster.server_timeout",
@@ -369,14 +369,14 @@ std::string round_number(double value) {  // 1000000, not 1e+06
 template <typename T>
 std::string advice(const Limits& limits, const T& value) {
   const std::string_view type = type_of(value);
-  if (type == "text" && limits.least > 0) return "give a name";
-  const double least = std::unsigned_integral<T> ? std::max(limits.least, 0.0) : limits.least;
-  const double most = std::unsigned_integral<T> ? std::min(limits.most, 0x1p63) : limits.most;
-  if (!std::isfinite(least)) return cat("give ", type);
+  if (type == "text" && limits.min > 0) return "give a name";
+  const double min = std::unsigned_integral<T> ? std::max(limits.min, 0.0) : limits.min;
+  const double max = std::unsigned_integral<T> ? std::min(limits.max, 0x1p63) : limits.max;
+  if (!std::isfinite(min)) return cat("give ", type);
   if (!limits.is_above)
-    return cat("give ", type, " from ", round_number(least), " to ", round_number(most));
-  return cat("give ", type, " above ", round_number(least),
-             std::isfinite(most) ? cat(" and at most ", round_number(most)) : "");
+    return cat("give ", type, " from ", round_number(min), " to ", round_number(max));
+  return cat("give ", type, " above ", round_number(min),
+             std::isfinite(max) ? cat(" and at most ", round_number(max)) : "");
 }
 
 // Words of the optimizer's folder and of ours.

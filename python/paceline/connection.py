@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paceline import optimizer_state
 from paceline.errors import InvalidArgument, Unavailable
-from paceline.places import Memory
+from paceline.views import Memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,7 +65,7 @@ class Connection:
     Parameters
     ----------
     run
-        The run, and this worker's place in it.
+        The run, and this worker's rank in it.
     exchange
         Copies the model.
     optimizers, schedules
@@ -81,7 +81,7 @@ class Connection:
     max_steps
         The step at which the script ends, and all workers meet. 0: it does not say.
     is_in_batch
-        Whether the script has got a batch for which `say_stepped` was not called yet.
+        Whether the script has got a batch for which `report_step` was not called yet.
 
     Raises
     ------
@@ -125,7 +125,7 @@ class Connection:
             json.dumps(exchange.rules).encode(),
             ctypes.c_uint64(length),
             ctypes.c_uint64(reads_ahead),
-            exchange.hash_of_the_rest().encode(),
+            exchange.frozen_hash().encode(),
             policy.encode(),
             ctypes.c_int64(local_steps),
             json.dumps(start).encode(),
@@ -194,7 +194,7 @@ class Connection:
                 return number.value if answer == _YES else None
             restarts = False
 
-    def say_stepped(self) -> None:
+    def report_step(self) -> None:
         """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the one before."""
         import torch
 
@@ -277,7 +277,7 @@ class Connection:
             self._library.paceline_end_script(4 if has_failed else 0)
         has_steps = not self._exchange.pushes and not has_failed and self._exchange.is_as_trained()
         if has_steps and self._is_in_batch():  # the script uses next(), so no loop has reported its last batch
-            self.say_stepped()
+            self.report_step()
         if not self._exchange.pushes:
             self._library.paceline_retire(int(has_steps))
         while (is_first or has_steps) and self._ask(self._library.paceline_await_end) == _LATE:

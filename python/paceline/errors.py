@@ -43,7 +43,7 @@ class Error(Exception):
 
 
 class InvalidArgument(Error, ValueError):
-    """Mend the call or the file."""
+    """The call or the file is wrong."""
 
 
 class NotFound(Error, LookupError):

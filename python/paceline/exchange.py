@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from paceline import server_state
 from paceline.errors import InvalidArgument
-from paceline.places import Memory, PinnedCopies
+from paceline.views import Memory, PinnedCopies
 
 if TYPE_CHECKING:
     import pathlib
@@ -106,29 +106,29 @@ class Exchange:
         return sum(each._version for each in parameters), values
 
     def read(self, memory: Memory) -> None:
-        """The models, for a merge."""
+        """Copies the models into the worker's memory, for a merge."""
         tensors = self._travelling()
-        shards, places = memory.places(self._shapes)
+        shards, views = memory.views(self._shapes)
         is_finite = True
         for name, each in self._copies.read(tensors):
-            is_finite &= places[name].take(each)
+            is_finite &= views[name].take(each)
             if name in self._rounded:
-                places[name].add(self._rounded[name])
+                views[name].add(self._rounded[name])
         self._is_broken = not is_finite and any(bool(each.isnan().any()) for each in shards)
 
     def write(self, memory: Memory) -> None:
-        """The merged model takes the place of the script's."""
+        """Overwrites the script's model with the merged one."""
         tensors = self._travelling()
-        _, places = memory.places(self._shapes)
+        _, views = memory.views(self._shapes)
         if self.is_other is None:
             self.is_other = any(
-                place.differs(tensors[name]) for name, place in places.items() if name not in self._buffers
+                view.differs(tensors[name]) for name, view in views.items() if name not in self._buffers
             )
 
         def fill(name: str, copy: Any) -> None:
-            places[name].give(copy)
+            views[name].give(copy)
             if copy.element_size() < 4 and not self.pushes:  # the servers keep float32
-                self._rounded[name] = places[name].lost_in(copy)
+                self._rounded[name] = views[name].lost_in(copy)
 
         self._copies.write(tensors, fill)
         if self._after_refresh:
@@ -141,14 +141,14 @@ class Exchange:
             self._buffers = {name: tensors[name].clone() for name in self._buffers}
 
     def read_gradient(self, memory: Memory, is_skipped: bool) -> list[float]:
-        """For the servers. Returns the learning rate of each group, or an empty list if it is not finite.
+        """Copies the gradient for the servers. Returns the learning rate of each group, or an empty list if it is not finite.
 
         is_skipped: the script makes no step of it.
         """
         tensors = self._travelling()
-        _, places = memory.places(self._shapes)
+        _, views = memory.views(self._shapes)
         found = {}
-        for name in () if is_skipped else places:
+        for name in () if is_skipped else views:
             if name in self._buffers:  # the servers take off what is pushed
                 old, new = self._buffers[name], tensors[name]
                 found[name] = (old - new).masked_fill_(old == new, 0)  # a mask may hold -inf
@@ -156,9 +156,9 @@ class Exchange:
                 found[name] = gradient.to_dense() if gradient.is_sparse else gradient
         is_finite = True
         for name, each in self._copies.read(found):
-            is_finite &= places[name].take(each)
-        for name in places.keys() - found.keys():
-            places[name].clear()
+            is_finite &= views[name].take(each)
+        for name in views.keys() - found.keys():
+            views[name].clear()
         groups = self._optimizers[0].param_groups
         if [_rule_of(self._optimizers[0], group) for group in groups] != self.rules:
             raise InvalidArgument(
@@ -171,10 +171,10 @@ class Exchange:
         """The servers' state of the optimizer, into the script's. As `server_state.fetch`."""
         server_state.fetch(self._optimizers[0], self._tensors, self.rules, folder, version, save)
 
-    def hash_of_the_rest(self) -> str:
-        """Of the parameters that stay as they are: all machines must have the same. Empty without any.
+    def frozen_hash(self) -> str:
+        """Returns a hash of the frozen parameters, which all machines must share. It is empty if there are none.
 
-        Of sums over their bits, which are as fast as memory, whatever the size of the model.
+        It hashes sums over their bits, because sums are as fast as memory.
         """
         import torch
 

@@ -54,7 +54,7 @@ class _FollowTheRun(Callback):
         self._loaded = checkpoint.get("paceline_batches")
 
     def on_train_batch_start(self, trainer: Any, module: Any, batch: Any, number: int) -> None:
-        worker, loop = script.part_of_the_run(), trainer.fit_loop
+        worker, loop = script.current_worker(), trainer.fit_loop
         worker.begin_batch(number == 0, trainer.is_last_batch)
         # We count the missed epochs ourselves: after a checkpoint, each of Lightning's counters may be off by one.
         before, self._epoch = self._epoch, max(self._epoch, worker.first_epoch + worker.epoch)
@@ -68,7 +68,7 @@ class _FollowTheRun(Callback):
             loop.epoch_progress.increment_completed()
 
     def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
-        script.part_of_the_run().end_batch()
+        script.current_worker().end_batch()
         self.on_train_epoch_end(trainer)
 
     def on_train_epoch_end(self, trainer: Any, *_: Any) -> None:  # a worker that joins at the end gets no batch
@@ -123,7 +123,7 @@ class Strategy(SingleDeviceStrategy):
             else:  # the script steps them, whatever their interval says
                 schedulers = [each.scheduler for each in configs if isinstance(each.scheduler, LRScheduler)]
             script.prepare(self.lightning_module, *self.optimizers, *schedulers)
-            worker = script.part_of_the_run()
+            worker = script.current_worker()
             worker.has_trainer, worker.steps_by_hand = True, not self.lightning_module.automatic_optimization
 
     def process_dataloader(self, dataloader: Any) -> Any:

@@ -35,7 +35,7 @@ __all__ = ["Trainer", "report"]
 _POLL = 0.5  # seconds
 _REPORTS = "RAY_REPORTS_TO"  # environment variable: a folder
 # Ray may run in a job of Slurm or Open MPI, which then seems to have started Paceline.
-_ENGINES = {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
+_SCHEDULER_VARIABLES = {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
 _FIRST_IS_LOST = "the machine of the first worker was lost"
 _INVITATION = re.compile(r"paceline join (\S+)")
 
@@ -65,7 +65,7 @@ def report(metrics: dict[str, Any], checkpoint: Any = None, **_: Any) -> None:
 
 
 class _Context:
-    """What `ray.train.get_context()` tells a training function of its place."""
+    """Stands in for the result of `ray.train.get_context()`."""
 
     def get_world_rank(self) -> int:
         return script.rank()
@@ -106,7 +106,7 @@ class Trainer:
     storage_path
         Folder of the run, on the machine of the first worker. Put it on a disk that all machines share.
     options
-        Further words for `paceline run`: `["--local-steps", "16"]`.
+        More arguments for `paceline run`: `["--local-steps", "16"]`.
     max_failures
         How often a worker is started again whose function has failed or was killed. Lost machines do not count.
 
@@ -241,7 +241,7 @@ class _Machine:
     def _start(self, *words: str, **variables: str) -> None:
         program = shutil.which("paceline")
         command = [program] if program else [sys.executable, "-m", "paceline"]
-        environment = {name: value for name, value in os.environ.items() if name not in _ENGINES}
+        environment = {name: value for name, value in os.environ.items() if name not in _SCHEDULER_VARIABLES}
         environment |= {"PACELINE_PYTHON": sys.executable, _REPORTS: str(self._reports)} | variables
         with self._output.open("wb") as output:
             self._process = subprocess.Popen(
@@ -259,7 +259,7 @@ class _Machine:
         key = _INVITATION.search(words)
         lines = self._reports / "reports.jsonl"
         reports = lines.read_text().splitlines()[seen:] if lines.exists() else []
-        print(words[self._shown :], end="", flush=True)  # Ray shows it to the user
+        print(words[self._shown :], end="", flush=True)  # Ray in_dummy_batch it to the user
         self._shown = len(words)
         return {
             "has_begun": self._process is not None,

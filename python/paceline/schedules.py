@@ -47,7 +47,7 @@ class Schedule:
 
     def step(self, *args: Any, **kwargs: Any) -> Any:
         worker = self._worker
-        if worker.shows:
+        if worker.in_dummy_batch:
             return None
         batches = worker.batches + worker.is_pending
         gap, is_first = batches - self._seen, worker.passes != self._passes
@@ -72,7 +72,7 @@ class Schedule:
         # Without a loop or a trainer, the worker counts batches late at both ends of a pass.
         if worker.has_trainer or not (is_first or worker.is_read_out):
             self._gaps[gap] += 1
-        target = worker.begun() * self._calls // (batches if self._gaps else worker.most_batches())
+        target = worker.begun() * self._calls // (batches if self._gaps else worker.batches_read())
         # The end of an epoch may cut a step short, and a scheduler cannot go back.
         if self._gaps and 0 not in self._gaps:
             usual = max(self._gaps, key=lambda each: (self._gaps[each], each))

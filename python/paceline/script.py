@@ -1,11 +1,15 @@
-"""A PyTorch script as a worker of a run.
+"""Makes a PyTorch script a worker of a run.
 
 `paceline run -np 4 train.py` starts the script four times. `prepare()` makes each of them a worker: they
 share the batches of the loader, and now and then merge their models. Without `paceline run` the same
 script trains alone, as if the line were not there.
 
-The script keeps its loop, its optimizer and its model object. Paceline acts only when the script asks
-its loader for the next batch.
+The script keeps its loop, its optimizer and its model object. In a run, Paceline changes these things:
+
+- Importing the package seeds the global generators of Python, NumPy and PyTorch.
+- `prepare` replaces the loader's sampler, and gives the loader and the schedulers subclasses of their own classes.
+- It registers hooks on the optimizer's steps. A merge happens in such a hook, or when the script asks for a batch.
+- The first batch installs an exit handler, and handlers for SIGTERM and SIGUSR1 unless the script has its own.
 """
 
 from __future__ import annotations
@@ -29,8 +33,7 @@ __all__ = ["Optimizer", "Sampler", "epochs", "is_main", "prepare", "rank", "save
 
 
 def _taken_from_environment() -> Run | None:
-    """The fields of `Run`, from `paceline run`. Taken out, so that what this process starts does not take
-    itself for the worker."""
+    """Reads what `paceline run` has passed. It removes the variable, so that child processes do not act as workers."""
     words = os.environ.pop("PACELINE_WORKER", "").split(" ", len(Run._fields) - 1)
     return Run(*map(int, words[:-1]), folder=words[-1]) if len(words) == len(Run._fields) else None
 
@@ -42,21 +45,21 @@ _worker: Worker | None = None
 _size, _asked = _run.size if _run else 1, -1.0
 _steps_alone = 0  # without a run
 _counter: Any = None  # a hook
-_MOST_BATCHES = 10**7  # in an epoch that the workers share: its order is a list in memory
+_MAX_BATCHES = 10**7  # in an epoch that the workers share: its order is a list in memory
 
 
 def in_run() -> bool:
-    """Whether `paceline run` or `paceline join` has started this process."""
+    """Says whether `paceline run` or `paceline join` has started this process."""
     return _run is not None
 
 
 def rank() -> int:
-    """This worker's number, from 0."""
+    """Returns this worker's number, from 0."""
     return _run.rank if _run else 0
 
 
 def size() -> int:
-    """How many workers there are now. Asks the run once a second at most."""
+    """Returns how many workers there are now. It asks the run once a second at most."""
     global _size, _asked
     if _run and time.monotonic() > _asked + 1:
         with contextlib.suppress(Unavailable):
@@ -67,15 +70,15 @@ def size() -> int:
 
 
 def is_main() -> bool:
-    """Whether this worker is the one that prints, validates and saves.
+    """Says whether this worker is the one that prints, validates and saves.
 
-    False while it passes through epochs that the others have trained: it would save today's model as an old one.
+    It is false while the worker passes through epochs that the others have trained, because it would save today's model as an old one.
     """
     return rank() == 0 and not (_worker and _worker.is_behind)
 
 
 def steps() -> int:
-    """Batches that all workers together have trained so far, about: for schedules and limits of your own.
+    """Returns about how many batches all workers together have trained. Use it for your own schedules and limits.
 
     It may jump over a number, so compare with `>=` and not with `==`.
     """
@@ -87,22 +90,22 @@ def plan_steps(first: int, last: int, first_epoch: int = 0) -> None:
 
     `last` is 0 if the trainer does not know its last step.
     """
-    worker = part_of_the_run()
+    worker = current_worker()
     worker.first_step, worker.max_steps, worker.first_epoch = first, last, first_epoch
 
 
 def is_done() -> bool:
-    """Whether the steps of `plan_steps` are trained, and merged into this worker's model."""
+    """Says whether the steps of `plan_steps` are trained, and merged into this worker's model."""
     return _worker is not None and _worker.is_done
 
 
 def first_step() -> int:
-    """Steps that the run's first script had made before, as it said to `plan_steps`."""
+    """Returns the step at which the run's first script began, as it told `plan_steps`."""
     return _worker.first_step if _worker else 0
 
 
 def epochs(*bounds: int) -> Iterator[int]:
-    """The numbers of the epochs that are still to be trained: for your loop instead of `range(90)` or `range(3, 90)`.
+    """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
     A machine that joins late begins with the epoch that the others are in. With `range` it passes through
     the earlier ones too, sees one batch in each, which changes nothing, and validates. Give your scheduler to `prepare`, so that it
@@ -127,7 +130,7 @@ def epochs(*bounds: int) -> Iterator[int]:
 
 
 def save(obj: Any, path: str | os.PathLike[str]) -> None:
-    """`torch.save` on the main worker only. The file is written whole or not at all.
+    """Calls `torch.save` on the main worker only. The file is written whole or not at all.
 
     Raises
     ------
@@ -194,7 +197,7 @@ def prepare(
     if local_steps not in (None, "auto") and not (isinstance(local_steps, int) and local_steps > 0):
         raise InvalidArgument(f"local_steps is {local_steps!r}", 'give a whole number from 1 on, or "auto"')
     if _run:
-        worker = part_of_the_run()
+        worker = current_worker()
         worker.ask_for(0 if local_steps == "auto" else local_steps, sync)
         worker.after_refresh = after_refresh or worker.after_refresh
         models, loaders, optimizers, schedulers = _sort(objects)
@@ -236,7 +239,7 @@ def prepare(
 
 
 def _sort(objects: tuple[Any, ...]) -> tuple[list[Any], list[Any], list[Any], list[Any]]:
-    """The models, loaders, optimizers and schedulers. Other packages wrap some."""
+    """Sorts the objects into models, loaders, optimizers and schedulers, and removes other packages' wrappers."""
     import torch
     from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
     from torch.utils.data import DataLoader
@@ -260,18 +263,18 @@ def _sort(objects: tuple[Any, ...]) -> tuple[list[Any], list[Any], list[Any], li
 
 
 def can_share(loader: Any) -> bool:
-    """Whether the workers can share the batches of this loader. If not, each one reads its own."""
+    """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
     from torch.utils.data import DataLoader, IterableDataset
 
     if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset):
         return False
     with contextlib.suppress(TypeError):  # whoever shares it says what is missing
-        return len(loader) <= _MOST_BATCHES
+        return len(loader) <= _MAX_BATCHES
     return True
 
 
 def _count_steps_of(optimizer: Any) -> None:
-    """Of the last one that is given, as in a run."""
+    """Counts the steps of this optimizer instead of an earlier one, as a run does."""
     global _counter
 
     def count(*_: Any) -> None:
@@ -283,8 +286,8 @@ def _count_steps_of(optimizer: Any) -> None:
     _counter = optimizer.register_step_post_hook(count)
 
 
-def part_of_the_run() -> Worker:
-    """This process's worker. Only in a run."""
+def current_worker() -> Worker:
+    """Returns this process's worker. Call it only in a run."""
     global _worker
     if _worker is None:
         assert _run is not None
@@ -295,14 +298,25 @@ def part_of_the_run() -> Worker:
 
 
 def Optimizer(optimizer: Any, model: Any = None) -> Any:  # noqa: N802, it stands where one is made
-    """`prepare` for an optimizer that is made out of sight, inside another object. Of several, call it for each.
+    """Adds one optimizer and its model to the run.
+
+    Use it instead of `prepare` if the script creates its optimizer inside another object. Call it for each optimizer.
 
     Parameters
     ----------
     optimizer
-        Any optimizer of PyTorch. The same object is returned.
+        Any optimizer of PyTorch.
     model
-        What it trains. Without it, its parameters go by their order, and running statistics stay apart.
+        The model that it trains. Without it, workers match parameters by their order, and do not merge running statistics.
+
+    Returns
+    -------
+    The same optimizer.
+
+    Raises
+    ------
+    InvalidArgument
+        Training has begun already.
 
     Examples
     --------
@@ -323,7 +337,9 @@ def Optimizer(optimizer: Any, model: Any = None) -> Any:  # noqa: N802, it stand
 def Sampler(  # noqa: N802, as Optimizer
     data: Any, batch_size: int = 1, shuffle: bool = True, num_workers: int = 0
 ) -> Any:
-    """`prepare` for data that is loaded out of sight, inside another object. Call `Optimizer` too.
+    """Shares the batches of a data set or a loader between the workers.
+
+    Use it with `Optimizer` instead of `prepare` if the script loads its data inside another object.
 
     Parameters
     ----------
@@ -335,7 +351,11 @@ def Sampler(  # noqa: N802, as Optimizer
     shuffle
         Whether that sampler draws another order for each epoch.
     num_workers
-        Of the `DataLoader` that gets that sampler: its processes read batches ahead.
+        The `num_workers` of the `DataLoader` that gets that sampler. Its processes read batches ahead.
+
+    Returns
+    -------
+    The same loader, or a batch sampler for the data set.
 
     Raises
     ------
@@ -354,15 +374,15 @@ def Sampler(  # noqa: N802, as Optimizer
 
     if isinstance(data, torch_data.DataLoader):
         if _run and can_share(data):
-            part_of_the_run().share(data, has_loop=False)
+            current_worker().share(data, has_loop=False)
         return data
     order = torch_data.RandomSampler(data) if shuffle else torch_data.SequentialSampler(data)
     batches = torch_data.BatchSampler(order, batch_size, drop_last=False)
-    return part_of_the_run().share_sampler(batches, 2 * num_workers + 1) if _run else batches
+    return current_worker().share_sampler(batches, 2 * num_workers + 1) if _run else batches
 
 
 def status() -> dict[str, Any]:
-    """How the run goes right now: what `paceline status --json` prints. Empty without a run.
+    """Returns what `paceline status --json` prints. The result is empty without a run.
 
     Raises
     ------

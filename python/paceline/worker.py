@@ -1,4 +1,4 @@
-"""This process's part in a run: what is behind `paceline.prepare`."""
+"""Implements `paceline.prepare`: it follows the script's loop, and tells the run when a step ends."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Worker:
         self._pushed: dict[int, tuple[int, int]] = {}  # of each parameter: the gradient, and its version
         self._read = 0  # batches, by a loader whose loop we do not see
         self._is_read = False  # the loader, by its loop
-        self.shows = False  # the script has a batch that is trained already
+        self.in_dummy_batch = False  # The script holds a batch whose step must change nothing.
         self.is_behind = False  # the next epoch is trained already, too
         self._turn: object = None
         self._windows: collections.deque[tuple[int, int]] = collections.deque()  # read, not trained: position, batches
@@ -101,7 +101,7 @@ class Worker:
             optimizer._step_supports_amp_scaling = False  # GradScaler is to unscale the gradients itself
 
     def _before_step(self, optimizer: Any, args: Any, kwargs: Any) -> Any:
-        if self.shows:
+        if self.in_dummy_batch:
             return None
         closure = args[1] if len(args) > 1 else kwargs.get("closure")
         self._is_unwanted = self._has_unwanted_batch()
@@ -143,7 +143,7 @@ class Worker:
             self._hold_back(optimizer)  # the servers have moved the model, and the optimizer is to do nothing
 
     def _after_step(self, *_: Any) -> None:
-        if self.shows:
+        if self.in_dummy_batch:
             return
         if not self.has_trainer:
             self.steps += 1
@@ -187,7 +187,7 @@ class Worker:
                 [each for each in self._exchange.parameters() if each.requires_grad],
                 self._connection.is_cancelled,
             )
-        self._connection.say_stepped()
+        self._connection.report_step()
         self._next_step()
 
     def _skip_step(self) -> None:
@@ -276,7 +276,7 @@ class Worker:
         if epoch > self.epoch + 1 and not self.never_empty:  # the others have trained all of the one before
             self.epoch += 1
             self.is_behind = epoch > self.epoch + 1
-            yield from self._show_a_batch(read)
+            yield from self._dummy_batch(read)
             return
         self.is_behind = False
         self.epoch = epoch
@@ -310,7 +310,7 @@ class Worker:
                     if whole and self._turn is turn and self._connection.is_open:
                         self.in_batch = False
                         if not self.ends_with_step:
-                            self._connection.say_stepped()
+                            self._connection.report_step()
                         elif not self._is_pushed:
                             self._skip_step()
             # Over, unless a batch comes back from a worker that has died.
@@ -320,8 +320,8 @@ class Worker:
                 return
             self.epoch = epoch
 
-    def _show_a_batch(self, read: Any) -> Iterator[Any]:
-        """For an epoch without a batch for this worker, as scripts expect one. It changes nothing."""
+    def _dummy_batch(self, read: Any) -> Iterator[Any]:
+        """Yields one batch whose step changes nothing. Scripts expect a batch even in an epoch that others have trained."""
         if not self.optimizers:
             return
         gradients: list[tuple[Any, Any]] = []
@@ -337,13 +337,13 @@ class Worker:
 
         hooks = [each.register_step_pre_hook(before) for each in self.optimizers]
         hooks += [each.register_step_post_hook(after) for each in self.optimizers]
-        self._is_read = self.shows = True
+        self._is_read = self.in_dummy_batch = True
         try:
             for batch in read():
                 yield batch
                 break
         finally:
-            self._is_read = self.shows = False
+            self._is_read = self.in_dummy_batch = False
             for hook in hooks:
                 hook.remove()
             for optimizer in self.optimizers:
@@ -371,7 +371,7 @@ class Worker:
                 "another loader reads the batches of the one that paceline.prepare() got",
                 "skip no batches: `paceline run --resume latest` goes on in the middle of an epoch by itself",
             )
-        if self.shows:
+        if self.in_dummy_batch:
             yield self._order_of(self.epoch)[0]
             return
         if not self.has_loop:
@@ -405,7 +405,7 @@ class Worker:
         self._read = self.batches
         self._windows.clear()
 
-    def most_batches(self) -> int:
+    def batches_read(self) -> int:
         """This worker's batches, with those that the loader has read ahead."""
         return max(self.batches, self._read)
 
@@ -498,7 +498,7 @@ class Worker:
             if len(self._order[1]) != self.loader_length:
                 raise InvalidArgument(
                     f"the loader's sampler gives {len(self._order[1])} batches, and says {self.loader_length}",
-                    "mend its __len__",
+                    "fix its __len__",
                 )
         return self._order[1]
 

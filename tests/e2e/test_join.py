@@ -253,7 +253,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
             (tmp_path / "seen-2").unlink()
             hosts.plug(0, "up")
             wait_for("the first host to help", lambda: trained(tmp_path, 2))
-            assert "is back, and helps from now on" in (tmp_path / "1/err").read_text()
+            assert "is back, and follows this one from now on" in (tmp_path / "1/err").read_text()
             (tmp_path / "enough").touch()
             assert run.wait(300) == 0, (tmp_path / "0/err").read_text()
         else:

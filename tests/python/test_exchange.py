@@ -7,7 +7,7 @@ import pytest
 import torch
 from paceline import exchange, optimizer_state, server_state
 from paceline.exchange import Exchange
-from paceline.places import Memory
+from paceline.views import Memory
 
 DEVICES = ["cpu", "cuda"] if torch.cuda.is_available() else ["cpu"]
 
@@ -113,7 +113,7 @@ def test_machines_may_wrap_the_model_in_other_ways(monkeypatch):
     def join(model):
         optimizer = torch.optim.SGD(layers[0].parameters(), lr=1)
         exchange = Exchange([model], [optimizer], pushes=False)
-        return exchange.description, exchange.hash_of_the_rest()
+        return exchange.description, exchange.frozen_hash()
 
     alone = join(layers)
     assert join(torch.nn.DataParallel(layers)) == join(torch.compile(layers)) == alone

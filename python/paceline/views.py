@@ -1,4 +1,4 @@
-"""Where the tensors of a script's model lie in the worker's memory, and how a GPU's tensors get there."""
+"""Maps the tensors of a script's model to views of the worker's memory, and copies a GPU's tensors there."""
 
 from __future__ import annotations
 
@@ -8,34 +8,34 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["Memory", "PinnedCopies", "Place"]
+__all__ = ["Memory", "PinnedCopies", "TensorView"]
 
-_KNOWN_PLACES = 16  # of memory; the worker uses the same ones again
-_MOST_SHARDS = 1000  # as cluster.servers has it
+_MAX_CACHED_VIEWS = 16  # The worker reuses its buffers.
+_MAX_SHARDS = 1000  # cluster.servers has the same limit.
 _PORTION = 1 << 26  # bytes of pinned memory, twice
 
 
 class Memory:
-    """The worker's memory. It holds one model or one gradient at a time. library: of `paceline.worker`."""
+    """Gives access to the worker's memory, which holds one model or one gradient at a time."""
 
     def __init__(self, library: Any) -> None:
         self._library = library
-        self._known: dict[tuple[int, ...], tuple[list[Any], dict[str, Place]]] = {}
+        self._known: dict[tuple[int, ...], tuple[list[Any], dict[str, TensorView]]] = {}
 
-    def places(self, shapes: dict[str, Any]) -> tuple[list[Any], dict[str, Place]]:
-        """The memory that the worker offers now, in shards and by tensor."""
+    def views(self, shapes: dict[str, Any]) -> tuple[list[Any], dict[str, TensorView]]:
+        """Returns the memory that the worker offers now: its shards, and a view for each tensor."""
         import torch
 
-        addresses, counts = (ctypes.c_void_p * _MOST_SHARDS)(), (ctypes.c_uint64 * _MOST_SHARDS)()
-        found = self._library.paceline_places(addresses, counts, ctypes.c_size_t(_MOST_SHARDS))
+        addresses, counts = (ctypes.c_void_p * _MAX_SHARDS)(), (ctypes.c_uint64 * _MAX_SHARDS)()
+        found = self._library.paceline_places(addresses, counts, ctypes.c_size_t(_MAX_SHARDS))
         key = tuple(addresses[:found])
         if key in self._known:
             return self._known[key]
-        if len(self._known) == _KNOWN_PLACES:
+        if len(self._known) == _MAX_CACHED_VIEWS:
             self._known.clear()
         memory = [(ctypes.c_float * count).from_address(at) for at, count in zip(key, counts)]
         shards = [torch.frombuffer(each, dtype=torch.float32) for each in memory]
-        places, left = {}, list(shards)
+        views, left = {}, list(shards)
         for name, shape in shapes.items():
             pieces, missing = [], shape.numel()
             while missing > 0:
@@ -44,8 +44,8 @@ class Memory:
                 left[0] = left[0][len(pieces[-1]) :]
                 if len(left[0]) == 0:
                     del left[0]
-            places[name] = Place(shape, pieces, self._library)
-        self._known[key] = (shards, places)
+            views[name] = TensorView(shape, pieces, self._library)
+        self._known[key] = (shards, views)
         return self._known[key]
 
 
@@ -143,8 +143,8 @@ def _portions(tensors: dict[str, Any]) -> Iterator[dict[str, Any]]:
         yield portion
 
 
-class Place:
-    """Where a tensor lies in the worker's memory. A few lie in two shards, or more."""
+class TensorView:
+    """Points at one tensor in the worker's memory. The tensor may span several shards."""
 
     def __init__(self, shape: Any, pieces: list[Any], library: Any) -> None:
         self._whole = pieces[0].view(shape) if len(pieces) == 1 else None
@@ -183,7 +183,7 @@ class Place:
         return not torch.equal(torch.cat(self._pieces), tensor.detach().reshape(-1).to("cpu", torch.float32))
 
     def lost_in(self, tensor: Any) -> list[Any]:
-        """What a tensor of fewer bits, which was just given these numbers, lacks of them."""
+        """Returns the rounding error of a low-precision tensor that was just filled from this view."""
         import torch
 
         given = self._parts_of(tensor.detach().reshape(-1).to("cpu", torch.float32))
@@ -198,7 +198,7 @@ class Place:
             piece.zero_()
 
     def _copy(self, at: int, is_read: bool) -> bool:
-        """To or from an address, in one pass. Returns whether all numbers are finite."""
+        """Copies to or from an address, in one pass. Returns whether all numbers are finite."""
         is_finite = True
         for piece in self._pieces:
             ends = (piece.data_ptr(), at) if is_read else (at, piece.data_ptr())
@@ -211,7 +211,7 @@ class Place:
 
 
 def _is_plain(tensor: Any) -> bool:
-    """Its memory is as the worker's."""
+    """Says whether the tensor has the same layout as the worker's memory."""
     import torch
 
     return tensor.dtype == torch.float32 and tensor.device.type == "cpu" and tensor.is_contiguous()
