@@ -33,7 +33,7 @@ bool takes_many(const Option& option) {
   return std::holds_alternative<std::vector<std::string>*>(option.target);
 }
 
-// Each returns what is wrong with the text, or nothing.
+// Each overload returns what is wrong with the text, or nothing.
 std::string take(const std::string& text, bool& flag) {
   flag = true;
   return text.empty() ? "" : "it takes no value";
@@ -204,8 +204,8 @@ int run(const std::vector<std::string>& words, bool json, const std::vector<Comm
   }
   const Command* command = find(commands, words.front());
   if (command == nullptr) return report_error(unknown_command(commands, words.front()), json);
-  if (command->options.empty()) return command->run();  // another program reads them
-  // Behind a script's name stand its own words.
+  if (command->options.empty()) return command->run();  // Another program parses the arguments.
+  // The arguments after a script's name belong to the script.
   const bool has_script = std::ranges::any_of(command->options, &Option::takes_rest);
   if (has_script ? words.size() > 1 && is_help(words[1]) : std::ranges::any_of(words, is_help)) {
     print(help_of(*command));
@@ -215,7 +215,7 @@ int run(const std::vector<std::string>& words, bool json, const std::vector<Comm
   return read ? command->run() : report_error(read.error(), json);
 }
 
-// What could not be printed was not done.
+// A command fails if its output could not be written.
 int flushed(int exit_code) {
   if (std::fflush(stdout) == 0 && std::ferror(stdout) == 0) return exit_code;
   const int refused = report_error({.code = Code::Refused,

@@ -7,33 +7,33 @@
 #include <variant>
 #include <vector>
 
-// What the programs `paceline` and `paceline-lab` have in common: from a table of commands to help,
-// errors and exit codes.
+// `paceline` and `paceline-lab` share this parser. It derives help, errors and exit codes from a
+// table of commands.
 namespace paceline::cli {
 
-// "--open" or "--open=VALUE"
+// This holds an option whose value may be left out: "--open" or "--open=VALUE".
 struct OptionalValue {
   bool is_given = false;
   std::string value;
 };
 
-// Where the value of an option goes. A bool is a flag; a vector takes every value that comes.
+// An option's value goes to its Target. A bool is a flag, and a vector collects repeated values.
 using Target =
     std::variant<bool*, OptionalValue*, std::string*, std::optional<std::string>*,
                  std::vector<std::string>*, std::uint32_t*, std::optional<std::uint32_t>*,
                  std::uint64_t*, std::optional<std::uint64_t>*, std::optional<double>*>;
 
 struct Option {
-  // As help shows it: "--sync POLICY", "-n, --workers N", "--json". "CONFIG" has no name of its
-  // own: it is the word that belongs to no other option.
+  // The help shows this name: "--sync POLICY", "-n, --workers N", "--json". A name without a dash,
+  // such as "CONFIG", is a positional argument.
   std::string name;
   std::string doc;
   Target target;
   bool is_required = false;
-  bool takes_rest = false;  // and all words after it, whatever they look like
+  bool takes_rest = false;  // It also takes all later arguments, whatever they look like.
 };
 
-// "--json", which every command has.
+// Returns the option --json.
 inline Option json_option(bool& json) {
   return {"--json", "One JSON value on standard output, and nothing else", &json};
 }
@@ -41,10 +41,11 @@ inline Option json_option(bool& json) {
 struct Command {
   std::string name;
   std::string example;
-  std::string doc;                   // its first sentence stands in the list of all commands
-  std::vector<Option> options = {};  // empty: run() starts another program, which reads the words
-  std::function<int()> run = {};     // called when the options have their values
-  bool is_hidden = false;            // `paceline train` starts it, not a person
+  std::string doc;  // The list of commands shows the first sentence.
+  // Without options, run() starts another program, which parses the arguments.
+  std::vector<Option> options = {};
+  std::function<int()> run = {};  // It is called after the options are parsed.
+  bool is_hidden = false;         // Only the launcher starts a hidden command.
 };
 
 int run_program(int argc, char** argv, const std::vector<Command>& commands);

@@ -1,4 +1,4 @@
-// check CONFIG.toml: reads, completes and prints; starts nothing.
+// `paceline check` reads, completes and prints a configuration. It starts nothing.
 
 #include <memory>
 
@@ -21,16 +21,17 @@ using Json = nlohmann::ordered_json;
 
 constexpr std::uint64_t kFloatBytes = 4;
 
-// What the configuration means, in figures.
+// A Plan holds the sizes that follow from a spec.
 struct Plan {
   std::uint64_t parameters = 0;
   std::uint64_t pushes = 0;
   double epochs = 0;
-  std::uint64_t server_bytes = 0;  // all servers: parameters, optimizer, a gradient of each worker
-  std::uint64_t worker_bytes = 0;  // each, without LibTorch itself and what a batch needs
-  const train::DataSource* data = nullptr;  // null: a program of one's own knows it
+  // The servers hold the parameters, the optimizer's state and a gradient of each worker.
+  std::uint64_t server_bytes = 0;
+  std::uint64_t worker_bytes = 0;  // Each worker needs this much beside LibTorch and one batch.
+  const train::DataSource* data = nullptr;  // This is null for a user's own program.
   const sync::PolicyEntry* policy = nullptr;
-  std::unique_ptr<core::CodePlan> code;  // null: none
+  std::unique_ptr<core::CodePlan> code;  // This is null without a code.
 };
 
 std::uint64_t optimizer_vectors(const optim::OptimizerConfig& rule) {
@@ -46,7 +47,7 @@ Plan make_plan(const store::RunSpec& config) {
   for (const sync::PolicyEntry& policy : sync::policies()) {
     if (policy.name == name) plan.policy = &policy;
   }
-  if (config.code.scheme != "none") {  // which can be made, else the configuration is refused
+  if (config.code.scheme != "none") {  // load_config() has checked that the code exists.
     plan.code = std::move(*core::coded::library().plan(
         {config.code.scheme, config.cluster.workers, config.run.seed}));
   }
@@ -58,7 +59,8 @@ Plan make_plan(const store::RunSpec& config) {
   const std::uint64_t vector = plan.parameters * kFloatBytes;
   plan.server_bytes =
       vector * (1 + optimizer_vectors(config.optimizer.rule) + config.cluster.workers);
-  // The network's and LibTorch's copy of parameters and gradient, and the training set as it is.
+  // The transport and LibTorch each hold the parameters and a gradient. The training set stays as
+  // bytes.
   const auto image = static_cast<std::uint64_t>(plan.data->shape.size());
   plan.worker_bytes = 4 * vector + plan.data->train_samples * image;
   return plan;
@@ -68,7 +70,6 @@ std::string count(std::uint64_t number, std::string_view noun) {
   return cat(number, " ", noun, number == 1 ? "" : "s");
 }
 
-// What only the catalogue knows.
 std::string describe_model_and_data(const store::RunSpec& config, const Plan& plan) {
   if (plan.data == nullptr) {
     return cat("program     ", config.model.program, ", with its own model and data\n",
@@ -108,7 +109,7 @@ std::string describe(const store::RunSpec& config, const Plan& plan) {
   return out;
 }
 
-// As comments, so that what is printed is a configuration again.
+// Turns text into TOML comments, so that the output is a valid configuration.
 std::string as_comments(std::string_view text) {
   std::string out;
   for (const std::string_view line : split(trim(text), '\n')) out += cat("# ", line, "\n");
@@ -189,7 +190,7 @@ int cmd_check(const CheckArgs& args) {
   if (!config) return report_error(config.error(), args.json);
   const Plan plan = make_plan(*config);
   if (!args.json) print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, plan))));
-  // Last, so that what is missing does not hide what is configured.
+  // The data are checked last, so that missing files do not hide the configuration.
   if (auto ok = load_config(args, true); !ok) return report_error(ok.error(), args.json);
   if (args.json) print_json(to_json(*config, plan));
   return 0;

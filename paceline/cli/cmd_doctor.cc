@@ -1,4 +1,4 @@
-// doctor: what is wrong on this machine, or between it and a run.
+// `paceline doctor` finds problems on this machine, or between it and a run.
 
 #include <algorithm>
 #include <cstdio>

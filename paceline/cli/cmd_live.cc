@@ -1,4 +1,4 @@
-// status, scale and stop: a run that is going on, from any of its machines.
+// The commands `status`, `scale` and `stop` reach a live run from any of its machines.
 
 #include <chrono>
 #include <string>
@@ -19,7 +19,7 @@
 namespace paceline::cli {
 namespace {
 
-// args.run: as for `show`, or ADDRESS:PORT/TOKEN.
+// args.run names a run as for `show`, or is ADDRESS:PORT/TOKEN.
 Result<net::GateKey> gate_of(const ShowArgs& args) {
   if (auto key = net::parse_gate_key(args.run)) return key;
   const auto run = store::find_run(args.dir, args.run);
@@ -39,7 +39,7 @@ auto ask_run(const ShowArgs& args, const Ask& ask) -> decltype(ask(net::GateKey{
     if (answer || std::chrono::steady_clock::now() > until) return answer;
     const Code code = answer.error().code;
     if (code != Code::NotFound && code != Code::Unavailable) return answer;
-    std::this_thread::sleep_for(200ms);  // ask again
+    std::this_thread::sleep_for(200ms);
   }
 }
 

@@ -1,4 +1,4 @@
-// policies, models, datasets: what a configuration may name.
+// The commands `policies`, `models` and `datasets` list what a configuration may name.
 
 #include <cstdint>
 #include <string>
@@ -24,7 +24,7 @@ using report::Table;
 constexpr std::string_view kCatalogFile = "paceline/trainers/catalog/catalog.cc";
 constexpr std::string_view kDataFile = "paceline/trainers/catalog/data.cc";
 
-// Thousands apart, for people.
+// Formats a number with thousands separators.
 std::string grouped(std::uint64_t value) {
   const std::string digits = cat(value);
   std::string out;
@@ -35,7 +35,7 @@ std::string grouped(std::uint64_t value) {
   return out;
 }
 
-// The tensors of the model for the data set that it is made for.
+// Returns the model's tensors for the data set that it is made for.
 std::vector<Tensor> tensors_of(const train::Model& model) {
   const train::DataSource& data = **train::find_data(model.data);
   return train::tensors(model.name, data.shape, data.classes).value_or(std::vector<Tensor>());
@@ -49,7 +49,7 @@ std::uint64_t parameters_of(const train::Model& model) {
   return trained;
 }
 
-// Of these, those of weight matrices: what a low-rank code can sketch.
+// Counts the parameters in weight matrices, which a low-rank code can sketch.
 std::uint64_t dense_parameters_of(const train::Model& model) {
   std::uint64_t dense = 0;
   for (const Tensor& tensor : tensors_of(model)) {

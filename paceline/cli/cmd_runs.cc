@@ -1,4 +1,4 @@
-// runs, show, report: what has been run.
+// The commands `runs`, `show` and `report` describe past runs.
 
 #include <algorithm>
 #include <cctype>
@@ -31,7 +31,7 @@ constexpr std::size_t kReasonsShown = 5;
 
 // ---- runs ----
 
-// What is known of a run, ended or not: the fields of its summary that a list shows.
+// Returns the fields that a list shows for a run. Without a summary they come from its spec.
 Json listed(const store::RunFolder& run) {
   const auto summary = report::read_summary(run);
   const Json known = summary ? *summary : Json::object();
@@ -96,7 +96,7 @@ std::string without_numbers(std::string_view reason) {
 
 Json decisions_of(const store::RunFolder& run) {
   std::uint64_t events = 0, updates = 0, means = 0, pushes = 0, dropped = 0;
-  std::uint64_t unreadable = 0;  // lines; the last may be cut short
+  std::uint64_t unreadable = 0;  // The last line may be cut short.
   std::map<std::string, std::uint64_t> reasons;
   std::ifstream file(run.decisions());
   for (std::string line; std::getline(file, line);) {

@@ -1,4 +1,5 @@
-// run and join: a PyTorch script on this host, and on others that come to help.
+// `paceline run` starts a PyTorch script on this host, and `paceline join` adds other hosts as
+// followers.
 
 #include <algorithm>
 #include <chrono>
@@ -38,11 +39,11 @@ constexpr std::string_view kOpenPort = "0.0.0.0:7077";
 
 void notify(const std::string& text) { std::fprintf(stderr, "paceline: %s\n", text.c_str()); }
 
-// The workers share the cores: else each would take them all.
+// The workers divide the cores among them. Otherwise each would take them all.
 void set_environment(std::uint32_t workers) {
   const std::uint32_t threads = std::max(1U, std::thread::hardware_concurrency() / workers);
   setenv("OMP_NUM_THREADS", cat(threads).c_str(), 0);
-  setenv("PYTHONHASHSEED", "0", 0);  // so that sets of strings have one order for all of them
+  setenv("PYTHONHASHSEED", "0", 0);  // All workers then iterate sets of strings in the same order.
   unsetenv("PACELINE_JOIN");
   set_package_path();
 }
@@ -123,7 +124,8 @@ Result<runtime::Admission> request_slots(const std::vector<net::GateKey>& keys,
   Result<runtime::Admission> admission = fail(Code::NotFound, "there is no run");
   for (const net::GateKey& key : keys) {
     admission = runtime::request_slots(key, script.workers, script.sha256);
-    if (admission || admission.error().code == Code::InvalidArgument) break;  // the run has spoken
+    // The run has answered.
+    if (admission || admission.error().code == Code::InvalidArgument) break;
   }
   return admission;
 }
@@ -133,11 +135,10 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
 int follow_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
                  const std::string& run, int exit_code, pid_t guard);
 
-// Another host leads the run from now on. It may still be starting.
+// Asks the new leader for slots. It may still be starting.
 Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script& script) {
   const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(2);
-  const sigset_t stops =
-      runtime::stop_signals();  // they are blocked since the workers were started
+  const sigset_t stops = runtime::stop_signals();  // They were blocked when the workers started.
   while (true) {
     auto admission = request_slots({leader}, script);
     if (admission || std::chrono::steady_clock::now() > until) return admission;
@@ -148,7 +149,8 @@ Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script
   }
 }
 
-// before: checkpoints that this host has copied from an earlier leader; empty: none.
+// Runs this host as a follower. `before` holds the checkpoints that it has copied from an earlier
+// leader, if any.
 int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admission> admission,
            pid_t guard, const std::filesystem::path& before = {}) {
   if (!admission) return report_error(admission.error(), false);
@@ -156,7 +158,7 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
   const std::string run = admission->run;
   const auto config = follower_spec(admission->config, args, script);
   if (!config) return report_error(config.error(), false);
-  runtime::block_stop_signals();  // this process must live to remove its key file
+  runtime::block_stop_signals();  // This process must live to remove its key file.
   const auto folder = store::make_run_folder(*config, std::chrono::system_clock::now(), run);
   if (!folder) return report_error(folder.error(), false);
   if (auto ok = runtime::write_gate_key(*folder, key); !ok) notify(to_string(ok.error()));
@@ -240,10 +242,10 @@ Result<std::string> given_token() {
               cat("make one of ", kShortest, " letters: openssl rand -hex 16"), "PACELINE_JOIN");
 }
 
-// Where other machines see this one, the most likely address first.
+// Returns this machine's addresses, the most likely one first.
 std::vector<std::string> own_addresses() {
   std::vector<std::string> found;
-  std::vector<std::string> unlikely;  // of containers and virtual machines here
+  std::vector<std::string> unlikely;  // These belong to containers and virtual machines.
   ifaddrs* all = nullptr;
   if (getifaddrs(&all) != 0) return found;
   for (const ifaddrs* each = all; each != nullptr; each = each->ifa_next) {
@@ -285,7 +287,7 @@ void invite(const net::GateKey& gate, const std::vector<std::string>& script) {
   notify(text);
 }
 
-// "3 workers trained 1200 batches in 45.2 s (500, 500, 200), and 8 again"
+// Returns a line such as "3 workers trained 1200 batches in 45.2 s (500, 500, 200), and 8 again".
 std::string who_did_what(const core::RunStats& stats) {
   std::vector<std::string> steps;
   for (const core::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
@@ -295,7 +297,7 @@ std::string who_did_what(const core::RunStats& stats) {
              stats.again.all() > 0 ? cat(", and ", stats.again.all(), " again") : "");
 }
 
-// The run that the first process of the engine's job has started, or starts soon.
+// Asks for slots in the run that the job's first process has started, or starts soon.
 Result<runtime::Admission> await_slots(const JobScheduler& scheduler, const std::string& folder,
                                        const Script& script) {
   const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(5);
@@ -305,7 +307,8 @@ Result<runtime::Admission> await_slots(const JobScheduler& scheduler, const std:
     auto admission = request_slots(*keys, script);
     const bool is_final = admission || admission.error().code == Code::InvalidArgument;
     if (is_final || std::chrono::steady_clock::now() > until) return admission;
-    std::this_thread::sleep_for(std::chrono::seconds(1));  // an earlier run's file, or it is busy
+    // The file may be an earlier run's, or the run may be busy.
+    std::this_thread::sleep_for(std::chrono::seconds(1));
   }
 }
 
@@ -322,7 +325,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
                " machines, and trains on one. To use all of them, ",
                "type `srun --no-kill paceline run ...`"));
   }
-  if (scheduler.locals > 1 && !args.workers) args.workers = 1;  // each process brings one
+  if (scheduler.locals > 1 && !args.workers) args.workers = 1;  // Each process brings one worker.
   hide_job_scheduler(scheduler);
   if (!args.resume.empty() && scheduler.rank == 0) {
     auto resumed = resumed_spec(args);
@@ -342,10 +345,12 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   // options.
   const std::string rendezvous = runs_folder(args);
   if (scheduler.rank > 0) {
-    args.set.push_back(cat("run.dir=", rendezvous, "/others"));  // all may share one folder
+    // All processes may share one folder.
+    args.set.push_back(cat("run.dir=", rendezvous, "/others"));
     return follow(args, *script, await_slots(scheduler, rendezvous, *script), guard);
   }
-  if (!args.open.is_given && scheduler.size <= 1) {  // else other machines may bring more workers
+  // Otherwise other machines may bring more workers.
+  if (!args.open.is_given && scheduler.size <= 1) {
     Status fits = sync::check_workers(config->sync.policy, config->cluster.workers);
     if (!fits) {
       fits.error().where = args.sync ? "--sync" : "sync.policy";
@@ -354,7 +359,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   }
   const auto token = args.open.is_given ? given_token() : std::string();
   if (!token) return report_error(token.error(), false);
-  withdraw(scheduler, rendezvous);  // what an earlier try may have left
+  withdraw(scheduler, rendezvous);  // An earlier attempt may have left its file.
   const auto prepared = prepare(std::move(*config));
   if (!prepared) return report_error(prepared.error(), false);
   const Prepared& run = *prepared;
@@ -403,7 +408,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   return result.exit_code;
 }
 
-// The run's first machine may be back, and lead again. Else the run is over.
+// Follows the run's first leader if it is back. Otherwise the run is over.
 int follow_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
                  const std::string& run, int exit_code, pid_t guard) {
   if (runtime::reconcile({key, run}, 0) != runtime::Reconciliation::ItLeads) return exit_code;
@@ -411,7 +416,7 @@ int follow_again(const ScriptArgs& args, const Script& script, const net::GateKe
   return admission ? follow(args, script, std::move(admission), guard) : exit_code;
 }
 
-// The run's first machine is lost, and this one takes its part. The others come here by themselves.
+// This host takes over from a lost leader. The other followers find it by themselves.
 int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
          const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard) {
   RunArgs run;

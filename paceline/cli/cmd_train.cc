@@ -1,4 +1,4 @@
-// train: a whole run on this host.
+// `paceline train` runs a C++ model on this host.
 
 #include <chrono>
 #include <cmath>

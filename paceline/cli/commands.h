@@ -9,8 +9,8 @@
 
 #include "paceline/cli/app.h"
 
-// The commands of `paceline`, each a function in cmd_NAME.cc from its options to the exit code.
-// main.cc declares the options.
+// Each command of `paceline` is a function from its options to the exit code. main.cc declares the
+// options.
 namespace paceline::cli {
 
 struct ConfigArgs {
@@ -19,15 +19,15 @@ struct ConfigArgs {
   std::optional<std::string> sync;
   std::optional<std::string> local_steps;
   std::optional<std::string> code;
-  std::string resume;  // a run
+  std::string resume;  // This names a run.
   bool json = false;
 };
 struct TrainArgs : ConfigArgs {
-  std::string report;  // empty: only in the run's folder
+  std::string report;  // The report is also written to this file.
 };
 struct ScriptArgs : ConfigArgs {
-  std::vector<std::string> script;       // and its own words
-  std::optional<std::uint32_t> workers;  // none: one for each GPU, else one
+  std::vector<std::string> script;       // The script's arguments follow its name.
+  std::optional<std::uint32_t> workers;  // The default is one for each GPU, or one.
   std::optional<std::string> step_floor_ms;
 };
 struct RunArgs : ScriptArgs {
@@ -37,12 +37,12 @@ struct JoinArgs : ScriptArgs {
   std::string key;  // "ADDRESS:PORT/TOKEN", or "-"
 };
 struct CheckArgs : ConfigArgs {
-  bool keys = false;  // prints the table of keys instead
+  bool keys = false;  // This prints the table of keys instead.
 };
-// Of the processes that `train` starts.
+// The launcher passes these to the coordinator and the servers.
 struct RoleArgs {
-  std::string folder;       // of the run; its config.toml is the completed one
-  std::uint32_t index = 0;  // of a server
+  std::string folder;       // This is the run's folder.
+  std::uint32_t index = 0;  // This is a server's index.
 };
 struct ListArgs {
   bool json = false;
@@ -60,7 +60,7 @@ struct ScaleArgs : ShowArgs {
   std::uint32_t servers = 0;
 };
 struct DoctorArgs {
-  std::string key;  // "ADDRESS:PORT/TOKEN"; empty: this machine alone
+  std::string key;  // Without "ADDRESS:PORT/TOKEN", only this machine is checked.
   bool json = false;
 };
 struct ReportArgs {
@@ -88,8 +88,8 @@ int cmd_runs(const RunsArgs& args);
 int cmd_show(const ShowArgs& args);
 int cmd_report(const ReportArgs& args);
 
-// The commands of paceline/lab. They need the simulator or linear algebra, which training does not:
-// so they are a program of their own, paceline-lab, which `paceline sim` and the others start.
+// The commands of paceline/lab need the simulator, and training does not. So they live in the
+// program paceline-lab, which `paceline sim` and the others start.
 struct LabCommand {
   std::string_view name;
   std::string_view doc;

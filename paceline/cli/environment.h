@@ -6,9 +6,8 @@
 
 namespace paceline::cli {
 
-// Nothing of Paceline is set by the environment. A variable with our prefix is a mistake, then,
-// that would pass without a word; only what our tools read (tools/setup: PACELINE_TORCH) may be
-// there. environment: as in main(), "NAME=value", null at the end.
+// Refuses unknown variables that begin with PACELINE_, because they would be ignored without a
+// word. `environment` is a null-terminated list of "NAME=value".
 Status check_environment(const char* const* environment);
 
 }  // namespace paceline::cli

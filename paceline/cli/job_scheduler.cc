@@ -23,10 +23,10 @@ namespace {
 namespace fs = std::filesystem;
 using namespace std::chrono_literals;
 
-constexpr auto kPatience = 300s;  // an engine starts its processes one after the other
+constexpr auto kPatience = 300s;  // A scheduler starts its processes one after the other.
 
-// The variables of an engine: rank, number of processes, the same on this machine, and what tells
-// its jobs apart. `mark` is there if the engine itself has started this process.
+// A job scheduler sets these environment variables. `job` tells its jobs apart. `mark` is set if
+// the scheduler itself has started this process.
 struct Variables {
   const char* name;
   const char* mark;
@@ -36,7 +36,7 @@ struct Variables {
   const char* locals;
   std::array<const char*, 3> job;
 };
-// An engine may start another one: the inner one counts.
+// One scheduler may start another, and the inner one counts.
 constexpr std::array<Variables, 3> kSchedulers{
     {{"torchrun",
       "TORCHELASTIC_RUN_ID",
@@ -64,7 +64,7 @@ std::string get(const char* name) {
   const char* const value = name == nullptr ? nullptr : std::getenv(name);
   return value == nullptr ? "" : value;
 }
-// The number that a value begins with: "2(x3)" are 2 on each of 3 machines.
+// Returns the number that a value begins with. Slurm's "2(x3)" means 2 on each of 3 machines.
 std::uint32_t number_in(const std::string& value, std::uint32_t otherwise) {
   const auto number = parse_uint(value.substr(0, value.find_first_not_of("0123456789")));
   return number && *number < (1U << 16U) ? static_cast<std::uint32_t>(*number) : otherwise;
@@ -141,7 +141,7 @@ Result<std::optional<JobScheduler>> find_job_scheduler() {
     auto scheduler = look_for(its);
     if (!scheduler || *scheduler) return scheduler;
   }
-  // That of MPICH or Intel, which does not say what tells its jobs apart.
+  // The mpirun of MPICH or Intel sets no variable that tells its jobs apart.
   if (const auto size = parse_uint(get("PMI_SIZE")); size && *size > 1) {
     return fail(Code::InvalidArgument,
                 cat("an mpirun that is not Open MPI's has started ", *size, " processes"),

@@ -8,25 +8,26 @@
 #include "paceline/base/result.h"
 #include "paceline/net/gate.h"
 
-// An engine (Slurm, Open MPI, torchrun) starts `paceline run` several times. The first process
-// starts the run, and the other processes join it.
+// A job scheduler (Slurm, Open MPI, torchrun) starts `paceline run` several times. The first
+// process starts the run, and the other processes join it.
 namespace paceline::cli {
 
 struct JobScheduler {
   std::string name;  // "Slurm", "Open MPI", "torchrun"
-  std::string job;   // the same for all its processes, and for no others
+  std::string job;   // All processes of one job share this id.
   std::uint32_t rank = 0;
   std::uint32_t size = 1;
-  std::uint32_t local = 0;   // among those on this machine
-  std::uint32_t locals = 1;  // how many they are
+  std::uint32_t local = 0;   // This is the rank on this machine.
+  std::uint32_t locals = 1;  // This machine has this many processes.
 };
 
-// The engine that has started this process, read from the environment. None: a person has started
-// it. InvalidArgument: the variables contradict each other. Training alone would hide that.
+// Returns the job scheduler that has started this process, if the environment names one. Variables
+// that contradict each other give Code::InvalidArgument, because training alone would hide the
+// mistake.
 Result<std::optional<JobScheduler>> find_job_scheduler();
 
-// The first process tells the others how to join the run. With torchrun it uses torchrun's store.
-// With the other engines it writes a file into `folder`, which all machines must share.
+// The first process tells the others how to join the run. Under torchrun it uses torchrun's store.
+// Otherwise it writes a file into `folder`, which all machines must share.
 Status publish(const JobScheduler& scheduler, const std::string& folder, const std::string& python,
                const std::vector<net::GateKey>& keys);
 // Waits for what publish() tells. All keys lead to the same run, at different addresses of its
@@ -35,8 +36,8 @@ Result<std::vector<net::GateKey>> await_run(const JobScheduler& scheduler,
                                             const std::string& folder, const std::string& python);
 void withdraw(const JobScheduler& scheduler, const std::string& folder);
 
-// Removes the engine's variables, so that the script does not start its own distributed training,
-// and gives each process of a host a GPU of its own.
+// Removes the scheduler's variables, so that the script does not start its own distributed
+// training. It also gives each process of a host its own GPU.
 void hide_job_scheduler(const JobScheduler& scheduler);
 
 }  // namespace paceline::cli

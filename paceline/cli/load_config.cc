@@ -19,7 +19,7 @@ Status at(Error error, std::string_view key) {
   return fail(std::move(error));
 }
 
-// A program of one's own has its own model and data: only it knows them.
+// Only a user's own program knows its model and its data.
 Status check_own_program(const store::RunSpec& config) {
   if (config.train.samples) return {};
   return fail(Code::InvalidArgument,
@@ -34,7 +34,7 @@ Result<std::unique_ptr<core::CodePlan>> plan_code(const store::RunSpec& config) 
   return fail(Code::InvalidArgument, plan.error().what, plan.error().fix, "code.scheme");
 }
 
-// Can the model be cut over the servers?
+// Checks that the model can be split over the servers.
 Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensors) {
   const std::uint64_t servers = config.cluster.servers;
   std::uint64_t floats = 0;

@@ -1,5 +1,5 @@
-// The program paceline: its commands and their options. It starts in milliseconds: LibTorch is in
-// paceline-worker, the simulator in paceline-lab.
+// This file declares the commands of `paceline` and their options. The program starts in
+// milliseconds, because LibTorch is in paceline-worker and the simulator is in paceline-lab.
 
 #include <cerrno>
 #include <cstdlib>
@@ -45,7 +45,7 @@ std::vector<Option> script_options(ScriptArgs& args) {
            .takes_rest = true}};
 }
 
-// This process becomes paceline-lab, with the same words.
+// Replaces this process with paceline-lab, with the same arguments.
 int start_laboratory(char** argv) {
   const std::string program = runtime::program_folder() + "/paceline-lab";
   execv(program.c_str(), argv);
@@ -101,7 +101,7 @@ int main(int argc, char** argv) {
        {"--sync POLICY", "See `paceline policies`", &run.sync},
        resume(run)});
   std::vector<Option> join_options = script_options(join);
-  if (std::getenv("PACELINE_JOIN") == nullptr) {  // else it is there
+  if (std::getenv("PACELINE_JOIN") == nullptr) {  // Otherwise the key is in the environment.
     join_options.insert(
         join_options.begin(),
         {"ADDRESS:PORT/TOKEN", "The line that the run's first machine prints; -: standard input",

@@ -1,7 +1,6 @@
-// Settings of jemalloc, for programs that link it. Memory that was had once is kept, in huge pages
-// where the system has them: fresh pages are dear, and a simulated cluster of 10,000 workers is all
-// over its 100 MB with every event. One arena: one that cannot be made for want of memory would end
-// the process without a word.
+// These settings make jemalloc keep its memory, in huge pages where the system has them. Fresh
+// pages are slow, and each event of a large simulation touches much of its memory. There is only
+// one arena, because a failure to create another one would end the process without a message.
 extern "C" const char* malloc_conf;
 const char* malloc_conf =
     "narenas:1,thp:always,metadata_thp:always,dirty_decay_ms:-1,muzzy_decay_ms:-1";

@@ -66,7 +66,7 @@ int report_error(const Error& error, bool json) {
 Status check_writable(const std::string& file) {
   std::error_code error;
   if (std::filesystem::exists(file, error) && !std::filesystem::is_regular_file(file, error)) {
-    return store::write_file(file, {});  // says why not
+    return store::write_file(file, {});  // This call fails, and says why.
   }
   const std::string beside = file + ".try";
   if (auto ok = store::write_file(beside, {}); !ok) {

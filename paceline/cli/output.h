@@ -9,28 +9,28 @@
 
 #include "paceline/base/result.h"
 
-// What every command says in the same way.
+// All commands print through these functions.
 namespace paceline::cli {
 
-// Facts, to standard output.
+// Writes to standard output.
 void print(std::string_view text);
-// Words broken into lines that fit a screen, each after an indent.
+// Wraps the text to the width of a screen, and indents each line.
 std::string wrapped(std::string_view text, std::size_t indent);
-// One JSON value and nothing else, to standard output.
+// Writes one JSON value to standard output.
 void print_json(const nlohmann::ordered_json& value);
 
-// What a configuration may name: a policy, a code.
+// This describes a policy or a code that a configuration may name.
 struct Listed {
   std::string name, spec, example, doc, source, file;
 };
-// With json as an array, else as a table and a paragraph each. Returns the exit code.
+// Prints a JSON array, or a table and a paragraph for each entry. Returns the exit code.
 int print_list(const char* what, const std::vector<Listed>& list, bool json);
 
-// "paceline: where: what; fix" to standard error and, with json, the error object to standard
-// output. Returns the exit code, so that a command ends with `return report_error(...)`.
+// Writes "paceline: where: what; fix" to standard error. With `json` it also writes the error
+// object to standard output. Returns the exit code.
 int report_error(const Error& error, bool json);
 
-// Can store::write_file() write it? Asked before the hours of work that it is to tell of.
+// Checks that a file can be written, before a long run produces its content.
 Status check_writable(const std::string& file);
 
 }  // namespace paceline::cli

@@ -1,5 +1,4 @@
-// The program paceline-worker: a worker of a run, or its evaluator, with LibTorch. `paceline train`
-// starts it.
+// paceline-worker is a run's worker or evaluator, with LibTorch. `paceline train` starts it.
 
 #include <utility>
 

@@ -8,7 +8,7 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
-// What `train` and `run` have in common: a run that can begin, and what is left of it.
+// `train` and `run` share these steps before and after a run.
 namespace paceline::cli {
 
 struct Prepared {
@@ -21,10 +21,9 @@ struct Prepared {
 Result<Prepared> prepare(store::RunSpec config);
 
 report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result);
-// The summary and the page. That a run has trained does not depend on them. report: another place
-// for the page; empty: none.
+// Writes the summary and the report. If `report` names a file, the report goes there too.
 Status write_results(const Prepared& run, const report::Json& summary, const std::string& report);
-// The last line of the screen.
+// Returns the last line that a run prints.
 std::string where_the_model_is(const Prepared& run, const store::SavedFiles& kept);
 
 }  // namespace paceline::cli

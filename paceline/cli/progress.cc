@@ -17,7 +17,7 @@ using Clock = std::chrono::steady_clock;
 constexpr std::chrono::seconds kLineEvery{5};
 constexpr int kBar = 24;
 
-// Of training: since the first release, and up to the last update once there are no more.
+// Returns the training time, from the first release until now or until the last update.
 double seconds_of(const core::RunStats& stats) {
   if (!stats.training && stats.applied == 0) return 0;
   const bool over = stats.phase == "finishing" || stats.phase == "done";
@@ -43,7 +43,7 @@ std::string run_text(const core::RunStats& stats) {
   text += cat(", ", fixed(seconds, 0), " s");
   const double made = share * static_cast<double>(stats.samples - stats.samples_before) /
                       static_cast<double>(stats.samples);
-  // Before, there is too little to go by.
+  // An earlier estimate would be unreliable.
   const bool is_told = made >= 0.02 && share < 1 && seconds >= 1;
   if (is_told)
     text += cat(", about ", fixed(std::ceil(seconds * (1 - share) / made), 0), " s to go");
@@ -56,7 +56,8 @@ std::string waited(const core::RunStats& stats, const core::WorkerStats& worker)
   return cat("waited ", fixed(100 * share, 0), " %");
 }
 
-// A row a worker. The bar's length: how far the run is, times its steps over the most steps of any.
+// Returns a row for each worker. A bar shows the run's progress, scaled by the worker's steps over
+// the fastest worker's.
 std::string workers_table(const core::RunStats& stats, std::size_t most) {
   constexpr const char* kStates[] = {"out", "waits", "computes", "done"};
   using Align = report::Table::Align;
@@ -77,7 +78,7 @@ std::string workers_table(const core::RunStats& stats, std::size_t most) {
   return table.text();
 }
 
-// At most that many characters; ours are one column each, the bar's of three bytes.
+// Cuts the text to that many characters. Each character takes one column, whatever its bytes.
 std::string cut(std::string_view text, std::size_t columns) {
   std::size_t width = 0;
   for (std::size_t i = 0; i < text.size(); ++i) {

@@ -10,17 +10,17 @@
 
 namespace paceline::cli {
 
-// Shows a run on standard error: bars that move if that is a terminal, else a line now and then.
+// Progress shows a run on standard error. A terminal gets moving bars, and a file gets a line now
+// and then.
 class Progress {
  public:
-  // out: standard error.
   explicit Progress(std::FILE* out);
   ~Progress() { finish(); }
   Progress(const Progress&) = delete;
   Progress& operator=(const Progress&) = delete;
 
   void update(const core::RunStats& stats);
-  // A line that stays.
+  // Prints a line that later updates do not overwrite.
   void note(const std::string& text);
   // Leaves the last state standing.
   void finish();
@@ -31,7 +31,7 @@ class Progress {
 
   std::FILE* out_;
   bool terminal_;
-  std::size_t drawn_ = 0;  // lines on the screen that are ours
+  std::size_t drawn_ = 0;  // The next update overwrites this many lines.
   std::optional<std::chrono::steady_clock::time_point> last_line_;
   std::string last_phase_;
 };

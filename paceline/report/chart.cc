@@ -8,14 +8,14 @@
 namespace paceline::report {
 namespace {
 
-// In units of the drawing; the page scales it.
+// These sizes are in units of the drawing, which the page scales.
 constexpr double kWidth = 640;
 constexpr double kHeight = 340;
 constexpr double kLeft = 62;
 constexpr double kRight = 22;
 constexpr double kTop = 34;
 constexpr double kBottom = 46;
-constexpr std::size_t kGroupLabels = 16;  // at most so many stand below the bars
+constexpr std::size_t kGroupLabels = 16;  // At most this many labels stand below the bars.
 
 struct Range {
   double low = 0;
@@ -26,7 +26,7 @@ struct Range {
   }
 };
 
-// From values to places.
+// A Frame maps values to coordinates.
 struct Frame {
   Range x;
   Range y;
@@ -40,7 +40,7 @@ struct Frame {
 
 std::string coordinate(double value) { return fixed(value, 1); }
 
-// Short, as an axis has it: "150k", "0.25".
+// Formats a number for an axis, as "150k" or "0.25".
 std::string short_number(double value) {
   const double size = std::abs(value);
   if (size >= 1e9) return cat(to_text(std::round(value / 1e7) / 100), "G");
@@ -57,8 +57,8 @@ std::string label(double x, double y, std::string_view css, std::string_view tex
              escape_html(text), "</text>");
 }
 std::string line(double x1, double y1, double x2, double y2, std::string_view css) {
-  return cat("<line x1=\"", coordinate(x1), "\" y1=\"", coordinate(y1), "\" x2=\"", coordinate(x2), "\" y2=\"",
-             coordinate(y2), "\" class=\"", css, "\"/>");
+  return cat("<line x1=\"", coordinate(x1), "\" y1=\"", coordinate(y1), "\" x2=\"", coordinate(x2),
+             "\" y2=\"", coordinate(y2), "\" class=\"", css, "\"/>");
 }
 
 std::string begin(const ChartText& text) {
@@ -73,7 +73,7 @@ std::string begin(const ChartText& text) {
   return out;
 }
 
-// Classes of the nth series: six colours, then the same again, broken or pale.
+// Returns the CSS classes of a series. After six series the colours repeat, dashed or pale.
 std::string colour(std::size_t series) {
   return cat("s", series % kChartColours, series < kChartColours ? "" : " again");
 }
@@ -105,20 +105,21 @@ std::string empty_chart(const ChartText& text) {
 
 std::string drawn(const ChartText& text, const Frame& frame, const Series& series,
                   std::size_t index) {
-  constexpr std::size_t kFew = 12;  // that many dots stand apart
+  constexpr std::size_t kFew = 12;  // This many dots do not overlap.
   const char* radius = series.points.size() > kFew ? "1.2" : "3";
   std::string path;
   std::string dots;
   for (const auto& [x, y] : series.points) {
-    path += cat(path.empty() ? "M" : " L", coordinate(frame.x_at(x)), " ", coordinate(frame.y_at(y)));
-    dots += cat("<circle cx=\"", coordinate(frame.x_at(x)), "\" cy=\"", coordinate(frame.y_at(y)), "\" r=\"",
-                radius, "\"><title>", escape_html(series.name), ": ", y_text(text, y), " at ",
-                short_number(x), " ", escape_html(text.x), "</title></circle>");
+    path +=
+        cat(path.empty() ? "M" : " L", coordinate(frame.x_at(x)), " ", coordinate(frame.y_at(y)));
+    dots += cat("<circle cx=\"", coordinate(frame.x_at(x)), "\" cy=\"", coordinate(frame.y_at(y)),
+                "\" r=\"", radius, "\"><title>", escape_html(series.name), ": ", y_text(text, y),
+                " at ", short_number(x), " ", escape_html(text.x), "</title></circle>");
   }
   return cat("<g class=\"", colour(index), "\"><path d=\"", path, "\"/>", dots, "</g>");
 }
 
-// A little air above and below, and never an empty range.
+// Adds a margin above and below. The result is never empty.
 Range padded(Range range, bool is_share) {
   const double pad = std::max((range.high - range.low) * 0.06, 1e-6 * std::abs(range.high) + 1e-9);
   Range out{range.low - pad, range.high + pad};
@@ -143,7 +144,7 @@ std::vector<double> ticks(double low, double high, int count) {
   }
   std::vector<double> out;
   for (double i = std::ceil(low / step - 1e-9); i * step <= high + step * 1e-9; ++i) {
-    out.push_back(i * step + 0.0);  // not -0
+    out.push_back(i * step + 0.0);  // Adding 0 turns -0 into 0.
   }
   return out;
 }
@@ -167,7 +168,7 @@ std::string line_chart(const ChartText& text, std::span<const Series> series,
   if (level) {
     const double at = frame.y_at(*level);
     out += line(kLeft, at, kWidth - kRight, at, "level");
-    // Curves end high: below the line, at its end, is where they are not.
+    // Curves end high, so the label stands below the end of the line.
     out += label(kWidth - kRight - 4, at + 14, "axis end", cat("target ", y_text(text, *level)));
   }
   for (std::size_t i = 0; i < series.size(); ++i) out += drawn(text, frame, series[i], i);
@@ -193,11 +194,11 @@ std::string bar_chart(const ChartText& text, std::span<const std::string> groups
       if (g >= series[i].values.size() || !series[i].values[g]) continue;
       const double value = *series[i].values[g];
       const double top = frame.y_at(value);
-      out += cat("<rect class=\"", colour(i), "\" x=\"", coordinate(left + static_cast<double>(i) * bar),
-                 "\" y=\"", coordinate(top), "\" width=\"", coordinate(std::max(bar * 0.92, 0.5)),
-                 "\" height=\"", coordinate(kHeight - kBottom - top), "\"><title>",
-                 escape_html(series[i].name), ", ", escape_html(groups[g]), ": ",
-                 y_text(text, value), "</title></rect>");
+      out += cat("<rect class=\"", colour(i), "\" x=\"",
+                 coordinate(left + static_cast<double>(i) * bar), "\" y=\"", coordinate(top),
+                 "\" width=\"", coordinate(std::max(bar * 0.92, 0.5)), "\" height=\"",
+                 coordinate(kHeight - kBottom - top), "\"><title>", escape_html(series[i].name),
+                 ", ", escape_html(groups[g]), ": ", y_text(text, value), "</title></rect>");
     }
     if (g % every == 0) {
       out += label(left + group * 0.4, kHeight - kBottom + 18, "axis mid", groups[g]);
@@ -208,7 +209,7 @@ std::string bar_chart(const ChartText& text, std::span<const std::string> groups
 }
 
 std::string_view chart_style() {
-  // Colours after Okabe and Ito. What a worker does differs in lightness too, for grey paper.
+  // The colours follow Okabe and Ito. They differ in lightness too, for grey paper.
   return R"(:root { color-scheme: light dark; --card: #f7f8fa; --ink: #1b1f24; --dim: #4c545d; --line: #dfe3e8; }
 .s0 { --c: #0072b2; } .s1 { --c: #d55e00; } .s2 { --c: #009e73; }
 .s3 { --c: #a8508a; } .s4 { --c: #b07d00; } .s5 { --c: #3b8fc4; }

@@ -5,8 +5,8 @@
 
 #include <nlohmann/json.hpp>
 
-// Fields of JSON that somebody may have written by hand: what is missing, null or of another type
-// is not there.
+// These functions read JSON that somebody may have written by hand. A field that is null or has
+// another type counts as missing.
 namespace paceline::report {
 
 using Json = nlohmann::ordered_json;
@@ -30,7 +30,7 @@ inline std::string text(const Json& object, const char* name) {
   return value.is_string() ? value.get<std::string>() : std::string();
 }
 
-// An empty list where there is none.
+// Returns an empty list if the field is missing.
 inline const Json& list(const Json& object, const char* name) {
   static const Json kEmpty = Json::array();
   const Json& value = field(object, name);

@@ -98,7 +98,7 @@ std::string to_target(const Json& summary) {
                         : "never measured");
 }
 
-// Always with the version that it belongs to, if that is not the saved one.
+// Returns the test accuracy, and names its version if that is not the saved one.
 std::string accuracy(const Json& summary) {
   const auto evaluated = number(summary, "evaluated_version");
   const auto saved = number(summary, "saved_version");
@@ -204,7 +204,7 @@ constexpr Row kRows[] = {
      }},
 };
 
-// What each row says of each run; a row that says nothing of any is not there.
+// Returns the table's cells. It leaves out the rows that are empty for all runs.
 std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> runs) {
   std::vector<std::vector<std::string>> rows;
   for (const Row& row : kRows) {
@@ -267,7 +267,8 @@ std::vector<std::string> worker_names(std::span<const Bars> bars) {
   return out;
 }
 
-// Shares of the pushes, so that runs of different length compare. Above kStalenessShown: together.
+// The chart shows shares of the pushes, so that runs of different length compare. Its last bar
+// holds all larger values.
 constexpr std::size_t kStalenessShown = 40;
 
 std::string staleness_chart(std::span<const ReportRun> runs, std::span<const std::string> names) {
@@ -335,7 +336,7 @@ std::string charts(std::span<const ReportRun> runs, std::span<const std::string>
 
 // ---- the rest ----
 
-// Why a run did not end well, whom it lost and what it set aside, a sentence each.
+// Returns a sentence for the run's error, for each lost process and for each skipped batch.
 std::vector<std::string> troubles(const Json& summary) {
   std::vector<std::string> out;
   const Json& error = field(summary, "error");

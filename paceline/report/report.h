@@ -11,16 +11,15 @@
 namespace paceline::report {
 
 struct ReportRun {
-  Json summary;             // summary_json
-  std::string config_toml;  // as completed; empty: not known
+  Json summary;             // This comes from summary_json().
+  std::string config_toml;  // This is empty if the configuration is unknown.
 };
 
-// One HTML file that needs nothing else: accuracy and loss drawn over seconds and over samples,
-// waiting and steps of each worker, the figures, failures and configuration; several runs side by
-// side. Light and dark. runs: at least one. more: HTML, below the drawings.
+// Returns a self-contained HTML page with the charts, metrics, failures and configurations of one
+// or more runs. `more` is HTML that goes below the charts.
 std::string report_html(std::span<const ReportRun> runs, std::string_view more = {});
 
-// The same figures as text for a terminal, a column a run.
+// Returns the same metrics as text for a terminal, with a column for each run.
 std::string report_text(std::span<const ReportRun> runs);
 
 }  // namespace paceline::report

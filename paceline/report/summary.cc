@@ -16,7 +16,7 @@ Json or_null(const std::optional<T>& value) {
 }
 Json or_null(std::string_view text) { return text.empty() ? Json(nullptr) : Json(text); }
 
-// From the first release to the last update; none before there was one.
+// Returns the time from the first release to the last update, if there was an update.
 std::optional<double> seconds_of(const core::RunStats& stats) {
   if (stats.applied == 0) return std::nullopt;
   return to_seconds(stats.last_applied - stats.started);
@@ -55,7 +55,7 @@ Json set_aside_json(const core::Skipped& batch) {
           {"why", batch.why}};
 }
 
-// Of the saved model; if that one was not measured, of the last version that was.
+// Returns the evaluation of the saved model, or else the last evaluation.
 const core::EvaluationStats* last_evaluation(const core::RunStats& stats) {
   if (stats.evaluations.empty()) return nullptr;
   const auto saved = std::ranges::find_if(
@@ -87,7 +87,8 @@ Json list(const Items& items, Make make) {
   return out;
 }
 
-// Beside a run that pushes each gradient and fetches the model after each step, as float32.
+// Returns the bytes saved against a run that pushes each gradient and pulls the model after each
+// step, as float32.
 std::uint64_t saved_bytes(const core::RunStats& stats) {
   std::uint64_t steps = 0;
   for (const core::WorkerStats& worker : stats.workers) steps += worker.steps;

@@ -10,17 +10,17 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
-// What a run and an error look like as JSON, and as an exit code: docs/reference/json.md.
+// These functions describe runs and errors as JSON. docs/reference/json.md lists the fields.
 namespace paceline::report {
 
 using Json = nlohmann::ordered_json;
 
-// What the coordinator's figures do not say.
+// A RunOutcome holds what the coordinator's statistics do not say.
 struct RunOutcome {
-  std::string run;  // the folder's name
+  std::string run;  // This is the name of the run's folder.
   int exit_code = 0;
-  std::optional<double> setup_seconds;  // from the command's start to the first release
-  std::optional<Error> error;           // why it did not end well
+  std::optional<double> setup_seconds;  // This runs from the command's start to the first release.
+  std::optional<Error> error;           // This says why the run has failed.
   store::SavedFiles kept;
 };
 
@@ -28,21 +28,23 @@ struct RunOutcome {
 // many samples the batches of a script hold, so `samples` is null for a script.
 Json trained_json(const store::RunSpec& config, const core::RunStats& stats);
 
-// summary.json, and what `train --json` prints. A field that does not apply is null.
+// Returns the content of summary.json, which `train --json` prints too. A field that does not apply
+// is null.
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                   const RunOutcome& outcome);
-std::string summary_text(const Json& summary);  // of summary_json, indented, with end of line
-// Code::NotFound before the run's end, Code::Corruption if it is not a summary.
+std::string summary_text(const Json& summary);  // It indents the JSON and adds a newline.
+// Returns Code::NotFound before the run's end, and Code::Corruption if the file is no summary.
 Result<Json> read_summary(const store::RunFolder& run);
 
-// The configuration as nested objects; a key that is not set is null.
+// Returns the spec as nested objects. A key that is not set is null.
 Json config_json(const store::RunSpec& config);
 
 // 2 the user's words, 3 data, 4 a process, 5 the machine, 130 cancelled.
 int exit_code(const Error& error);
 // "ok" for 0, "usage", "data", "process", "machine", "interrupted", "terminated", "bug".
 std::string exit_name(int exit_code);
-// {"error": {"code": 2, "where": ..., "what": ..., "fix": ...}}; `where` and `fix` may be null.
+// Returns {"error": {"code": 2, "where": ..., "what": ..., "fix": ...}}. `where` and `fix` may be
+// null.
 Json error_json(const Error& error);
 
 }  // namespace paceline::report

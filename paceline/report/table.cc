@@ -8,7 +8,7 @@
 namespace paceline::report {
 namespace {
 
-// Characters, not bytes: UTF-8 continuation bytes take no column.
+// Counts characters. UTF-8 continuation bytes take no column.
 std::size_t width_of(const std::string& text) {
   return static_cast<std::size_t>(std::ranges::count_if(
       text, [](char c) { return (static_cast<unsigned char>(c) & 0xC0U) != 0x80U; }));

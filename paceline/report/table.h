@@ -5,7 +5,7 @@
 
 namespace paceline::report {
 
-// Columns of text for a terminal: as wide as their widest cell, two blanks between.
+// A Table aligns text for a terminal. Each column is as wide as its widest cell.
 class Table {
  public:
   enum class Align { Left, Right };
@@ -15,9 +15,9 @@ class Table {
   };
   explicit Table(std::vector<Column> columns) : columns_(std::move(columns)) {}
 
-  // Missing cells are empty; more than there are columns is a bug.
+  // Adds a row. It may have fewer cells than the table has columns, but not more.
   void add(std::vector<std::string> cells);
-  // indent: blanks before each line. No blanks at the end of a line.
+  // Returns the table, with `indent` spaces before each line and none at its end.
   std::string text(std::size_t indent = 0) const;
 
  private:

@@ -13,7 +13,7 @@ namespace {
 constexpr Duration kApart = std::chrono::seconds(1);
 constexpr std::size_t kMoments = 11;
 
-// Samples in a batch of the script. 0: it does not say.
+// Returns the script's batch size, or 0 if the script does not state one.
 double batch_size(const std::string& start) {
   const Json said = Json::parse(start, nullptr, false);
   if (!said.is_object() || !said.contains("batch_size")) return 0;
@@ -82,7 +82,8 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
 std::string throughput_text(const Json& status) {
   const double all = status.value("steps_per_second", 0.0);
   if (all <= 0) return {};
-  std::vector<std::pair<std::string, double>> hosts;  // in the order in which they came
+  // Hosts stay in the order in which they joined.
+  std::vector<std::pair<std::string, double>> hosts;
   for (const Json& worker : status.at("workers")) {
     const std::string host = worker.value("host", "");
     auto known = std::ranges::find(hosts, host, &std::pair<std::string, double>::first);

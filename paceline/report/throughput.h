@@ -12,14 +12,15 @@
 
 namespace paceline::report {
 
-// How a run goes right now: how fast it is, which machine does how much of it, and how near the
-// whole is to the sum of its parts. By the last ten seconds.
+// Throughput measures the last ten seconds of a run: its speed, each machine's share, and how near
+// the run is to the sum of its parts.
 class Throughput {
  public:
   void update(const core::RunStats& stats);
   const core::RunStats& stats() const { return stats_; }
 
-  // What `paceline status --json` prints, but for the run's name. hosts: of each worker.
+  // Returns what `paceline status --json` prints, except for the run's name. `hosts` has an entry
+  // for each worker.
   nlohmann::ordered_json json(const store::RunSpec& config,
                               const std::vector<std::string>& hosts) const;
 
@@ -29,13 +30,13 @@ class Throughput {
     std::vector<std::uint64_t> steps;  // [workers]
     std::vector<Duration> busy;
   };
-  std::deque<Moment> moments_;  // the oldest first
+  std::deque<Moment> moments_;  // The oldest comes first.
   core::RunStats stats_;
 };
 
-// A line: "682 samples a second: gpubox 71 %, laptop 29 %; 0.97 of the sum of the parts". It says
-// steps instead if the script draws its own data. status: of Pace::json(). Empty before anybody has
-// made a step.
+// Turns the result of Throughput::json() into a line such as "682 samples a second: gpubox 71 %,
+// laptop 29 %; 0.97 of the sum of the parts". The line counts steps if the batch size is unknown.
+// It is empty before the first step.
 std::string throughput_text(const nlohmann::ordered_json& status);
 
 }  // namespace paceline::report

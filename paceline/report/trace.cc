@@ -103,7 +103,8 @@ void Trace::on_output(Time now, const core::Output& output) {
     if (track != tracks_.end() && lease->local_steps != 1) track->second.is_local = true;
   }
   const auto* decide = std::get_if<protocol::Decide>(&sent->message);
-  if (decide == nullptr || decide->number <= decided_) return;  // each server gets it
+  // Each server gets a copy of a decision.
+  if (decide == nullptr || decide->number <= decided_) return;
   decided_ = decide->number;
   for (const protocol::Update& update : decide->updates) {
     if (update.pushes.size() > 1) mark(cat("barrier: ", update.pushes.size(), " pushes"), now);

@@ -11,16 +11,16 @@
 
 namespace paceline::report {
 
-// trace.json, the run as the coordinator saw it, for Perfetto or chrome://tracing: a track for each
-// worker with its steps and waits, one for the evaluator, barriers and losses as marks.
-// A step lasts from the decision that lets the worker begin to its Progress: transfer and a step
-// floor are part of it. A wait lasts from there to the next such decision. The coordinator's loop
-// owns it.
+// A Trace writes trace.json, the run as the coordinator saw it, for Perfetto. Each worker has a
+// track with its steps and waits, and the evaluator has one. Marks show barriers and lost
+// processes. A step lasts from the decision that releases the worker to its Progress, so it
+// includes the transfer and a step floor. A wait lasts from there to the next release. The
+// coordinator's loop owns the trace.
 class Trace {
  public:
   explicit Trace(store::LineFile file) : file_(std::move(file)) { file_.append("["); }
 
-  // What the coordinator was given, and what it answered.
+  // Call these with each input and output of the coordinator.
   void on_input(Time now, const core::Input& input);
   void on_output(Time now, const core::Output& output);
   // Ends the file. Nothing may follow.
@@ -32,8 +32,8 @@ class Trace {
  private:
   struct Track {
     Time since{};
-    std::optional<protocol::Recipient> step;  // none: it waits
-    bool is_local = false;                    // it makes local steps
+    std::optional<protocol::Recipient> step;  // This is empty while the worker waits.
+    bool is_local = false;                    // The worker makes local steps.
   };
   void span(NodeId node, const std::string& name, Time begin, Time end,
             const nlohmann::json& arguments);
@@ -43,7 +43,8 @@ class Trace {
 
   store::LineFile file_;
   std::map<NodeId, Track> tracks_;
-  std::map<std::uint64_t, std::pair<Time, Version>> evaluations_;  // by number
+  // The key is the evaluation's number.
+  std::map<std::uint64_t, std::pair<Time, Version>> evaluations_;
   std::uint64_t decided_ = 0;
 };
 

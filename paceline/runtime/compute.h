@@ -9,16 +9,16 @@
 
 namespace paceline::runtime {
 
-// The one thread of a process that computes, or writes large files: model, data and LibTorch are
-// touched there only. Jobs are done one after the other.
+// This thread computes, or writes large files. No other thread touches the model, the data or
+// LibTorch. It runs its jobs in order.
 class ComputeThread {
  public:
-  ~ComputeThread() {  // waits for the job under way
+  ~ComputeThread() {  // This waits for the running job.
     loop_.stop();
     thread_.join();
   }
 
-  // From any thread. job: throws nothing.
+  // Any thread may call this. The job must not throw.
   void submit(std::function<void()> job) {
     ++jobs_;
     (void)loop_.post([this, job = std::move(job)] {
@@ -26,7 +26,7 @@ class ComputeThread {
       --jobs_;
     });
   }
-  // From any thread: nothing is under way and nothing waits.
+  // Returns true if no job runs or waits. Any thread may call this.
   bool idle() const { return jobs_ == 0; }
 
  private:

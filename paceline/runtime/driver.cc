@@ -11,7 +11,7 @@ namespace paceline::runtime {
 namespace {
 
 constexpr Duration kFlushFiles = std::chrono::seconds(1);
-constexpr std::uint32_t kFirstPeriodic = 100;  // timer ids of the role are below
+constexpr std::uint32_t kFirstPeriodic = 100;  // The role's own timer ids are lower.
 
 core::Measured measure(core::Evaluation& evaluation, const core::Measure& what) {
   std::vector<float> flat;
@@ -54,13 +54,15 @@ net::Handlers Driver::handlers() {
       .on_down =
           [this](NodeId peer, const std::string& why, bool refused) {
             feed(core::PeerDown{peer, why, refused});
-            // A server would be sent the same for ever. (Of workers, the coordinator keeps count.)
+            // The role would send a server the same message for ever. The coordinator counts the
+            // refusals of workers.
             if (!refused || peer.role != Role::Server) return;
             if (std::exchange(refusals_[peer], why) == why) feed(core::StopRequested{4, why});
           },
       .on_log =
           [this](net::LogLevel level, const std::string& text) {
-            effects_.log(static_cast<core::Level>(level), text);  // the same levels
+            // Both enums have the same values.
+            effects_.log(static_cast<core::Level>(level), text);
           },
   };
 }
@@ -87,7 +89,7 @@ core::Stop Driver::run(StepFunction step) {
 
 void Driver::post(core::Input input) {
   auto shared = std::make_shared<core::Input>(std::move(input));
-  // Refused once the loop has stopped: then nobody waits for it.
+  // A stopped loop refuses this, and then nobody waits for it.
   (void)loop_.post([this, shared] { feed(std::move(*shared)); });
 }
 
@@ -173,7 +175,8 @@ void Driver::carry_out(core::MakeInitial&& initial) {
 
 void Driver::carry_out(core::Log&& log) { effects_.log(log.level, log.text); }
 
-// The recorder has the others. A journal is written before anybody hears of what it says.
+// This writes only the journal; the recorder writes the other files. A journal's line is on disk
+// before any message reports what it says.
 void Driver::carry_out(core::Record&& record) {
   if (effects_.journal == nullptr) return;
   effects_.journal->append(record.line);
@@ -188,7 +191,7 @@ void Driver::carry_out(core::WriteOptimizer&& write) {
   compute_->submit([this, job = std::move(write)] { core::carry_out(job, *effects_.source); });
 }
 
-// A large model takes its time, and the others are not to wait for a coordinator that writes.
+// Another thread writes the checkpoint, so that the run does not wait for a large model.
 void Driver::carry_out(core::Save&& save) {
   if (!effects_.save) return feed(core::Saved{});
   ++saving_;

@@ -19,20 +19,22 @@
 
 namespace paceline::runtime {
 
-// What a role's outputs act on, beside the links. Null: this role has none.
+// A role's outputs act on these objects, and on its links. Members that a role does not use are
+// null.
 struct Effects {
-  core::GradientSource* source = nullptr;  // a worker's
-  Payload optimizer;                       // the same: OptimizerStart::vectors
-  core::Evaluation* evaluation = nullptr;  // an evaluator's
-  Recorder* recorder = nullptr;            // the coordinator's
-  store::LineFile* journal = nullptr;      // a server's
+  core::GradientSource* source = nullptr;  // Workers use it.
+  Payload optimizer;                       // This holds a worker's OptimizerStart::vectors.
+  core::Evaluation* evaluation = nullptr;  // The evaluator uses it.
+  Recorder* recorder = nullptr;            // The coordinator uses it.
+  store::LineFile* journal = nullptr;      // Servers use it.
   std::function<void(core::Level, const std::string&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const core::Save&)> save;
-  std::function<void(bool is_replicated)> replicated;  // a server's
+  std::function<void(bool is_replicated)> replicated;  // Servers use it.
 };
 
-// A role live: feeds it with messages, links, timers and results, and carries out what it answers.
+// A Driver runs a role in a live process. It feeds the role with messages, link events, timers and
+// results, and carries out the role's outputs.
 //
 // Invariants:
 //   (1) inputs are taken one at a time, outputs are carried out in order and all before the next
@@ -46,23 +48,23 @@ class Driver {
   using StepFunction = std::function<core::Outputs(Time, const core::Input&)>;
   static constexpr Duration kFlush = std::chrono::seconds(2);
 
-  // loop, pool and what the effects point to outlive it.
+  // The loop, the pool and all that `effects` points to must outlive the driver.
   Driver(net::EventLoop& loop, net::TransportOptions options, BufferPool& pool, Effects effects);
-  ~Driver();  // waits for a computation under way
+  ~Driver();  // This waits for the running computation.
   Driver(const Driver&) = delete;
   Driver& operator=(const Driver&) = delete;
 
   // ---- before run() ----
   Result<std::string> listen(const std::string& address) { return transport_.listen(address); }
-  // Calls it on the loop, again and again.
+  // Calls the function on the loop, once in each interval.
   void every(Duration interval, std::function<void()> task);
 
   // Drives the role until it stops.
   core::Stop run(StepFunction step);
 
-  // From any thread: an input from outside. Before run(), it waits.
+  // Queues an input. Any thread may call this, also before run().
   void post(core::Input input);
-  // From any thread.
+  // Any thread may call this.
   bool computing() const { return compute_ && !compute_->idle(); }
   net::Counters counters() const { return transport_.counters(); }
 
@@ -103,18 +105,18 @@ class Driver {
   Effects effects_;
   StepFunction step_;
   std::vector<float> initial_;
-  Payload initial_state_;  // OptimizerStart::vectors: the servers may have to begin anew
+  Payload initial_state_;  // New servers may need OptimizerStart::vectors again.
   std::deque<core::Input> inputs_;
   bool feeding_ = false;
   std::optional<core::Stop> stopped_;
-  std::size_t saving_ = 0;  // checkpoints that are being written
-  Status saved_;            // the last one
+  std::size_t saving_ = 0;  // This many checkpoints are being written.
+  Status saved_;            // This is the result of the last save.
   std::vector<Periodic> periodic_;
-  std::map<NodeId, std::string> refusals_;  // by server, why a link last broke on a message
+  std::map<NodeId, std::string> refusals_;  // This says why a server's link last refused a message.
   net::Transport transport_;
-  Step computing_ = 0;                            // the last one given to it
-  std::shared_ptr<std::atomic<bool>> cancelled_;  // of that one
-  // These go first: their jobs post to the loop.
+  Step computing_ = 0;                            // The compute thread got this step last.
+  std::shared_ptr<std::atomic<bool>> cancelled_;  // This flag cancels that step.
+  // These threads are destroyed first, because their jobs post to the loop.
   std::optional<ComputeThread> compute_;
   std::optional<ComputeThread> files_;
 };

@@ -21,17 +21,18 @@ using report::Json;
 
 namespace {
 
-constexpr Duration kAnswer = std::chrono::seconds(8);  // for the way there and back
-constexpr Duration kShort = std::chrono::seconds(2);   // where others wait meanwhile
+// A request and its answer may take this long.
+constexpr Duration kAnswer = std::chrono::seconds(8);
+constexpr Duration kShort = std::chrono::seconds(2);  // This applies while other work waits.
 constexpr int kTries = 3;
 constexpr Duration kBriefly = std::chrono::seconds(1);  // where the gate itself waits
-constexpr std::uint32_t kMaxWorkers = 1024;             // that one host brings
+constexpr std::uint32_t kMaxWorkers = 1024;             // One host may bring this many.
 constexpr std::uint32_t kWorkersOfAll = 1U << 16U;
-constexpr std::uint32_t kMaxServers = 1000;  // as cluster.servers has it
+constexpr std::uint32_t kMaxServers = 1000;  // cluster.servers has the same limit.
 
 Json parse(const std::string& text) { return Json::parse(text, nullptr, /*exceptions=*/false); }
 
-// What the other side says is not to be trusted: a field that is no T is as if it were not there.
+// Peers are not trusted, so a field of the wrong type counts as missing.
 template <typename T>
 T get(const Json& object, const char* name, T otherwise) {
   const auto found = object.is_object() ? object.find(name) : object.end();
@@ -137,7 +138,7 @@ void Entrance::update(const core::RunStats& stats) {
   if (!is_stopping_ && stats.phase == "training") watch_the_hosts();
 }
 
-// A cut network must not make two runs of one: only the side with more than half of the hosts
+// A network partition must not split the run. Only the side with more than half of the hosts
 // trains.
 void Entrance::watch_the_hosts() {
   const auto now = Followers::Clock::now();
@@ -229,16 +230,16 @@ Status Entrance::scale(std::uint32_t servers) {
   return {};
 }
 
-// The network was cut, and another host leads the run too. This one gives way if it was in the
-// minority, or else if it has trained less. Nothing: this run is not to be compared now.
+// After a partition another host leads the run too. This host steps down if it was in the minority
+// or has trained less. An empty answer means that it cannot compare the runs now.
 Json Entrance::reconcile(const Json& other, const std::string& from) {
   Json told{{"run", store::RunFolder{options_.job.folder}.name()}, {"steps_down", false}};
   if (get<std::string>(other, "run", "") != told["run"]) return told;
   std::string there;
-  std::uint64_t alone = 0;  // samples that this run has applied since the other one began
+  std::uint64_t alone = 0;  // This host has trained this much since the rival began to lead.
   {
     const MutexLock lock(mutex_);
-    net::Address address = here_;  // all hosts use one port
+    net::Address address = here_;  // All hosts use the same port.
     address.host = from;
     there = net::to_string(address);
     told["steps_down"] = leader_ == there;
@@ -372,7 +373,7 @@ Result<Json> ask_for_status(const net::GateKey& gate, bool saves) {
   return ask(gate, {{saves ? "save" : "status", true}});
 }
 
-// The latency with a short question, the bandwidth with a long one.
+// A short request measures the latency, and a long one the bandwidth.
 Result<LinkSpeed> measure_link(const net::GateKey& gate) {
   constexpr std::size_t kLong = 900'000;
   const auto seconds_for = [&](std::size_t bytes) -> Result<double> {

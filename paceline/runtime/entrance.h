@@ -25,28 +25,31 @@ namespace paceline::runtime {
 
 inline constexpr std::string_view kLocalGate = "127.0.0.1:0";  // for commands on this host
 
-// The run's side, in the coordinator's process. What it is asked comes from whoever has the token.
+// This is the run's side, in the coordinator's process. Anybody who has the token can send it
+// requests.
 class Entrance {
  public:
   struct Options {
     Job job;
     store::RunSpec config;
-    std::uint32_t workers = 0;  // of all hosts so far; 0: those of the configuration
+    // This counts the workers of all hosts. With 0 the spec's number holds.
+    std::uint32_t workers = 0;
     std::function<std::string(NodeId)> address_of;      // as net::GateOptions
-    std::function<void(core::Input)> post;              // to the coordinator
-    std::function<void(const std::string&)> on_notice;  // for the user
-    // Another host leads the run, at that address, and this one gives way.
+    std::function<void(core::Input)> post;              // This passes an input to the coordinator.
+    std::function<void(const std::string&)> on_notice;  // This shows a text to the user.
+    // This host steps down for the leader at that address.
     std::function<void(const std::string&)> on_leader;
-    std::function<void(std::uint32_t)> on_scale = {};  // to so many servers
+    std::function<void(std::uint32_t)> on_scale = {};  // The user wants this many servers.
   };
   static Result<std::unique_ptr<Entrance>> open(Options options);
 
   std::string address() const { return gate_->address(); }
-  // Lets the last words of the run out, and nobody in any more. It first waits up to ten seconds
-  // for hosts that do not know of the end: they would take the run for lost, and lead it again.
+  // Sends what is queued, and refuses new connections. It first waits up to ten seconds for
+  // followers that do not know of the end. They would take the leader for lost, and lead the run
+  // again.
   void close(const core::RunStats& last) PACELINE_EXCLUDES(mutex_);
   void update(const core::RunStats& stats) PACELINE_EXCLUDES(mutex_);
-  std::string throughput() PACELINE_EXCLUDES(mutex_);  // a line for people
+  std::string throughput() PACELINE_EXCLUDES(mutex_);  // It returns a line for the user.
 
  private:
   explicit Entrance(Options options);
@@ -64,60 +67,63 @@ class Entrance {
   Mutex mutex_;
   Condition follower_asked_;
   report::Throughput throughput_ PACELINE_GUARDED_BY(mutex_);
-  std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);  // of each worker
+  // This has an entry for each worker.
+  std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);
   Followers followers_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Followers::Clock::time_point> minority_since_ PACELINE_GUARDED_BY(mutex_);
-  net::Address here_ PACELINE_GUARDED_BY(mutex_);   // the gate's
-  int unreached_ PACELINE_GUARDED_BY(mutex_) = 0;   // how often the other run's host was
-  std::string leader_ PACELINE_GUARDED_BY(mutex_);  // as on_leader; empty: this run leads
+  net::Address here_ PACELINE_GUARDED_BY(mutex_);  // the gate's
+  // This counts the failed attempts to reach a rival leader.
+  int unreached_ PACELINE_GUARDED_BY(mutex_) = 0;
+  std::string leader_ PACELINE_GUARDED_BY(mutex_);  // This is empty until this host steps down.
   std::unique_ptr<net::Gate> gate_;                 // goes first: it calls answer()
 };
 
 // ---- the other side ----
 
-// A host's way into a run.
+// The leader sends this to a host that may join.
 struct Admission {
-  Job job;                  // for its workers
-  std::uint32_t first = 0;  // number of the first of them
-  std::uint32_t size = 0;   // workers that the run was started with
-  std::string run;          // name
-  std::string config;       // TOML
+  Job job;                  // The follower's workers get this job.
+  std::uint32_t first = 0;  // The follower's first worker has this rank.
+  std::uint32_t size = 0;   // The run began with this many workers.
+  std::string run;
+  std::string config;  // This is the leader's RunSpec as TOML.
 };
 Result<Admission> request_slots(const net::GateKey& gate, std::uint32_t workers,
                                 const std::string& script_sha256);
-// A worker of this host has ended.
+// Tells the leader that a worker of this host has ended.
 Status report_death(const net::GateKey& gate, const core::ProcessDied& died);
 
-// A run that this host has helped, before it led the run itself.
+// This host followed that run before it became a leader itself.
 struct FormerRun {
   net::GateKey gate;
-  std::string run;  // name
+  std::string run;
 };
 enum class Reconciliation : std::uint8_t { Nobody, ItLeads, ItStepsDown };
-// Does that run train there? If it has fewer samples than those it gives way, and its hosts join
-// the run here. begun: with how many samples this host began to lead. Takes two seconds at most.
+// Asks the former leader whether it trains too. If it has trained fewer than `samples`, it steps
+// down and its hosts join this one. This host began to lead at `begun`. The call takes at most two
+// seconds.
 Reconciliation reconcile(const FormerRun& former, std::uint64_t samples, std::uint64_t begun = 0);
 
-// What `paceline status --json` prints. saves: the run writes a checkpoint now, or soon.
+// Returns what `paceline status --json` prints. With `saves` the run also writes a checkpoint soon.
 Result<nlohmann::ordered_json> ask_for_status(const net::GateKey& gate, bool saves = false);
-// How fast the network is between this host and the run's. Sends about a megabyte.
+// measure_link() sends about a megabyte to the leader to measure this.
 struct LinkSpeed {
   double answer_seconds = 0;
   double bytes_per_second = 0;
 };
 Result<LinkSpeed> measure_link(const net::GateKey& gate);
-// The run moves its parameters to so many servers.
+// Asks the run to move its parameters to this many servers.
 Status ask_to_scale(const net::GateKey& gate, std::uint32_t servers);
-// The run saves its model, and ends.
+// Asks the run to save its model and end.
 Status ask_to_stop(const net::GateKey& gate);
 
 std::string host_name();
 
-// In the run's folder, readable by its owner alone: so commands on this host find the run.
-// outside: the address for other hosts, which may share the disk; empty: the same.
+// Writes the key into the run's folder, where commands find it. Only the owner can read the file.
+// If `outside` is set, other hosts that share the disk use that address.
 Status write_gate_key(const store::RunFolder& folder, const net::GateKey& key,
                       const std::string& outside = {});
-// Code::NotFound if that run has none, as it is over.
+// Returns Code::NotFound if the run is over.
 Result<net::GateKey> read_gate_key(const store::RunFolder& folder);
 void remove_gate_key(const store::RunFolder& folder);
 

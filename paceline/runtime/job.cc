@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-// How each type looks in a line. Both ends are of the same build.
+// These serializers need no versions, because both ends come from the same build.
 namespace nlohmann {
 
 template <>
@@ -17,7 +17,7 @@ struct adl_serializer<paceline::Duration> {
   }
 };
 template <typename T>
-struct adl_serializer<std::optional<T>> {  // a list of none or one
+struct adl_serializer<std::optional<T>> {  // It travels as a list of at most one value.
   static void to_json(json& j, const std::optional<T>& value) {
     j = json::array();
     if (value) j.push_back(*value);
@@ -75,7 +75,7 @@ std::string dump(const json& value) {
 
 template <typename T>
 Result<T> parse(std::string_view line) {
-  // JSON has no NaN and no infinity: a loss that is one of them is null there.
+  // JSON has no NaN and no infinity, so such a loss arrives as null.
   const auto numbers = [](int, json::parse_event_t, json& value) {
     if (value.is_null()) value = std::nan("");
     return true;

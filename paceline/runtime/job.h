@@ -12,59 +12,58 @@
 #include "paceline/protocol/handshake.h"
 #include "paceline/store/run_folder.h"
 
-// What the processes of a run are told by the one that starts them, and what they tell it: a line
-// of JSON each, over a child's standard input and output. The job's secrets travel this way only:
-// they stand in no command line, environment or file.
+// The launcher and its children exchange lines of JSON over each child's standard input and output.
+// The job's secrets travel only this way, never in a command line, environment or file.
 namespace paceline::runtime {
 
-// The first line that a child reads.
+// A child reads this line first.
 struct Job {
   std::string id;
   protocol::Secret secret{};
-  std::string folder;       // of the run
-  std::string coordinator;  // its address; empty to the coordinator itself
-  std::int64_t epoch = 0;   // nanoseconds of the steady clock: when the run's time is zero
+  std::string folder;       // This is the absolute path of the run's folder.
+  std::string coordinator;  // This is its address. It is empty for the first coordinator.
+  std::int64_t epoch = 0;   // The run's time is zero at this nanosecond of the steady clock.
   // To the coordinator: where other machines and commands reach the run, and what opens the way
   // (net/gate.h). To a worker on another host: how it reaches the run. Else empty.
   std::string gate;
   std::string token;
-  std::string script;  // SHA-256 of the script that the workers run; to the coordinator only
-  // To a coordinator that comes after others: how many, what the last one said, and whether the
-  // servers are new too, so that the run goes on from its newest checkpoint.
+  std::string script;  // Only the coordinator gets this SHA-256 of the workers' script.
+  // A later coordinator learns how many came before it, and the last one's statistics. If the
+  // servers are new too, the run rolls back to its newest checkpoint.
   std::uint64_t term = 0;
   std::optional<core::RunStats> before = {};
   bool rolls_back = false;
-  std::string follows = {};  // to a replica: the address of its server
+  std::string follows = {};  // A replica gets the address of its server.
 };
 
-// A line that follows. One of them is there.
+// The launcher sends commands after the job. Each command has one member set.
 struct Command {
-  std::optional<core::ProcessDied> died;    // to the coordinator
-  std::optional<core::StopRequested> stop;  // to the coordinator
-  bool takes_over = false;                  // to a replica
-  bool saves = false;                       // to a host's first worker: the last merged model
+  std::optional<core::ProcessDied> died;    // The coordinator gets this.
+  std::optional<core::StopRequested> stop;  // The coordinator gets this.
+  bool takes_over = false;                  // A replica takes over from its server.
+  bool saves = false;                       // A host's first worker writes the last merged model.
 };
 
-// A line that a child says. One of them is there.
+// A child sends events to the launcher. Each event has one member set.
 struct Event {
-  std::optional<std::string> listening;        // the address where it is reached
-  std::optional<std::string> gate;             // coordinator: where other machines reach it
-  std::optional<core::RunStats> metrics;       // coordinator: several a second, and the last ones
-  std::optional<std::string> notice;           // coordinator: to be told to the user now
-  std::optional<std::string> leader;           // coordinator: as Entrance::Options::on_leader
-  std::optional<core::StopRequested> asked;    // coordinator: by `paceline stop`
-  std::optional<std::uint32_t> servers;        // coordinator: by `paceline scale`
-  std::optional<store::SavedFiles> kept;       // coordinator: once the last model is written
-  std::optional<Error> failed;                 // it could not begin
-  std::optional<core::StopRequested> stopped;  // how and why it ends
-  std::optional<bool> is_replicated;           // server: its replica could take its place now
-  bool hands_over = false;                     // server: it was told to leave
-  // A script makes no more steps. The first worker stays until the model is saved; the others say
-  // this only after an exception. The exit code, as far as it is known: 0 or 4.
+  std::optional<std::string> listening;      // The child listens at this address.
+  std::optional<std::string> gate;           // Other machines reach the coordinator here.
+  std::optional<core::RunStats> metrics;     // The coordinator sends several a second.
+  std::optional<std::string> notice;         // The launcher shows this text to the user.
+  std::optional<std::string> leader;         // This host steps down for the leader at this address.
+  std::optional<core::StopRequested> asked;  // The user has typed `paceline stop`.
+  std::optional<std::uint32_t> servers;      // The user has typed `paceline scale`.
+  std::optional<store::SavedFiles> kept;     // The coordinator has written the last model.
+  std::optional<Error> failed;               // The child could not start.
+  std::optional<core::StopRequested> stopped;  // The child ends for this reason.
+  std::optional<bool> is_replicated;           // This server's replica could take over now.
+  bool hands_over = false;                     // This server was told to leave.
+  // A script makes no more steps. The first worker sends this and stays until the model is saved.
+  // The others send it only after an exception. The value is the exit code, as far as it is known.
   std::optional<int> script_ended;
 };
 
-// Without the end of line.
+// These lines have no newline.
 std::string to_line(const Job& job);
 std::string to_line(const Command& command);
 std::string to_line(const Event& event);

@@ -26,11 +26,11 @@ using Clock = std::chrono::steady_clock;
 using namespace std::chrono_literals;
 
 constexpr int kTickMs = 200;
-constexpr auto kScriptGrace = 10s;  // of a script, once its worker has left the run
-constexpr auto kNotAgain = 2s;      // a question that the run did not answer
-constexpr auto kWriting = 2min;     // the last merged model, by a worker
-constexpr auto kSilent = 20s;       // the first machine; then the user is told
-constexpr auto kAlone = 12h;        // without workers, until the run answers again
+constexpr auto kScriptGrace = 10s;  // A script has this long after its worker has left the run.
+constexpr auto kNotAgain = 2s;      // The follower pauses this long after an unanswered request.
+constexpr auto kWriting = 2min;     // A worker has this long to write the last merged model.
+constexpr auto kSilent = 20s;       // The user is told if the leader is silent this long.
+constexpr auto kAlone = 12h;        // A follower without workers waits this long for the leader.
 
 class Joiner {
  public:
@@ -59,7 +59,7 @@ class Joiner {
     if (end_ != Standby::End::None) await_the_model("another machine leads the run from now on");
     standby_.say_goodbye();
     end_descendants(0s);
-    // Whoever was not in the run yet cannot tell whether it is over.
+    // A host that was not in the run yet cannot tell whether the run is over.
     adopt_the_model();
     if (end_ == Standby::End::Leads && standby_.is_refused() && !was_in_the_run_) say_it_is_gone();
     if (problem_) {
@@ -83,7 +83,7 @@ class Joiner {
   }
 
  private:
-  // Why the run has failed; empty if it has not. Workers hear it, and so does the standby.
+  // Returns why the run has failed, or nothing. Both the workers and the standby may have heard it.
   std::string failure() const {
     for (const Member& member : members_) {
       if (member.stop_reason && member.stop_reason->why.starts_with(core::kHasFailed))
@@ -107,7 +107,7 @@ class Joiner {
     }
   }
 
-  // The first worker here has the last merged model, and writes it down.
+  // Waits until this host's first worker has written the last merged model.
   void await_the_model(const std::string& why) {
     end_workers(4, why, true);
     const auto is_under_way = [&] {
@@ -120,8 +120,8 @@ class Joiner {
     while (is_under_way()) wait_and_handle();
   }
 
-  // A cable is cut, say, and most of the run's machines are on its other side. This one saves what
-  // it has, waits, and helps again.
+  // This host is cut off from most of the run's machines. It saves its model, waits, and joins
+  // again.
   void be_alone() {
     options_.on_notice(cat("the run cannot be reached. This machine waits until ", gate().address,
                            " answers, and then joins again. If the other machines are lost, press "
@@ -155,7 +155,7 @@ class Joiner {
            (!is_alone_ && !returns() && std::ranges::all_of(members_, has_ended));
   }
 
-  // Somebody who has died is started again soon.
+  // Returns true if a dead worker will restart soon.
   bool returns() const {
     return std::ranges::any_of(restarts_, [](const auto& its) { return its.second.is_waiting(); });
   }
@@ -254,7 +254,7 @@ class Joiner {
   void leave(int exit_code) {
     const auto now = Clock::now();
     if (leaving_ != 0) {
-      if (now - left_ > 500ms) deadline_ = now;  // once more by hand: somebody is in a hurry
+      if (now - left_ > 500ms) deadline_ = now;  // A second signal ends the workers at once.
       return;
     }
     leaving_ = exit_code;
@@ -267,18 +267,18 @@ class Joiner {
   const EndExplainer explainer_;
   Fd signals_;
   std::deque<Member> members_;
-  std::map<std::uint32_t, Restarts> restarts_;  // by the number on this host
-  bool has_ended_them_ = false;                 // its workers were told to end
+  std::map<std::uint32_t, Restarts> restarts_;  // The key is the worker's number on this host.
+  bool has_ended_them_ = false;                 // The workers were told to end.
   std::optional<Error> problem_;
   std::optional<Clock::time_point> deadline_;
-  Clock::time_point next_telling_;  // the run of a death: it did not answer
+  Clock::time_point next_telling_;  // No death is reported before this time.
   Standby standby_;
   Standby::End end_ = Standby::End::None;
-  bool was_in_the_run_ = false;  // a worker here has had the merged model
-  bool has_ended_ = false;       // the run, in order, before the workers here knew
-  bool is_silent_ = false;       // the first machine
-  bool is_alone_ = false;        // and without workers
-  int leaving_ = 0;              // exit code
+  bool was_in_the_run_ = false;  // A worker of this host has had the merged model.
+  bool has_ended_ = false;       // The run ended normally before this host's workers knew.
+  bool is_silent_ = false;       // The leader does not answer.
+  bool is_alone_ = false;        // This host waits for the leader without workers.
+  int leaving_ = 0;              // This is the exit code once a signal has come.
   Clock::time_point left_;
 };
 

@@ -21,15 +21,16 @@ struct JoinOptions {
 };
 
 struct JoinResult {
-  int exit_code = 0;  // 0: the run has ended; 4: it has failed; 130: Ctrl+C, for this host alone
-  // The workers here have ended, as the run's first host was lost. How the run goes on:
+  // It is 0 if the run has ended, 4 if it has failed, and 130 after Ctrl+C here.
+  int exit_code = 0;
+  // If the leader was lost, this says how the run goes on.
   Standby::End end = Standby::End::None;
   net::GateKey leader;
 };
 
-// This host's part in a run that another one leads: starts the workers, and waits for their end.
+// Runs this host as a follower. It starts the workers and waits for their end.
 //
-// To be called by the main thread of a program with one thread and no other children.
+// The caller must have only one thread and no other children.
 JoinResult join(const JoinOptions& options);
 
 }  // namespace paceline::runtime

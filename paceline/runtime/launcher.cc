@@ -27,16 +27,16 @@ using namespace std::chrono_literals;
 
 constexpr auto kTick = 200ms;
 constexpr auto kLookAtLogs = 10s;
-constexpr auto kRedirectFollowers = 7s;      // that they are to help another host: they ask
-constexpr auto kTakeOver = 10s;              // for a replica to take its server's place
-constexpr Duration kEndGrace = 2s;           // for the others once the coordinator has ended
-constexpr Duration kLastWork = 10s;          // for a script after Ctrl+C
-constexpr auto kSameSignal = 500ms;          // one Ctrl+C may come on two ways
+constexpr auto kRedirectFollowers = 7s;  // Followers ask for the new leader within this time.
+constexpr auto kTakeOver = 10s;          // A replica has this long to take over.
+constexpr Duration kEndGrace = 2s;       // The others have this long after the coordinator's end.
+constexpr Duration kLastWork = 10s;      // A script has this long after Ctrl+C.
+constexpr auto kSameSignal = 500ms;      // One Ctrl+C may arrive twice.
 constexpr std::size_t kMaxLog = 32U << 20U;  // bytes
-constexpr std::size_t kLogKept = 1U << 20U;  // of the beginning, and of the end
+constexpr std::size_t kLogKept = 1U << 20U;  // A log keeps this many bytes at each end.
 
-constexpr int kStopped = 143;             // exit code, as after SIGTERM
-constexpr std::size_t kTokenDigits = 32;  // hexadecimal: 128 bits
+constexpr int kStopped = 143;             // SIGTERM gives the same exit code.
+constexpr std::size_t kTokenDigits = 32;  // These hexadecimal digits hold 128 bits.
 
 // Takes the middle out of a log that has grown too long. Returns how many lines it had. A line that
 // is written at this very moment may be lost with it.
@@ -49,7 +49,8 @@ std::uint64_t shorten(const std::string& path) {
   const std::size_t end = text->find('\n', text->size() - kLogKept) + 1;
   const std::string_view middle = std::string_view(*text).substr(begin, end - begin);
   const auto lines = static_cast<std::uint64_t>(std::ranges::count(middle, '\n'));
-  std::filesystem::resize_file(path, begin, error);  // its writers append
+  // The writers append, so they go on at the new end.
+  std::filesystem::resize_file(path, begin, error);
   std::ofstream(path, std::ios::app) << "--- " << lines << " lines are left out here ---\n"
                                      << std::string_view(*text).substr(end);
   return lines;
@@ -79,8 +80,9 @@ LaunchResult Launcher::run() {
   return result();
 }
 
-// An input that ends makes a process end. That may overtake the coordinator's goodbye, so workers
-// first hear the same words from here: a script acts on them, after Ctrl+C for example.
+// A child ends when its input closes, and that may overtake the coordinator's last message. So the
+// launcher first sends the same reason to the workers. A script acts on the reason, after Ctrl+C
+// for example.
 void Launcher::say_goodbye() {
   for (Member& member : members_) {
     if (member.node.role == Role::Worker && !member.ended && coordinator().stop_reason) {
@@ -91,7 +93,7 @@ void Launcher::say_goodbye() {
   }
 }
 
-// After its training it may upload a model, say.
+// The main script may have work after its training, such as uploading the model.
 void Launcher::await_the_script() {
   const auto is_there = [](const Member& member) {
     return member.node == kMainScript && !member.ended;
@@ -129,9 +131,9 @@ Status Launcher::prepare() {
   return {};
 }
 
-// The launcher has two pipes to each process, the coordinator and the servers have a link to each.
+// The launcher has two pipes to each process. The coordinator and the servers have a link to each.
 Status Launcher::raise_file_limit() const {
-  constexpr rlim_t kOthers = 16;  // libraries, data, logs
+  constexpr rlim_t kOthers = 16;  // Libraries, data and logs need these.
   const store::RunSpec::Cluster& cluster = options_.config.cluster;
   const rlim_t servers = rlim_t{cluster.servers} * (1 + cluster.replicas.count);
   const rlim_t needed = kOthers + 2 * (2 + servers + cluster.workers);
@@ -195,8 +197,7 @@ Status Launcher::start_others() {
   return {};
 }
 
-// For people and tools: who is who, and when (on the host's monotonic clock) the run's time is
-// zero. Nothing of the run depends on it.
+// Writes processes.json for users and tools. The run does not depend on that file.
 void Launcher::write_process_list() const {
   auto list = nlohmann::ordered_json::array();
   for (const Member& member : members_) {
@@ -243,7 +244,7 @@ void Launcher::handle_lines(Member& member) {
     if (event) {
       handle_event(member, std::move(*event));
     } else if (is_of_the_user) {
-      // A program of one's own that prints before it becomes a worker: that belongs to its log.
+      // A user's program may print before it becomes a worker. Such lines belong in its log.
       std::ofstream(member.log, std::ios::app) << line << '\n';
     } else {
       abort(event.error());
@@ -279,7 +280,7 @@ void Launcher::handle_event(Member& member, Event event) {
   }
   if (event.kept) kept_ = std::move(*event.kept);
   if (event.gate) open_gate(*event.gate);
-  if (event.failed && setup_seconds_) {  // it comes late, and the others go on
+  if (event.failed && setup_seconds_) {  // Training has begun, so the others go on.
     member.stop_reason = {report::exit_code(*event.failed), to_string(*event.failed)};
   } else if (event.failed) {
     event.failed->what = cat(to_string(member.node), ": ", event.failed->what);
@@ -300,7 +301,7 @@ void Launcher::handle_event(Member& member, Event event) {
   }
 }
 
-// Whoever may read the run's folder as its owner may ask and stop the run.
+// The owner of the run's folder may query and stop the run.
 void Launcher::open_gate(const std::string& address) {
   const net::GateKey key{address, job_.token};
   const std::string outside = options_.outside ? options_.outside(key) : "";
@@ -308,7 +309,7 @@ void Launcher::open_gate(const std::string& address) {
     notice(to_string(written.error()));
   }
   if (options_.on_gate && term_ == 0) options_.on_gate(key);
-  if (job_.gate != kLocalGate) job_.gate = address;  // another coordinator is to be found there too
+  if (job_.gate != kLocalGate) job_.gate = address;  // The next coordinator must listen there too.
 }
 
 void Launcher::handle_metrics(core::RunStats stats) {
@@ -341,7 +342,8 @@ void Launcher::handle_time() {
     }
     write_process_list();
   }
-  for (const Member& member : members_) {  // it is frozen: the run goes on from a checkpoint
+  // If a replica is frozen, the run goes on from a checkpoint.
+  for (const Member& member : members_) {
     const bool is_late = member.takes_over && now - *member.takes_over > kTakeOver;
     if (is_late && !member.ended) kill(member.child.pid, SIGKILL);
   }
@@ -389,15 +391,15 @@ void Launcher::send(const Command& command) { runtime::send(coordinator(), to_li
 void Launcher::stop(int exit_code, const std::string& why) {
   const auto now = Clock::now();
   const bool is_asked = exit_code == 130 || exit_code == kStopped;
-  if (over_) {  // the script has work of its own
+  if (over_) {  // Only the script's own work is left.
     const bool is_new = !is_asked_to_stop() || exit_code == 130;
     hurry_ |= is_asked && is_new && now - stopping_since_ > kSameSignal;
     return;
   }
   if (stopping_ && (is_asked_to_stop() || !is_asked)) {
-    // Once more by hand: somebody is in a hurry. A service manager that repeats itself is not.
+    // A second Ctrl+C ends the run at once. A repeated SIGTERM of a service manager does not.
     if (exit_code != 130 || now - stopping_since_ <= kSameSignal) return;
-    send({.stop = core::StopRequested{130, why}});  // it tells the other machines
+    send({.stop = core::StopRequested{130, why}});  // The coordinator tells the other machines.
     over_ = hurry_ = true;
     return;
   }
@@ -412,7 +414,7 @@ void Launcher::stop(int exit_code, const std::string& why) {
   send({.stop = stopping_});
 }
 
-// Nothing is to be had any more.
+// Ends the run without saving the model.
 void Launcher::abort(Error error) {
   if (!over_) error_ = std::move(error);
   over_ = true;
@@ -425,7 +427,7 @@ Error Launcher::lost(const Member& member) const {
   return {Code::Unavailable, std::move(what), cat("its log is ", member.log)};
 }
 
-// Why the run did not end well, from how the coordinator ended.
+// Derives the run's error from the way in which the coordinator ended.
 Error Launcher::failure(const Ending& ended) {
   const Member& coordinator = this->coordinator();
   if (server_lost_ && ended.exit_code == 4) return *server_lost_;
@@ -451,13 +453,13 @@ LaunchResult Launcher::result() {
                       .setup_seconds = setup_seconds_,
                       .kept = std::move(kept_),
                       .servers = server_count_};
-  constexpr Ending kUnknown{-1, 0};  // it never was, or was ended with all others
+  constexpr Ending kUnknown{-1, 0};  // The coordinator never started, or was ended with all others.
   const Ending ended = members_.empty() ? kUnknown : coordinator().ended.value_or(kUnknown);
   const bool is_asked = is_asked_to_stop();
   const bool is_final = result.kept.model == "final.safetensors" && ended.signal != 0 && !is_asked;
   const bool complete = is_final || (ended.exit_code == 0 && ended.signal == 0);
-  if (complete && !error_) return result;                          // whatever came after
-  const bool is_stopped = !error_ && ended.exit_code == kStopped;  // by `paceline stop`
+  if (complete && !error_) return result;  // A later stop request changes nothing.
+  const bool is_stopped = !error_ && ended.exit_code == kStopped;  // `paceline stop` has ended it.
   if (is_stopped || is_asked) {
     result.exit_code = is_stopped ? kStopped : stopping_->exit_code;
     result.leader = leader_;

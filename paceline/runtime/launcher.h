@@ -19,44 +19,45 @@
 namespace paceline::runtime {
 
 struct LaunchOptions {
-  store::RunSpec config;  // completed
+  store::RunSpec config;  // The spec must be completed.
   store::RunFolder folder;
   // This program contains the coordinator and the servers. paceline-worker lies beside it.
   std::string paceline;
-  std::string script_sha256 = {};  // others that join must have the same
+  std::string script_sha256 = {};  // Machines that join must have the same script.
   // Where commands and other machines reach the run (net/gate.h). Nothing else listens beyond this
   // host.
   std::string gate = std::string(kLocalGate);
   std::string token = {};  // of the gate; empty: drawn
-  // This host leads the run because another one was lost. If that one is back, one of the two
-  // gives way.
+  // If this is set, this host leads because another leader was lost. If that leader returns, one of
+  // the two steps down.
   std::optional<FormerRun> former = {};
-  pid_t guard = 0;  // of guarded(): the run ends when this process does. 0: none
+  pid_t guard = 0;  // The run ends when this process of guarded() does. 0 means no guard.
   std::chrono::steady_clock::time_point began;
-  std::function<void(const core::RunStats&)> on_metrics;         // several a second
-  std::function<void(const std::string&)> on_notice;             // something to tell the user now
-  std::function<void(const net::GateKey&)> on_gate = {};         // the gate is open
-  std::function<std::string(const net::GateKey&)> outside = {};  // its address for other hosts
+  std::function<void(const core::RunStats&)> on_metrics;  // It is called several times a second.
+  std::function<void(const std::string&)> on_notice;      // It shows a text to the user.
+  std::function<void(const net::GateKey&)> on_gate = {};  // the gate is open
+  // It returns the address for other hosts.
+  std::function<std::string(const net::GateKey&)> outside = {};
 };
 
 struct LaunchResult {
   core::RunStats stats;
   int exit_code = 0;
-  std::optional<double> setup_seconds;  // none: training never began
-  std::optional<Error> error;           // why it did not end well
-  store::SavedFiles kept;               // says always where the model is, or why there is none
-  std::uint32_t servers = 0;            // at the end
-  std::optional<net::GateKey> leader;   // this host is to help there
+  std::optional<double> setup_seconds;  // This is empty if training never began.
+  std::optional<Error> error;           // This says why the run has failed.
+  store::SavedFiles kept;               // This names the model, or says why there is none.
+  std::uint32_t servers = 0;            // The run ended with this many servers.
+  std::optional<net::GateKey> leader;  // This host has stepped down, and should follow that leader.
 };
 
-// A whole run on this host: starts coordinator, servers, workers and evaluator as processes, tells
-// the coordinator which of them end, and waits for the run's end. When launch() returns, none of
-// these processes is left, and nothing that they have started.
+// Runs a whole run on this host. It starts the coordinator, servers, workers and evaluator as
+// processes, tells the coordinator which of them end, and waits for the run's end. When it returns,
+// none of these processes or their descendants is left.
 //
 // Each of stop_signals() ends the run after its model is saved; a second SIGINT ends it at once.
 // Those that were ignored when this program started stay ignored.
 //
-// To be called by the main thread of a program with one thread and no other children.
+// The caller must have only one thread and no other children.
 LaunchResult launch(const LaunchOptions& options);
 
 }  // namespace paceline::runtime

@@ -14,10 +14,10 @@
 
 namespace paceline::runtime {
 
-inline constexpr NodeId kMainScript = worker_node({0});  // its end is the run's end
+inline constexpr NodeId kMainScript = worker_node({0});  // The run ends when this script does.
 
-// What launch() does: one thread and one poll() for signals, what the children say, and who has
-// ended. What follows when a process ends is in launcher_losses.cc.
+// A Launcher implements launch(). Its one thread polls for signals, events and ended children.
+// launcher_losses.cc handles the children that end.
 class Launcher {
  public:
   using Clock = std::chrono::steady_clock;
@@ -62,7 +62,7 @@ class Launcher {
   void say_goodbye();
   void await_the_script();
   void report_ended_workers();
-  Member& coordinator();  // the last one
+  Member& coordinator();  // It returns the newest coordinator.
   void handle_time();
   void reconcile_with_former_run();
 
@@ -71,7 +71,7 @@ class Launcher {
     if (options_.on_notice) options_.on_notice(text);
   }
   void stop(int exit_code, const std::string& why);
-  // And not only because the script has ended.
+  // Returns true if the run stops for another reason than the script's normal end.
   bool is_asked_to_stop() const { return stopping_ && stopping_->exit_code != 0; }
   void abort(Error error);
   Error lost(const Member& member) const;
@@ -82,30 +82,31 @@ class Launcher {
   const LaunchOptions& options_;
   Job job_;
   Fd signals_;
-  std::deque<Member> members_;  // the coordinator first
+  std::deque<Member> members_;  // The first coordinator comes first.
   const EndExplainer explainer_;
   std::optional<Clock::time_point> deadline_;
   Clock::time_point logs_looked_at_ = Clock::now();
-  std::map<NodeId, Restarts> restarts_;           // of those that have died
-  std::map<std::uint32_t, std::string> servers_;  // where each is reached
+  std::map<NodeId, Restarts> restarts_;           // Each process that has died has an entry.
+  std::map<std::uint32_t, std::string> servers_;  // These are the servers' addresses.
   std::uint32_t server_count_;
-  std::optional<std::uint32_t> moves_to_;  // so many servers, after the next checkpoint
+  // The run gets this many servers after the next checkpoint.
+  std::optional<std::uint32_t> moves_to_;
   std::uint64_t checkpoints_then_ = 0;
-  std::set<std::uint32_t> replicated_;          // servers whose replica could take their place
-  std::optional<net::GateKey> steps_down_for_;  // another host, unless this run ends before
+  std::set<std::uint32_t> replicated_;          // The replicas of these servers could take over.
+  std::optional<net::GateKey> steps_down_for_;  // This host will step down for that leader.
   Clock::time_point steps_down_at_;
-  std::optional<net::GateKey> leader_;  // as LaunchResult
-  bool has_reconciled_ = false;         // the former run
+  std::optional<net::GateKey> leader_;  // See LaunchResult::leader.
+  bool has_reconciled_ = false;         // The former leader has answered.
   bool listening_ = false;
   bool is_main_lost_ = false;
-  bool has_script_ended_ = false;  // the first one: it may still have something to do
+  bool has_script_ended_ = false;  // The main script trains no more, but may still run.
   Clock::time_point ticked_ = Clock::now();
   Clock::time_point coordinator_heard_ = Clock::now();
-  Clock::time_point froze_{};  // a server, last
-  std::uint64_t term_ = 0;     // coordinators before this one
-  bool rolls_back_ = false;    // the servers are new as well
+  Clock::time_point froze_{};  // A server was last found frozen then.
+  std::uint64_t term_ = 0;     // This many coordinators came before the current one.
+  bool rolls_back_ = false;    // The next coordinator gets new servers.
   Clock::time_point saved_until_;
-  bool trains_again_ = true;  // with this coordinator
+  bool trains_again_ = true;  // The current coordinator has begun to train.
   bool over_ = false;
   bool hurry_ = false;
   std::optional<core::StopRequested> stopping_;

@@ -8,11 +8,12 @@
 #include "paceline/runtime/launcher_class.h"
 #include "paceline/store/checkpoint.h"
 
-// A process of the run has ended: who takes its place, and what the others hear of it.
+// This file decides who replaces a process that has ended, and what the others are told.
 namespace paceline::runtime {
 namespace {
 
-constexpr auto kSaving = std::chrono::seconds(30);  // the first worker's model, for new servers
+// New servers wait this long for the first worker's model.
+constexpr auto kSaving = std::chrono::seconds(30);
 
 bool is_of_the_core(NodeId node) {
   return node == kCoordinator || node.role == Role::Server || node.role == Role::Replica;
@@ -25,9 +26,9 @@ void Launcher::handle_endings() {
     const auto found = std::ranges::find_if(members_, [&](const Member& member) {
       return !member.ended && member.child.pid == ended->pid;
     });
-    if (found == members_.end()) continue;  // a helper whose own parent has ended
+    if (found == members_.end()) continue;  // This was an orphaned descendant.
     Member& member = *found;
-    handle_lines(member);  // its last words
+    handle_lines(member);  // Its last events may still be in the pipe.
     member.ended = ended->how;
     member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();
@@ -44,7 +45,8 @@ void Launcher::handle_ending(const Member& member) {
     over_ = true;
     return;
   }
-  // Told to go, the run is over and nobody minds; by itself, the coordinator waits for it in vain.
+  // A process may exit normally once the run is over. If it exits earlier, the coordinator would
+  // wait for it in vain.
   const bool in_order = member.ended_well() || (member.has_left() && !stopping_);
   const bool returns = !in_order && !stopping_ && !error_ && may_return(member);
   if (options_.config.is_script() && member.node.role == Role::Worker) {
@@ -56,11 +58,12 @@ void Launcher::handle_ending(const Member& member) {
       if (stopping_ && stopping_->exit_code == 0) error_ = {Code::Unavailable, why};
       return;
     }
-    is_main_lost_ |= is_main && !returns;  // the others go on
+    is_main_lost_ |= is_main && !returns;  // The others go on.
   }
   const std::string how = explainer_.how_it_ended(member);
   if (!in_order && member.node.role == Role::Server && !server_lost_) server_lost_ = lost(member);
-  const int exit_code = member.has_left() ? 0 : member.ended->exit_code;  // that is no failure
+  // Leaving on request is no failure.
+  const int exit_code = member.has_left() ? 0 : member.ended->exit_code;
   send({.died = core::ProcessDied{member.node, exit_code, member.ended->signal, how, returns}});
   if (member.ended_well() || stopping_ || error_) return;
   notice(member.has_left() ? cat(to_string(member.node), " has left: it was told to")
@@ -68,7 +71,7 @@ void Launcher::handle_ending(const Member& member) {
                                  returns ? "; it is started again" : ""));
 }
 
-// From the beginning, or from when another machine helps.
+// Returns true if the spec asks for replicas, or if they are "auto" and a follower has joined.
 bool Launcher::wants_replicas() const {
   const store::RunSpec::Cluster& cluster = options_.config.cluster;
   const bool has_followers = stats_.workers.size() > cluster.workers;
@@ -98,7 +101,7 @@ void Launcher::begin_hand_over(Member& server) {
   server.hands_over = true;
   const auto lives = [&](const Member& each) { return each.node == replica && !each.ended; };
   if (std::ranges::any_of(members_, lives)) return;
-  restarts_.erase(replica);  // also if it was given up
+  restarts_.erase(replica);  // The replica restarts even if its budget is used up.
   start_replica(replica.index);
 }
 
@@ -117,8 +120,7 @@ void Launcher::replica_ended(const Member& replica) {
              returns ? "; it is started again" : ""));
 }
 
-// The server's replica goes on in its place, if it has all that the server had. Another replica is
-// started for it.
+// Lets the server's replica take over if it is up to date, and schedules a new replica.
 bool Launcher::replace(const Member& server) {
   const std::uint32_t index = server.node.index;
   if (server.node.role != Role::Server || server.ended_well() || server.stop_reason || error_)
@@ -146,9 +148,8 @@ bool Launcher::replace(const Member& server) {
   return true;
 }
 
-// Without the coordinator the servers know where the run stands, and another one takes over.
-// Without a server its part of the model is gone: then all of them begin anew, from the newest
-// checkpoint. The workers stay.
+// If the coordinator is lost, a new one reads the run's state from the servers. If a server is
+// lost, its shard is gone, so all servers restart from the newest checkpoint. The workers stay.
 bool Launcher::recover(const Member& lost) {
   const bool has_given_up = lost.stop_reason && !lost.takes_over;
   const bool is_server = lost.node != kCoordinator;
@@ -174,8 +175,8 @@ bool Launcher::recover(const Member& lost) {
   return true;
 }
 
-// The parameters are on their way to another number of servers: all begin from the checkpoint that
-// was just written, and the workers stay.
+// Restarts the run with another number of servers, from the checkpoint that was just written. The
+// workers stay.
 void Launcher::move_shards() {
   const std::uint32_t servers = *std::exchange(moves_to_, std::nullopt);
   if (stopping_ || error_ || !trains_again_) return;
@@ -195,7 +196,7 @@ void Launcher::move_shards() {
   end_core();
 }
 
-// Of the coordinator, and of the servers if they begin anew.
+// Prepares for a new coordinator. If the run rolls back, this also kills the servers.
 void Launcher::end_core() {
   for (Member& member : members_) {
     if (!rolls_back_ || member.ended) continue;
@@ -216,8 +217,8 @@ void Launcher::end_core() {
   }
 }
 
-// The first worker of a script has a whole model that is newer than the last checkpoint, and writes
-// it. The manifest comes last.
+// Returns true while a script's first worker writes its copy of the model, which is newer than the
+// last checkpoint. It writes the manifest last.
 bool Launcher::is_being_saved() const {
   if (!rolls_back_ || Clock::now() > saved_until_) return false;
   std::error_code error;
@@ -227,9 +228,9 @@ bool Launcher::is_being_saved() const {
   });
 }
 
-// Of those that a new coordinator waits for, some will never come.
+// Tells a new coordinator which workers will never come.
 void Launcher::report_ended_workers() {
-  std::map<NodeId, bool> is_gone;  // the last process of each counts
+  std::map<NodeId, bool> is_gone;  // The newest process of each node counts.
   for (const Member& member : members_) is_gone[member.node] = member.ended.has_value();
   for (const auto& [node, gone] : is_gone) {
     const auto its = restarts_.find(node);
@@ -240,10 +241,10 @@ void Launcher::report_ended_workers() {
   }
 }
 
-// A server that is frozen, on a disk that does not answer say: its replica can go on, or else all
-// begin again from the newest model.
+// Kills a frozen server, which may wait for a dead disk. Then its replica takes over, or all
+// servers restart from the newest model.
 void Launcher::end_frozen_servers() {
-  constexpr auto kForNews = std::chrono::seconds(5);  // the figures are of a moment ago
+  constexpr auto kForNews = std::chrono::seconds(5);  // The metrics may be this old.
   const store::RunSpec::Cluster& cluster = options_.config.cluster;
   for (const Member& member : members_) {
     const std::uint32_t index = member.node.index;
@@ -259,7 +260,8 @@ void Launcher::end_frozen_servers() {
 }
 
 void Launcher::end_frozen_coordinator() {
-  constexpr auto kFrozen = std::chrono::seconds(3);  // this process: its lines are yet to be read
+  // After such a gap the launcher itself was frozen, and has unread events.
+  constexpr auto kFrozen = std::chrono::seconds(3);
   const auto now = Clock::now();
   if (now - std::exchange(ticked_, now) > kFrozen || !listening_) coordinator_heard_ = now;
   if (now - coordinator_heard_ <= seconds_of(options_.config.cluster.server_timeout)) return;
@@ -268,8 +270,8 @@ void Launcher::end_frozen_coordinator() {
   kill(coordinator().child.pid, SIGKILL);
 }
 
-// A worker that has never trained would fail again, unless somebody has killed it. So would a
-// script that has thrown an exception, on the main worker: there the user is to see it.
+// A worker that has never trained would fail again, unless somebody has killed it. The main script
+// does not restart after an exception, because the user should see it.
 bool Launcher::may_return(const Member& member) {
   const NodeId node = member.node;
   Ending how = *member.ended;
@@ -279,7 +281,7 @@ bool Launcher::may_return(const Member& member) {
     const bool is_main = node == kMainScript && options_.config.is_script();
     const bool is_killed = member.ended->signal != 0;
     if (!is_killed && (!has_trained || is_main)) return false;
-    if (!has_trained) how = {1, 0};  // perhaps it never fits into memory
+    if (!has_trained) how = {1, 0};  // It may never fit into memory.
   } else if (node != kEvaluator) {
     return false;
   }

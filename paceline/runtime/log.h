@@ -7,8 +7,8 @@
 
 namespace paceline::runtime {
 
-// Writes a line to a process's log, logs/ROLE-RANK.log: time in UTC, level, host, role, rank, text.
-// From any thread.
+// Writes a line to logs/ROLE-RANK.log, with the time in UTC, the level, host, role and rank. Any
+// thread may call this.
 void log_line(int log, NodeId self, core::Level level, const std::string& text);
 
 }  // namespace paceline::runtime

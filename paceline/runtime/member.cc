@@ -18,8 +18,8 @@ namespace {
 
 constexpr int kWriteTimeoutMs = 1000;
 
-// The last line of a log, unless Paceline wrote it and it reports no trouble. After a Python
-// traceback: the line that names the exception.
+// Returns the last line of a log, or nothing if that is an info line of Paceline. After a Python
+// traceback it returns the line that names the exception.
 std::string last_log_line(const std::string& path) {
   std::ifstream file(path, std::ios::binary);
   file.seekg(0, std::ios::end);
@@ -35,14 +35,15 @@ std::string last_log_line(const std::string& path) {
       if (at == At::Traceback) at = At::Exception;
     }
   }
-  const bool is_calm = last.find("Z info ") == 23;  // log.h
+  const bool is_calm = last.find("Z info ") == 23;  // log_line() writes this format.
   return is_calm ? std::string() : last;
 }
 
 }  // namespace
 
 bool Restarts::ended(const Ending& how, Clock::time_point now) {
-  constexpr auto kLongAgo = std::chrono::minutes(10);  // a process that ran so long begins anew
+  // A process that ran this long gets new budgets.
+  constexpr auto kLongAgo = std::chrono::minutes(10);
   constexpr std::uint32_t kKillsForACrash = 20;
   if (now - std::exchange(last_, now) > kLongAgo) crashes_ = kills_ = 0;
   const bool is_kill = how.signal == SIGKILL || how.signal == SIGTERM;
@@ -88,7 +89,7 @@ void send(const Member& member, std::string_view line) {
   write_line(member.child.in.get(), line, kWriteTimeoutMs);
 }
 
-// Of the whole machine, since it started.
+// Returns how many processes the kernel has killed for lack of memory since it booted.
 std::uint64_t EndExplainer::memory_kills() {
   std::ifstream file("/proc/vmstat");
   std::string name;
@@ -118,15 +119,15 @@ std::string EndExplainer::how_it_ended(const Member& member) const {
 }
 
 Result<Fd> become_launcher() {
-  // A closed 0, 1 or 2 would be taken by one of our pipes.
+  // If descriptor 0, 1 or 2 is closed, one of our pipes would get its number.
   int fd = 0;
   while (fd <= STDERR_FILENO && fd >= 0) fd = open("/dev/null", O_RDWR);
   if (fd > STDERR_FILENO) close(fd);
   sigset_t set = stop_signals();
   sigaddset(&set, SIGCHLD);
-  std::signal(SIGCHLD, SIG_DFL);  // ignored, it would take the endings of children away
+  std::signal(SIGCHLD, SIG_DFL);  // If SIGCHLD is ignored, waitpid() reports no children.
   std::signal(SIGPIPE, SIG_IGN);
-  std::signal(SIGXFSZ, SIG_IGN);  // a file that may not grow is an error of its write
+  std::signal(SIGXFSZ, SIG_IGN);  // A write beyond the size limit then returns an error.
   sigprocmask(SIG_BLOCK, &set, nullptr);
   Fd signals(signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK));
   if (!signals.is_open()) return fail(Code::Refused, cat("signalfd: ", std::strerror(errno)));

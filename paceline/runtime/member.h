@@ -12,39 +12,39 @@
 
 namespace paceline::runtime {
 
-// The exit code of a worker that was told to leave by SIGTERM or SIGUSR1, and has left in order.
+// A worker exits with this code after it has obeyed SIGTERM or SIGUSR1.
 inline constexpr int kTakenAway = 143;
 
-// A process of a run, as whoever started it sees it.
+// A Member is the launcher's view of one process of the run.
 struct Member {
   NodeId node;
   Child child;
   LineReader lines;
   std::string log;
   std::optional<Ending> ended = {};
-  std::optional<core::StopRequested> stop_reason = {};  // why it ends, in its own words
-  bool is_replaced = false;                             // another process takes its place
-  bool has_thrown = false;                              // a script, after it had joined the run
-  bool hands_over = false;                              // a server that was told to leave
-  // A replica was told to take its server's place, and does not yet.
+  std::optional<core::StopRequested> stop_reason = {};  // The process has sent this reason.
+  bool is_replaced = false;                             // Another process replaces it.
+  bool has_thrown = false;  // The script raised an exception after it had joined the run.
+  bool hands_over = false;  // This server was told to leave.
+  // This replica was told at this time to take over, and has not done so yet.
   std::optional<std::chrono::steady_clock::time_point> takes_over = {};
 
   bool ended_well() const { return ended && ended->exit_code == 0 && ended->signal == 0; }
-  // It was told to leave, and nobody is to start it again.
+  // Returns true if the process was told to leave. Nobody restarts it then.
   bool has_left() const { return ended && ended->exit_code == kTakenAway; }
 };
 
-// When a process that has died is started again. There are two budgets: one for crashes, and a
-// larger one for what somebody outside has killed, as a machine short of memory does. Pauses grow.
+// Restarts decides when a dead process starts again. Crashes have one budget, and their pauses
+// grow. Kills from outside, as on a machine that is short of memory, have a larger budget.
 class Restarts {
  public:
   using Clock = std::chrono::steady_clock;
-  // most: crashes in a row. 0: it is never started again.
+  // The process may crash `most` times in a row. With 0 it never restarts.
   explicit Restarts(std::uint32_t most) : max_crashes_(most) {}
 
-  // It has ended like that. True: it is due again later.
+  // Notes how the process has ended. Returns true if it will restart.
   bool ended(const Ending& how, Clock::time_point now);
-  // True once, when the pause is over.
+  // Returns true once, when the pause is over.
   bool is_due(Clock::time_point now);
   bool is_waiting() const { return due_.has_value(); }
 
@@ -52,7 +52,7 @@ class Restarts {
   std::uint32_t max_crashes_;
   std::uint32_t crashes_ = 0;
   std::uint32_t kills_ = 0;
-  Clock::time_point last_;  // end
+  Clock::time_point last_;  // The process last ended then.
   std::optional<Clock::time_point> due_;
 };
 
@@ -62,7 +62,7 @@ class Restarts {
 ProcessSpec worker_process(const store::RunSpec& spec, const store::RunFolder& folder, NodeId node,
                            std::uint32_t local, std::uint32_t size);
 Result<Member> start_member(NodeId node, const ProcessSpec& command, const Job& job);
-// A line of JSON; lost if the process does not read.
+// Sends a line of JSON. The line is lost if the process does not read.
 void send(const Member& member, std::string_view line);
 
 // Says in words how a process ended, and what the user can do about it.
@@ -72,11 +72,11 @@ class EndExplainer {
 
  private:
   static std::uint64_t memory_kills();
-  std::uint64_t memory_kills_ = memory_kills();  // before any of them
+  std::uint64_t memory_kills_ = memory_kills();  // This is the count before the run began.
 };
 
-// Makes this process one that starts others and hears of their end: the descriptor gives its
-// signals (signalfd). With one thread.
+// Prepares this process to start children, and returns a signalfd for its signals. The caller must
+// have only one thread.
 Result<Fd> become_launcher();
 
 }  // namespace paceline::runtime

@@ -25,11 +25,11 @@ namespace fs = std::filesystem;
 using Clock = std::chrono::steady_clock;
 using namespace std::chrono_literals;
 
-// Runs in the child between fork and exec: only what is safe there.
+// This runs between fork and exec, so it may make only async-signal-safe calls.
 [[noreturn]] void become(const ProcessSpec& command, char* const* arguments,
                          char* const* environment, int in, int out, int log, pid_t parent) {
   prctl(PR_SET_PDEATHSIG, SIGKILL);
-  if (getppid() != parent) _exit(127);  // the parent died before prctl
+  if (getppid() != parent) _exit(127);  // The parent has died before prctl().
   if (command.embedded.empty()) {
     dup2(in, STDIN_FILENO);
     dup2(out, STDOUT_FILENO);
@@ -45,7 +45,7 @@ using namespace std::chrono_literals;
   }
   signal(SIGINT, SIG_IGN);
   signal(SIGHUP, SIG_IGN);
-  signal(SIGXFSZ, SIG_IGN);  // a log that may not grow is no reason to die
+  signal(SIGXFSZ, SIG_IGN);  // A log at its size limit must not kill the child.
   signal(SIGPIPE, SIG_DFL);
   sigset_t none;
   sigemptyset(&none);
@@ -111,7 +111,7 @@ Result<Child> Child::start(const ProcessSpec& command) {
   Fd out_read(out[0]);
   Fd out_write(out[1]);
   Fd log(open(command.log.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644));
-  if (!log.is_open()) log = Fd(open("/dev/null", O_WRONLY | O_CLOEXEC));  // a disk that has failed
+  if (!log.is_open()) log = Fd(open("/dev/null", O_WRONLY | O_CLOEXEC));  // The disk has failed.
   if (!log.is_open()) return cannot_start(command, errno);
   std::vector<char*> arguments;
   arguments.push_back(const_cast<char*>(command.program.c_str()));
@@ -185,7 +185,8 @@ std::vector<pid_t> children() {
   for (; !error && entries != fs::directory_iterator(); entries.increment(error)) {
     const auto pid = parse_uint(entries->path().filename().string());
     if (!pid) continue;
-    std::ifstream file(entries->path() / "stat");  // "123 (a name) S 1 ...": state, then the parent
+    // In "123 (a name) S 1 ..." the state and the parent follow the name.
+    std::ifstream file(entries->path() / "stat");
     std::string line;
     std::getline(file, line);
     const auto words = split(std::string_view(line).substr(line.rfind(')') + 1), ' ');
@@ -207,7 +208,7 @@ void adopt_orphans() { prctl(PR_SET_CHILD_SUBREAPER, 1); }
 
 void end_descendants(Duration patience, const std::function<bool()>& hurries) {
   constexpr Duration kAfterTerm = 500ms;
-  constexpr Duration kGiveUp = 10s;  // a process that the kernel does not let go: a dead disk
+  constexpr Duration kGiveUp = 10s;  // A process that waits for a dead disk never ends.
   const auto begun = Clock::now();
   while (true) {
     while (reap()) {
@@ -216,7 +217,7 @@ void end_descendants(Duration patience, const std::function<bool()>& hurries) {
     const Duration waited = Clock::now() - begun;
     if (!has_children() || waited > patience + kGiveUp) return;
     if (waited >= patience) {
-      // Who loses its parent by this becomes our child, and is there in the next round.
+      // The children of these processes become ours, and the next round ends them.
       const int signal = waited < patience + kAfterTerm ? SIGTERM : SIGKILL;
       for (const pid_t child : children()) kill(child, signal);
     }
@@ -240,8 +241,8 @@ void block_stop_signals() {
 }
 
 int guarded(const std::function<int(pid_t guard)>& run) {
-  std::fflush(nullptr);      // else both would write what waits
-  signal(SIGCHLD, SIG_DFL);  // ignored, it would take the endings of children away
+  std::fflush(nullptr);      // Otherwise both processes would write the buffered output.
+  signal(SIGCHLD, SIG_DFL);  // If SIGCHLD is ignored, waitpid() reports no children.
   sigset_t before;
   sigset_t heard = stop_signals();
   sigaddset(&heard, SIGCHLD);
@@ -251,7 +252,7 @@ int guarded(const std::function<int(pid_t guard)>& run) {
   const pid_t child = fork();
   if (child <= 0) {
     sigprocmask(SIG_SETMASK, &before, nullptr);
-    return run(child == 0 ? guard : 0);  // 0: the machine has no process left for a guard
+    return run(child == 0 ? guard : 0);  // If fork() has failed, the run goes on without a guard.
   }
   while (true) {
     siginfo_t info{};

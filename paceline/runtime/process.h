@@ -13,19 +13,19 @@
 #include "paceline/base/time.h"
 #include "paceline/net/fd.h"
 
-// Processes: those that this one starts, and how all of them end.
+// These functions start child processes and end them.
 namespace paceline::runtime {
 
 using net::Fd;
 
-// Lines out of a descriptor that does not block.
+// A LineReader reads lines from a non-blocking descriptor.
 class LineReader {
  public:
-  // Longer lines end the conversation.
+  // A longer line closes the reader.
   static constexpr std::size_t kMaxLine = 64U << 20U;
 
   explicit LineReader(int fd) : fd_(fd) {}
-  // The whole lines that are there now. closed() holds once the other side has ended.
+  // Returns the complete lines that have arrived. closed() is true once the writer has ended.
   std::vector<std::string> read();
   bool closed() const { return closed_; }
 
@@ -35,30 +35,30 @@ class LineReader {
   std::string buffer_;
 };
 
-// Writes all of it or fails. A slow reader may take up to timeout_ms.
+// Writes the whole line or fails. It waits up to timeout_ms for a slow reader.
 bool write_line(int fd, std::string_view line, int timeout_ms);
 
-// The GPUs that processes here see, as CUDA_VISIBLE_DEVICES names them.
+// Returns the visible GPUs, as CUDA_VISIBLE_DEVICES names them.
 std::vector<std::string> visible_gpus();
-// Most scripts just say "cuda". So each worker of a host sees one GPU, in turn. Empty: there is no
-// choice.
+// Returns the GPU of a host's nth worker, or nothing if there is no choice. Most scripts just say
+// "cuda", so each worker sees only one GPU.
 std::string gpu_of(std::uint32_t local);
 
 struct ProcessSpec {
-  std::string program;  // a path
+  std::string program;  // This is a path; PATH is not searched.
   std::vector<std::string> arguments;
-  std::string log;  // takes its standard error, if it can be written
-  // Not empty: a program with work of its own. It keeps our standard output and error if it is
-  // `shown`, else they go to the log, and it has no input. The pipes are other descriptors: their
-  // numbers, "IN OUT ", are put before this text in the environment variable PACELINE_WORKER.
+  std::string log;  // This file gets the standard error, if it can be written.
+  // If this is set, the program embeds a worker, as a script does. It gets no standard input. Its
+  // output goes to the log unless `is_shown` is set. The pipes get other descriptors, and
+  // PACELINE_WORKER holds their numbers, "IN OUT ", followed by this text.
   std::string embedded = {};
-  std::string gpu = {};  // the only one that it sees, as CUDA_VISIBLE_DEVICES; empty: as here
+  std::string gpu = {};  // If this is set, it becomes CUDA_VISIBLE_DEVICES.
   bool is_shown = false;
 };
 
-// A child that dies with this process. We write to its standard input and read its standard output.
-// It ignores Ctrl+C and a closing terminal, which reach every process of the terminal: the parent
-// decides what happens then.
+// A Child dies with this process. The parent writes to its standard input and reads its standard
+// output. The child ignores Ctrl+C and a closing terminal, because the parent decides what happens
+// then.
 struct Child {
   static Result<Child> start(const ProcessSpec& command);
 
@@ -67,39 +67,38 @@ struct Child {
   Fd out;
 };
 
-// How a process ended.
 struct Ending {
   int exit_code = 0;
-  int signal = 0;  // 0: none
+  int signal = 0;  // This is 0 if no signal ended the process.
 };
 struct Ended {
   pid_t pid = 0;
   Ending how;
 };
-// A child that has ended, if there is one. Does not wait.
+// Returns a child that has ended, without waiting for one.
 std::optional<Ended> reap();
 
-// Makes this process the parent of every descendant whose own parent has ended: daemons too.
+// Makes this process the parent of every orphaned descendant, also of daemons.
 void adopt_orphans();
-// Ends every descendant of a process that adopts orphans. They have `patience` to go by themselves,
-// then half a second after SIGTERM, then SIGKILL. hurries: asked often; true ends the patience.
+// Ends every descendant of a process that adopts orphans. They get `patience` to exit, then
+// SIGTERM, and half a second later SIGKILL. The wait ends early once `hurries` returns true.
 void end_descendants(Duration patience, const std::function<bool()>& hurries = {});
 
-// Calls run(guard) in a child and gives its exit code. This process, the guard, only waits: if the
-// child is killed, the guard ends all processes that the child has left behind. `guard` is the
-// guard's pid: when that process is no longer the parent, somebody has killed it, and run() must
-// end its processes itself. 0: there is no guard. To be called with one thread.
+// Calls run(guard) in a child and returns its exit code. This process, the guard, only waits. If
+// the child is killed, the guard ends all processes that the child has left behind. `guard` is the
+// guard's pid, or 0 without a guard. If that process is no longer the parent, somebody has killed
+// it, and run() must end its processes itself. The caller must have only one thread.
 int guarded(const std::function<int(pid_t guard)>& run);
 
-// SIGINT, SIGTERM, SIGHUP and SIGUSR1, with which schedulers warn a job. Those that were ignored
-// when this program started (by nohup, say) are left out, and stay ignored.
+// Returns SIGINT, SIGTERM, SIGHUP and SIGUSR1, with which job schedulers warn a job. Signals that
+// were ignored when this program started (by nohup, say) are left out and stay ignored.
 sigset_t stop_signals();
-// These signals wait from now on, until a launcher reads them.
+// Blocks these signals until a launcher reads them.
 void block_stop_signals();
 
 std::string signal_name(int signal);  // "SIGKILL"
 
-// The folder where this program lies.
+// Returns the folder that contains this program.
 std::string program_folder();
 
 }  // namespace paceline::runtime

@@ -7,13 +7,14 @@
 namespace paceline::runtime {
 namespace {
 
-constexpr std::uint64_t kMaxDecisions = 256U << 20U;  // bytes: about a million pushes
+constexpr std::uint64_t kMaxDecisions = 256U << 20U;  // These bytes hold about a million pushes.
 constexpr std::uint64_t kMaxMetrics = 32U << 20U;
 constexpr std::uint64_t kMaxTrace = 128U << 20U;
 
 }  // namespace
 
-// The first decisions can be replayed, any others cannot. Metrics are a curve.
+// A replay needs the first decisions, so that file keeps its beginning. The metrics are a curve, so
+// they are thinned out.
 Recorder::Recorder(const std::string& decisions, const std::string& metrics,
                    const std::string& trace, bool goes_on)
     : decisions_(decisions, kMaxDecisions, store::LineFile::Full::KeepFirst),

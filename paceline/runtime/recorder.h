@@ -10,35 +10,35 @@
 
 namespace paceline::runtime {
 
-// What the coordinator's process writes down of a run while it lasts. Each file has a limit, and
-// none of them is a reason to stop. The loop owns it.
+// A Recorder writes the coordinator's decisions, metrics and trace while the run lasts. Each file
+// has a size limit, and a failed write never stops the run. The loop owns it.
 class Recorder {
  public:
-  // goes_on: the metrics are appended to what an earlier coordinator has written.
+  // If `goes_on` is set, the metrics are appended to those of an earlier coordinator.
   Recorder(const std::string& decisions, const std::string& metrics, const std::string& trace,
            bool goes_on = false);
 
   void on_input(Time now, const core::Input& input) { trace_.on_input(now, input); }
   void on_output(Time now, const core::Output& output);
-  // Returns what to tell the user, once for each file that can no longer be written; else nothing.
+  // Returns a warning, once for each file that can no longer be written.
   std::string flush();
-  // Ends the files, and returns the same. Nothing may follow.
+  // Closes the files, and returns a warning as flush() does. Nothing may be recorded afterwards.
   std::string finish();
 
-  // These two were emptied to make room for the model.
+  // Notes that both files were emptied to make room for the model.
   void emptied_decisions_and_trace() {
     decisions_.emptied();
     trace_.file().emptied();
   }
 
-  // Lines that are missing, by file.
+  // Returns how many lines each file lacks.
   std::map<std::string, std::uint64_t> left_out() const;
 
  private:
   store::LineFile decisions_;
   store::LineFile metrics_;
   report::Trace trace_;
-  std::size_t given_up_ = 0;  // files, as far as the user was told
+  std::size_t given_up_ = 0;  // The user was warned about this many files.
 };
 
 }  // namespace paceline::runtime

@@ -29,7 +29,7 @@ namespace {
 constexpr Duration kMetricsEvery = std::chrono::milliseconds(250);
 constexpr Duration kThroughputEvery = std::chrono::seconds(10);
 
-// Not 0, and another one for each process: a role's `life`.
+// Returns a random id that tells this process from its predecessors. It is never 0.
 std::uint64_t draw_process_id() {
   std::uint64_t life = 0;
   while (life == 0) {
@@ -38,8 +38,7 @@ std::uint64_t draw_process_id() {
   return life;
 }
 
-// One role from its first line to its exit code; what keeps it from beginning is told to the
-// launcher.
+// Runs one role and returns the exit code. If the role cannot start, the launcher gets the error.
 int as_process(NodeId self, const std::string& folder,
                const std::function<Result<int>(RunProcess&)>& body,
                Channel channel = standard_channel(), const EmbeddedWorker* embedded = nullptr) {
@@ -56,7 +55,7 @@ int as_process(NodeId self, const std::string& folder,
   return report::exit_code(code.error());
 }
 
-// The checkpoint that the run goes on from; null: it begins anew.
+// Returns the checkpoint that the run goes on from, or null if the run begins anew.
 Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& process) {
   const store::RunSpec& config = process.config();
   const bool rolls_back = process.job().rolls_back;
@@ -65,7 +64,7 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
       store::read_newest_checkpoint(process.folder().checkpoints(), [&](const Error& damage) {
         process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
       });
-  if (!found && rolls_back) return nullptr;  // it had not written one: it begins anew
+  if (!found && rolls_back) return nullptr;  // The run has no checkpoint yet, and begins anew.
   if (!found || rolls_back) return found;
   const core::Checkpoint& checkpoint = **found;
   const std::uint64_t budget = *config.train.samples;
@@ -83,8 +82,8 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   return found;
 }
 
-// For workers that join a coordinator which has taken over, until it writes its first checkpoint.
-// All workers wait for this read, so the coordinator skips it for large models.
+// Returns the optimizer state that joining workers get from a new coordinator until its first
+// checkpoint. All workers wait for this read, so the coordinator skips it for large models.
 Payload find_saved_optimizer(RunProcess& process) {
   constexpr std::uint64_t kMaxParameters = 10'000'000;
   const auto& before = process.job().before;
@@ -103,7 +102,7 @@ Result<int> coordinate(RunProcess& process) {
   auto checkpoint = find_checkpoint(process);
   if (!checkpoint) return fail(checkpoint.error());
   const store::RunFolder& folder = process.folder();
-  // Decisions can be replayed from the first one of a coordinator: each has a file of its own.
+  // A replay must begin with a coordinator's first decision, so each coordinator has its own file.
   const std::uint64_t term = process.job().term;
   const auto of_term = [&](std::filesystem::path path) {
     if (term == 0) return path.string();
@@ -140,7 +139,7 @@ Result<int> coordinate(RunProcess& process) {
        .post =
            [&](core::Input input) {
              const auto* stop = std::get_if<core::StopRequested>(&input);
-             if (stop) process.send({.asked = *stop});  // this process may die before it obeys
+             if (stop) process.send({.asked = *stop});  // This process may die before it obeys.
              process.driver().post(std::move(input));
            },
        .on_notice = [&](const std::string& text) { process.send({.notice = text}); },
@@ -151,7 +150,7 @@ Result<int> coordinate(RunProcess& process) {
   if (entrance) {
     process.send({.gate = entrance->address()});
   } else {
-    process.log(core::Level::Warning, to_string(opened.error()));  // trains all the same
+    process.log(core::Level::Warning, to_string(opened.error()));  // The run trains anyway.
   }
   process.driver().every(kMetricsEvery, [&] {
     if (entrance) entrance->update(coordinator.stats());
@@ -176,11 +175,11 @@ Result<int> coordinate(RunProcess& process) {
   return process.end(stop);
 }
 
-// A worker in a process that has work of its own.
+// This wraps an embedded worker, and shows its messages and leases to the script's side.
 struct Watched {
   core::Worker& worker;
   const EmbeddedWorker& embedded;
-  std::optional<core::KeptModel> kept;  // of the first worker of a host
+  std::optional<core::KeptModel> kept;  // Only the first worker of a host keeps the model.
   protocol::Lease known = {};
 
   core::Outputs step(Time now, const core::Input& input) {
@@ -195,8 +194,9 @@ struct Watched {
     if (!kept || !is_asked) return outputs;
     const std::filesystem::path folder = store::RunFolder{embedded.folder}.kept();
     std::error_code error;
-    std::filesystem::create_directory(folder, error);  // so the launcher sees that it comes
-    if (auto checkpoint = kept->checkpoint()) {        // written before the process ends
+    // The launcher waits once this folder exists.
+    std::filesystem::create_directory(folder, error);
+    if (auto checkpoint = kept->checkpoint()) {  // The driver writes it before the process ends.
       outputs.insert(outputs.begin(),
                      core::Save{core::Save::When::Running, std::move(*checkpoint)});
     } else {
@@ -236,7 +236,7 @@ Result<int> serve(RunProcess& process) {
                                 process.pool(), follows);
   const core::Stop stop = process.run(server);
   if (follows.empty() || server.follows()) return process.end(stop);
-  process.become(server_node(process.self().index));  // the server is dead
+  process.become(server_node(process.self().index));  // The server has died.
   if (auto made = make_driver(); !made) return fail(made.error());
   if (auto again = process.listen(follows); !again) return fail(again.error());
   return process.end(process.run(server));

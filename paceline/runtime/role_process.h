@@ -12,12 +12,12 @@
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_spec.h"
 
-// The processes that `paceline train` starts, from their first line to their exit code. Two
-// threads, or three: the main thread hears signals and the launcher; the loop owns the role; a
-// worker computes in a third. The launcher's lines are in job.h.
+// These functions are the main functions of a run's processes. The main thread handles signals and
+// the launcher's commands (job.h). The loop's thread owns the role. A worker computes on a third
+// thread.
 namespace paceline::runtime {
 
-// folder: of the run; its config.toml is the completed one.
+// `folder` is the run's folder, which holds the completed config.toml.
 int run_coordinator(const std::string& folder);
 int run_server(const std::string& folder, std::uint32_t index);
 int run_replica(const std::string& folder, std::uint32_t index);
@@ -37,28 +37,28 @@ struct WorkerParts {
 int run_worker(const std::string& folder, std::uint32_t index,
                const std::function<Result<WorkerParts>(const store::RunSpec&)>& make);
 
-// A worker in a process that has work of its own: a user's script. The process keeps its standard
-// input and output, its signals and its end.
+// An embedded worker runs inside the process of a user's script. The script keeps its standard
+// input and output and its signals, and decides when it exits.
 struct EmbeddedWorker {
-  std::string folder;  // of the run
+  std::string folder;  // This is the run's folder.
   std::uint32_t index = 0;
-  std::uint32_t local = 0;  // its number among the workers of this host
-  int from_launcher = -1;   // descriptors, which run_embedded_worker() closes
+  std::uint32_t local = 0;  // This numbers the workers of one host.
+  int from_launcher = -1;   // run_embedded_worker() closes these two descriptors.
   int to_launcher = -1;
-  // Both become readable: when the process leaves the run, and when it is to leave after the step
-  // that it is in. They stay the caller's.
+  // The caller owns the following eventfds. It signals `leave` when the process leaves the run, and
+  // `drain` when the worker should leave after its current step.
   int leave = -1;
   int drain = -1;
-  // The same, with 1 + Report::script_ended.
+  // The caller writes 1 + Event::script_ended to this one.
   int script_ended = -1;
-  // The same: the script makes no more local steps. The value says what becomes of its last ones.
+  // The caller writes one of these values to `retire` when the script makes no more local steps.
   static constexpr int kDropsSteps = 1;
   static constexpr int kPushesSteps = 2;
   int retire = -1;
-  // On a thread of the worker: each message that it gets; and the samples that it has not used.
+  // The worker's thread calls these with each message, and with the lease that it has not used yet.
   std::function<void(const protocol::Message&)> on_message;
   std::function<void(const protocol::Lease&)> on_samples;
-  // From now on the source must not let anybody wait. Called once.
+  // The worker calls this once. Afterwards the source must not block.
   std::function<void(const core::Stop&)> on_end;
 };
 // Returns when the worker has ended.

@@ -27,7 +27,7 @@ constexpr int kJobTimeoutMs = 10'000;
 constexpr int kSendTimeoutMs = 1000;
 const core::StopRequested kLauncherEnded{143, "the launcher has ended"};
 
-// The value of an eventfd. Sets the descriptor to -1, so that poll() leaves it out.
+// Returns the value of an eventfd, and sets the descriptor to -1 so that poll() ignores it.
 int read_once(int& event) {
   eventfd_t value = 0;
   eventfd_read(std::exchange(event, -1), &value);
@@ -66,7 +66,7 @@ bool EventSender::write_some() {
   if (rest_.empty()) return false;
   const ssize_t n = write(out_.get(), rest_.data(), rest_.size());
   if (n > 0) rest_.erase(0, static_cast<std::size_t>(n));
-  if (n < 0 && errno != EAGAIN && errno != EINTR) rest_.clear();  // nobody is there any more
+  if (n < 0 && errno != EAGAIN && errno != EINTR) rest_.clear();  // The launcher is gone.
   return !rest_.empty();
 }
 
@@ -77,12 +77,12 @@ std::string unix_address(const Job& job, NodeId node) {
 
 Status RunProcess::begin() {
   std::signal(SIGPIPE, SIG_IGN);
-  // Whoever ends all processes at once means the run: the launcher hears it, and has the model
-  // saved by the coordinator and the servers.
+  // A signal to all processes is meant for the run. The launcher gets it too, and then has the
+  // coordinator and the servers save the model.
   if (self_ == kCoordinator) {
     for (const int signal : {SIGTERM, SIGUSR1}) std::signal(signal, SIG_IGN);
   } else if (self_ != kEvaluator && embedded_ == nullptr) {
-    sigset_t taken_away;  // a worker finishes its step, and a server hands its shard over
+    sigset_t taken_away;  // A worker finishes its step first, and a server hands its shard over.
     sigemptyset(&taken_away);
     sigaddset(&taken_away, SIGTERM);
     sigaddset(&taken_away, SIGUSR1);
@@ -123,7 +123,7 @@ Status RunProcess::read_job() {
 
 void RunProcess::log(core::Level level, const std::string& text) {
   log_line(log_.get(), self_, level, text);
-  // What the coordinator warns of is for the user's eyes.
+  // The user sees the coordinator's warnings.
   if (self_ == kCoordinator && level == core::Level::Warning) send({.notice = text});
 }
 
@@ -131,7 +131,7 @@ Status RunProcess::make_driver(Effects effects) {
   net::TransportOptions options{.self = self_, .job = job_.id, .secret = job_.secret, .tls = {}};
   options.link_timeout = from_seconds(config_.cluster.lost_after);
   if (config_.cluster.tls) options.tls = net::make_tls(protocol::secret_hex(job_.secret));
-  if (self_ != kCoordinator && !job_.gate.empty()) {  // the others are on another host
+  if (self_ != kCoordinator && !job_.gate.empty()) {  // The other processes are on another host.
     options.gate = job_.gate;
     options.tls = net::make_tls(job_.token);
   }
@@ -146,7 +146,7 @@ Result<std::string> RunProcess::listen(std::string wanted) {
     wanted = unix_address(job_, self_);
   } else if (self_ == kCoordinator) {
     wanted = config_.cluster.listen;
-  } else {  // a port that is named is the coordinator's
+  } else {  // The configured port belongs to the coordinator.
     auto address = net::parse_address(config_.cluster.listen);
     if (!address) return fail(address.error());
     address->port = 0;
@@ -185,21 +185,21 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
 int RunProcess::end(const core::Stop& stop) {
   log(stop.exit_code == 0 ? core::Level::Info : core::Level::Error, cat("ends: ", stop.why));
   send({.stopped = core::StopRequested{stop.exit_code, stop.why}});
-  // A gradient under way would be waited for, and nobody needs it any more.
+  // The destructor would wait for a gradient that nobody needs any more.
   if (embedded_ == nullptr && driver_->computing()) std::_Exit(stop.exit_code);
   return stop.exit_code;
 }
 
-// On the main thread, until the role has ended.
+// This runs on the main thread until the role has ended.
 void RunProcess::listen_to_launcher(int ended) {
-  if (launcher_.closed()) driver_->post(kLauncherEnded);  // before this run of the driver
-  handle_launcher();                                      // what came with the job
+  if (launcher_.closed()) driver_->post(kLauncherEnded);  // It ended before this driver began.
+  handle_launcher();  // Some commands may have come with the job.
   int leave = embedded_ == nullptr ? -1 : embedded_->leave;
   int drain = embedded_ == nullptr ? signals_.get() : embedded_->drain;
   int script_ended = embedded_ == nullptr ? -1 : embedded_->script_ended;
   int retire = embedded_ == nullptr ? -1 : embedded_->retire;
   while (true) {
-    // A negative descriptor is left out.
+    // poll() ignores negative descriptors.
     pollfd wanted[] = {{ended, POLLIN, 0},        {launcher_.closed() ? -1 : in_.get(), POLLIN, 0},
                        {leave, POLLIN, 0},        {drain, POLLIN, 0},
                        {script_ended, POLLIN, 0}, {retire, POLLIN, 0}};

@@ -17,43 +17,44 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
-// What all processes of a run have in common: they hear the launcher, answer it, and drive a role.
+// Every process of a run receives commands from the launcher, sends it events, and drives a role.
 namespace paceline::runtime {
 
-// How a process hears its launcher, answers it, and where it logs.
+// A process reads commands from `in`, writes events to `out`, and logs to `log`.
 struct Channel {
   Fd in;
   Fd out;
   Fd log;
 };
 
-// Takes standard output over: what a model of one's own prints there goes to the log from then on.
+// Takes over the standard streams. What a user's model prints goes to the log from then on.
 Channel standard_channel();
 
-// What this process says to the launcher, from any thread.
+// An EventSender sends events to the launcher. Any thread may use it.
 class EventSender {
  public:
   explicit EventSender(Fd out);
-  // Sooner or later; waits a little for a launcher that is slow to listen.
+  // Queues the event, and waits briefly for a slow launcher.
   void send(const Event& event) PACELINE_EXCLUDES(mutex_);
-  // Only if all that was said before is gone: for what is said again soon anyway. Never waits.
+  // Sends the event only if no earlier one is queued, and never waits. Use it for events that
+  // repeat.
   void offer(const std::function<Event()>& event) PACELINE_EXCLUDES(mutex_);
 
  private:
-  bool write_some() PACELINE_REQUIRES(mutex_);  // true if there is a rest
+  bool write_some() PACELINE_REQUIRES(mutex_);  // It returns true if bytes remain.
 
   Mutex mutex_;
   Fd out_;
   std::string rest_ PACELINE_GUARDED_BY(mutex_);
 };
 
-// Where a process of the run listens on its host, with cluster.transport = "unix".
+// Returns the address of a process under cluster.transport = "unix".
 std::string unix_address(const Job& job, NodeId node);
 
-// One process of a run: what it was told, and how it hears of more.
+// A RunProcess holds one process's job, spec and driver, and handles the launcher's commands.
 class RunProcess {
  public:
-  // guest: of a process that has work of its own; else null.
+  // `embedded` is null unless the worker runs inside a script.
   RunProcess(NodeId self, const std::string& folder, Channel channel,
              const EmbeddedWorker* embedded)
       : self_(self),
@@ -64,7 +65,7 @@ class RunProcess {
         sender_(std::move(channel.out)),
         launcher_(in_.get()) {}
 
-  // Reads the job and the configuration. To be called first, with one thread.
+  // Reads the job and the spec. Call it first, while the process has only one thread.
   Status begin();
 
   NodeId self() const { return self_; }
@@ -72,18 +73,18 @@ class RunProcess {
   const store::RunSpec& config() const { return config_; }
   const store::RunFolder& folder() const { return folder_; }
   BufferPool& pool() { return pool_; }
-  // How long this process goes on without the coordinator or a server. The coordinator is the first
-  // to give up: it has the model saved, and says who is missing.
+  // Returns how long this process waits for the coordinator or a server. The coordinator gives up
+  // earlier, so that it can save the model and name the missing process.
   Duration give_up() const {
     return from_seconds(config_.cluster.server_timeout) + std::chrono::seconds(30);
   }
 
   Status make_driver(Effects effects);
   Driver& driver() { return *driver_; }
-  // Where others of the run reach this one; it is the address that they are told. wanted: empty, or
-  // where they know it already.
+  // Listens, and returns the address that the other processes get. Pass `wanted` if they know an
+  // address already.
   Result<std::string> listen(std::string wanted = {});
-  // Begins anew as another party of the run, without a driver.
+  // Turns this process into another node of the run, and drops its driver.
   void become(NodeId node);
 
   // Drives the role to its end, on a thread of its own.
@@ -91,7 +92,7 @@ class RunProcess {
   core::Stop run(Role& role) {
     return drive([&role](Time now, const core::Input& input) { return role.step(now, input); });
   }
-  // Says how it ended; returns the exit code.
+  // Tells the launcher how the role has ended, and returns the exit code.
   int end(const core::Stop& stop);
   void send(const Event& event) { sender_.send(event); }
   void offer(const std::function<Event()>& event) { sender_.offer(event); }
@@ -107,12 +108,12 @@ class RunProcess {
   NodeId self_;
   store::RunFolder folder_;
   const EmbeddedWorker* embedded_;
-  Fd signals_;  // of a worker program
+  Fd signals_;  // An embedded worker leaves the signals to its script.
   Fd in_;
   Fd log_;
   EventSender sender_;
   LineReader launcher_;
-  std::vector<std::string> early_;  // lines that came with the job
+  std::vector<std::string> early_;  // These commands came with the job.
   Job job_;
   store::RunSpec config_;
   net::Pool pool_;

@@ -21,7 +21,7 @@ Status Saver::operator()(const core::Save& save) {
   const auto until = Clock::now() + from_seconds(config_.run.save_timeout);
   for (int tries = 0;; ++tries) {
     auto path = write(save);
-    if (!path && tries == 0 && !has_room(save.checkpoint)) {  // the older checkpoint gives way
+    if (!path && tries == 0 && !has_room(save.checkpoint)) {  // The older checkpoints make room.
       store::remove_old_checkpoints(folder_.checkpoints(), 1, {});
       path = write(save);
     }
@@ -41,7 +41,7 @@ Status Saver::operator()(const core::Save& save) {
       make_room(save.checkpoint);
     }
     if (is_stopped && Clock::now() >= until) return fail(path.error());
-    std::this_thread::sleep_for(kSaveAgain);  // the loop goes on meanwhile
+    std::this_thread::sleep_for(kSaveAgain);  // The loop goes on meanwhile.
   }
 }
 
@@ -69,7 +69,7 @@ bool Saver::has_room(const core::Checkpoint& checkpoint) const {
   return std::filesystem::space(folder_.path, error).available > bytes || error;
 }
 
-// What was written down of the run gives way to the model.
+// Empties the trace and the decisions if the model has no room.
 void Saver::make_room(const core::Checkpoint& checkpoint) {
   if (has_room(checkpoint)) return;
   std::error_code error;

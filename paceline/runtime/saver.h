@@ -12,11 +12,11 @@
 
 namespace paceline::runtime {
 
-// Writes the checkpoints of a run into its folder: on the compute thread of the coordinator.
+// A Saver writes a run's checkpoints. It runs on the coordinator's compute thread.
 class Saver {
  public:
   using Log = std::function<void(core::Level, const std::string&)>;
-  // config outlives it. on_kept: called once the last model is written.
+  // `config` must outlive the saver. It calls `on_kept` once the last model is written.
   Saver(const store::RunSpec& config, store::RunFolder folder, Log log,
         std::function<void(const store::SavedFiles&)> on_kept)
       : config_(config),
@@ -24,12 +24,12 @@ class Saver {
         log_(std::move(log)),
         on_kept_(std::move(on_kept)) {}
 
-  // A full disk may get space again, and a network file system come back. So the model of a
-  // complete run is tried again without end, and that of a run that was stopped for
-  // run.save_timeout: somebody waits for that one.
+  // A full disk may get space again, and a network file system may come back. So the saver retries
+  // the model of a complete run without end. It retries the model of a stopped run only for
+  // run.save_timeout, because somebody waits for it.
   Status operator()(const core::Save& save);
 
-  // Once the role has ended.
+  // Call these after the role has ended.
   const store::SavedFiles& kept() const { return kept_; }
   bool has_made_room() const { return has_made_room_; }
 

@@ -22,16 +22,17 @@ using Json = nlohmann::ordered_json;
 using namespace std::chrono_literals;
 
 constexpr auto kAskEvery = 5s;
-constexpr auto kLost = 20s;  // without a word of a host
+constexpr auto kLost = 20s;  // A host that is silent this long is lost.
 constexpr auto kReconcileEvery = 3s;
-constexpr int kAgreed = 3;  // rounds, so that everybody has seen that the first host is lost
+// After this many rounds every follower has seen that the leader is lost.
+constexpr int kAgreed = 3;
 constexpr Duration kAskTimeout = 5s;
 constexpr Duration kShortAskTimeout = 1s;
 constexpr std::uint64_t kMinPiece = 16U << 10U;  // bytes
 constexpr std::uint64_t kMaxPiece = 1U << 20U;
-constexpr auto kDead = 60s;   // nobody listens there for so long: no other coordinator comes
-constexpr auto kOver = 2min;  // and nobody else leads the run: it has ended
-constexpr int kShare = 10;    // a checkpoint takes one part in so many of the time
+constexpr auto kDead = 60s;   // If the port refuses this long, no new coordinator comes.
+constexpr auto kOver = 2min;  // If nobody leads for this long, the run has ended.
+constexpr int kShare = 10;    // Fetching takes 1 / kShare of the time.
 constexpr std::array<const char*, 3> kParts = {".safetensors", ".state.safetensors", ".json"};
 
 std::string encode(std::string_view bytes) {
@@ -42,7 +43,7 @@ std::string encode(std::string_view bytes) {
   text.resize(static_cast<std::size_t>(size));
   return text;
 }
-// Nothing if it is no whole base64.
+// Returns nothing if the text is not valid base64.
 std::string decode(const std::string& text) {
   std::string bytes(text.size() / 4 * 3, '\0');
   const int size = EVP_DecodeBlock(reinterpret_cast<unsigned char*>(bytes.data()),
@@ -54,7 +55,7 @@ std::string decode(const std::string& text) {
   return bytes;
 }
 
-// host: an address in numbers.
+// `host` is a numeric address.
 bool is_this_host(const std::string& host) {
   ifaddrs* all = nullptr;
   if (getifaddrs(&all) != 0) return false;
@@ -125,7 +126,7 @@ Json Followers::answer(const Json& question, const std::string& from, bool ends,
     Json hosts = Json::array();
     for (const auto& [number, follower] : followers_) hosts.push_back(follower.address);
     const auto self = std::distance(followers_.begin(), followers_.find(first));
-    if (followers_.at(first).workers == 0) followers_.erase(first);  // it leaves
+    if (followers_.at(first).workers == 0) followers_.erase(first);  // The follower leaves.
     return {{"hosts", std::move(hosts)},
             {"self", self},
             {"host_count", host_count()},
@@ -223,12 +224,12 @@ void Standby::ask_first_host(Clock::time_point now) {
     wanted_ = newest;
     part_ = offset_ = 0;
     piece_ = kMinPiece;
-  } catch (const nlohmann::json::exception&) {  // another version; then nobody can help it
+  } catch (const nlohmann::json::exception&) {  // The leader has another version of Paceline.
     hosts_.clear();
   }
 }
 
-// Slowly, as the network is there for training.
+// Fetches the checkpoint slowly, to leave the network to the training.
 void Standby::fetch(Clock::time_point now) {
   const std::string name = cat(wanted_, kParts[part_]);
   const Json answer = ask(
@@ -237,14 +238,14 @@ void Standby::fetch(Clock::time_point now) {
   next_piece_ = Clock::now() + kShare * took;
   piece_ = took < 500ms ? std::min(2 * piece_, kMaxPiece) : std::max(piece_ / 2, kMinPiece);
   if (!answer.is_object() || !answer.contains("data") || !answer["data"].is_string()) {
-    return give_up_fetching();  // the first host is lost, or goes on from another checkpoint
+    return give_up_fetching();  // The leader is lost, or goes on from another checkpoint.
   }
   const std::string bytes = decode(answer["data"].get<std::string>());
   const fs::path fresh = checkpoints_ / cat(name, ".new");
   std::ofstream file(fresh, offset_ == 0 ? std::ios::binary : std::ios::binary | std::ios::app);
   file.write(bytes.data(), static_cast<std::streamsize>(bytes.size()));
   file.close();
-  if (!file) return give_up_fetching();  // the disk is full, say
+  if (!file) return give_up_fetching();  // The disk may be full.
   offset_ += bytes.size();
   if (!answer.contains("is_last") || answer["is_last"] != true) return;
   // The older copy is removed soon, so this one must survive a power cut.
@@ -264,12 +265,13 @@ void Standby::give_up_fetching() {
   if (!have_.empty()) store::remove_old_checkpoints(checkpoints_, 1, have_);
 }
 
-// The hosts that are left find each other. If they are more than half of all, the first of them
-// leads. With two hosts nobody can tell who is cut off, and the second one leads.
+// The remaining followers find each other. If they are more than half of all hosts, the first of
+// them leads. With two hosts nobody can tell who is cut off, and the follower leads.
 Standby::End Standby::reconcile() {
   if (hosts_.empty()) return End::None;
   const auto own = hosts_.begin() + static_cast<std::ptrdiff_t>(std::min(self_, hosts_.size() - 1));
-  const bool has_the_port = std::find(hosts_.begin(), own, *own) == own;  // one process of a host
+  // Only one process of a host opens the port.
+  const bool has_the_port = std::find(hosts_.begin(), own, *own) == own;
   if (!election_port_ && has_the_port) {
     auto opened = net::Gate::open(
         {.key = {successor_address(run_.address), run_.token},
@@ -293,7 +295,7 @@ Standby::End Standby::reconcile() {
   }
   const bool is_enough = 2 * here.size() > host_count_ || host_count_ <= 2;
   agreed_ = is_first && is_enough ? agreed_ + 1 : 0;
-  return agreed_ < kAgreed ? End::None : End::Leads;  // the others still find this host
+  return agreed_ < kAgreed ? End::None : End::Leads;  // The others must still find this host.
 }
 
 }  // namespace paceline::runtime

@@ -35,7 +35,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(OptimizerConfig, name, momentum, nesterov, we
                                    beta2, eps)
 }  // namespace paceline::protocol
 namespace paceline::core {
-// Without the numbers.
+// This leaves out the tensors' values.
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, samples_skipped,
                                                 settled, seed, dataset_size, local_steps, inputs,
                                                 start, tensors, rules, scalars, policy,
@@ -53,7 +53,7 @@ static_assert(std::endian::native == std::endian::little, "the file is little-en
 constexpr std::string_view kModel = ".safetensors";
 constexpr std::string_view kState = ".state.safetensors";
 constexpr std::string_view kRun = ".json";
-constexpr std::string_view kNew = ".new";  // behind one of these: it is being written
+constexpr std::string_view kNew = ".new";  // A file has this suffix while it is being written.
 constexpr std::string_view kHalf = ".safetensors.new";
 
 // ---- the types of saved numbers ----
@@ -74,7 +74,7 @@ void put(float value, char* to) {
   std::memcpy(to, &number, sizeof number);
 }
 
-// The upper half of a float32, rounded to the nearest, to even where two are as near.
+// Writes the upper half of a float32, rounded to nearest with ties to even.
 void put_bfloat16(float value, char* to) {
   std::uint32_t bits = std::bit_cast<std::uint32_t>(value);
   if (!std::isnan(value)) bits += 0x7fff + (bits >> 16 & 1);
@@ -101,7 +101,7 @@ const Type* find_type(std::string_view name) {
 
 // ---- writing ----
 
-// A file that counts and hashes what it gets.
+// A Writer counts and hashes the bytes that it writes.
 class Writer {
  public:
   explicit Writer(fs::path path)
@@ -143,18 +143,18 @@ class Writer {
   bool is_in_place_ = false;
 };
 
-// One name in a file.
+// An Entry describes one tensor of a file.
 struct Entry {
   std::string name;
   const Type* type = nullptr;
   std::vector<std::uint64_t> shape;
-  std::size_t vector = 0;  // of the checkpoint's shards; 0: the parameters
-  std::size_t begin = 0;   // in there
-  std::size_t size = 0;    // numbers
-  Payload bytes;           // instead of them
+  std::size_t vector = 0;  // This selects a vector of the shards. Vector 0 holds the parameters.
+  std::size_t begin = 0;   // The tensor begins at this index of that vector.
+  std::size_t size = 0;    // The tensor has this many elements.
+  Payload bytes;           // If these are set, they replace the vector.
 };
 
-// Converts a piece at a time: a model may fill half of the memory.
+// This converts a piece at a time, because a model may fill half of the memory.
 void write_numbers(Writer& file, const Type& type, std::span<const float> values) {
   if (&type == &kFloat) return file.write(std::as_bytes(values));
   std::vector<char> piece(type.bytes * 4096);
@@ -184,8 +184,8 @@ void write_entry(Writer& file, const Entry& entry, const core::Checkpoint& check
   }
 }
 
-// The size and checksum of the file. Wide numbers first, so that all are aligned, as the
-// safetensors library does it.
+// Writes the file, and returns its size and checksum. Wide types come first, so that all tensors
+// are aligned, as in the safetensors library.
 Result<json> write_entries(const fs::path& path, std::vector<Entry> entries,
                            const core::Checkpoint& checkpoint,
                            const std::map<std::string, std::string>& metadata) {
@@ -199,9 +199,9 @@ Result<json> write_entries(const fs::path& path, std::vector<Entry> entries,
         {"dtype", entry.type->name}, {"shape", entry.shape}, {"data_offsets", {begin, end}}};
     begin = end;
   }
-  // Names and `inputs` are the user's: they may be no UTF-8.
+  // Names and `inputs` come from the user, and may not be UTF-8.
   std::string text = header.dump(-1, ' ', false, json::error_handler_t::replace);
-  text.append((8 - text.size() % 8) % 8, ' ');  // so that the numbers are aligned
+  text.append((8 - text.size() % 8) % 8, ' ');  // The padding aligns the tensors.
   const std::uint64_t length = text.size();
   Writer file(path);
   file.write(std::as_bytes(std::span(&length, 1)));
@@ -234,7 +234,7 @@ Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
       entries.model.push_back(entry);
       entries.model.back().name = alias;
     }
-    if (type != &kFloat) {  // the servers have it as float32, and go on with that
+    if (type != &kFloat) {  // The servers go on with the exact float32 values.
       entry.name = cat("exact.", tensor.name);
       entry.type = &kFloat;
       entries.state.push_back(std::move(entry));
@@ -258,7 +258,7 @@ Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
 
 // ---- reading ----
 
-// The whole file, as the system has it in memory.
+// A Mapping maps a whole file into memory.
 class Mapping final : public Buffer {
  public:
   explicit Mapping(std::span<std::byte> bytes) : Buffer(bytes) {}
@@ -320,9 +320,9 @@ bool is_sound(const core::Checkpoint& checkpoint) {
          checkpoint.policy_state.staleness >= 0 && checkpoint.policy_state.behind >= 0;
 }
 
-// The file NAME.json.
+// A Manifest holds the file NAME.json.
 struct Manifest {
-  core::Checkpoint checkpoint;  // without the numbers
+  core::Checkpoint checkpoint;  // It lacks the tensors' values.
   json files;
 };
 Result<Manifest> read_manifest(const fs::path& path) {
@@ -414,12 +414,12 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
 
 struct Listed {
   std::string name;
-  std::optional<Version> version;  // null: it is damaged, or was not finished
+  std::optional<Version> version;  // This is empty if the checkpoint is damaged or unfinished.
   std::uint64_t samples = 0;
   Error problem;
 };
-// Those with most samples first; before them those that are damaged. A folder may hold some of a
-// run that was dropped, whose versions say nothing here.
+// Lists the damaged checkpoints first, and then the others by falling progress. Versions do not
+// order them, because a folder may hold checkpoints of a dropped run.
 std::vector<Listed> list_checkpoints(const fs::path& folder) {
   std::vector<Listed> all;
   std::error_code error;
@@ -475,7 +475,7 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
       write_entries(folder / cat(name, kState), std::move(entries->state), checkpoint, {});
   if (!state) return fail(state.error());
   json all = {{"run", checkpoint}, {"files", {{kModel, *model}, {kState, *state}}}};
-  // As it will be read again: a text that is no UTF-8 changes.
+  // The checksum must cover the text as it is read again, and invalid UTF-8 changes on the way.
   all = json::parse(all.dump(-1, ' ', false, json::error_handler_t::replace));
   all["sha256"] = sha256_hex(all.dump());
   Writer manifest(folder / cat(name, kRun));
@@ -514,12 +514,12 @@ std::string newest_checkpoint(const fs::path& folder) {
 }
 
 Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
-  constexpr std::size_t kMax = 2;  // the second one, if the first is damaged
+  constexpr std::size_t kMax = 2;  // The second one serves if the first is damaged.
   std::size_t adopted = 0;
   for (const Listed& each : list_checkpoints(from)) {
     if (adopted == kMax) break;
     if (each.version) ++adopted;
-    // Its name says where it comes from: the new run will have an end of its own.
+    // The prefix keeps the names `final` and `last` free for the new run.
     const std::string name = each.name.starts_with("update-") ? each.name : cat("from-", each.name);
     for (const std::string_view part : {kModel, kState, kRun, kHalf}) {
       const fs::path old = from / cat(each.name, part);
@@ -567,7 +567,8 @@ void remove_old_checkpoints(const fs::path& folder, std::size_t keep, const std:
   for (const Listed& each : list_checkpoints(folder)) {
     const bool is_unfinished = !fs::exists(folder / cat(each.name, kRun), error);
     if (!is_unfinished && (!each.version || kept++ < keep || each.name == name)) continue;
-    for (const std::string_view part : {kRun, kModel, kState}) {  // a half one is none
+    // The manifest goes first, so no partial checkpoint looks whole.
+    for (const std::string_view part : {kRun, kModel, kState}) {
       fs::remove(folder / cat(each.name, part), error);
     }
   }

@@ -32,7 +32,7 @@ LineFile::LineFile(std::string path, std::uint64_t max_bytes, Full full, bool go
 
 void LineFile::append(std::string_view line) {
   const bool fits = size_ + buffer_.size() + line.size() < max_bytes_;
-  if (!fits && full_ == Full::KeepFirst) max_bytes_ = 0;  // a shorter one may not follow either
+  if (!fits && full_ == Full::KeepFirst) max_bytes_ = 0;  // A shorter line may not follow either.
   const bool is_wanted = offered_++ % every_ == 0;
   if (!fd_.is_open() || !is_wanted || (!fits && full_ == Full::KeepFirst)) {
     ++left_out_;
@@ -75,14 +75,15 @@ void LineFile::thin_out() {
   left_out_ += lines_in(*text) - lines_in(kept);
   size_ = kept.size();
   fd_ =
-      net::Fd(open(path_.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC));  // write_file() made a new one
+      // write_file() has made a new file.
+      net::Fd(open(path_.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC));
 }
 
-// The disk is full, most likely. What is there ends with a whole line.
+// Stops writing, most likely because the disk is full. The file still ends with a whole line.
 void LineFile::give_up(std::size_t written) {
   problem_ = std::strerror(errno);
   const std::string_view text = buffer_;
-  const std::size_t whole = text.substr(0, written).rfind('\n') + 1;  // 0 if there is none
+  const std::size_t whole = text.substr(0, written).rfind('\n') + 1;  // It is 0 without a newline.
   (void)!ftruncate(fd_.get(), static_cast<off_t>(size_ + whole));
   left_out_ += lines_in(text.substr(whole));
   fd_.reset();

@@ -8,30 +8,31 @@
 
 namespace paceline::store {
 
-// A file of lines that grows while a run lasts: decisions.jsonl, metrics.jsonl, trace.json. No run
-// depends on it. Lines beyond a limit are left out and counted, and a file that cannot be written
-// any more is given up. Lines are gathered and written together, each whole. The loop owns it.
+// A LineFile grows while a run lasts, as decisions.jsonl, metrics.jsonl and trace.json do. No run
+// depends on it. It counts the lines that it leaves out at its size limit, and it stops after a
+// failed write. It buffers lines, and writes only whole ones. The loop owns it.
 class LineFile {
  public:
-  // What happens at the limit.
+  // This says what happens at the size limit.
   enum class Full : std::uint8_t {
-    KeepFirst,  // later lines are left out
-    ThinOut,    // every second line of the file is left out, and of those that follow
+    KeepFirst,  // Later lines are left out.
+    ThinOut,    // Every second line is left out, in the file and from then on.
   };
-  // Makes the file, or empties it. goes_on: appends to what is there.
+  // Creates or empties the file. With `goes_on` it appends instead.
   LineFile(std::string path, std::uint64_t max_bytes, Full full, bool goes_on = false);
 
-  // line: without the end of line.
+  // The line must not contain a newline.
   void append(std::string_view line);
   void flush();
   // Writes a last line, whatever the limit. Nothing may follow.
   void finish(std::string_view last_line);
 
-  // Somebody has emptied it.
+  // Notes that somebody has emptied the file.
   void emptied() { left_out_ = offered_; }
 
   std::uint64_t left_out() const { return left_out_; }
-  const std::string& problem() const { return problem_; }  // why it was given up; empty: it was not
+  // It says why writing has stopped, if it has.
+  const std::string& problem() const { return problem_; }
 
  private:
   void thin_out();
@@ -42,9 +43,9 @@ class LineFile {
   std::uint64_t max_bytes_;
   Full full_;
   std::string buffer_;
-  std::uint64_t size_ = 0;     // bytes written, whole lines
-  std::uint64_t offered_ = 0;  // lines
-  std::uint64_t every_ = 1;    // of the lines that are offered, one in so many is written
+  std::uint64_t size_ = 0;     // The file has this many bytes of whole lines.
+  std::uint64_t offered_ = 0;  // append() got this many lines.
+  std::uint64_t every_ = 1;    // One of this many lines is written.
   std::uint64_t left_out_ = 0;
   std::string problem_;
 };

@@ -51,7 +51,7 @@ Status make_parent(const fs::path& dir) {
   return error ? no_folder(dir, error) : Status{};
 }
 
-// Not an error where it fails: a file system may know no links.
+// Points `latest` at the run. A failure is no error, because some file systems have no links.
 void point_latest(const fs::path& run) {
   std::error_code error;
   const fs::path link = run.parent_path() / "latest";
@@ -83,7 +83,7 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
   for (int i = 1; i <= kNameTries; ++i) {
     run.path = dir / (i == 1 ? name : cat(name, ".", i));
     std::error_code error;
-    if (fs::create_directory(run.path, error)) break;  // only one process makes it
+    if (fs::create_directory(run.path, error)) break;  // Only one process can create it.
     if (error) return no_folder(run.path, error);
     if (i == kNameTries)
       return refused(run.path, "all names for this second are taken", "try again");
@@ -105,7 +105,7 @@ std::string absolute_path(const fs::path& path) {
 }
 
 Status write_file(const fs::path& name, std::string_view content) {
-  // A link stays one; a device or a pipe is not replaced by a file.
+  // This writes through a link, and never replaces a device or a pipe.
   std::error_code unknown;
   const fs::path there = fs::canonical(name, unknown);
   const fs::path path = unknown ? name : there;
@@ -165,7 +165,7 @@ Result<RunFolder> find_run(const fs::path& dir, const std::string& run) {
   for (fs::path path : {dir / run, fs::path(run)}) {
     if (run.empty() || !is_run(path)) continue;
     if (fs::is_symlink(path, error)) path = path.parent_path() / fs::read_symlink(path, error);
-    if (path.filename().empty()) path = path.parent_path();  // "runs/a/"
+    if (path.filename().empty()) path = path.parent_path();  // The path ends with a slash.
     return RunFolder{path};
   }
   const auto runs = list_runs(dir);

@@ -13,7 +13,7 @@
 
 namespace paceline::store {
 
-// The folder of one run. It holds what docs/reference/json.md lists; who writes what is theirs.
+// A RunFolder names the files of one run. docs/reference/json.md describes them.
 struct RunFolder {
   std::filesystem::path path;
 
@@ -25,11 +25,11 @@ struct RunFolder {
   std::filesystem::path trace() const { return path / "trace.json"; }
   std::filesystem::path report() const { return path / "report.html"; }
   std::filesystem::path checkpoints() const { return path / "checkpoints"; }
-  // On a host that helps: the newest merged model, written when the run's first host was lost.
+  // A host's first worker writes the newest merged model here when the leader or a server is lost.
   std::filesystem::path kept() const { return path / "kept"; }
   std::filesystem::path gate() const { return path / "gate"; }  // while it runs: net::GateKey
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
-  // Of one process that has held this shard, as its server or as a replica.
+  // Each process that holds a shard, as its server or as a replica, has its own journal.
   std::filesystem::path journal(std::uint32_t shard, std::uint64_t process_id) const {
     return path / "logs" /
            ("journal-" + std::to_string(shard) + "-" + std::to_string(process_id) + ".jsonl");
@@ -44,24 +44,23 @@ struct SavedFiles {
 };
 
 // Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and
-// config.toml in it, and points runs/latest at it. A name that is taken gets ".2", ".3", ...
-// Code::Refused if the machine says no. config: completed.
-// helps: name of the run that this one helps. If that one has its folder here too, as on a shared
-// disk, it stays the latest.
+// config.toml, and points runs/latest at it. A name that is taken gets ".2", ".3" and so on.
+// Returns Code::Refused if the machine refuses. A follower names the leader's run in `follows`. If
+// that run's folder is here too, as on a shared disk, it stays the latest.
 Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
                                   const std::string& follows = {});
 
 // Returns the path as it is seen from any working directory. Links are not resolved.
 std::string absolute_path(const std::filesystem::path& path);
 
-// Writes a file whole or not at all: under another name first, then renamed.
+// Writes a file whole or not at all, by renaming a temporary file.
 Status write_file(const std::filesystem::path& path, std::string_view content);
-// Code::NotFound, or Code::Refused if it cannot be read.
+// Returns Code::NotFound, or Code::Refused if the file cannot be read.
 Result<std::string> read_file(const std::filesystem::path& path);
 
-// Runs below dir, the oldest first. A dir that is not there has none.
+// Returns the runs below `dir`, the oldest first. A missing folder has none.
 Result<std::vector<RunFolder>> list_runs(const std::filesystem::path& dir);
-// run: a name below dir, a path of a run's folder, or "latest". Code::NotFound with what there is.
+// `run` is a name below `dir`, the path of a run's folder, or "latest".
 Result<RunFolder> find_run(const std::filesystem::path& dir, const std::string& run);
 
 }  // namespace paceline::store

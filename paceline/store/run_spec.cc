@@ -10,8 +10,8 @@
 #include <sstream>
 #include <utility>
 
-// toml++ 3.3 asserts what a file may well break ("[" before a line's end), and without assertions
-// lets the compiler assume it; its own checks right behind give the error.
+// toml++ 3.3 asserts conditions that a file can break, such as "[" before a line's end. Under
+// NDEBUG it lets the compiler assume them. Without both, its own checks report the error.
 #undef NDEBUG
 #define TOML_ASSERT(expression) static_cast<void>(0)
 #define TOML_EXCEPTIONS 0
@@ -35,21 +35,20 @@ tl::unexpected<Error> wrong(std::string what, std::string fix, std::string where
 
 // ---- the table of keys ----
 
-// Of a number, of each number in a list, or of a text's length.
+// Limits bound a number, each number in a list, or the length of a text.
 struct Limits {
   double min = -kNoLimit;
   double max = kNoLimit;
   bool is_above = false;  // more than `min`
-  bool hold(double value) const {
-    return value <= max && (is_above ? value > min : value >= min);
-  }
+  bool hold(double value) const { return value <= max && (is_above ? value > min : value >= min); }
 };
 
 struct Key {
   std::string_view name;
   std::string_view doc;
   Limits limits = {};
-  bool is_relevant = true;  // says something beside the others: beta1 does not for sgd
+  // An irrelevant key, as beta1 is for sgd, is printed only if it was changed.
+  bool is_relevant = true;
 };
 
 // Calls visit(key, member) for each key, in the order in which a configuration is printed.
@@ -98,7 +97,8 @@ void each_key(C& config, const Visit& visit) {
         model.script);
   visit(Key{"data.name", "The data set; see `paceline datasets`.", kName}, data.name);
   visit(Key{"data.path",
-            "Folder of the data set's published files, as they are. Empty: where its package puts them."},
+            "Folder of the data set's published files, as they are. Empty: where its package puts "
+            "them."},
         data.path);
   visit(Key{"train.samples",
             "Budget of the whole run, over all workers. Set this or `train.epochs`. 0, with a "
@@ -282,7 +282,7 @@ bool read(const toml::node& node, std::vector<T>& values) {
 }
 
 std::string print(const std::string& value) {
-  std::ostringstream out;  // as JSON has it too
+  std::ostringstream out;  // The result is valid JSON too.
   out << toml::toml_formatter(toml::value(value), toml::format_flags::allow_unicode_strings);
   return out.str();
 }
@@ -294,7 +294,8 @@ std::string print(T value) {
 std::string print(Compression value) { return print(std::string(compression::to_string(value))); }
 std::string print(LocalSteps value) { return value.count == 0 ? "\"auto\"" : print(value.count); }
 std::string print(Replicas value) { return value.is_auto ? "\"auto\"" : print(value.count); }
-std::string print(double value) {  // with a point where so many digits would be no whole number
+// A very large whole number gets a point, because TOML's integers have 64 bits.
+std::string print(double value) {
   const std::string text = to_text(value);
   const bool is_whole = text.find_first_of(".e") == std::string::npos;
   return is_whole && text.size() > 15 ? text + ".0" : text;
@@ -311,11 +312,11 @@ std::string print(const std::vector<T>& values) {
   return cat("[", join(parts), "]");
 }
 template <typename T>
-std::string print(const std::optional<T>& value) {  // empty: not set
+std::string print(const std::optional<T>& value) {  // It returns nothing if the key is not set.
   return value ? print(*value) : std::string();
 }
 
-// What a member holds, and how that is called.
+// Held removes std::optional from a member's type.
 template <typename T>
 struct Held {
   using Type = T;
@@ -362,7 +363,7 @@ bool hold(const Limits& limits, const std::vector<T>& values) {
   return std::ranges::all_of(values, [&](const T& value) { return hold(limits, value); });
 }
 
-std::string round_number(double value) {  // 1000000, not 1e+06
+std::string round_number(double value) {  // It prints 1000000, not 1e+06.
   return std::abs(value) < 1e15 && value == std::round(value) ? fixed(value, 0) : to_text(value);
 }
 
@@ -379,7 +380,7 @@ std::string advice(const Limits& limits, const T& value) {
              std::isfinite(max) ? cat(" and at most ", round_number(max)) : "");
 }
 
-// Words of the optimizer's folder and of ours.
+// These functions parse the names of enum values.
 Result<Transport> parse_transport(std::string_view name) {
   for (const Transport transport : {Transport::Unix, Transport::Tcp}) {
     if (name == to_string(transport)) return transport;
@@ -395,7 +396,7 @@ Result<T> parse_word(std::string_view word) {
   if constexpr (std::same_as<T, optim::ScheduleName>) return optim::parse_schedule_name(word);
 }
 
-// The error names the value; whoever calls adds where it stands.
+// The error names the value, and the caller adds its location.
 template <typename T>
 Status set(const Key& key, T& member, const toml::node& node) {
   using Type = typename Held<T>::Type;
@@ -424,7 +425,7 @@ Status set(const Key& key, T& member, const toml::node& node) {
 
 // ---- what a person most likely meant ----
 
-// "train" and "optimizer.schedule" are.
+// Returns true for names such as "train" and "optimizer.schedule".
 bool is_section(std::string_view name) {
   return std::ranges::any_of(
       config_keys(), [&](const KeyDoc& key) { return key.key.starts_with(cat(name, ".")); });
@@ -455,7 +456,7 @@ Error unknown(std::string_view name, bool is_table) {
 
 // ---- reading ----
 
-// What has been read so far, and where each key stands.
+// A Reader holds the spec that it has read so far, and the location of each key.
 class Reader {
  public:
   Reader(RunSpec base, std::string name) : config_(std::move(base)), name_(std::move(name)) {}
@@ -470,7 +471,7 @@ class Reader {
   std::string location(const toml::node& node) const {
     return option_.empty() ? cat(name_, ":", node.source().begin.line) : option_;
   }
-  // Where the key stands that an error names in `where`.
+  // Replaces the key in the error's `where` with that key's location.
   Status located(const Status& status) const;
   Status check_train() const;
   Status check_policy() const;
@@ -478,7 +479,7 @@ class Reader {
 
   RunSpec config_;
   std::string name_;
-  std::string option_;  // not empty: an override is being read
+  std::string option_;  // This names the option while an override is being read.
   std::map<std::string, std::string, std::less<>> locations_;
 };
 
@@ -510,7 +511,7 @@ Status Reader::take(const std::string& name, const toml::node& node) {
 }
 
 Status Reader::take_table(const std::string& prefix, const toml::table& table) {
-  // In the order of the file, so that the first of several errors is named.
+  // The keys are read in the order of the file, so that the first error is reported.
   std::vector<std::pair<const toml::key*, const toml::node*>> entries;
   for (const auto& [key, node] : table) entries.emplace_back(&key, &node);
   std::ranges::stable_sort(entries, {}, [](const auto& entry) {
@@ -532,8 +533,7 @@ Status Reader::read_file(std::string_view text) {
 
 Status Reader::read_override(const Override& override) {
   option_ = override.option;
-  // Text needs no quotes: what is no TOML, or is no text where the key wants one, is taken as it
-  // is.
+  // Text needs no quotes. A value counts as text if it is no TOML, or if the key wants text.
   toml::parse_result parsed = toml::parse(cat("value = ", override.value));
   const bool wants_text = std::ranges::any_of(config_keys(), [&](const KeyDoc& key) {
     return key.key == override.key && key.type == "text";
@@ -546,7 +546,7 @@ Status Reader::read_override(const Override& override) {
     }
   }
   if (auto ok = take(override.key, *parsed.table().get("value")); !ok) return ok;
-  // The budget is one of the two, and the option is the stronger.
+  // An option for one kind of budget replaces the other kind.
   if (override.key == "train.samples") config_.train.epochs.reset();
   if (override.key == "train.epochs") config_.train.samples.reset();
   return {};
@@ -730,7 +730,7 @@ std::string to_toml(const RunSpec& config) {
   for (const KeyDoc& key : config_keys()) defaults[key.key] = key.value;
   std::string out;
   std::string section;
-  std::string inner;  // an inline table that is open
+  std::string inner;  // This names the open inline table.
   each_key(config, [&](const Key& key, const auto& member) {
     const std::string text = print(member);
     if (text.empty() || (!key.is_relevant && text == defaults[std::string(key.name)])) return;
@@ -769,7 +769,7 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.silence = from_seconds(cluster.lost_after);
   options.place_grace = from_seconds(cluster.give_up_after);
   options.worker_grace = from_seconds(cluster.give_up_after);
-  // The launcher ends a silent one before, and the run goes on from the newest model.
+  // The launcher kills a silent server earlier, and the run goes on from the newest model.
   options.server_grace = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.save_deadline = from_seconds(config.run.save_timeout);
   if (config.code.scheme != "none") options.code = config.code.scheme;

@@ -29,9 +29,9 @@ namespace paceline::store {
 enum class Transport : std::uint8_t { Unix, Tcp };
 std::string_view to_string(Transport transport);
 
-// Local steps that a worker makes between two merges, on average.
+// A worker makes this many local steps between two merges, on average.
 struct LocalSteps {
-  std::uint64_t count = 1;  // 0: "auto"
+  std::uint64_t count = 1;  // 0 means "auto".
   bool operator==(const LocalSteps&) const = default;
 };
 
@@ -46,11 +46,11 @@ struct RunSpec {
   struct Run {
     std::uint64_t seed = 1;
     std::string dir = "runs";
-    double save_timeout = 600;     // seconds
-    std::string resume;            // a run to go on from; empty: none
-    double checkpoint_every = 60;  // seconds; 0: never
+    double save_timeout = 600;  // seconds
+    std::string resume;
+    double checkpoint_every = 60;  // seconds
     std::uint64_t checkpoint_every_samples = 0;
-    std::uint32_t checkpoints = 2;  // that are kept
+    std::uint32_t checkpoints = 2;
     bool operator==(const Run&) const = default;
   } run;
   struct Model {
@@ -62,17 +62,17 @@ struct RunSpec {
   } model;
   struct Data {
     std::string name = "fashion_mnist";
-    std::string path;  // empty: where the data set's package puts it
+    std::string path;
     bool operator==(const Data&) const = default;
   } data;
   struct Train {
-    // The budget of the whole run: one of the two. complete() turns epochs into samples.
+    // One of these two is the run's budget. complete() turns epochs into samples.
     std::optional<std::uint64_t> samples;
     std::optional<double> epochs;
     std::uint64_t batch_size = 32;
     std::optional<double> target_accuracy;
     bool stop_at_target = false;
-    std::uint64_t eval_every_samples = 6000;  // 0: only at the end
+    std::uint64_t eval_every_samples = 6000;
     bool evaluate = true;
     bool operator==(const Train&) const = default;
   } train;
@@ -91,8 +91,8 @@ struct RunSpec {
     Compression compression = Compression::Float32;
     bool operator==(const Sync&) const = default;
   } sync;
-  struct Outer {                    // only with local steps
-    std::string name = "nesterov";  // or "average"
+  struct Outer {
+    std::string name = "nesterov";
     double lr = 0.7;
     double momentum = 0.9;
     bool operator==(const Outer&) const = default;
@@ -109,15 +109,15 @@ struct RunSpec {
     bool tls = false;
     bool journal = false;
     std::string listen = "127.0.0.1:0";
-    std::vector<std::uint64_t> batch_sizes;  // [workers], or empty: train.batch_size for all
-    std::vector<double> step_floor_ms;       // [workers], or empty: none
-    // How long a process may be missing, in seconds.
+    std::vector<std::uint64_t> batch_sizes;  // [workers]
+    std::vector<double> step_floor_ms;       // [workers]
+    // These time limits are in seconds.
     double start_timeout = 600;
     double lost_after = 15;
     double give_up_after = 60;
     double server_timeout = 300;
     double minority_timeout = 43200;
-    std::uint32_t restarts = 5;  // of a worker that crashes, in a row
+    std::uint32_t restarts = 5;
     bool operator==(const Cluster&) const = default;
   } cluster;
 
@@ -130,23 +130,24 @@ struct RunSpec {
 // `paceline run` begins with these values. `paceline train` begins with RunSpec{}.
 RunSpec script_defaults();
 
-// One setting of the command line, stronger than the file.
+// An Override is one setting of the command line.
 struct Override {
   std::string key;     // "sync.policy"
-  std::string value;   // as TOML; text needs no quotes
-  std::string option;  // named by errors: "--sync"
+  std::string value;   // This is TOML, but text needs no quotes.
+  std::string option;  // Errors name this option, such as "--sync".
 };
-// "a.b=value", as --set takes it.
+// Parses "a.b=value", as --set takes it.
 Result<Override> parse_override(std::string_view text);
 
-// What the caller knows and this folder does not: models and data sets. An error names the key in
-// `where`.
+// A SpecCheck checks what this folder does not know: models, data sets and gradient codes. Its
+// error names the key in `where`.
 using SpecCheck = std::function<Status(const RunSpec&)>;
 
-// Code::InvalidArgument for all that is wrong, with file and line (or the option) in `where`.
+// Reads a TOML file. Any mistake gives Code::InvalidArgument, with file and line or the option in
+// `where`.
 Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override> overrides = {},
                               const SpecCheck& check = {});
-// name: what errors call the text.
+// Does the same with TOML text, which errors call `name`.
 Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
                                std::span<const Override> overrides = {},
                                const SpecCheck& check = {});
@@ -155,28 +156,28 @@ Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
 Result<RunSpec> with_overrides(RunSpec spec, const std::string& name,
                                std::span<const Override> overrides, const SpecCheck& check = {});
 
-// The budget in samples. dataset_size: of the training set.
+// Turns a budget in epochs into samples, for a training set of that size.
 void complete(RunSpec& config, std::uint64_t dataset_size);
 
-// The whole configuration; parse_run_spec() gives the same again.
+// Prints the whole spec. parse_run_spec() turns the text into the same spec again.
 std::string to_toml(const RunSpec& config);
 
-// config: completed. The policy comes from sync::make_policy(config.sync.policy, local_steps).
+// Derives the coordinator's options from a completed spec.
 core::CoordinatorOptions coordinator_options(const RunSpec& config);
-// Of that worker's steps; zero if none is set.
+// Returns the least time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
-// The servers of a low-rank code keep more between two steps than a copy holds.
+// Returns false under a low-rank code, whose servers keep more state than a replica gets.
 bool can_have_replicas(const RunSpec& config);
 
-// What may stand in a configuration, in order, and what stands there in this one.
+// A KeyDoc describes one key, and its value in a spec.
 struct KeyDoc {
   std::string key;    // "train.batch_size"
   std::string type;   // "whole number"
-  std::string value;  // as TOML, and JSON as well; empty: not set
+  std::string value;  // This is valid TOML and JSON. It is empty if the key is not set.
   std::string doc;
 };
 std::vector<KeyDoc> config_keys(const RunSpec& config = {});
-// As a table for docs/reference/config.md.
+// Returns the table of keys for docs/reference/config.md.
 std::string config_keys_markdown();
 
 }  // namespace paceline::store
