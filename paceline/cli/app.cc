@@ -9,14 +9,13 @@
 
 #include <unistd.h>
 
+#include "paceline/base/exit_code.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/environment.h"
 #include "paceline/cli/output.h"
 
 namespace paceline::cli {
 namespace {
-
-constexpr int kBug = 1;
 
 // ---- options ----
 
@@ -242,7 +241,7 @@ int run_program(int argc, char** argv, const std::vector<Command>& commands) {
                  "paceline: this is a bug in Paceline: %s; please report it with the command line "
                  "and the run's folder\n",
                  error.what());
-    return kBug;
+    return to_int(ExitCode::Bug);
   }
 }
 

@@ -186,8 +186,8 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
     if (exit_code != 0 || is_back) return exit_code;
     return follow_again(args, script, key, run, exit_code, guard);
   }
-  if (result.exit_code == 0) notify("the run has ended");
-  return result.exit_code;
+  if (result.exit_code == ExitCode::Ok) notify("the run has ended");
+  return to_int(result.exit_code);
 }
 
 // Two networks may connect the machines, and the name of a host may lead to the slow one.
@@ -400,12 +400,12 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   }
   if (result.setup_seconds) {
     notify(cat(who_did_what(result.stats), "; ", where_the_model_is(run, result.kept)));
-  } else if (!result.error && result.exit_code == 0) {
+  } else if (!result.error && result.exit_code == ExitCode::Ok) {
     notify(
         "the script did not train through Paceline: does it call paceline.prepare(model, "
         "optimizer, loader), and use the loader?");
   }
-  return result.exit_code;
+  return to_int(result.exit_code);
 }
 
 // Follows the run's first leader if it is back. Otherwise the run is over.
@@ -431,7 +431,7 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
              has_checkpoint ? "from its newest checkpoint" : "from its beginning"));
   setenv("PACELINE_JOIN", cat(here, "/", former.gate.token).c_str(), 1);
   const int exit_code = run_script(run, guard, former, std::move(spec));
-  if (exit_code != 143) return exit_code;
+  if (exit_code != to_int(ExitCode::Terminated)) return exit_code;
   return follow_again(args, script, former.gate, former.run, exit_code, guard);
 }
 

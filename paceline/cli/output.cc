@@ -60,7 +60,7 @@ int report_error(const Error& error, bool json) {
   const std::string line = cat("paceline: ", to_string(error), "\n");
   std::fwrite(line.data(), 1, line.size(), stderr);
   if (json) print_json(report::error_json(error));
-  return report::exit_code(error);
+  return to_int(exit_code_of(error));
 }
 
 Status check_writable(const std::string& file) {

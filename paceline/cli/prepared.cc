@@ -54,8 +54,8 @@ Status write_results(const Prepared& run, const report::Json& summary, const std
 std::string where_the_model_is(const Prepared& run, const store::SavedFiles& kept) {
   if (kept.model.empty()) return cat("no model was saved: ", kept.problem);
   const std::string path = (run.folder.checkpoints() / kept.model).string();
-  const bool is_complete = kept.model.starts_with("final");
-  return cat("the model is in ", path, is_complete ? "" : "; --resume latest goes on from there");
+  return cat("the model is in ", path,
+             kept.is_complete ? "" : "; --resume latest goes on from there");
 }
 
 }  // namespace paceline::cli

@@ -20,7 +20,7 @@ constexpr int kBar = 24;
 // Returns the training time, from the first release until now or until the last update.
 double seconds_of(const core::RunStats& stats) {
   if (!stats.training && stats.applied == 0) return 0;
-  const bool over = stats.phase == "finishing" || stats.phase == "done";
+  const bool over = stats.phase == core::Phase::Finishing || stats.phase == core::Phase::Done;
   return to_seconds((over ? stats.last_applied : stats.now) - stats.started);
 }
 
@@ -30,8 +30,10 @@ double share_done(const core::RunStats& stats) {
 }
 
 std::string run_text(const core::RunStats& stats) {
-  std::string text = stats.phase.empty() ? "starting" : stats.phase;
-  if (text == "finishing") text = stats.saved ? "measuring the saved model" : "saving the model";
+  std::string text(to_string(stats.phase));
+  if (stats.phase == core::Phase::Finishing) {
+    text = stats.saved ? "measuring the saved model" : "saving the model";
+  }
   if (stats.applied == 0) return text;
   const double share = share_done(stats);
   const double seconds = seconds_of(stats);

@@ -33,7 +33,7 @@ class Progress {
   bool terminal_;
   std::size_t drawn_ = 0;  // The next update overwrites this many lines.
   std::optional<std::chrono::steady_clock::time_point> last_line_;
-  std::string last_phase_;
+  core::Phase last_phase_ = core::Phase::Starting;
 };
 
 }  // namespace paceline::cli

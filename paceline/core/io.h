@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "paceline/base/bytes.h"
+#include "paceline/base/exit_code.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
 #include "paceline/core/checkpoint.h"
@@ -128,11 +129,12 @@ struct Minority {
 struct TakeOver {};
 
 struct StopRequested {
-  int exit_code = 130;
+  ExitCode exit_code = ExitCode::Interrupted;
   std::string why;      // "Ctrl+C"
   bool drains = false;  // a worker: first it finishes the step that it is in, and pushes
   bool keeps = false;   // a worker that has a kept model (kept_model.h): first it is written
   bool stays = false;   // a worker says goodbye, but lives until the run ends
+  std::optional<ExitCode> run_exit_code = {};  // It is set if the whole run has ended.
 };
 
 using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
@@ -242,10 +244,12 @@ struct Replicated {
   bool is_replicated = false;
 };
 
-// The role is done: the process ends with that code (interface: 0, 1, 3, 4, 5, 130, 143).
+// The role is done, and the process ends with this code.
 struct Stop {
-  int exit_code = 0;
+  ExitCode exit_code = ExitCode::Ok;
   std::string why;
+  // If the whole run has ended, the driver adds the run's own code here. Roles leave it empty.
+  std::optional<ExitCode> run_exit_code = {};
 };
 
 using Output =

@@ -2,6 +2,38 @@
 
 namespace paceline::core {
 
+std::string_view to_string(Phase phase) {
+  switch (phase) {
+    case Phase::Starting:
+      return "starting";
+    case Phase::Training:
+      return "training";
+    case Phase::Finishing:
+      return "finishing";
+    case Phase::Done:
+      return "done";
+  }
+  return "unknown";
+}
+
+std::string_view to_string(FailureCause cause) {
+  switch (cause) {
+    case FailureCause::Signal:
+      return "signal";
+    case FailureCause::Exit:
+      return "exit";
+    case FailureCause::Connection:
+      return "connection";
+    case FailureCause::Silence:
+      return "silence";
+    case FailureCause::Late:
+      return "late";
+    case FailureCause::Error:
+      return "error";
+  }
+  return "unknown";
+}
+
 std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, double share) {
   std::uint64_t total = 0;
   for (const auto& [value, count] : histogram) total += count;

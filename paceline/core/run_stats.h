@@ -7,18 +7,32 @@
 #include <string_view>
 #include <vector>
 
+#include "paceline/base/exit_code.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
 
 namespace paceline::core {
 
-// What protocol::Finish begins with if the run is neither complete nor stopped on purpose.
-inline constexpr std::string_view kHasFailed = "the run has failed: ";
+enum class Phase : std::uint8_t { Starting, Training, Finishing, Done };
+
+// This says how the run learned that it had lost a process.
+enum class FailureCause : std::uint8_t {
+  Signal,      // A signal killed the process.
+  Exit,        // The process exited.
+  Connection,  // Its link broke.
+  Silence,     // It stopped answering.
+  Late,        // It did not join in time.
+  Error,       // It reported that it cannot go on.
+};
+
+// These functions return the words that users see in JSON, such as "training" and "signal".
+std::string_view to_string(Phase phase);
+std::string_view to_string(FailureCause cause);
 
 // A process that the run lost and went on without, or not.
 struct Failure {
   NodeId node;
-  std::string cause;  // "signal", "exit", "connection", "silence", or in words
+  FailureCause cause = FailureCause::Error;
   int signal = 0;     // 0: none known
   int exit_code = 0;  // 0: none known
   std::string text;   // for people
@@ -84,8 +98,8 @@ struct RunStats {
   std::uint64_t local_steps = 1;   // between two merges, on average
   std::string local_steps_reason;  // if the coordinator chose them
   std::string start;               // as protocol::Welcome
-  std::string phase;    // "starting", "measuring" the network, "training", "finishing", "done"
-  std::string failure;  // why it ends, with kHasFailed; empty if it has not failed
+  Phase phase = Phase::Starting;
+  std::string failure;  // It says why the run has failed, and is empty otherwise.
   bool training = false;
   Time started{};       // first release
   Time last_applied{};  // last update; `seconds` is the span between the two

@@ -409,7 +409,7 @@ TEST_P(TransportContract, WhoCannotReadAMessageTellsItsSenderWhy) {
   Node worker(options(kWorker));
   worker.connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
-  worker.send(kServer, protocol::Finish{std::string(500, 'x')});
+  worker.send(kServer, protocol::Finish{.why = std::string(500, 'x')});
   ASSERT_TRUE(worker.wait_for_event("down server 0"));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(worker.reasons()[0], HasSubstr("refused: server 0 could not read"));

@@ -156,7 +156,7 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       Evaluated{1, 1, 1.5, 0},
       Evaluated{1, 1, -0.5, 0},
       Evaluated{1, 1, std::nan(""), 0},
-      Failed{256, ""},
+      Failed{static_cast<ExitCode>(6), ""},
   };
   for (std::size_t i = 0; i < invalid.size(); ++i) {
     const auto decoded = again(invalid[i]);

@@ -7,6 +7,7 @@
 #include <variant>
 #include <vector>
 
+#include "paceline/base/exit_code.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/tensor.h"
 
@@ -409,9 +410,9 @@ struct Pong {
   bool operator==(const Pong&) const = default;
 };
 
-// Anyone to coordinator: I cannot go on. exit_code as in the CLI's table.
+// A process tells the coordinator that it cannot go on.
 struct Failed {
-  std::uint32_t exit_code = 1;
+  ExitCode exit_code = ExitCode::Bug;
   std::string why;
   bool operator==(const Failed&) const = default;
 };
@@ -420,8 +421,9 @@ struct Goodbye {
   bool has_pushed = false;  // every server holds its last push: that one counts
   bool operator==(const Goodbye&) const = default;
 };
-// Coordinator to all: the run is over.
+// The coordinator tells all processes that the run is over.
 struct Finish {
+  ExitCode exit_code = ExitCode::Ok;  // This is the run's code. The receiver itself ends with Ok.
   std::string why;
   bool operator==(const Finish&) const = default;
 };

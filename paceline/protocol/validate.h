@@ -42,6 +42,9 @@ inline std::string_view validate(TensorKind kind) {
 inline std::string_view validate(Compression compression) {
   return require(compression <= Compression::LowRank, "an unknown compression");
 }
+inline std::string_view validate(ExitCode code) {
+  return require(!to_string(code).empty(), "an unknown exit code");
+}
 
 // ---- structs ----
 
@@ -99,9 +102,6 @@ inline std::string_view validate(const Update& update) {
 }
 inline std::string_view validate(const Evaluated& evaluated) {
   return require(evaluated.accuracy >= 0 && evaluated.accuracy <= 1, "an accuracy outside 0 to 1");
-}
-inline std::string_view validate(const Failed& failed) {
-  return require(failed.exit_code <= 255, "an exit code above 255");
 }
 
 // ---- any type ----

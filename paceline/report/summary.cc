@@ -39,7 +39,7 @@ Json failure_json(const core::Failure& failure) {
   const bool is_worker = failure.node.role == Role::Worker;
   return {{"role", to_string(failure.node.role)},
           {"rank", failure.node.index},
-          {"cause", failure.cause},
+          {"cause", to_string(failure.cause)},
           {"signal", failure.signal == 0 ? Json(nullptr) : Json(failure.signal)},
           {"exit_code", failure.exit_code == 0 ? Json(nullptr) : Json(failure.exit_code)},
           {"at_seconds", to_seconds(failure.at)},
@@ -64,12 +64,12 @@ const core::EvaluationStats* last_evaluation(const core::RunStats& stats) {
 }
 
 std::string why_not_measured(const store::RunSpec& config, const core::RunStats& stats,
-                             int exit_code) {
+                             ExitCode exit_code) {
   if (!config.train.evaluate) return "train.evaluate is false";
   for (auto each = stats.failures.rbegin(); each != stats.failures.rend(); ++each) {
     if (each->node == kEvaluator) return cat("the evaluator was lost: ", each->text);
   }
-  return exit_code == 0 ? "the evaluator did not answer" : "the run ended early";
+  return exit_code == ExitCode::Ok ? "the evaluator did not answer" : "the run ended early";
 }
 
 Json evaluation_json(const core::EvaluationStats& evaluation) {
@@ -122,8 +122,8 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
 
   Json out;
   out["run"] = outcome.run;
-  out["exit"] = exit_name(outcome.exit_code);
-  out["exit_code"] = outcome.exit_code;
+  out["exit"] = to_string(outcome.exit_code);
+  out["exit_code"] = to_int(outcome.exit_code);
   out["error"] = outcome.error ? error_json(*outcome.error)["error"] : Json(nullptr);
   out["policy"] = stats.policy.empty() ? config.sync.policy : stats.policy;
   out["code"] = config.code.scheme;
@@ -219,38 +219,9 @@ Json config_json(const store::RunSpec& config) {
   return out;
 }
 
-int exit_code(const Error& error) {
-  switch (error.code) {
-    case Code::InvalidArgument:
-      return 2;
-    case Code::NotFound:
-    case Code::Corruption:
-      return 3;
-    case Code::Unavailable:
-    case Code::DeadlineExceeded:
-    case Code::StaleGeneration:
-      return 4;
-    case Code::Refused:
-      return 5;
-    case Code::Cancelled:
-      return 130;
-  }
-  return 1;
-}
-
-std::string exit_name(int exit_code) {
-  constexpr std::pair<int, const char*> kNames[] = {
-      {0, "ok"},      {2, "usage"},         {3, "data"},        {4, "process"},
-      {5, "machine"}, {130, "interrupted"}, {143, "terminated"}};
-  for (const auto& [code, name] : kNames) {
-    if (code == exit_code) return name;
-  }
-  return "bug";
-}
-
 Json error_json(const Error& error) {
   return {{"error",
-           {{"code", exit_code(error)},
+           {{"code", to_int(exit_code_of(error))},
             {"where", or_null(error.where)},
             {"what", error.what},
             {"fix", or_null(error.fix)}}}};

@@ -5,6 +5,7 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "paceline/base/exit_code.h"
 #include "paceline/base/result.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/store/run_folder.h"
@@ -18,7 +19,7 @@ using Json = nlohmann::ordered_json;
 // A RunOutcome holds what the coordinator's statistics do not say.
 struct RunOutcome {
   std::string run;  // This is the name of the run's folder.
-  int exit_code = 0;
+  ExitCode exit_code = ExitCode::Ok;
   std::optional<double> setup_seconds;  // This runs from the command's start to the first release.
   std::optional<Error> error;           // This says why the run has failed.
   store::SavedFiles kept;
@@ -39,10 +40,6 @@ Result<Json> read_summary(const store::RunFolder& run);
 // Returns the spec as nested objects. A key that is not set is null.
 Json config_json(const store::RunSpec& config);
 
-// 2 the user's words, 3 data, 4 a process, 5 the machine, 130 cancelled.
-int exit_code(const Error& error);
-// "ok" for 0, "usage", "data", "process", "machine", "interrupted", "terminated", "bug".
-std::string exit_name(int exit_code);
 // Returns {"error": {"code": 2, "where": ..., "what": ..., "fix": ...}}. `where` and `fix` may be
 // null.
 Json error_json(const Error& error);

@@ -28,7 +28,7 @@ store::RunSpec demo() {
 // Two workers, ten seconds from the first release (at 3 s) to the last update.
 core::RunStats ended() {
   core::RunStats stats;
-  stats.phase = "done";
+  stats.phase = core::Phase::Done;
   stats.started = 3s;
   stats.last_applied = 13s;
   stats.now = 15s;
@@ -48,13 +48,14 @@ core::RunStats ended() {
   stats.leases_lost = 1;
   stats.pushed_bytes = 8000000000;
   stats.pulled_bytes = 9000000000;
-  stats.failures = {{.node = worker_node(WorkerId{1}),
-                     .cause = "signal",
-                     .signal = 9,
-                     .text = "killed",
-                     .at = 4500ms,
-                     .at_step = 5},
-                    {.node = kEvaluator, .cause = "exit", .exit_code = 3, .at = 5s}};
+  stats.failures = {
+      {.node = worker_node(WorkerId{1}),
+       .cause = core::FailureCause::Signal,
+       .signal = 9,
+       .text = "killed",
+       .at = 4500ms,
+       .at_step = 5},
+      {.node = kEvaluator, .cause = core::FailureCause::Exit, .exit_code = 3, .at = 5s}};
   stats.evaluations = {{.at = 5s, .version = 10, .samples = 320, .accuracy = 0.885, .loss = 0.4},
                        {.at = 10s, .version = 19, .samples = 640, .accuracy = 0.89, .loss = 0.3}};
   stats.target_reached = 5s;
@@ -66,7 +67,7 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
   const Json summary =
       summary_json(demo(), ended(),
                    {.run = "a-run",
-                    .exit_code = 0,
+                    .exit_code = ExitCode::Ok,
                     .setup_seconds = 2.1,
                     .kept = {.model = "final.safetensors", .left_out = {{"trace.json", 3}}}});
   // As in docs/reference/json.md, in its order; other fields may stand between.
@@ -101,7 +102,8 @@ TEST(SummaryTest, WhatDoesNotApplyIsNullNeverLeftOut) {
   core::RunStats stats;
   stats.workers.resize(2);
   const Error error{Code::Unavailable, "server 1 died", "see its log", "server 1"};
-  const Json early = summary_json(config, stats, {.run = "r", .exit_code = 4, .error = error});
+  const Json early =
+      summary_json(config, stats, {.run = "r", .exit_code = ExitCode::Failed, .error = error});
   const Json whole = summary_json(demo(), ended(), {.run = "r"});
   std::set<std::string> names;
   for (const auto& [name, value] : whole.items()) names.insert(name);
@@ -164,7 +166,7 @@ TEST(SummaryTest, TheConfigurationAsJsonIsNestedAndComplete) {
 }
 
 TEST(SummaryTest, ErrorsHaveTheExitCodeThatScriptsKeyOn) {
-  const auto code = [](Code of) { return exit_code({.code = of, .what = "x"}); };
+  const auto code = [](Code of) { return to_int(exit_code_of({.code = of, .what = "x"})); };
   EXPECT_EQ(code(Code::InvalidArgument), 2);
   EXPECT_EQ(code(Code::NotFound), 3);
   EXPECT_EQ(code(Code::Corruption), 3);

@@ -65,7 +65,7 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
                        {"steps_per_second_alone", alone}});
   }
   Json status;
-  status["phase"] = stats_.phase;
+  status["phase"] = to_string(stats_.phase);
   status["seconds"] = stats_.training ? to_seconds(stats_.now - stats_.started) : 0;
   status.update(trained_json(config, stats_));
   status["version"] = stats_.version;

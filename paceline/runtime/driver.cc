@@ -57,7 +57,8 @@ net::Handlers Driver::handlers() {
             // The role would send a server the same message for ever. The coordinator counts the
             // refusals of workers.
             if (!refused || peer.role != Role::Server) return;
-            if (std::exchange(refusals_[peer], why) == why) feed(core::StopRequested{4, why});
+            if (std::exchange(refusals_[peer], why) == why)
+              feed(core::StopRequested{ExitCode::Failed, why});
           },
       .on_log =
           [this](net::LogLevel level, const std::string& text) {
@@ -84,7 +85,9 @@ core::Stop Driver::run(StepFunction step) {
   for (std::size_t i = 0; i < periodic_.size(); ++i) tick_on_loop(i);
   feed(core::Started{});
   loop_.run();
-  return stopped_.value_or(core::Stop{1, "the loop ended before the role"});
+  core::Stop stop = stopped_.value_or(core::Stop{ExitCode::Bug, "the loop ended before the role"});
+  stop.run_exit_code = run_exit_code_;
+  return stop;
 }
 
 void Driver::post(core::Input input) {
@@ -104,7 +107,19 @@ void Driver::feed(core::Input input) {
   feeding_ = false;
 }
 
+void Driver::note_end_of_run(const core::Input& input) {
+  if (const auto* stop = std::get_if<core::StopRequested>(&input); stop && stop->run_exit_code) {
+    run_exit_code_ = stop->run_exit_code;
+  }
+  const auto* received = std::get_if<core::Received>(&input);
+  if (received == nullptr || received->from != kCoordinator) return;
+  if (const auto* finish = std::get_if<protocol::Finish>(&received->message)) {
+    run_exit_code_ = finish->exit_code;
+  }
+}
+
 void Driver::take(const core::Input& input) {
+  note_end_of_run(input);
   const Time now = loop_.now();
   if (effects_.recorder != nullptr) effects_.recorder->on_input(now, input);
   for (core::Output& output : step_(now, input)) {
@@ -224,7 +239,9 @@ void Driver::warn(const std::string& trouble) {
 
 void Driver::stop_if_saved() {
   if (!stopped_ || saving_ > 0) return;
-  if (!saved_ && stopped_->exit_code == 0) stopped_ = {5, to_string(saved_.error())};
+  if (!saved_ && stopped_->exit_code == ExitCode::Ok) {
+    stopped_ = {ExitCode::Refused, to_string(saved_.error())};
+  }
   transport_.flush(kFlush, [this] { loop_.stop(); });
 }
 

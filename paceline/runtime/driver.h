@@ -72,6 +72,7 @@ class Driver {
   net::Handlers handlers();
   void feed(core::Input input);
   void take(const core::Input& input);
+  void note_end_of_run(const core::Input& input);
 
   void carry_out(core::Send&& send);
   void carry_out(core::Connect&& connect);
@@ -109,8 +110,9 @@ class Driver {
   std::deque<core::Input> inputs_;
   bool feeding_ = false;
   std::optional<core::Stop> stopped_;
-  std::size_t saving_ = 0;  // This many checkpoints are being written.
-  Status saved_;            // This is the result of the last save.
+  std::optional<ExitCode> run_exit_code_;  // The coordinator or the launcher has reported it.
+  std::size_t saving_ = 0;                 // This many checkpoints are being written.
+  Status saved_;                           // This is the result of the last save.
   std::vector<Periodic> periodic_;
   std::map<NodeId, std::string> refusals_;  // This says why a server's link last refused a message.
   net::Transport transport_;

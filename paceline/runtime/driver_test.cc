@@ -310,10 +310,10 @@ class EveryPolicy : public ::testing::TestWithParam<std::string> {};
 
 TEST_P(EveryPolicy, ARunAppliesItsBudgetAndEverybodyGoesHome) {
   Cluster run({.policy = GetParam()});
-  EXPECT_EQ(run.end().exit_code, 0) << run.coordinator().log();
-  for (std::size_t w = 0; w < 3; ++w) EXPECT_EQ(run.worker(w).stop().exit_code, 0);
-  for (std::size_t s = 0; s < 2; ++s) EXPECT_EQ(run.server(s).stop().exit_code, 0);
-  EXPECT_EQ(run.evaluator().stop().exit_code, 0);
+  EXPECT_EQ(run.end().exit_code, ExitCode::Ok) << run.coordinator().log();
+  for (std::size_t w = 0; w < 3; ++w) EXPECT_EQ(run.worker(w).stop().exit_code, ExitCode::Ok);
+  for (std::size_t s = 0; s < 2; ++s) EXPECT_EQ(run.server(s).stop().exit_code, ExitCode::Ok);
+  EXPECT_EQ(run.evaluator().stop().exit_code, ExitCode::Ok);
   const core::RunStats& stats = run.stats();
   EXPECT_EQ(stats.samples, 600U);
   EXPECT_EQ(stats.applied, 150U);
@@ -357,14 +357,14 @@ TEST(Driver, BspMakesTheVeryBitsOfOneThreadWhateverTheServers) {
   for (const std::uint32_t servers : {1U, 2U, 3U}) {
     const RunOptions options{.servers = servers};
     Cluster run(options);
-    ASSERT_EQ(run.end().exit_code, 0) << run.coordinator().log();
+    ASSERT_EQ(run.end().exit_code, ExitCode::Ok) << run.coordinator().log();
     EXPECT_EQ(run.stats().param_sha256, serial_sha256(options)) << servers << " servers";
   }
 }
 
 TEST(Driver, TheRunsFilesAreWholeWhenItEnds) {
   Cluster run({.policy = "elastic_bsp:5"});
-  ASSERT_EQ(run.end().exit_code, 0);
+  ASSERT_EQ(run.end().exit_code, ExitCode::Ok);
   std::uint64_t applied = 0;
   for (const std::string& line : run.lines("decisions.jsonl")) {
     const auto decision = core::parse_decision(line);
@@ -399,7 +399,7 @@ TEST(Driver, AVanishedWorkerIsMissedAndTheOthersFinish) {
     std::thread opens([&] { gate.set_value(); });
     run.worker(1).vanish();
     opens.join();
-    EXPECT_EQ(run.end().exit_code, 0) << run.coordinator().log();
+    EXPECT_EQ(run.end().exit_code, ExitCode::Ok) << run.coordinator().log();
     ASSERT_EQ(run.stats().failures.size(), 1U) << policy;
     EXPECT_EQ(run.stats().failures[0].node, worker_node({1}));
     EXPECT_EQ(run.stats().samples, 600U);
@@ -410,12 +410,13 @@ TEST(Driver, AStopFromOutsideEndsARunInTheMiddle) {
   std::promise<void> gate;
   Cluster run({.gate = gate.get_future().share()});
   run.coordinator().wait_for_log("training begins");
-  run.coordinator().driver().post(core::StopRequested{130, "Ctrl+C"});
-  EXPECT_EQ(run.end().exit_code, 130);
+  run.coordinator().driver().post(core::StopRequested{ExitCode::Interrupted, "Ctrl+C"});
+  EXPECT_EQ(run.end().exit_code, ExitCode::Interrupted);
   EXPECT_EQ(run.end().why, "Ctrl+C");
   // The workers' loops end although their gradients are still under way.
   for (std::size_t w = 0; w < 3; ++w) {
-    EXPECT_EQ(run.worker(w).stop().exit_code, 0);
+    EXPECT_EQ(run.worker(w).stop().exit_code, ExitCode::Ok);
+    EXPECT_EQ(run.worker(w).stop().run_exit_code, ExitCode::Interrupted);
   }
   gate.set_value();
 }
@@ -427,7 +428,7 @@ TEST(Driver, ALostServerEndsTheRunAndIsNamed) {
   run.coordinator().driver().post(
       core::ProcessDied{server_node(1), 0, 9, "killed by signal 9 (SIGKILL)"});
   const core::Stop stop = run.end();
-  EXPECT_EQ(stop.exit_code, 4);
+  EXPECT_EQ(stop.exit_code, ExitCode::Failed);
   EXPECT_THAT(stop.why, HasSubstr("server 1"));
   gate.set_value();
 }
@@ -461,12 +462,12 @@ TEST(Driver, NothingReentersAndNothingFollowsAStop) {
       } else {
         EXPECT_EQ(std::get<core::GradientComputed>(input).step, 0U);
         seen.push_back("the first answer");
-        outputs.emplace_back(core::Stop{3, "enough"});
+        outputs.emplace_back(core::Stop{ExitCode::BadData, "enough"});
       }
       --depth;
       return outputs;
     });
-    EXPECT_EQ(stop.exit_code, 3);
+    EXPECT_EQ(stop.exit_code, ExitCode::BadData);
   }
   EXPECT_THAT(seen, ::testing::ElementsAre("last output", "the first answer"));
 }
@@ -480,7 +481,7 @@ TEST(Driver, AGradientThatFailsIsToldWithItsReason) {
   const core::Stop stop = driver.run([&](Time, const core::Input& input) {
     core::Outputs outputs;
     if (const auto* computed = std::get_if<core::GradientComputed>(&input)) {
-      outputs.emplace_back(core::Stop{4, computed->problem});
+      outputs.emplace_back(core::Stop{ExitCode::Failed, computed->problem});
     } else {
       outputs.emplace_back(compute_of(0, pool));
     }
@@ -503,7 +504,7 @@ TEST(Driver, FiresTimersAndWhatIsToBeDoneAgainAndAgain) {
   Bare bare(kCoordinator);
   int calls = 0;
   bare.driver.every(std::chrono::milliseconds(1), [&] {
-    if (++calls == 3) bare.driver.post(core::StopRequested{0, "third call"});
+    if (++calls == 3) bare.driver.post(core::StopRequested{ExitCode::Ok, "third call"});
   });
   bool fired = false;
   const core::Stop stop = bare.driver.run([&](Time now, const core::Input& input) {
@@ -514,7 +515,7 @@ TEST(Driver, FiresTimersAndWhatIsToBeDoneAgainAndAgain) {
       EXPECT_EQ(timer->id, core::TimerId::StepFloor);
       fired = true;
     } else {
-      outputs.emplace_back(core::Stop{0, std::get<core::StopRequested>(input).why});
+      outputs.emplace_back(core::Stop{ExitCode::Ok, std::get<core::StopRequested>(input).why});
     }
     return outputs;
   });
@@ -536,7 +537,7 @@ TEST(Driver, WhatWasSentBeforeAStopArrives) {
       } else if (std::holds_alternative<core::PeerUp>(input)) {
         outputs.emplace_back(
             core::Send{server_node(0), protocol::Initialise{}, worker.pool.take(kBytes)});
-        outputs.emplace_back(core::Stop{0, "sent"});
+        outputs.emplace_back(core::Stop{ExitCode::Ok, "sent"});
       }
       return outputs;
     });
@@ -545,10 +546,10 @@ TEST(Driver, WhatWasSentBeforeAStopArrives) {
   const core::Stop stop = server.driver.run([&](Time, const core::Input& input) {
     if (const auto* message = std::get_if<core::Received>(&input)) {
       received = size_of(message->payload);
-      return core::Outputs{core::Stop{0, "received"}};
+      return core::Outputs{core::Stop{ExitCode::Ok, "received"}};
     }
     if (std::holds_alternative<core::PeerDown>(input)) {
-      return core::Outputs{core::Stop{4, "lost"}};
+      return core::Outputs{core::Stop{ExitCode::Failed, "lost"}};
     }
     return core::Outputs{};
   });
@@ -559,7 +560,7 @@ TEST(Driver, WhatWasSentBeforeAStopArrives) {
 
 TEST(Driver, AFullDiskDoesNotEndTheRun) {
   Cluster run({.decisions_file = "/dev/full"});
-  EXPECT_EQ(run.end().exit_code, 0);
+  EXPECT_EQ(run.end().exit_code, ExitCode::Ok);
   EXPECT_EQ(run.stats().samples, 600U);
   EXPECT_THAT(run.coordinator().log(), HasSubstr("cannot write decisions.jsonl any more"));
   EXPECT_FALSE(run.lines("metrics.jsonl").empty()) << "the others are written";
@@ -601,7 +602,7 @@ TEST(Driver, AMessageThatNoServerTakesIsNotSentForEver) {
   server.driver.post(core::StopRequested{});
   server_thread.join();
   EXPECT_EQ(links, 2);
-  EXPECT_EQ(stop.exit_code, 4);
+  EXPECT_EQ(stop.exit_code, ExitCode::Failed);
   EXPECT_THAT(stop.why, HasSubstr("more than the protocol's limits"));
 }
 
@@ -627,13 +628,13 @@ TEST(Driver, TheProcessEndsOnceTheModelIsSaved) {
         outputs.emplace_back(core::SetTimer{core::TimerId::Tick, now});
       } else {
         EXPECT_FALSE(saved);
-        outputs.emplace_back(core::Stop{0, "done"});
+        outputs.emplace_back(core::Stop{ExitCode::Ok, "done"});
         disk.set_value();
       }
       return outputs;
     });
     EXPECT_TRUE(saved);
-    EXPECT_EQ(stop.exit_code, works ? 0 : 5);
+    EXPECT_EQ(stop.exit_code, works ? ExitCode::Ok : ExitCode::Refused);
     EXPECT_EQ(stop.why, works ? "done" : "no space");
   }
 }

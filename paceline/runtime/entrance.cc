@@ -135,7 +135,7 @@ void Entrance::close(const core::RunStats& last) {
 void Entrance::update(const core::RunStats& stats) {
   const MutexLock lock(mutex_);
   throughput_.update(stats);
-  if (!is_stopping_ && stats.phase == "training") watch_the_hosts();
+  if (!is_stopping_ && stats.phase == core::Phase::Training) watch_the_hosts();
 }
 
 // A network partition must not split the run. Only the side with more than half of the hosts
@@ -180,7 +180,7 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
   if (asked.contains("stop")) {
     const std::string who = printable(get<std::string>(asked, "stop", from));
     if (!is_stopping_.exchange(true))
-      options_.post(core::StopRequested{143, cat("`paceline stop` on ", who)});
+      options_.post(core::StopRequested{ExitCode::Terminated, cat("`paceline stop` on ", who)});
     return "{}";
   }
   if (asked.contains("scale")) {
@@ -191,7 +191,7 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
   if (asked.contains("save")) options_.post(core::SaveNow{});
   const MutexLock lock(mutex_);
   if (asked.contains("standby")) {
-    const bool ends = is_stopping_ || throughput_.stats().phase == "finishing";
+    const bool ends = is_stopping_ || throughput_.stats().phase == core::Phase::Finishing;
     Json told = followers_.answer(asked["standby"], from, ends);
     if (!leader_.empty()) told["leader"] = leader_;
     if (!throughput_.stats().failure.empty()) told["failure"] = throughput_.stats().failure;
@@ -214,7 +214,7 @@ Status Entrance::scale(std::uint32_t servers) {
   }
   const MutexLock lock(mutex_);
   const core::RunStats& stats = throughput_.stats();
-  if (is_stopping_ || stats.phase != "training") {
+  if (is_stopping_ || stats.phase != core::Phase::Training) {
     return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
   }
   const std::uint64_t least =
@@ -245,7 +245,8 @@ Json Entrance::reconcile(const Json& other, const std::string& from) {
     told["steps_down"] = leader_ == there;
     if (leader_ == there) return told;
     const core::RunStats& stats = throughput_.stats();
-    if (is_stopping_ || !leader_.empty() || stats.phase != "training") return Json::object();
+    if (is_stopping_ || !leader_.empty() || stats.phase != core::Phase::Training)
+      return Json::object();
     if (get<std::uint64_t>(other, "samples", 0) <= (minority_since_ ? 0 : stats.samples))
       return told;
     alone = stats.samples - std::min(get<std::uint64_t>(other, "begun", 0), stats.samples);

@@ -108,7 +108,7 @@ TEST_F(EntranceTest, AnswersWhateverItIsAsked) {
 
 TEST_F(EntranceTest, TellsHowTheRunGoes) {
   core::RunStats stats;
-  stats.phase = "training";
+  stats.phase = core::Phase::Training;
   stats.training = true;
   stats.workers.resize(2);
   entrance_->update(stats);
@@ -137,7 +137,7 @@ TEST_F(EntranceTest, TheLeaderThatHasTrainedLessStepsDown) {
   core::RunStats stats;
   entrance_->update(stats);
   EXPECT_EQ(meets("a-run", 101), Reconciliation::Nobody) << "it does not train yet, or not again";
-  stats.phase = "training";
+  stats.phase = core::Phase::Training;
   stats.samples = 100;
   entrance_->update(stats);
   EXPECT_EQ(meets("a-run", 100), Reconciliation::ItLeads);
@@ -226,7 +226,7 @@ TEST_F(EntranceTest, MovesTheParametersWhileTheRunTrains) {
   stats.parameter_count = 5;
   entrance_->update(stats);
   EXPECT_FALSE(ask_to_scale(key_, 3)) << "it does not train yet";
-  stats.phase = "training";
+  stats.phase = core::Phase::Training;
   entrance_->update(stats);
   EXPECT_FALSE(ask_to_scale(key_, 0));
   EXPECT_FALSE(ask_to_scale(key_, 6)) << "more than there are parameters";

@@ -60,7 +60,7 @@ struct Event {
   bool hands_over = false;                     // This server was told to leave.
   // A script makes no more steps. The first worker sends this and stays until the model is saved.
   // The others send it only after an exception. The value is the exit code, as far as it is known.
-  std::optional<int> script_ended;
+  std::optional<ExitCode> script_ended;
 };
 
 // These lines have no newline.

@@ -32,6 +32,10 @@ constexpr auto kWriting = 2min;     // A worker has this long to write the last 
 constexpr auto kSilent = 20s;       // The user is told if the leader is silent this long.
 constexpr auto kAlone = 12h;        // A follower without workers waits this long for the leader.
 
+bool has_run_failed(const core::StopRequested& stop) {
+  return stop.run_exit_code && is_failure(*stop.run_exit_code);
+}
+
 class Joiner {
  public:
   explicit Joiner(const JoinOptions& options)
@@ -64,30 +68,30 @@ class Joiner {
     if (end_ == Standby::End::Leads && standby_.is_refused() && !was_in_the_run_) say_it_is_gone();
     if (problem_) {
       options_.on_notice(to_string(*problem_));
-      return {report::exit_code(*problem_)};
+      return {exit_code_of(*problem_)};
     }
-    if (leaving_ != 0) return {leaving_};
+    if (leaving_ != ExitCode::Ok) return {leaving_};
     if (end_ != Standby::End::None) {
       const net::GateKey& leader = standby_.leader();
-      return {4, end_, leader.address.empty() ? gate() : leader};
+      return {ExitCode::Failed, end_, leader.address.empty() ? gate() : leader};
     }
     if (const std::string why = failure(); !why.empty()) {
-      options_.on_notice(why);
-      return {4};
+      options_.on_notice(cat("the run has failed: ", why));
+      return {ExitCode::Failed};
     }
     const auto is_good = [](const Member& member) {
-      return member.ended_well() || (member.stop_reason && member.stop_reason->exit_code == 0);
+      return member.ended_well() ||
+             (member.stop_reason && member.stop_reason->exit_code == ExitCode::Ok);
     };
     const bool is_complete = has_ended_ || std::ranges::any_of(members_, is_good);
-    return {is_complete ? 0 : 4};
+    return {is_complete ? ExitCode::Ok : ExitCode::Failed};
   }
 
  private:
   // Returns why the run has failed, or nothing. Both the workers and the standby may have heard it.
   std::string failure() const {
     for (const Member& member : members_) {
-      if (member.stop_reason && member.stop_reason->why.starts_with(core::kHasFailed))
-        return member.stop_reason->why;
+      if (member.stop_reason && has_run_failed(*member.stop_reason)) return member.stop_reason->why;
     }
     return standby_.failure();
   }
@@ -109,7 +113,7 @@ class Joiner {
 
   // Waits until this host's first worker has written the last merged model.
   void await_the_model(const std::string& why) {
-    end_workers(4, why, true);
+    end_workers(ExitCode::Failed, why, true);
     const auto is_under_way = [&] {
       const bool works = std::ranges::any_of(members_, [&](const Member& member) {
         return member.node.index == options_.admission.first && !member.stop_reason &&
@@ -131,7 +135,7 @@ class Joiner {
     adopt_the_model();
     members_.clear();
     restarts_.clear();
-    is_alone_ = leaving_ == 0;
+    is_alone_ = leaving_ == ExitCode::Ok;
     deadline_ = Clock::now() + kAlone;
   }
 
@@ -168,7 +172,8 @@ class Joiner {
     poll(wanted.data(), wanted.size(), kTickMs);
     signalfd_siginfo info{};
     while (read(signals_.get(), &info, sizeof info) == sizeof info) {
-      if (info.ssi_signo != SIGCHLD) leave(info.ssi_signo == SIGINT ? 130 : 143);
+      if (info.ssi_signo != SIGCHLD)
+        leave(info.ssi_signo == SIGINT ? ExitCode::Interrupted : ExitCode::Terminated);
     }
     for (Member& member : members_) listen(member);
     look_for_the_run();
@@ -191,11 +196,11 @@ class Joiner {
     for (const std::string& line : member.lines.read()) {
       auto event = parse_event(line);
       if (event && event->failed)
-        member.stop_reason = {report::exit_code(*event->failed), to_string(*event->failed)};
+        member.stop_reason = {exit_code_of(*event->failed), to_string(*event->failed)};
       if (event && event->script_ended) member.has_thrown = true;
       if (!event || !event->stopped) continue;
-      const bool has_run_failed = event->stopped->why.starts_with(core::kHasFailed);
-      if (!member.has_thrown || has_run_failed) member.stop_reason = event->stopped;
+      if (!member.has_thrown || has_run_failed(*event->stopped))
+        member.stop_reason = event->stopped;
     }
     const auto has_left = [](const Member& each) { return each.stop_reason || each.ended; };
     if (returns() || !std::ranges::all_of(members_, has_left)) return;
@@ -232,7 +237,7 @@ class Joiner {
     if (is_alone_ && !is_silent && end_ == Standby::End::None) end_ = Standby::End::Moves;
     if (end_ != Standby::End::Over) return;
     say_it_is_gone();
-    end_workers(4, "the run is gone", true);
+    end_workers(ExitCode::Failed, "the run is gone", true);
   }
 
   void say_it_is_gone() {
@@ -241,19 +246,19 @@ class Joiner {
     if (!has_ended_) options_.on_notice("the run is gone from its first machine");
   }
 
-  void end_workers(int exit_code, const std::string& why, bool keeps = false) {
+  void end_workers(ExitCode exit_code, const std::string& why, bool keeps = false) {
     is_alone_ = false;
     has_ended_them_ = true;
     deadline_ = Clock::now() + (keeps ? Clock::duration(kWriting) : kScriptGrace);
     for (const Member& member : members_) {
-      send(member,
-           to_line(Command{.stop = core::StopRequested{exit_code, why, leaving_ != 0, keeps}}));
+      send(member, to_line(Command{.stop = core::StopRequested{exit_code, why,
+                                                               leaving_ != ExitCode::Ok, keeps}}));
     }
   }
 
-  void leave(int exit_code) {
+  void leave(ExitCode exit_code) {
     const auto now = Clock::now();
-    if (leaving_ != 0) {
+    if (leaving_ != ExitCode::Ok) {
       if (now - left_ > 500ms) deadline_ = now;  // A second signal ends the workers at once.
       return;
     }
@@ -274,11 +279,11 @@ class Joiner {
   Clock::time_point next_telling_;  // No death is reported before this time.
   Standby standby_;
   Standby::End end_ = Standby::End::None;
-  bool was_in_the_run_ = false;  // A worker of this host has had the merged model.
-  bool has_ended_ = false;       // The run ended normally before this host's workers knew.
-  bool is_silent_ = false;       // The leader does not answer.
-  bool is_alone_ = false;        // This host waits for the leader without workers.
-  int leaving_ = 0;              // This is the exit code once a signal has come.
+  bool was_in_the_run_ = false;      // A worker of this host has had the merged model.
+  bool has_ended_ = false;           // The run ended normally before this host's workers knew.
+  bool is_silent_ = false;           // The leader does not answer.
+  bool is_alone_ = false;            // This host waits for the leader without workers.
+  ExitCode leaving_ = ExitCode::Ok;  // A signal sets it.
   Clock::time_point left_;
 };
 

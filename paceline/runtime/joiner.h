@@ -22,7 +22,7 @@ struct JoinOptions {
 
 struct JoinResult {
   // It is 0 if the run has ended, 4 if it has failed, and 130 after Ctrl+C here.
-  int exit_code = 0;
+  ExitCode exit_code = ExitCode::Ok;  // Interrupted and Terminated concern only this host.
   // If the leader was lost, this says how the run goes on.
   Standby::End end = Standby::End::None;
   net::GateKey leader;

@@ -35,7 +35,6 @@ constexpr auto kSameSignal = 500ms;      // One Ctrl+C may arrive twice.
 constexpr std::size_t kMaxLog = 32U << 20U;  // bytes
 constexpr std::size_t kLogKept = 1U << 20U;  // A log keeps this many bytes at each end.
 
-constexpr int kStopped = 143;             // SIGTERM gives the same exit code.
 constexpr std::size_t kTokenDigits = 32;  // These hexadecimal digits hold 128 bits.
 
 // Takes the middle out of a log that has grown too long. Returns how many lines it had. A line that
@@ -68,7 +67,7 @@ LaunchResult Launcher::run() {
   await_the_script();
   // After Ctrl+C a script may have something to save, as without Paceline.
   const bool has_last_work =
-      options_.config.is_script() && stopping_ && stopping_->exit_code == 130;
+      options_.config.is_script() && stopping_ && stopping_->exit_code == ExitCode::Interrupted;
   end_descendants(error_ || hurry_ ? 0s
                   : has_last_work  ? kLastWork
                                    : kEndGrace,
@@ -81,13 +80,15 @@ LaunchResult Launcher::run() {
 }
 
 // A child ends when its input closes, and that may overtake the coordinator's last message. So the
-// launcher first sends the same reason to the workers. A script acts on the reason, after Ctrl+C
+// launcher first tells the workers how the run ended. A script acts on that, after Ctrl+C
 // for example.
 void Launcher::say_goodbye() {
   for (Member& member : members_) {
     if (member.node.role == Role::Worker && !member.ended && coordinator().stop_reason) {
-      runtime::send(
-          member, to_line(Command{.stop = core::StopRequested{0, coordinator().stop_reason->why}}));
+      const core::StopRequested stop{.exit_code = ExitCode::Ok,
+                                     .why = coordinator().stop_reason->why,
+                                     .run_exit_code = coordinator().stop_reason->exit_code};
+      runtime::send(member, to_line(Command{.stop = stop}));
     }
     member.child.in.reset();
   }
@@ -230,10 +231,10 @@ void Launcher::handle_signals() {
   signalfd_siginfo info{};
   while (read(signals_.get(), &info, sizeof info) == sizeof info) {
     if (info.ssi_signo != SIGCHLD) leader_.reset();
-    if (info.ssi_signo == SIGINT) stop(130, "Ctrl+C");
-    if (info.ssi_signo == SIGTERM) stop(kStopped, "SIGTERM");
-    if (info.ssi_signo == SIGUSR1) stop(kStopped, "SIGUSR1");
-    if (info.ssi_signo == SIGHUP) stop(kStopped, "the terminal is gone (SIGHUP)");
+    if (info.ssi_signo == SIGINT) stop(ExitCode::Interrupted, "Ctrl+C");
+    if (info.ssi_signo == SIGTERM) stop(ExitCode::Terminated, "SIGTERM");
+    if (info.ssi_signo == SIGUSR1) stop(ExitCode::Terminated, "SIGUSR1");
+    if (info.ssi_signo == SIGHUP) stop(ExitCode::Terminated, "the terminal is gone (SIGHUP)");
   }
 }
 
@@ -261,7 +262,7 @@ void Launcher::handle_event(Member& member, Event event) {
   if (event.script_ended && member.node == kMainScript) {
     has_script_ended_ = true;
     stop(*event.script_ended,
-         *event.script_ended == 0 ? "the script has ended" : "the script has failed");
+         *event.script_ended == ExitCode::Ok ? "the script has ended" : "the script has failed");
   }
   if (event.metrics) handle_metrics(std::move(*event.metrics));
   if (event.notice) notice(*event.notice);
@@ -281,7 +282,7 @@ void Launcher::handle_event(Member& member, Event event) {
   if (event.kept) kept_ = std::move(*event.kept);
   if (event.gate) open_gate(*event.gate);
   if (event.failed && setup_seconds_) {  // Training has begun, so the others go on.
-    member.stop_reason = {report::exit_code(*event.failed), to_string(*event.failed)};
+    member.stop_reason = {exit_code_of(*event.failed), to_string(*event.failed)};
   } else if (event.failed) {
     event.failed->what = cat(to_string(member.node), ": ", event.failed->what);
     abort(std::move(*event.failed));
@@ -348,7 +349,7 @@ void Launcher::handle_time() {
     if (is_late && !member.ended) kill(member.child.pid, SIGKILL);
   }
   if (steps_down_for_ && !stopping_ && now >= steps_down_at_) {
-    stop(kStopped, "another machine leads this run by now");
+    stop(ExitCode::Terminated, "another machine leads this run by now");
     leader_ = steps_down_for_;
   }
   if (now - logs_looked_at_ >= kLookAtLogs) {
@@ -369,12 +370,14 @@ void Launcher::handle_time() {
 }
 
 void Launcher::reconcile_with_former_run() {
-  if (!options_.former || has_reconciled_ || stopping_ || stats_.phase != "training") return;
+  if (!options_.former || has_reconciled_ || stopping_ || stats_.phase != core::Phase::Training)
+    return;
   const Reconciliation outcome = reconcile(*options_.former, stats_.samples, stats_.samples_before);
   has_reconciled_ = outcome != Reconciliation::Nobody;
   if (outcome == Reconciliation::ItLeads) {
-    stop(kStopped, cat("the run's first machine is back, and has trained more. The last ",
-                       stats_.samples - stats_.samples_before, " batches here do not count"));
+    stop(ExitCode::Terminated,
+         cat("the run's first machine is back, and has trained more. The last ",
+             stats_.samples - stats_.samples_before, " batches here do not count"));
   } else if (outcome == Reconciliation::ItStepsDown) {
     notice("the run's first machine is back, and follows this one from now on");
   }
@@ -388,24 +391,25 @@ Member& Launcher::coordinator() {
 
 void Launcher::send(const Command& command) { runtime::send(coordinator(), to_line(command)); }
 
-void Launcher::stop(int exit_code, const std::string& why) {
+void Launcher::stop(ExitCode exit_code, const std::string& why) {
   const auto now = Clock::now();
-  const bool is_asked = exit_code == 130 || exit_code == kStopped;
+  const bool is_asked = is_stop_request(exit_code);
   if (over_) {  // Only the script's own work is left.
-    const bool is_new = !is_asked_to_stop() || exit_code == 130;
+    const bool is_new = !is_asked_to_stop() || exit_code == ExitCode::Interrupted;
     hurry_ |= is_asked && is_new && now - stopping_since_ > kSameSignal;
     return;
   }
   if (stopping_ && (is_asked_to_stop() || !is_asked)) {
     // A second Ctrl+C ends the run at once. A repeated SIGTERM of a service manager does not.
-    if (exit_code != 130 || now - stopping_since_ <= kSameSignal) return;
-    send({.stop = core::StopRequested{130, why}});  // The coordinator tells the other machines.
+    if (exit_code != ExitCode::Interrupted || now - stopping_since_ <= kSameSignal) return;
+    send({.stop = core::StopRequested{ExitCode::Interrupted,
+                                      why}});  // The coordinator tells the other machines.
     over_ = hurry_ = true;
     return;
   }
   stopping_ = {exit_code, why};
   stopping_since_ = now;
-  if (exit_code != 0) {
+  if (exit_code != ExitCode::Ok) {
     deadline_ = now + seconds_of(options_.config.run.save_timeout) + 10s;
     notice(cat(
         "stopping: ", why,
@@ -430,11 +434,11 @@ Error Launcher::lost(const Member& member) const {
 // Derives the run's error from the way in which the coordinator ended.
 Error Launcher::failure(const Ending& ended) {
   const Member& coordinator = this->coordinator();
-  if (server_lost_ && ended.exit_code == 4) return *server_lost_;
+  if (server_lost_ && ended.exit_code == to_int(ExitCode::Failed)) return *server_lost_;
   if (!coordinator.stop_reason) return lost(coordinator);
-  const Code code = ended.exit_code == 3   ? Code::Corruption
-                    : ended.exit_code == 5 ? Code::Refused
-                                           : Code::Unavailable;
+  const Code code = ended.exit_code == to_int(ExitCode::BadData)   ? Code::Corruption
+                    : ended.exit_code == to_int(ExitCode::Refused) ? Code::Refused
+                                                                   : Code::Unavailable;
   return {code, coordinator.stop_reason->why,
           cat("the logs are in ", (options_.folder.path / "logs").string())};
 }
@@ -456,19 +460,22 @@ LaunchResult Launcher::result() {
   constexpr Ending kUnknown{-1, 0};  // The coordinator never started, or was ended with all others.
   const Ending ended = members_.empty() ? kUnknown : coordinator().ended.value_or(kUnknown);
   const bool is_asked = is_asked_to_stop();
-  const bool is_final = result.kept.model == "final.safetensors" && ended.signal != 0 && !is_asked;
+  const bool is_final = result.kept.is_complete && ended.signal != 0 && !is_asked;
   const bool complete = is_final || (ended.exit_code == 0 && ended.signal == 0);
   if (complete && !error_) return result;  // A later stop request changes nothing.
-  const bool is_stopped = !error_ && ended.exit_code == kStopped;  // `paceline stop` has ended it.
+  const bool is_stopped =
+      !error_ && ended.exit_code == to_int(ExitCode::Terminated);  // `paceline stop` has ended it.
   if (is_stopped || is_asked) {
-    result.exit_code = is_stopped ? kStopped : stopping_->exit_code;
+    result.exit_code = is_stopped ? ExitCode::Terminated : stopping_->exit_code;
     result.leader = leader_;
     return result;
   }
   const bool is_known = ended.exit_code != kUnknown.exit_code;
   if (!error_ && !is_known) error_ = {Code::Unavailable, "somebody has ended the run's launcher"};
   result.error = error_ ? *error_ : failure(ended);
-  result.exit_code = !error_ && ended.exit_code == 1 ? 1 : report::exit_code(*result.error);
+  result.exit_code = !error_ && ended.exit_code == to_int(ExitCode::Bug)
+                         ? ExitCode::Bug
+                         : exit_code_of(*result.error);
   return result;
 }
 

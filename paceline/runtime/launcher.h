@@ -42,7 +42,7 @@ struct LaunchOptions {
 
 struct LaunchResult {
   core::RunStats stats;
-  int exit_code = 0;
+  ExitCode exit_code = ExitCode::Ok;
   std::optional<double> setup_seconds;  // This is empty if training never began.
   std::optional<Error> error;           // This says why the run has failed.
   store::SavedFiles kept;               // This names the model, or says why there is none.

@@ -70,9 +70,9 @@ class Launcher {
   void notice(const std::string& text) const {
     if (options_.on_notice) options_.on_notice(text);
   }
-  void stop(int exit_code, const std::string& why);
+  void stop(ExitCode exit_code, const std::string& why);
   // Returns true if the run stops for another reason than the script's normal end.
-  bool is_asked_to_stop() const { return stopping_ && stopping_->exit_code != 0; }
+  bool is_asked_to_stop() const { return stopping_ && stopping_->exit_code != ExitCode::Ok; }
   void abort(Error error);
   Error lost(const Member& member) const;
   Error failure(const Ending& ended);

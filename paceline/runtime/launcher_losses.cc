@@ -51,11 +51,11 @@ void Launcher::handle_ending(const Member& member) {
   const bool returns = !in_order && !stopping_ && !error_ && may_return(member);
   if (options_.config.is_script() && member.node.role == Role::Worker) {
     const bool is_main = member.node == kMainScript || is_main_lost_;
-    if (is_main && member.ended_well()) return stop(0, "the script has ended");
+    if (is_main && member.ended_well()) return stop(ExitCode::Ok, "the script has ended");
     if (is_main && !returns && member.ended->signal == 0 && !member.has_left()) {
       const std::string why = cat("the script has failed with exit code ", member.ended->exit_code);
-      if (!has_script_ended_) return stop(4, why);
-      if (stopping_ && stopping_->exit_code == 0) error_ = {Code::Unavailable, why};
+      if (!has_script_ended_) return stop(ExitCode::Failed, why);
+      if (stopping_ && stopping_->exit_code == ExitCode::Ok) error_ = {Code::Unavailable, why};
       return;
     }
     is_main_lost_ |= is_main && !returns;  // The others go on.
@@ -165,12 +165,13 @@ bool Launcher::recover(const Member& lost) {
   const std::string how = explainer_.how_it_ended(lost);
   notice(cat(to_string(lost.node), " is lost: ", how,
              rolls_back_ ? "; the run goes on from the newest model" : "; another one takes over"));
-  stats_.failures.push_back({.node = lost.node,
-                             .cause = lost.ended->signal != 0 ? "signal" : "exit",
-                             .signal = lost.ended->signal,
-                             .exit_code = lost.ended->exit_code,
-                             .text = how,
-                             .at = stats_.now - stats_.started});
+  stats_.failures.push_back(
+      {.node = lost.node,
+       .cause = lost.ended->signal != 0 ? core::FailureCause::Signal : core::FailureCause::Exit,
+       .signal = lost.ended->signal,
+       .exit_code = lost.ended->exit_code,
+       .text = how,
+       .at = stats_.now - stats_.started});
   end_core();
   return true;
 }

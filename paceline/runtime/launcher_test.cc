@@ -32,7 +32,7 @@ std::string send(const Event& event) { return cat("echo '", to_line(event), "'\n
 // Goes on with `then` once training has begun.
 std::string trains(const std::string& then) {
   core::RunStats stats;
-  stats.phase = "training";
+  stats.phase = core::Phase::Training;
   stats.training = true;
   return cat(send({.listening = "unix:x"}), send({.metrics = stats}), then, "\n");
 }
@@ -121,12 +121,14 @@ class LauncherTest : public testing::Test {
         options_.guard = guard;
         options_.began = std::chrono::steady_clock::now();
         options_.on_notice = [&](const std::string& text) { say_it(text + "\n"); };
-        options_.on_metrics = [&](const core::RunStats& stats) { say_it(stats.phase + "\n"); };
+        options_.on_metrics = [&](const core::RunStats& stats) {
+          say_it(cat(to_string(stats.phase), "\n"));
+        };
         say_it(cat("launcher ", getpid(), "\n"));
         const LaunchResult result = launch(options_);
         say_it(cat("model '", result.kept.model, "' '", result.kept.problem, "'\n"));
         if (result.error) say_it(cat("error ", to_string(*result.error), "\n"));
-        return result.exit_code;
+        return to_int(result.exit_code);
       };
       _exit(with_guard ? guarded(launch_here) : launch_here(0));
     }
@@ -243,7 +245,7 @@ TEST_F(LauncherTest, TooFewOpenFilesAreNamedWithTheNumberNeeded) {
     const LaunchResult result = launch(options_);
     const std::string text = result.error ? to_string(*result.error) : "";
     _exit(text.find("needs 54 open files") != text.npos && text.find("limit is 32") != text.npos
-              ? result.exit_code
+              ? to_int(result.exit_code)
               : 99);
   }
   int status = 0;

@@ -12,9 +12,6 @@
 
 namespace paceline::runtime {
 
-// A worker exits with this code after it has obeyed SIGTERM or SIGUSR1.
-inline constexpr int kTakenAway = 143;
-
 // A Member is the launcher's view of one process of the run.
 struct Member {
   NodeId node;
@@ -31,7 +28,7 @@ struct Member {
 
   bool ended_well() const { return ended && ended->exit_code == 0 && ended->signal == 0; }
   // Returns true if the process was told to leave. Nobody restarts it then.
-  bool has_left() const { return ended && ended->exit_code == kTakenAway; }
+  bool has_left() const { return ended && ended->exit_code == to_int(ExitCode::Terminated); }
 };
 
 // Restarts decides when a dead process starts again. Crashes have one budget, and their pauses

@@ -16,6 +16,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "paceline/base/exit_code.h"
 #include "paceline/base/text.h"
 
 namespace paceline::runtime {
@@ -266,11 +267,12 @@ int guarded(const std::function<int(pid_t guard)>& run) {
       if (ended->how.signal == 0) return ended->how.exit_code;
       // The user has stopped the command before it started anything.
       if (sigismember(&heard, ended->how.signal) == 1)
-        return ended->how.signal == SIGINT ? 130 : 143;
+        return ended->how.signal == SIGINT ? to_int(ExitCode::Interrupted)
+                                           : to_int(ExitCode::Terminated);
       std::fprintf(stderr,
                    "paceline: the launcher was killed by %s, and all its processes with it\n",
                    signal_name(ended->how.signal).c_str());
-      return 4;
+      return to_int(ExitCode::Failed);
     }
   }
 }

@@ -269,7 +269,7 @@ TEST(Job, CommandsAndEventsArrive) {
 
 TEST(Job, MetricsArriveWhole) {
   core::RunStats stats;
-  stats.phase = "training";
+  stats.phase = core::Phase::Training;
   stats.training = true;
   stats.started = Time{5};
   stats.last_applied = Time{1'000'000'007};

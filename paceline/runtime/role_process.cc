@@ -52,7 +52,7 @@ int as_process(NodeId self, const std::string& folder,
   if (code) return *code;
   process.log(core::Level::Error, to_string(code.error()));
   process.send({.failed = code.error()});
-  return report::exit_code(code.error());
+  return to_int(exit_code_of(code.error()));
 }
 
 // Returns the checkpoint that the run goes on from, or null if the run begins anew.
@@ -340,7 +340,8 @@ void run_embedded_worker(const EmbeddedWorker& embedded, WorkerParts parts) {
       self, embedded.folder,
       [&](RunProcess& process) { return work(process, std::move(parts), &watched); },
       std::move(channel), &watched);
-  if (!is_told) embedded.on_end({code, cat("it could not join the run; see ", log)});
+  if (!is_told)
+    embedded.on_end({static_cast<ExitCode>(code), cat("it could not join the run; see ", log)});
 }
 
 int run_evaluator(

@@ -25,7 +25,7 @@ namespace {
 
 constexpr int kJobTimeoutMs = 10'000;
 constexpr int kSendTimeoutMs = 1000;
-const core::StopRequested kLauncherEnded{143, "the launcher has ended"};
+const core::StopRequested kLauncherEnded{ExitCode::Terminated, "the launcher has ended"};
 
 // Returns the value of an eventfd, and sets the descriptor to -1 so that poll() ignores it.
 int read_once(int& event) {
@@ -172,7 +172,8 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
     try {
       stop = driver_->run(std::move(step));
     } catch (const std::bad_alloc&) {
-      stop = {5, "the machine has no more memory: fewer workers or a smaller model need less"};
+      stop = {ExitCode::Refused,
+              "the machine has no more memory: fewer workers or a smaller model need less"};
     }
     const std::uint64_t one = 1;
     (void)!write(ended.get(), &one, sizeof one);
@@ -183,11 +184,13 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
 }
 
 int RunProcess::end(const core::Stop& stop) {
-  log(stop.exit_code == 0 ? core::Level::Info : core::Level::Error, cat("ends: ", stop.why));
-  send({.stopped = core::StopRequested{stop.exit_code, stop.why}});
+  log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Error,
+      cat("ends: ", stop.why));
+  send({.stopped = core::StopRequested{
+            .exit_code = stop.exit_code, .why = stop.why, .run_exit_code = stop.run_exit_code}});
   // The destructor would wait for a gradient that nobody needs any more.
-  if (embedded_ == nullptr && driver_->computing()) std::_Exit(stop.exit_code);
-  return stop.exit_code;
+  if (embedded_ == nullptr && driver_->computing()) std::_Exit(to_int(stop.exit_code));
+  return to_int(stop.exit_code);
 }
 
 // This runs on the main thread until the role has ended.
@@ -207,19 +210,22 @@ void RunProcess::listen_to_launcher(int ended) {
     if (wanted[0].revents != 0) return;
     if (wanted[2].revents != 0) {
       leave = -1;
-      driver_->post(core::StopRequested{0, "the script has ended"});
+      driver_->post(core::StopRequested{ExitCode::Ok, "the script has ended"});
     }
     if (wanted[3].revents != 0 && self_.role == Role::Worker) {
       drain = -1;
-      driver_->post(core::StopRequested{kTakenAway, "it was told to leave, and has left", true});
+      driver_->post(
+          core::StopRequested{ExitCode::Terminated, "it was told to leave, and has left", true});
     } else if (wanted[3].revents != 0) {
       signalfd_siginfo info{};
       (void)!read(drain, &info, sizeof info);
       if (self_.role == Role::Server) send({.hands_over = true});
     }
-    if (wanted[4].revents != 0) send({.script_ended = read_once(script_ended) - 1});
+    if (wanted[4].revents != 0) {
+      send({.script_ended = static_cast<ExitCode>(read_once(script_ended) - 1)});
+    }
     if (wanted[5].revents != 0) {
-      driver_->post(core::StopRequested{.exit_code = 0,
+      driver_->post(core::StopRequested{.exit_code = ExitCode::Ok,
                                         .why = "the script has ended",
                                         .drains = read_once(retire) == EmbeddedWorker::kPushesSteps,
                                         .stays = self_.index == 0});

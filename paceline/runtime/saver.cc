@@ -26,7 +26,9 @@ Status Saver::operator()(const core::Save& save) {
       path = write(save);
     }
     if (path) {
-      if (is_last) on_kept_(kept_ = {.model = path->filename().string()});
+      const bool is_complete = save.when == core::Save::When::Complete;
+      if (is_last)
+        on_kept_(kept_ = {.model = path->filename().string(), .is_complete = is_complete});
       log_(core::Level::Info,
            cat(is_last ? "the model is in " : "a checkpoint is in ", path->string()));
       return {};

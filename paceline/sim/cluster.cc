@@ -469,7 +469,7 @@ void Cluster::carry_out(Pid pid, const core::Stop& stop) {
   const auto* server = std::get_if<std::unique_ptr<core::ReplicatedServer>>(&processes_[pid].role);
   const bool is_replica = processes_[pid].node.role == Role::Replica;
   if (is_replica && !(*server)->follows()) return take_place(pid);
-  end_process(pid, stop.exit_code, stop.why);
+  end_process(pid, to_int(stop.exit_code), stop.why);
 }
 
 // ---- the observer ----

@@ -125,7 +125,7 @@ void Cluster::check_progress() {
   const Time led = processes_[coordinator_pid_].progressed;  // since its start
   if (now - std::max({progressed_, calm, led}) > kCalm) {
     fail(cat("promise 5: nothing is decided since ", to_seconds(progressed_), " s, phase ",
-             coordinator().stats().phase));
+             to_string(coordinator().stats().phase)));
   }
   for (const auto& [push, since] : untold_) {
     if (now - std::max(since, calm) > kCalm) {
@@ -142,7 +142,7 @@ void Cluster::check_progress() {
       static_cast<std::int64_t>(std::max<std::uint64_t>(scenario_.run.local_steps, 1));
   const Duration wait = (is_literal ? 10 : 1) * steps * kCalm;
   if (!coordinator().ledger().has_free_for({}, false)) return;
-  if (coordinator().stats().phase != "training") return;
+  if (coordinator().stats().phase != core::Phase::Training) return;
   for (const Process& process : processes_) {
     if (!process.is_alive || process.node.role != Role::Worker) continue;
     if (now - std::max(process.progressed, calm) > wait) {

@@ -160,7 +160,7 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
     result_.why = why;
     for (Pid each = 0; each < processes_.size(); ++each) {
       if (processes_[each].is_alive && processes_[each].node.role == Role::Replica) {
-        deliver(each, core::StopRequested{143, "the launcher has ended"});
+        deliver(each, core::StopRequested{ExitCode::Terminated, "the launcher has ended"});
       }
     }
   } else if (process.node.role == Role::Replica) {
@@ -278,7 +278,7 @@ void Cluster::carry_out(const Fault& fault) {
       end_process(pid, -9, "killed by signal 9 (SIGKILL)", fault.restart_after.has_value());
       restart(fault);
     } else if (fault.kind == Fault::Kind::Stop) {
-      deliver(pid, core::StopRequested{130, "Ctrl+C"});
+      deliver(pid, core::StopRequested{ExitCode::Interrupted, "Ctrl+C"});
       restart(fault);
     } else if (!process.is_paused) {
       process.is_paused = true;

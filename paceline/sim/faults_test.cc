@@ -73,7 +73,7 @@ TEST_P(Faults, APausedWorkerIsFencedAndComesBack) {
       {.kind = Kind::Pause, .node = worker_node({2}), .step = 3, .length = seconds(18)}};
   const SimResult result = run_well(scenario);
   ASSERT_FALSE(result.stats.failures.empty());
-  EXPECT_EQ(result.stats.failures[0].cause, "silence");
+  EXPECT_EQ(result.stats.failures[0].cause, core::FailureCause::Silence);
   // It was paused in the first second.
   const bool all_wait = scenario.policy != "asp" && !scenario.policy.starts_with("backup");
   EXPECT_EQ(result.stats.failures[0].at < seconds(4), all_wait);
@@ -310,7 +310,7 @@ TEST(Start, GoesOnWithThoseWhoAreThereInTime) {
   const SimResult result = run_well(scenario);
   ASSERT_FALSE(result.stats.failures.empty());
   EXPECT_EQ(result.stats.failures[0].node, worker_node({3}));
-  EXPECT_EQ(result.stats.failures[0].cause, "late");
+  EXPECT_EQ(result.stats.failures[0].cause, core::FailureCause::Late);
   EXPECT_EQ(steps_of(result, 3), 0U);
 }
 

@@ -41,6 +41,7 @@ struct SavedFiles {
   std::string model;    // This names the file in checkpoints/. It is empty if no model was saved.
   std::string problem;  // This says why no model was saved.
   std::map<std::string, std::uint64_t> left_out;  // This counts the lines that each file lacks.
+  bool is_complete = false;  // The model is the result of a run that reached its end.
 };
 
 // Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and

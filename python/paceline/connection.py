@@ -8,6 +8,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import ctypes
+import enum
 import json
 import os
 import pathlib
@@ -29,8 +30,15 @@ __all__ = ["Connection", "Run", "ask_for_status"]
 
 # As paceline/trainers/embedded/exchange.h has them.
 _YES, _NO, _READ, _WRITE, _OVER, _GRADIENT, _LATE, _KEEP, _RESTORE = range(9)
-_CTRL_C = b"Ctrl+C"  # why a run ends, as paceline/runtime/launcher.cc has it
-_TAKEN_AWAY = 143  # exit code, as paceline/runtime/member.h has it
+
+
+class _ExitCode(enum.IntEnum):
+    """These values are those of paceline/base/exit_code.h."""
+
+    OK = 0
+    FAILED = 4
+    INTERRUPTED = 130
+    TERMINATED = 143
 
 
 class Run(NamedTuple):
@@ -274,7 +282,7 @@ class Connection:
         has_failed = hasattr(sys, "last_value")
         is_first = self._run.rank == 0
         if is_first or has_failed:
-            self._library.paceline_end_script(4 if has_failed else 0)
+            self._library.paceline_end_script(_ExitCode.FAILED if has_failed else _ExitCode.OK)
         has_steps = not self._exchange.pushes and not has_failed and self._exchange.is_as_trained()
         if has_steps and self._is_in_batch():  # the script uses next(), so no loop has reported its last batch
             self.report_step()
@@ -291,9 +299,10 @@ class Connection:
         why = ctypes.create_string_buffer(1000)
         code = self._library.paceline_ending(why, ctypes.c_size_t(len(why)))
         if code:
-            what = "this worker ends" if code == _TAKEN_AWAY else "the run has ended"
+            what = "this worker ends" if code == _ExitCode.TERMINATED else "the run has ended"
             print(f"paceline: {what}: {why.value.decode(errors='replace')}", file=sys.stderr)
-        if why.value == _CTRL_C and self._run.rank == 0:  # scripts may have a plan for it
+        is_interrupted = self._library.paceline_run_exit_code() == _ExitCode.INTERRUPTED
+        if is_interrupted and self._run.rank == 0:  # scripts may have a plan for it
             interrupt, shown = KeyboardInterrupt(), sys.excepthook
             sys.excepthook = lambda kind, value, trace: None if value is interrupt else shown(kind, value, trace)
             raise interrupt

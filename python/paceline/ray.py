@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import base64
 import collections
+import contextlib
 import json
 import os
 import pathlib
-import re
+import secrets
 import shutil
 import subprocess
 import sys
@@ -37,7 +38,6 @@ _REPORTS = "RAY_REPORTS_TO"  # environment variable: a folder
 # Ray may run in a job of Slurm or Open MPI, which then seems to have started Paceline.
 _SCHEDULER_VARIABLES = {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
 _FIRST_IS_LOST = "the machine of the first worker was lost"
-_INVITATION = re.compile(r"paceline join (\S+)")
 
 
 def report(metrics: dict[str, Any], checkpoint: Any = None, **_: Any) -> None:
@@ -220,6 +220,7 @@ class _Machine:
         self._output = self._folder / "output"
         self._storage = self._reports = self._folder
         self._shown = 0
+        self._secret = secrets.token_hex(16)
         self._process: subprocess.Popen[bytes] | None = None
 
     def node(self) -> str:
@@ -232,7 +233,7 @@ class _Machine:
         self._reports = pathlib.Path(tempfile.mkdtemp(prefix="reports-", dir=folder))
         # No other machine leads a run on Ray, so the first one need not wait for a majority.
         self._start("run", "-np", "1", f"--open={address}:0", "--set", f"run.dir={folder}",
-                    "--set", "cluster.minority_timeout=0", *options)
+                    "--set", "cluster.minority_timeout=0", *options, PACELINE_JOIN=f"{address}:0/{self._secret}")
 
     def join(self, key: str) -> None:
         # The Trainer counts failures, and restarts. The key is not on the command line, where others see it.
@@ -253,10 +254,18 @@ class _Machine:
                 stderr=subprocess.STDOUT,
             )
 
+    def _join_token(self) -> str | None:
+        """The run writes its join token once it has a port. The secret tells it from other runs in the same folder."""
+        for path in self._storage.glob("*/gate"):
+            with contextlib.suppress(OSError):  # another run may end meanwhile, or belong to another user
+                token = path.read_text().partition("\n")[0]
+                if token.endswith(f"/{self._secret}"):
+                    return token
+        return None
+
     def state(self, seen: int) -> dict[str, Any]:
         """seen: reports that the caller has."""
         words = self._output.read_text(errors="replace") if self._process else ""
-        key = _INVITATION.search(words)
         lines = self._reports / "reports.jsonl"
         reports = lines.read_text().splitlines()[seen:] if lines.exists() else []
         print(words[self._shown :], end="", flush=True)  # Ray in_dummy_batch it to the user
@@ -265,7 +274,7 @@ class _Machine:
             "has_begun": self._process is not None,
             "exit_code": self._process.poll() if self._process else None,
             "words": words[-2000:],
-            "key": key and key[1],
+            "key": self._join_token(),
             "reports": [json.loads(line) for line in reports],
             "folder": str((self._storage / "latest").resolve()),
         }

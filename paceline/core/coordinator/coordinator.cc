@@ -65,8 +65,8 @@ std::uint64_t first_step(const std::string& start) {
 
 }  // namespace
 
-Failure Coordinator::failure_of(NodeId node, std::string cause, std::string text) {
-  return {.node = node, .cause = std::move(cause), .text = std::move(text)};
+Failure Coordinator::failure_of(NodeId node, FailureCause cause, std::string text) {
+  return {.node = node, .cause = cause, .text = std::move(text)};
 }
 
 std::string Coordinator::seconds_text(Duration duration) {
@@ -97,7 +97,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
   stats_.workers.resize(options_.workers);
   stats_.samples_budget = options_.samples;
   stats_.local_steps = local_steps_;
-  stats_.phase = "starting";
+  stats_.phase = Phase::Starting;
   left_.servers.resize(options_.servers);
   if (options_.before) begin_after_another(std::move(*options_.before));
   evaluations_.begin_after(first_life(options_.term));  // the evaluator may know earlier numbers
@@ -178,12 +178,13 @@ void Coordinator::on(const PeerDown& down) {
   if (is_worker(down.node)) {
     left_.joins.erase(WorkerId{down.node.index});
     if (workers_[down.node.index].leaves_since) return;
-    leave(WorkerId{down.node.index}, failure_of(down.node, "connection", down.why));
+    leave(WorkerId{down.node.index}, failure_of(down.node, FailureCause::Connection, down.why));
     if (!down.refused || ++workers_[down.node.index].refusals < kMaxRefusals) return;
     // It would be sent the same for ever.
-    begin_end(4, cat(to_string(down.node), " cannot read what it is sent: ", down.why));
+    begin_end(ExitCode::Failed,
+              cat(to_string(down.node), " cannot read what it is sent: ", down.why));
   } else if (down.node == kEvaluator && roster_.evaluator().in) {
-    evaluator_left(failure_of(kEvaluator, "connection", down.why), true);
+    evaluator_left(failure_of(kEvaluator, FailureCause::Connection, down.why), true);
   } else if (is_server(down.node) && roster_.servers()[down.node.index].life != 0) {
     log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
                             seconds_text(options_.server_grace), " for it"));
@@ -192,7 +193,7 @@ void Coordinator::on(const PeerDown& down) {
 
 void Coordinator::on(const ProcessDied& died) {
   Failure failure{.node = died.node,
-                  .cause = died.signal != 0 ? "signal" : "exit",
+                  .cause = died.signal != 0 ? FailureCause::Signal : FailureCause::Exit,
                   .signal = died.signal,
                   .exit_code = died.exit_code,
                   .text = died.cause};
@@ -296,7 +297,7 @@ void Coordinator::take(NodeId from, const protocol::Join& join) {
   }
   if (verdict == Roster::Verdict::Admitted) {
     if (was_in) {
-      note_failure(failure_of(from, "connection", "it came back before it was missed"));
+      note_failure(failure_of(from, FailureCause::Connection, "it came back before it was missed"));
       depart(worker, false, true);
     }
     workers_[worker.value].next_step = 0;
@@ -430,7 +431,7 @@ void Coordinator::start() {
   if (!left_.servers.empty() && !take_over()) return;
   if (options_.local_steps == 0 && !is_chosen_) return rehearse();
   state_ = State::Training;
-  stats_.phase = "training";
+  stats_.phase = Phase::Training;
   stats_.parameter_count = roster_.parameter_count();
   stats_.training = true;
   if (options_.term == 0) stats_.started = stats_.last_applied = now_;
@@ -462,7 +463,7 @@ void Coordinator::start() {
   const bool has_kept_steps = has_local_steps() && ledger_.leased_count() > 0;
   if (stop && !has_kept_steps) return begin_end(stop->exit_code, stop->why);
   if (options_.stop_at_target && stats_.target_reached) {  // with the coordinator before
-    return begin_end(0, "the target accuracy is reached");
+    return begin_end(ExitCode::Ok, "the target accuracy is reached");
   }
   // By id: the batches of the first superstep go out in rank order too.
   for (std::uint32_t w = 0; w < workers_.size(); ++w) {
@@ -490,16 +491,18 @@ void Coordinator::watch_the_start() {
   if (waited < (is_first ? options_.start_deadline : rejoin)) return;
   if (!roster_.all_initialised() || (roster_.ready_count() == 0 && !stops_later_)) {
     if (waited < options_.start_deadline) return;
-    return end(4, cat("not all were there after ", seconds_text(options_.start_deadline), ": ",
-                      roster_.missing(), " missing; see logs/ of the run"));
+    return end(ExitCode::Failed,
+               cat("not all were there after ", seconds_text(options_.start_deadline), ": ",
+                   roster_.missing(), " missing; see logs/ of the run"));
   }
   for (std::uint32_t w = 0; w < workers_.size() && is_first; ++w) {
     if (options_.start_workers != 0 || !roster_.is_awaited(WorkerId{w})) continue;
-    note_failure(
-        failure_of(worker_node({w}), "late", cat("was not there after ", seconds_text(waited))));
+    note_failure(failure_of(worker_node({w}), FailureCause::Late,
+                            cat("was not there after ", seconds_text(waited))));
   }
   start();
-  if (state_ == State::Starting) end(4, "the servers do not agree on where the run stands");
+  if (state_ == State::Starting)
+    end(ExitCode::Failed, "the servers do not agree on where the run stands");
 }
 
 // ---- the end, and messages ----
@@ -521,15 +524,18 @@ void Coordinator::on(const StopRequested& stop) {
   on(Minority{false});  // the last steps are saved too
   const bool is_saving = state_ == State::Saving || (state_ == State::Measuring && writing_ > 0);
   const bool is_merging = state_ == State::Training && last_merge_until_;
-  const int first = is_saving ? end_code_ : is_merging ? stops_later_->exit_code : 0;
-  const bool is_in_a_hurry = first == 130 && stop.exit_code == 130;
-  if (is_in_a_hurry) return end(130, "Ctrl+C once more: the model is not saved");
+  const ExitCode first = is_saving    ? end_code_
+                         : is_merging ? stops_later_->exit_code
+                                      : ExitCode::Ok;
+  const bool is_in_a_hurry =
+      first == ExitCode::Interrupted && stop.exit_code == ExitCode::Interrupted;
+  if (is_in_a_hurry) return end(ExitCode::Interrupted, "Ctrl+C once more: the model is not saved");
   if (state_ == State::Measuring) {
     if (!stops_later_) stops_later_ = stop;
     return finish_if_measured();
   }
   const bool takes_over = state_ < State::Training && options_.term > 0;
-  const bool is_complete = state_ == State::Saving && end_code_ == 0;
+  const bool is_complete = state_ == State::Saving && end_code_ == ExitCode::Ok;
   if (takes_over || is_complete) {  // the model comes first
     stops_later_ = stop;
     return;

@@ -222,14 +222,14 @@ class Coordinator {
   void leave(WorkerId worker, std::optional<Failure> failure, bool for_good = false);
   void depart(WorkerId worker, bool for_good, bool died);
   void give_up(WorkerId worker);
-  static Failure failure_of(NodeId node, std::string cause, std::string text);
+  static Failure failure_of(NodeId node, FailureCause cause, std::string text);
   static std::string seconds_text(Duration duration);
   void note_failure(Failure failure);
   void explain_failure(Failure failure);
   void evaluator_left(Failure failure, bool returns);
   void end_without_server(const std::string& why);
   void end_if_nobody_is_left(const Failure& last);
-  int exit_code_of_failures() const;
+  ExitCode exit_code_of_failures() const;
   void watch_the_start();
 
   // coordinator_watch.cc: who says nothing
@@ -338,10 +338,10 @@ class Coordinator {
   void begin_last_merge(const StopRequested& stop);
   bool has_unpushed_steps(WorkerId worker) const;
   void end_if_merged();
-  void begin_end(int exit_code, const std::string& why);
+  void begin_end(ExitCode exit_code, const std::string& why);
   void ask_for_the_last_evaluation();
   void finish_if_measured();
-  void end(int exit_code, const std::string& why);
+  void end(ExitCode exit_code, const std::string& why);
   void record_metrics();
   void record_evaluation(const EvaluationStats& evaluation);
   Time since_start() const { return stats_.training ? now_ - stats_.started : Time{}; }
@@ -420,7 +420,7 @@ class Coordinator {
   std::uint64_t script_ends_at_ = 0;          // position in the run's stream; 0: unknown
   std::optional<Time> last_merge_until_;      // set: no worker begins another round
   std::optional<StopRequested> stops_later_;  // once it has taken the run over, merged or saved it
-  int end_code_ = 0;                          // how the run ends, once it does
+  ExitCode end_code_ = ExitCode::Ok;          // how the run ends, once it does
   std::string end_why_;
   Time ending_since_{};
 

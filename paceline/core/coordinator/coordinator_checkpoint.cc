@@ -61,8 +61,8 @@ void Coordinator::begin_checkpoint(protocol::Decide& decide) {
   if (!has_local_steps()) return;
   // One worker's state stands for all. One of this host has a short way. The first script may have
   // ended, and with it the run: it makes no more steps between which it could answer.
-  const bool is_script_over =
-      options_.own_steps && state_ == State::Saving && (end_code_ == 0 || end_code_ == 4);
+  const bool is_script_over = options_.own_steps && state_ == State::Saving &&
+                              (end_code_ == ExitCode::Ok || end_code_ == ExitCode::Failed);
   for (std::uint32_t w = is_script_over ? 1 : 0; w < workers_.size() && !collected_->keeper; ++w) {
     if (roster_.is_ready(WorkerId{w})) collected_->keeper = WorkerId{w};
   }
@@ -115,7 +115,7 @@ void Coordinator::save_if_collected() {
     if (!is_last || now_ - ending_since_ <= options_.save_deadline) return;
     const auto server = static_cast<std::uint32_t>(missing - collected_->checkpoint.shards.begin());
     return end(
-        end_code_ == 0 ? 4 : end_code_,
+        end_code_ == ExitCode::Ok ? ExitCode::Failed : end_code_,
         cat(end_why_, "; the model is not saved: ", to_string(server_node(server)),
             " did not send its part within ", fixed(to_seconds(options_.save_deadline), 0), " s"));
   }
@@ -137,7 +137,7 @@ void Coordinator::save_the_model(Checkpoint checkpoint) {
   }
   stats_.param_sha256 = hash.hex();
   stats_.saved = stats_.version;
-  const bool is_complete = end_code_ == 0;
+  const bool is_complete = end_code_ == ExitCode::Ok;
   ++writing_;
   out_.emplace_back(Save{is_complete ? Save::When::Complete : Save::When::Stopped,
                          std::move(checkpoint), stats_.policy});

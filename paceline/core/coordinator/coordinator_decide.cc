@@ -73,8 +73,8 @@ void Coordinator::note_a_push_without_samples(WorkerId id) {
       cat("worker ", id, " has no gradient at its step ", worker.next_step - 1, ": ", problem));
   const std::uint64_t most = 10 + 2 * std::uint64_t{options_.workers};
   if (failed_in_a_row_ < most) return;
-  begin_end(4, cat("the last ", failed_in_a_row_,
-                   " pushes had no gradient; the first: ", first_problem_));
+  begin_end(ExitCode::Failed, cat("the last ", failed_in_a_row_,
+                                  " pushes had no gradient; the first: ", first_problem_));
 }
 
 // One event after the other: what a decision brings about (a worker for which there is no batch
@@ -160,7 +160,7 @@ void Coordinator::carry_out(const sync::Event& event, const sync::Decision& deci
   if (!decision.apply.empty()) adapt_local_steps();
   if (drained_ > 0) recall_drained();
   if (!ledger_.is_done()) return;
-  if (options_.samples > 0) return begin_end(0, "every sample of the budget is applied");
+  if (options_.samples > 0) return begin_end(ExitCode::Ok, "every sample of the budget is applied");
   extend_ledger();
   recall_drained();
 }
@@ -487,7 +487,7 @@ void Coordinator::take(NodeId from, const protocol::Evaluated& evaluated) {
     log(Level::Info, cat("the target of ", *options_.target_accuracy, " is reached: ",
                          fixed(stats->accuracy, 4), " at ", fixed(to_seconds(stats->at), 1), " s"));
     if (options_.stop_at_target && state_ == State::Training) {
-      return begin_end(0, "the target accuracy is reached");
+      return begin_end(ExitCode::Ok, "the target accuracy is reached");
     }
   }
   finish_if_measured();

@@ -15,18 +15,13 @@ namespace {
 constexpr Duration kAfterTheScript = std::chrono::seconds(60);
 constexpr Duration kAfterAStop = std::chrono::seconds(5);  // a person waits, or a machine goes away
 
-std::string why_it_failed(int exit_code, const std::string& why) {
-  constexpr int kBySignal = 128;  // from here on, somebody has stopped the run
-  return exit_code > 0 && exit_code < kBySignal ? cat(kHasFailed, why) : "";
-}
-
 }  // namespace
 
 // Local steps are in no model but the worker's until they are pushed. So all workers are called in
 // once more before the model is saved.
 void Coordinator::begin_last_merge(const StopRequested& stop) {
-  if (!stops_later_ || stops_later_->exit_code == 0) stops_later_ = stop;
-  const Time until = now_ + (stop.exit_code == 0 ? kAfterTheScript : kAfterAStop);
+  if (!stops_later_ || stops_later_->exit_code == ExitCode::Ok) stops_later_ = stop;
+  const Time until = now_ + (stop.exit_code == ExitCode::Ok ? kAfterTheScript : kAfterAStop);
   reminded_ = now_;
   last_merge_until_ = std::min(until, last_merge_until_.value_or(until));
   for (std::uint32_t w = 0; w < workers_.size(); ++w) {
@@ -46,7 +41,8 @@ void Coordinator::begin_last_merge(const StopRequested& stop) {
 // goodbye once it has pushed everything.
 bool Coordinator::has_unpushed_steps(WorkerId id) const {
   const WorkerState& worker = workers_[id.value];
-  const bool has_ended = options_.own_steps && id.value == 0 && stops_later_->exit_code == 0;
+  const bool has_ended =
+      options_.own_steps && id.value == 0 && stops_later_->exit_code == ExitCode::Ok;
   return worker.used > 0 || (has_ended && worker.pushed > 0);
 }
 
@@ -87,13 +83,12 @@ void Coordinator::end_if_merged() {
   }
 }
 
-// exit_code 0: the run is complete.
-void Coordinator::begin_end(int exit_code, const std::string& why) {
+void Coordinator::begin_end(ExitCode exit_code, const std::string& why) {
   if (state_ < State::Training) return end(exit_code, why);  // there is nothing to save yet
   if (state_ != State::Training) return;
   state_ = State::Saving;
-  stats_.phase = "finishing";
-  stats_.failure = why_it_failed(exit_code, why);
+  stats_.phase = Phase::Finishing;
+  stats_.failure = is_failure(exit_code) ? why : "";
   ending_since_ = now_;
   end_code_ = exit_code;
   end_why_ = why;
@@ -119,7 +114,7 @@ void Coordinator::ask_for_the_last_evaluation() {
 // long as it works, and for a while if it is still starting, or starts again.
 void Coordinator::finish_if_measured() {
   if (state_ != State::Measuring || writing_ > 0) return;
-  if (end_code_ != 0) return end(end_code_, end_why_);
+  if (end_code_ != ExitCode::Ok) return end(end_code_, end_why_);
   if (stops_later_) return end(stops_later_->exit_code, stops_later_->why);
   const auto is_saved = [&](const EvaluationStats& each) { return each.version == stats_.saved; };
   const bool measured = std::ranges::any_of(stats_.evaluations, is_saved);
@@ -135,24 +130,23 @@ void Coordinator::finish_if_measured() {
   if (!measured && options_.evaluator) {
     log(Level::Warning, "the saved model was not evaluated: the evaluator or a server is gone");
   }
-  end(0, end_why_);
+  end(ExitCode::Ok, end_why_);
 }
 
-void Coordinator::end(int exit_code, const std::string& why) {
+void Coordinator::end(ExitCode exit_code, const std::string& why) {
   if (state_ == State::Done) return;
   if (state_ == State::Training) record_metrics();
   state_ = State::Done;
-  stats_.phase = "done";
+  stats_.phase = Phase::Done;
   events_.clear();
-  stats_.failure = why_it_failed(exit_code, why);
+  stats_.failure = is_failure(exit_code) ? why : "";
   const auto tell = [&](NodeId node) {
-    if (roster_.is_up(node))
-      send(node, protocol::Finish{stats_.failure.empty() ? why : stats_.failure});
+    if (roster_.is_up(node)) send(node, protocol::Finish{exit_code, why});
   };
   for (std::uint32_t w = 0; w < options_.workers; ++w) tell(worker_node({w}));
   tell(kEvaluator);
   for (std::uint32_t s = 0; s < options_.servers; ++s) tell(server_node(s));
-  log(exit_code == 0 ? Level::Info : Level::Error, cat("the run ends: ", why));
+  log(exit_code == ExitCode::Ok ? Level::Info : Level::Error, cat("the run ends: ", why));
   out_.emplace_back(Stop{exit_code, why});
 }
 

@@ -75,7 +75,8 @@ void Coordinator::note_failure(Failure failure) {
   if (failure.node.role == Role::Worker) failure.at_step = stats_.workers[failure.node.index].steps;
   // The launcher tells the user of processes that end, but does not see those of other hosts.
   const bool is_far = is_worker(failure.node) && roster_.is_far(WorkerId{failure.node.index});
-  const bool is_news = is_far || failure.cause == "silence" || failure.cause == "late";
+  const bool is_news =
+      is_far || failure.cause == FailureCause::Silence || failure.cause == FailureCause::Late;
   log(is_news ? Level::Warning : Level::Info,
       cat(to_string(failure.node), " is out: ", failure.text));
   stats_.failures.push_back(std::move(failure));
@@ -86,7 +87,8 @@ void Coordinator::note_failure(Failure failure) {
 void Coordinator::explain_failure(Failure failure) {
   const auto known = std::find_if(stats_.failures.rbegin(), stats_.failures.rend(),
                                   [&](const Failure& other) { return other.node == failure.node; });
-  if (known == stats_.failures.rend() || known->cause == "signal" || known->cause == "exit") {
+  if (known == stats_.failures.rend() || known->cause == FailureCause::Signal ||
+      known->cause == FailureCause::Exit) {
     return note_failure(std::move(failure));
   }
   known->cause = failure.cause;
@@ -106,16 +108,18 @@ void Coordinator::evaluator_left(Failure failure, bool returns) {
   finish_if_measured();
 }
 
-int Coordinator::exit_code_of_failures() const {
+ExitCode Coordinator::exit_code_of_failures() const {
   for (const Failure& failure : stats_.failures) {
-    if (failure.exit_code == 3 || failure.exit_code == 5) return failure.exit_code;
+    for (const ExitCode code : {ExitCode::BadData, ExitCode::Refused}) {
+      if (failure.exit_code == to_int(code)) return code;
+    }
   }
-  return 4;
+  return ExitCode::Failed;
 }
 
 // Once the last model is collected, it needs no server any more. Only nobody can evaluate it.
 void Coordinator::end_without_server(const std::string& why) {
-  if (state_ != State::Measuring) return end(4, why);
+  if (state_ != State::Measuring) return end(ExitCode::Failed, why);
   evaluator_gone_ = true;
   roster_.evaluator().in = false;
   finish_if_measured();
@@ -133,8 +137,8 @@ void Coordinator::end_if_nobody_is_left(const Failure& last) {
 }
 
 void Coordinator::take(NodeId from, const protocol::Failed& failed) {
-  Failure failure = failure_of(from, "error", failed.why);
-  failure.exit_code = static_cast<int>(failed.exit_code);
+  Failure failure = failure_of(from, FailureCause::Error, failed.why);
+  failure.exit_code = to_int(failed.exit_code);
   if (is_worker(from)) {
     leave(WorkerId{from.index}, failure);
   } else if (from == kEvaluator) {

@@ -35,7 +35,7 @@ std::string_view what_helps(Compression compression) {
 
 void Coordinator::rehearse() {
   state_ = State::Rehearsing;
-  stats_.phase = "measuring";
+  stats_.phase = Phase::Starting;
   rehearsed_since_ = now_;
   protocol::Decide decide;
   end_rehearsal(decide);

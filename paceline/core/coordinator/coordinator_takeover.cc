@@ -30,7 +30,7 @@ void Coordinator::begin_after_another(RunStats before) {
   left_.samples = before.samples;
   left_.leased = before.samples_leased;
   stats_ = std::move(before);
-  stats_.phase = "starting";
+  stats_.phase = Phase::Starting;
   stats_.training = false;
   stats_.version = stats_.samples = stats_.samples_skipped = 0;
   stats_.server_silence.clear();

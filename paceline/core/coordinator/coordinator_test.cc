@@ -106,7 +106,7 @@ TEST_F(CoordinatorTest, ReleasesTheFirstSuperstepInRankOrder) {
   for (std::uint64_t w = 0; w < 3; ++w) {
     EXPECT_EQ(releases[w], (protocol::Lease{w + 1, 0, 2 * w, 2, 2}));
   }
-  EXPECT_EQ(stats().phase, "training");
+  EXPECT_EQ(stats().phase, Phase::Training);
 }
 
 TEST_F(CoordinatorTest, StartsNothingBeforeEveryServerHasItsFirstParameters) {
@@ -128,7 +128,7 @@ TEST_F(CoordinatorTest, StartsWithAsManyWorkersAsItIsToldAndTheOthersJoin) {
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({2}), protocol::Ready{3})), IsEmpty());
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})), SizeIs(2));
-  EXPECT_EQ(stats().phase, "training");
+  EXPECT_EQ(stats().phase, Phase::Training);
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({1}), protocol::Ready{2})), SizeIs(1));
 }
 
@@ -146,7 +146,7 @@ TEST_F(CoordinatorTest, WhoeverIsNotAwaitedIsNotLate) {
     for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Pong{});
     say(worker_node({0}), protocol::Pong{});
     step(TimerFired{TimerId::Tick});
-    EXPECT_EQ(stats().phase, "training");
+    EXPECT_EQ(stats().phase, Phase::Training);
     EXPECT_THAT(stats().failures, SizeIs(start_workers == 0 ? 2 : 0));
   }
 }
@@ -343,7 +343,7 @@ TEST_F(CoordinatorTest, ALostWorkersBatchGoesToSomebodyElse) {
   const Outputs outputs = step(PeerDown{worker_node({1}), "reset"});
   EXPECT_THAT(sent<protocol::Decide>(outputs).at(0).drop, ElementsAre(PushId{{1}, 2, 0}));
   ASSERT_THAT(stats().failures, SizeIs(1));
-  EXPECT_EQ(stats().failures[0].cause, "connection");
+  EXPECT_EQ(stats().failures[0].cause, FailureCause::Connection);
   EXPECT_EQ(stats().leases_lost, 1U);
   const Outputs next = held({{0}, 1, 0});
   EXPECT_EQ(sent<protocol::Lease>(next).at(0).begin, 2U);
@@ -407,7 +407,7 @@ TEST_F(CoordinatorTest, EndsWithTheParametersOfTheLastVersionOnAllShards) {
   make("asp", 1, 2);
   start();
   const Outputs last = held({{0}, 1, 0});
-  EXPECT_EQ(stats().phase, "finishing");
+  EXPECT_EQ(stats().phase, Phase::Finishing);
   EXPECT_THAT(sent<protocol::Decide>(last), SizeIs(4)) << "the update, and who gets the end";
   give(0, 1);
   EXPECT_FALSE(stop_of(give(1, 0)).has_value()) << "an old version";
@@ -421,7 +421,7 @@ TEST_F(CoordinatorTest, EndsWithTheParametersOfTheLastVersionOnAllShards) {
   EXPECT_FALSE(stop_of(give(1, 1)).has_value()) << "that was the first try";
   const Outputs end = give(1, 1, 2);
   ASSERT_TRUE(stop_of(end).has_value());
-  EXPECT_EQ(stop_of(end)->exit_code, 0);
+  EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Ok);
   EXPECT_THAT(all_of<Save>(end).at(0).checkpoint.shards, SizeIs(2));
   EXPECT_THAT(sent<protocol::Finish>(end), SizeIs(3));
   EXPECT_THAT(stats().param_sha256, SizeIs(64));
@@ -432,7 +432,7 @@ TEST_F(CoordinatorTest, ASlowSaveHasItsTime) {
   make("asp", 1);
   start();
   held({{0}, 1, 0});
-  step(StopRequested{143, "SIGTERM"});
+  step(StopRequested{ExitCode::Terminated, "SIGTERM"});
   for (int second = 0; second < 90; ++second) {
     now_ += seconds(1);
     for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Pong{});
@@ -440,7 +440,7 @@ TEST_F(CoordinatorTest, ASlowSaveHasItsTime) {
   }
   const Outputs end = give_the_model(1);
   EXPECT_THAT(all_of<Save>(end), SizeIs(1));
-  EXPECT_EQ(stop_of(end)->exit_code, 143);
+  EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Terminated);
 }
 
 TEST_F(CoordinatorTest, AServerThatIsGoneIsNamedAfterItsGrace) {
@@ -456,7 +456,7 @@ TEST_F(CoordinatorTest, AServerThatIsGoneIsNamedAfterItsGrace) {
     stop = stop_of(step(TimerFired{TimerId::Tick}));
   }
   ASSERT_TRUE(stop.has_value());
-  EXPECT_EQ(stop->exit_code, 4);
+  EXPECT_EQ(stop->exit_code, ExitCode::Failed);
   EXPECT_THAT(stop->why, HasSubstr("server 1"));
   EXPECT_NEAR(to_seconds(now_), to_seconds(options_.server_grace), 0.6);
 }
@@ -464,7 +464,7 @@ TEST_F(CoordinatorTest, AServerThatIsGoneIsNamedAfterItsGrace) {
 TEST_F(CoordinatorTest, AServerThatComesBackEmptyEndsTheRun) {
   make("asp");
   start();
-  EXPECT_EQ(stop_of(say(server_node(1), protocol::Register{99, "s"}))->exit_code, 4);
+  EXPECT_EQ(stop_of(say(server_node(1), protocol::Register{99, "s"}))->exit_code, ExitCode::Failed);
 }
 
 TEST_F(CoordinatorTest, ExitCodesOfWorkersComeThrough) {
@@ -473,7 +473,7 @@ TEST_F(CoordinatorTest, ExitCodesOfWorkersComeThrough) {
     start();
     step(ProcessDied{.node = worker_node({0}), .exit_code = code, .cause = "x"});
     const Outputs end = give_the_model(0);
-    EXPECT_EQ(stop_of(end)->exit_code, code == 1 ? 4 : code);
+    EXPECT_EQ(to_int(stop_of(end)->exit_code), code == 1 ? 4 : code);
     EXPECT_THAT(stop_of(end)->why, HasSubstr("worker 0: x"));
   }
 }
@@ -485,7 +485,7 @@ TEST_F(CoordinatorTest, WorkersThatEndInOrderBeforeTheyJoinAreNotWaitedFor) {
     const Outputs out = step(ProcessDied{.node = worker_node({w}), .cause = "exit code 0"});
     ASSERT_EQ(stop_of(out).has_value(), w == 1);
     if (w == 0) continue;
-    EXPECT_EQ(stop_of(out)->exit_code, 4);
+    EXPECT_EQ(stop_of(out)->exit_code, ExitCode::Failed);
     EXPECT_THAT(stop_of(out)->why, HasSubstr("worker 1: exit code 0"));
   }
 }
@@ -607,9 +607,9 @@ TEST_F(CoordinatorTest, ABatchThatFailsOnTwoWorkersIsSkipped) {
   held({{0}, 1, 1});
   ASSERT_THAT(stats().skipped, SizeIs(1));
   EXPECT_EQ(stats().skipped[0], (Skipped{0, 2, {1}, 1, "too few here, too"}));
-  EXPECT_EQ(stats().phase, "training");
+  EXPECT_EQ(stats().phase, Phase::Training);
   held({{0}, 1, 2});
-  EXPECT_EQ(stats().phase, "finishing") << "the other samples are applied";
+  EXPECT_EQ(stats().phase, Phase::Finishing) << "the other samples are applied";
   EXPECT_EQ(stats().samples, 6U);
 }
 
@@ -619,11 +619,11 @@ TEST_F(CoordinatorTest, IfNoGradientComesTheRunEndsWithTheFirstReason) {
   say(worker_node({0}), protocol::Progress{.incarnation = 1, .problem = "the loss is nan"});
   Outputs outputs;
   Step step_number = 0;
-  while (stats().phase == "training" && step_number < 100) held({{0}, 1, step_number++}, 0);
-  EXPECT_EQ(stats().phase, "finishing");
+  while (stats().phase == Phase::Training && step_number < 100) held({{0}, 1, step_number++}, 0);
+  EXPECT_EQ(stats().phase, Phase::Finishing);
   EXPECT_LT(step_number, 20U);
   outputs = give_the_model(stats().version);
-  EXPECT_EQ(stop_of(outputs)->exit_code, 4);
+  EXPECT_EQ(stop_of(outputs)->exit_code, ExitCode::Failed);
   EXPECT_THAT(stop_of(outputs)->why, HasSubstr("the loss is nan"));
   EXPECT_EQ(all_of<Save>(outputs).at(0).when, Save::When::Stopped);
 }
@@ -632,19 +632,20 @@ TEST_F(CoordinatorTest, AWorkerThatCannotReadWhatItIsSentEndsTheRunTheSecondTime
   make("asp");
   start();
   const PeerDown down{worker_node({1}), "a message that is too long", true};
-  EXPECT_EQ(stats().phase, "training");
+  EXPECT_EQ(stats().phase, Phase::Training);
   step(down);
-  EXPECT_EQ(stats().phase, "training");
+  EXPECT_EQ(stats().phase, Phase::Training);
   join(1, 101, 2);
   say(worker_node({1}), protocol::Ready{3});
   step(down);
-  EXPECT_EQ(stats().phase, "finishing");
+  EXPECT_EQ(stats().phase, Phase::Finishing);
 }
 
 // ---- what was trained is kept ----
 
 TEST_F(CoordinatorTest, HoweverTheRunEndsTheModelIsSavedFirst) {
-  const std::vector<Input> ends = {StopRequested{130, "Ctrl+C"}, StopRequested{143, "SIGTERM"},
+  const std::vector<Input> ends = {StopRequested{ExitCode::Interrupted, "Ctrl+C"},
+                                   StopRequested{ExitCode::Terminated, "SIGTERM"},
                                    ProcessDied{.node = worker_node({0}), .signal = 9}};
   for (const Input& end : ends) {
     make("asp", 1);
@@ -654,7 +655,7 @@ TEST_F(CoordinatorTest, HoweverTheRunEndsTheModelIsSavedFirst) {
     const Outputs last = give_the_model(1);
     ASSERT_THAT(all_of<Save>(last), SizeIs(1));
     EXPECT_EQ(all_of<Save>(last)[0].when, Save::When::Stopped);
-    EXPECT_NE(stop_of(last)->exit_code, 0);
+    EXPECT_NE(stop_of(last)->exit_code, ExitCode::Ok);
     EXPECT_EQ(stats().saved, 1U);
   }
 }
@@ -662,9 +663,10 @@ TEST_F(CoordinatorTest, HoweverTheRunEndsTheModelIsSavedFirst) {
 TEST_F(CoordinatorTest, ASecondStopStillWaitsForTheModel) {
   make("asp", 1);
   start();
-  EXPECT_FALSE(stop_of(step(StopRequested{130, "Ctrl+C"})).has_value());
-  EXPECT_FALSE(stop_of(step(StopRequested{143, "the launcher has ended"})).has_value());
-  const Outputs end = step(StopRequested{130, "Ctrl+C"});
+  EXPECT_FALSE(stop_of(step(StopRequested{ExitCode::Interrupted, "Ctrl+C"})).has_value());
+  EXPECT_FALSE(
+      stop_of(step(StopRequested{ExitCode::Terminated, "the launcher has ended"})).has_value());
+  const Outputs end = step(StopRequested{ExitCode::Interrupted, "Ctrl+C"});
   EXPECT_TRUE(stop_of(end).has_value()) << "but the user may be in a hurry";
   EXPECT_THAT(receivers<protocol::Finish>(end), Contains(worker_node({0})))
       << "on whatever machine";
@@ -677,12 +679,12 @@ TEST_F(CoordinatorTest, AStopWhileTheCompleteModelIsSavedEndsTheRunAfterwards) {
   evaluator_in();
   start();
   held({{0}, 1, 0});
-  ASSERT_EQ(stats().phase, "finishing");
-  EXPECT_FALSE(stop_of(step(StopRequested{130, "Ctrl+C"})).has_value());
+  ASSERT_EQ(stats().phase, Phase::Finishing);
+  EXPECT_FALSE(stop_of(step(StopRequested{ExitCode::Interrupted, "Ctrl+C"})).has_value());
   const Outputs last = give_the_model(stats().version);
   EXPECT_EQ(all_of<Save>(last).at(0).when, Save::When::Complete);
   ASSERT_TRUE(stop_of(last).has_value());
-  EXPECT_EQ(stop_of(last)->exit_code, 130);
+  EXPECT_EQ(stop_of(last)->exit_code, ExitCode::Interrupted);
 }
 
 // A slow evaluator is waited for, and measures the version that was saved.
@@ -707,7 +709,7 @@ TEST_F(CoordinatorTest, TheLastEvaluationIsOfTheSavedModelHoweverLongItTakes) {
     EXPECT_FALSE(stop_of(step(TimerFired{TimerId::Tick})).has_value());
   }
   const Outputs end = say(kEvaluator, protocol::Evaluated{question.number, 3, 0.5, 1});
-  EXPECT_EQ(stop_of(end)->exit_code, 0);
+  EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Ok);
   EXPECT_EQ(stats().evaluations.back().version, stats().saved);
 }
 
@@ -726,7 +728,7 @@ TEST_F(CoordinatorTest, WithoutAServerTheLastEvaluationIsLeftOut) {
     stop = stop_of(step(TimerFired{TimerId::Tick}));
   }
   ASSERT_TRUE(stop.has_value());
-  EXPECT_EQ(stop->exit_code, 0) << "the model is saved";
+  EXPECT_EQ(stop->exit_code, ExitCode::Ok) << "the model is saved";
 }
 
 // ---- checkpoints ----
@@ -931,7 +933,7 @@ TEST_F(CoordinatorTest, WithoutABudgetOneEpochFollowsTheOther) {
     last = sent<protocol::Lease>(is_last ? first : held({{1}, 2, step}, 4));
   }
   EXPECT_EQ(stats().samples, 100U);
-  EXPECT_EQ(stats().phase, "training");
+  EXPECT_EQ(stats().phase, Phase::Training);
   ASSERT_THAT(last, SizeIs(2)) << "both begin the next epoch, from the same version";
   EXPECT_EQ(std::min(last[0].begin, last[1].begin), 100U);
 }
@@ -973,7 +975,8 @@ TEST_F(CoordinatorTest, AutoChoosesByWhatPushingTakes) {
       }
     }
     EXPECT_EQ(stats().local_steps, exchange == 1 ? 1U : 7U);
-    EXPECT_EQ(stats().phase, exchange == 1 ? "training" : "measuring") << "else all join anew";
+    EXPECT_EQ(stats().phase, exchange == 1 ? Phase::Training : Phase::Starting)
+        << "else all join anew";
     EXPECT_EQ(coordinator_->ledger().applied_count(), 0U);
   }
 }

@@ -75,9 +75,10 @@ void Coordinator::watch_the_servers() {
     const bool is_lost = quiet > options_.server_grace;
     if (is_lost && state_ == State::Measuring) evaluator_gone_ = true;  // it cannot get the model
     if (is_lost && state_ != State::Measuring) {
-      note_failure(failure_of(node, "silence", "said nothing"));
-      return end(4, cat(to_string(node), " at ", server.address, " has said nothing for ",
-                        seconds_text(quiet), "; its part of the parameters is lost with it"));
+      note_failure(failure_of(node, FailureCause::Silence, "said nothing"));
+      return end(ExitCode::Failed,
+                 cat(to_string(node), " at ", server.address, " has said nothing for ",
+                     seconds_text(quiet), "; its part of the parameters is lost with it"));
     }
     if (quiet > options_.silence && remind()) {
       log(Level::Warning,
@@ -125,7 +126,7 @@ void Coordinator::watch_the_workers() {
   }
   const Duration limit = are_urgent ? kSilenceOfOne : options_.silence;
   for (const WorkerId worker : silent) {
-    leave(worker, failure_of(worker_node(worker), "silence",
+    leave(worker, failure_of(worker_node(worker), FailureCause::Silence,
                              cat("said nothing for ", seconds_text(limit))));
     out_.emplace_back(Disconnect{worker_node(worker)});
   }
@@ -136,7 +137,7 @@ void Coordinator::watch_the_workers() {
   const Roster::Evaluator& evaluator = roster_.evaluator();
   if (evaluator.in && now_ - evaluator.heard > 4 * options_.silence) {
     out_.emplace_back(Disconnect{kEvaluator});
-    evaluator_left(failure_of(kEvaluator, "silence", "said nothing"), true);
+    evaluator_left(failure_of(kEvaluator, FailureCause::Silence, "said nothing"), true);
   }
   if (state_ != State::Training) return;
   for (std::uint32_t w = 0; away_ > 0 && w < workers_.size(); ++w) {

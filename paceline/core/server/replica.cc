@@ -140,8 +140,9 @@ void ReplicatedServer::follow(Time now, const Input& input, Outputs& outputs) {
     outputs.emplace_back(Stop{stop->exit_code, stop->why});
   } else if (std::holds_alternative<TakeOver>(input)) {
     if (has_copy_) leader_.clear();
-    outputs.emplace_back(has_copy_ ? Stop{0, "it goes on in its server's place"}
-                                   : Stop{4, "its server died before it had a copy"});
+    outputs.emplace_back(has_copy_
+                             ? Stop{ExitCode::Ok, "it goes on in its server's place"}
+                             : Stop{ExitCode::Failed, "its server died before it had a copy"});
   }
   const auto* received = std::get_if<Received>(&input);
   if (received == nullptr || received->from != self_) return;
@@ -149,7 +150,7 @@ void ReplicatedServer::follow(Time now, const Input& input, Outputs& outputs) {
     return outputs.emplace_back(Send{self_, protocol::Pong{ping->number}, nullptr}), void();
   }
   if (const auto* finish = std::get_if<protocol::Finish>(&received->message)) {
-    return outputs.emplace_back(Stop{0, finish->why}), void();
+    return outputs.emplace_back(Stop{ExitCode::Ok, finish->why}), void();
   }
   Received original = *received;  // as it came to the server
   original.from = origin_of(received->message).value_or(self_);

@@ -47,9 +47,9 @@ void Server::send(NodeId to, protocol::Message message, Payload payload) {
   out_.emplace_back(Send{to, std::move(message), std::move(payload)});
 }
 
-void Server::fail(int exit_code, const std::string& why) {
+void Server::fail(ExitCode exit_code, const std::string& why) {
   if (coordinator_up_) {
-    send(kCoordinator, protocol::Failed{static_cast<std::uint32_t>(exit_code), why});
+    send(kCoordinator, protocol::Failed{exit_code, why});
   }
   out_.emplace_back(Stop{exit_code, why});
   stopped_ = true;
@@ -89,17 +89,18 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   std::uint64_t floats = 0;
   for (const ShardPart& part : configure.parts) floats += part.count;
   if (!configure.parts.empty() && floats != configure.count) {
-    return fail(1, cat("the parts of a shard of ", configure.count, " floats have ", floats));
+    return fail(ExitCode::Bug,
+                cat("the parts of a shard of ", configure.count, " floats have ", floats));
   }
   if (configure.compression != Compression::Float32 && !configure.coding.spec.empty()) {
-    return fail(1, "a gradient code sends float32");
+    return fail(ExitCode::Bug, "a gradient code sends float32");
   }
   auto merger = make_push_merger(configure, options_.codes);
-  if (!merger) return fail(2, to_string(merger.error()));
+  if (!merger) return fail(ExitCode::Usage, to_string(merger.error()));
   std::vector<optim::OptimizerConfig> rules;
   for (const protocol::OptimizerConfig& rule : configure.rules) rules.push_back(config_of(rule));
   auto optimizer = optim::ShardOptimizer::make(rules, configure.count, configure.parts);
-  if (!optimizer) return fail(2, to_string(optimizer.error()));
+  if (!optimizer) return fail(ExitCode::Usage, to_string(optimizer.error()));
   merger_ = std::move(*merger);
   optimizer_ = std::move(*optimizer);
   if (configure.compression != Compression::Float32) {
@@ -206,7 +207,7 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
 // Something has happened: may the coordinator hear of more pushes?
 void Server::follow() {
   if (const Status going = merger_->follow(view(), out_); !going) {
-    return fail(4, to_string(going.error()));
+    return fail(ExitCode::Failed, to_string(going.error()));
   }
   if (unreported_.empty() || merger_->holds_back()) return;
   for (const PushId& push : unreported_) {
@@ -321,7 +322,7 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
   for (const PushId& push : update.pushes) {
     pushes.push_back(find(push));
     if (pushes.back() == nullptr) {
-      fail(1, cat("told to apply a push that is not here: ", to_string(push)));
+      fail(ExitCode::Bug, cat("told to apply a push that is not here: ", to_string(push)));
       return false;
     }
   }
@@ -341,7 +342,7 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
           if (copy) std::ranges::copy(moved, floats(copy).subspan(first).begin());
         });
     if (!merged) {
-      fail(1, to_string(merged.error()));
+      fail(ExitCode::Bug, to_string(merged.error()));
       return false;
     }
     snapshot_ = copy;
@@ -428,7 +429,7 @@ void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payloa
   take(kCoordinator, copy.configure);
   take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.standing},
        payload);
-  if (!initialised_) return fail(1, "the copy of its server does not fit together");
+  if (!initialised_) return fail(ExitCode::Bug, "the copy of its server does not fit together");
   options_.life = copy.server.life;
   options_.address = copy.server.address;
   decided_ = told_ = copy.server.decided;
@@ -480,9 +481,10 @@ void Server::on(const TimerFired& fired) {
   out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
   if (now_ - std::exchange(ticked_, now_) > kFrozen) coordinator_heard_ = now_;
   if (now_ - coordinator_heard_ > options_.give_up) {
-    return fail(4, cat("the coordinator at ", options_.coordinator, " has said nothing for ",
-                       fixed(to_seconds(now_ - coordinator_heard_), 0),
-                       " s; is it running, and is there a way to it from here?"));
+    return fail(ExitCode::Failed,
+                cat("the coordinator at ", options_.coordinator, " has said nothing for ",
+                    fixed(to_seconds(now_ - coordinator_heard_), 0),
+                    " s; is it running, and is there a way to it from here?"));
   }
   if (initialised_) follow();
   if (!coordinator_up_ || stopped_) return;
@@ -498,7 +500,7 @@ void Server::take(NodeId from, const protocol::Ping& ping) {
 
 void Server::take(NodeId from, const protocol::Finish& finish) {
   if (from != kCoordinator) return;
-  out_.emplace_back(Stop{0, finish.why});
+  out_.emplace_back(Stop{ExitCode::Ok, finish.why});
   stopped_ = true;
 }
 

@@ -103,7 +103,7 @@ class Server {
   void tell_decided();
   protocol::Register registration() const;
   void introduce();
-  void fail(int exit_code, const std::string& why);
+  void fail(ExitCode exit_code, const std::string& why);
   void send(NodeId to, protocol::Message message, Payload payload = nullptr);
 
   ServerOptions options_;

@@ -232,13 +232,13 @@ TEST_F(ServerTest, GivesUpWithoutTheCoordinator) {
     stop = stop_of(step(TimerFired{TimerId::Tick}));
   }
   ASSERT_TRUE(stop.has_value());
-  EXPECT_EQ(stop->exit_code, 4);
+  EXPECT_EQ(stop->exit_code, ExitCode::Failed);
   EXPECT_NEAR(to_seconds(now_), 30, 1);
 }
 
 TEST_F(ServerTest, AnUpdateThatCannotBeMadeEndsIt) {
   begin({id(0, 0)});
-  EXPECT_EQ(stop_of(decide({.updates = {update({id(0, 0)}, 1)}}))->exit_code, 1);
+  EXPECT_EQ(stop_of(decide({.updates = {update({id(0, 0)}, 1)}}))->exit_code, ExitCode::Bug);
 }
 
 TEST_F(ServerTest, AnUpdateOfOtherSamplesEndsIt) {

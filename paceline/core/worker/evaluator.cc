@@ -31,9 +31,9 @@ void Evaluator::send(NodeId to, protocol::Message message, Payload payload) {
   out_.emplace_back(Send{to, std::move(message), std::move(payload)});
 }
 
-void Evaluator::stop(int exit_code, const std::string& why) {
-  if (exit_code != 0 && coordinator_up_) {
-    send(kCoordinator, protocol::Failed{static_cast<std::uint32_t>(exit_code), why});
+void Evaluator::stop(ExitCode exit_code, const std::string& why) {
+  if (exit_code != ExitCode::Ok && coordinator_up_) {
+    send(kCoordinator, protocol::Failed{exit_code, why});
   }
   out_.emplace_back(Stop{exit_code, why});
   stopped_ = true;
@@ -79,13 +79,14 @@ void Evaluator::take(NodeId from, const protocol::Welcome& welcome) {
   tasks_.clear();
   early_.clear();
   for (std::uint32_t s = 0; s < shards_.size(); ++s) {
-    if (shards_[s].server != s) return stop(1, "the coordinator's shards are not in order");
+    if (shards_[s].server != s)
+      return stop(ExitCode::Bug, "the coordinator's shards are not in order");
     out_.emplace_back(Connect{server_node(s), shards_[s].address});
   }
 }
 
 void Evaluator::take(NodeId from, const protocol::Expelled& expelled) {
-  if (from == kCoordinator && expelled.incarnation == 0) stop(4, expelled.why);
+  if (from == kCoordinator && expelled.incarnation == 0) stop(ExitCode::Failed, expelled.why);
 }
 
 void Evaluator::take(NodeId from, const protocol::Evaluate& evaluate) {
@@ -144,7 +145,8 @@ void Evaluator::measure_next() {
 
 void Evaluator::on(const Measured& measured) {
   if (!measuring_ || measuring_->number != measured.number) return;
-  if (!measured.error.empty()) return stop(4, cat("no evaluation: ", measured.error));
+  if (!measured.error.empty())
+    return stop(ExitCode::Failed, cat("no evaluation: ", measured.error));
   answer_ =
       protocol::Evaluated{measured.number, measuring_->version, measured.accuracy, measured.loss};
   measuring_.reset();
@@ -157,8 +159,9 @@ void Evaluator::on(const TimerFired& fired) {
   out_.emplace_back(SetTimer{TimerId::Tick, now_ + kEvaluatorTick});
   if (now_ - std::exchange(ticked_, now_) > kFrozen) coordinator_heard_ = now_;
   if (now_ - coordinator_heard_ > options_.give_up) {
-    return stop(4, cat("the coordinator at ", options_.coordinator, " has said nothing for ",
-                       fixed(to_seconds(now_ - coordinator_heard_), 0), " s; is it running?"));
+    return stop(ExitCode::Failed,
+                cat("the coordinator at ", options_.coordinator, " has said nothing for ",
+                    fixed(to_seconds(now_ - coordinator_heard_), 0), " s; is it running?"));
   }
   if (now_ - asked_ < options_.retry || !coordinator_up_) return;
   asked_ = now_;
@@ -185,7 +188,7 @@ void Evaluator::take(NodeId from, const protocol::Pong& pong) {
 }
 
 void Evaluator::take(NodeId from, const protocol::Finish& finish) {
-  if (from == kCoordinator) stop(0, finish.why);
+  if (from == kCoordinator) stop(ExitCode::Ok, finish.why);
 }
 
 void Evaluator::on(const StopRequested& request) { stop(request.exit_code, request.why); }

@@ -61,7 +61,7 @@ class Evaluator {
 
   void join();
   void measure_next();
-  void stop(int exit_code, const std::string& why);
+  void stop(ExitCode exit_code, const std::string& why);
   void send(NodeId to, protocol::Message message, Payload payload = nullptr);
 
   EvaluatorOptions options_;

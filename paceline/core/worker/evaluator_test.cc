@@ -83,7 +83,7 @@ TEST_F(EvaluatorTest, AFailedMeasurementEndsIt) {
   parameters(0, 1);
   parameters(1, 1);
   const Outputs outputs = step(Measured{.number = 1, .error = "no data"});
-  EXPECT_EQ(stop_of(outputs)->exit_code, 4);
+  EXPECT_EQ(stop_of(outputs)->exit_code, ExitCode::Failed);
   EXPECT_THAT(sent<protocol::Failed>(outputs), SizeIs(1));
 }
 

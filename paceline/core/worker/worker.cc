@@ -36,9 +36,9 @@ void Worker::send(NodeId to, protocol::Message message, Payload payload) {
   out_.emplace_back(Send{to, std::move(message), std::move(payload)});
 }
 
-void Worker::fail(int exit_code, const std::string& why) {
+void Worker::fail(ExitCode exit_code, const std::string& why) {
   if (coordinator_up_) {
-    send(kCoordinator, protocol::Failed{static_cast<std::uint32_t>(exit_code), why});
+    send(kCoordinator, protocol::Failed{exit_code, why});
   }
   out_.emplace_back(Stop{exit_code, why});
   stopped_ = true;
@@ -154,7 +154,7 @@ bool Worker::settle(const protocol::Welcome& welcome) {
     const bool is_last = s + 1 == servers.size();
     const bool fits = is_last ? shard.count == left : shard.count < left;
     if (shard.server != s || shard.begin != end || !fits) {
-      fail(1, "the coordinator's shards do not fit the model");
+      fail(ExitCode::Bug, "the coordinator's shards do not fit the model");
       return false;
     }
     end += shard.count;
@@ -170,7 +170,7 @@ bool Worker::settle(const protocol::Welcome& welcome) {
   }
   auto maker = make_push_maker(making, options_.codes);
   if (!maker) {
-    fail(1, to_string(maker.error()));
+    fail(ExitCode::Bug, to_string(maker.error()));
     return false;
   }
   maker_ = std::move(*maker);
@@ -222,7 +222,7 @@ void Worker::ready_if_prepared() {
 
 void Worker::take(NodeId from, const protocol::Expelled& expelled) {
   if (from != kCoordinator) return;
-  if (expelled.incarnation == 0) return fail(4, expelled.why);
+  if (expelled.incarnation == 0) return fail(ExitCode::Failed, expelled.why);
   if (expelled.incarnation != incarnation_) return;
   out_.emplace_back(Log{Level::Warning, cat("out of the run: ", expelled.why, "; joining again")});
   abandon();
@@ -272,16 +272,18 @@ void Worker::on(const TimerFired& fired) {
     for (Server& server : servers_) server.since = now_;
   }
   if (now_ - coordinator_heard_ > options_.give_up) {
-    return fail(4, cat("the coordinator at ", options_.coordinator, " has said nothing for ",
-                       fixed(to_seconds(now_ - coordinator_heard_), 0),
-                       " s; is it running, and is there a way to it from here?"));
+    return fail(ExitCode::Failed,
+                cat("the coordinator at ", options_.coordinator, " has said nothing for ",
+                    fixed(to_seconds(now_ - coordinator_heard_), 0),
+                    " s; is it running, and is there a way to it from here?"));
   }
   for (std::uint32_t s = 0; s < servers_.size(); ++s) {
     const Server& server = servers_[s];
     if (incarnation_ == 0 || server.up || now_ - server.since <= options_.give_up) continue;
-    return fail(4, cat("cannot reach ", to_string(server_node(s)), " at ", server.address, " for ",
-                       fixed(to_seconds(now_ - server.since), 0),
-                       " s; is it running, and is there a way to it from here?"));
+    return fail(ExitCode::Failed,
+                cat("cannot reach ", to_string(server_node(s)), " at ", server.address, " for ",
+                    fixed(to_seconds(now_ - server.since), 0),
+                    " s; is it running, and is there a way to it from here?"));
   }
   leave_if_drained();
   if (stopped_ || now_ - asked_ < retry_wait_) return;
@@ -330,7 +332,7 @@ void Worker::take(NodeId from, const protocol::Pong& pong) {
 
 void Worker::take(NodeId from, const protocol::Finish& finish) {
   if (from != kCoordinator) return;
-  out_.emplace_back(Stop{0, finish.why});
+  out_.emplace_back(Stop{ExitCode::Ok, finish.why});
   stopped_ = true;
 }
 

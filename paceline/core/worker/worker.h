@@ -151,7 +151,7 @@ class Worker {
     retry_wait_ = options_.retry;
     asked_ = now_;
   }
-  void fail(int exit_code, const std::string& why);
+  void fail(ExitCode exit_code, const std::string& why);
   void send(NodeId to, protocol::Message message, Payload payload = nullptr);
 
   WorkerOptions options_;

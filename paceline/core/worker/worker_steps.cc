@@ -197,7 +197,7 @@ std::optional<Compute> Worker::next_local_step() {
 void Worker::on(const GradientComputed& computed) {
   computing_ = false;
   if (!std::exchange(is_wanted_, false)) return go_on();
-  if (!computed.error.empty()) return fail(4, cat("no gradient: ", computed.error));
+  if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
   if (computed.declined > 0) return take_back_batch(computed.declined);
   done_ = computed;
   // A script has waited for the floor of its last step, too.
@@ -295,7 +295,8 @@ void Worker::take(NodeId from, const protocol::Extend& question) {
 void Worker::on(const MoreComputed& computed) {
   computing_ = false;
   if (std::exchange(is_wanted_, false)) {
-    if (!computed.error.empty()) return fail(4, cat("no gradient: ", computed.error));
+    if (!computed.error.empty())
+      return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
     if (computed.payload) {
       progressed();
       pushed_bytes_ += size_of(computed.payload);
@@ -348,7 +349,7 @@ void Worker::take(NodeId from, const protocol::PushMissing& missing) {
 void Worker::take(NodeId from, const protocol::PushRefused& refused) {
   if (server_that_lacks(refused.push, from) == nullptr) return;
   if (!is_welcome_) return;  // the run may have gone on without this life
-  fail(1, cat(to_string(from), " refuses our gradient: ", refused.why));
+  fail(ExitCode::Bug, cat(to_string(from), " refuses our gradient: ", refused.why));
 }
 
 void Worker::take(NodeId from, const protocol::Dropped& dropped) {

@@ -127,10 +127,11 @@ TEST_F(WorkerTest, ANewLifeWaitsForTheGradientThatIsStillBeingComputed) {
 TEST_F(WorkerTest, EndsWithTheRightCodeAndOnlyWhenTheCoordinatorSaysSo) {
   EXPECT_THAT(step(from(server_node(0), protocol::Finish{})), IsEmpty());
   const auto refused = stop_of(step(from(kCoordinator, protocol::Expelled{0, "another model"})));
-  EXPECT_EQ(refused->exit_code, 4);
+  EXPECT_EQ(refused->exit_code, ExitCode::Failed);
   EXPECT_THAT(refused->why, HasSubstr("another model"));
   make(options());
-  EXPECT_EQ(stop_of(step(from(kCoordinator, protocol::Finish{"done"})))->exit_code, 0);
+  EXPECT_EQ(stop_of(step(from(kCoordinator, protocol::Finish{.why = "done"})))->exit_code,
+            ExitCode::Ok);
   EXPECT_THAT(tick(), IsEmpty()) << "nothing after the end";
 }
 
@@ -225,7 +226,7 @@ TEST_F(WorkerTest, RefusesShardsThatAreNotTheModel) {
     worker.step(now_, Started{});
     worker.step(now_, PeerUp{kCoordinator});
     const protocol::Welcome welcome{.attempt = 1, .incarnation = 1, .shards = shards};
-    EXPECT_EQ(stop_of(worker.step(now_, from(kCoordinator, welcome)))->exit_code, 1);
+    EXPECT_EQ(stop_of(worker.step(now_, from(kCoordinator, welcome)))->exit_code, ExitCode::Bug);
   }
 }
 

@@ -157,7 +157,7 @@ Payload Exchange::state() {
 void Exchange::leave() {
   const MutexLock lock(mutex_);
   is_copying_ = false;
-  if (!has_begun_ && !over_) over_ = core::Stop{0, "the script has ended"};
+  if (!has_begun_ && !over_) over_ = core::Stop{ExitCode::Ok, "the script has ended"};
   changed_.notify_all();
 }
 

@@ -56,7 +56,7 @@ TEST_F(ExchangeTest, TheWorkerWaitsForTheScriptAndTheScriptForTheWorker) {
     exchange_.write({std::span(merged).first(1), std::span(merged).last(2)});
     EXPECT_TRUE(exchange_.step(13, 1, cancelled_));
     exchange_.read({std::span(pushed).first(2), std::span(pushed).last(1)});
-    exchange_.end({0, "enough"});
+    exchange_.end({ExitCode::Ok, "enough"});
   });
   std::uint64_t epoch = 0;
   const auto next = [&] { return exchange_.next_step(epoch); };
@@ -77,7 +77,7 @@ TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
     exchange_.initial_parameters(first);
     EXPECT_TRUE(exchange_.step(0, 1, cancelled_));
     EXPECT_THAT(exchange_.gradient({std::span(gradient)}), ElementsAre(0.25F));
-    exchange_.end({0, "enough"});
+    exchange_.end({ExitCode::Ok, "enough"});
   });
   std::uint64_t epoch = 0;
   const auto next = [&] { return exchange_.next_step(epoch); };
@@ -128,7 +128,7 @@ TEST_F(ExchangeTest, AnEpochGoesOnWhileTheCoordinatorIsGone) {
   exchange_.leased({.incarnation = 2, .begin = 4, .count = 3, .more = true});
   EXPECT_EQ(exchange_.next_batch(0, false, batch), Answer::Yes);
   EXPECT_EQ(batch, 4U);
-  exchange_.end({0, "over"});
+  exchange_.end({ExitCode::Ok, "over"});
   worker.join();
 }
 
@@ -159,7 +159,7 @@ TEST_F(ExchangeTest, ANewLoopReadsAgainWhatWasNotTrained) {
   EXPECT_EQ(batch, 5U);
   EXPECT_EQ(exchange_.next_batch(0, true, batch), Answer::Yes);
   EXPECT_EQ(batch, 3U) << "from the one that is to be trained next";
-  exchange_.end({0, "over"});
+  exchange_.end({ExitCode::Ok, "over"});
   worker.join();
 }
 

@@ -83,7 +83,7 @@ class Member {
     signal(retire_,
            pushes ? runtime::EmbeddedWorker::kPushesSteps : runtime::EmbeddedWorker::kDropsSteps);
   }
-  void end_script(int exit_code) { signal(script_ended_, exit_code == 0 ? 1 : 5); }
+  void end_script(int exit_code) { signal(script_ended_, 1 + static_cast<eventfd_t>(exit_code)); }
   Member(const Member&) = delete;
   Member& operator=(const Member&) = delete;
 
@@ -207,7 +207,12 @@ void paceline_start(char* text, std::size_t size) { put(member->exchange().start
 int paceline_ending(char* why, std::size_t size) {
   const core::Stop stop = member->exchange().ending();
   put(stop.why, why, size);
-  return stop.exit_code;
+  return to_int(stop.exit_code);
+}
+// Once an answer was Over, this returns the exit code of the whole run, or -1 if the run goes on.
+int paceline_run_exit_code() {
+  const std::optional<ExitCode> code = member->exchange().ending().run_exit_code;
+  return code ? to_int(*code) : -1;
 }
 
 // How the run of that folder goes, as JSON. saves: it writes a checkpoint now, or soon. 0, or 1 and

@@ -158,7 +158,7 @@ TEST_F(SketchedPushTest, AsksAgainThoseWhoDoNotAnswerAndGivesUpOnceNobodyCompute
     for (const Time end = now_ + time; now_ < end; now_ += milliseconds(500)) {
       step(from(kCoordinator, protocol::Ping{1}));
       const auto stop = stop_of(step(TimerFired{TimerId::Tick}));
-      if (stop) return stop->exit_code == 4;
+      if (stop) return stop->exit_code == ExitCode::Failed;
     }
     return false;
   };
