@@ -32,6 +32,8 @@ TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
 OURS = re.compile(r'#include\s*"paceline/([a-z_/]+)/')
 # LibTorch's wheel carries its own protobuf and fmt: a file that sees it sees neither of Debian's.
 FORBIDDEN_IN_TRAIN = re.compile(r'#include\s*[<"](fmt|google/protobuf)/')
+# nlohmann's parser has no limits. Only base/json.cc and tests may call it.
+RAW_JSON_PARSER = re.compile(r"[jJ]son::(parse|sax_parse|accept)\(")
 
 
 def layer_of(folder):
@@ -46,6 +48,7 @@ def problems(root):
         folder = layer_of(path.parent.relative_to(root / "paceline").as_posix())
         sees_torch = path.parent.name == "libtorch"
         name = path.relative_to(root)
+        may_parse_json = name.as_posix() == "paceline/base/json.cc" or path.name.endswith("_test.cc")
         if folder not in MAY_INCLUDE:
             yield f"{name}: folder {folder} is not in the table"
             continue
@@ -54,6 +57,8 @@ def problems(root):
                 other = layer_of(ours.group(1))
                 if other != folder and other not in MAY_INCLUDE[folder]:
                     yield f"{name}:{number}: {folder} may not include {other}"
+            if RAW_JSON_PARSER.search(line) and not may_parse_json:
+                yield f"{name}:{number}: parse JSON with parse_json() of base/json.h, which has limits"
             if TORCH.match(line) and not sees_torch:
                 yield f"{name}:{number}: LibTorch is seen by trainers/libtorch/ alone"
             if sees_torch and FORBIDDEN_IN_TRAIN.match(line):

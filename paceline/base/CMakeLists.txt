@@ -1,2 +1,5 @@
 set_source_files_properties(finite.cc PROPERTIES COMPILE_OPTIONS "-O3")
-paceline_module(base LINK OpenSSL::Crypto)
+paceline_module(base LINK OpenSSL::Crypto LINK_PUBLIC nlohmann_json::nlohmann_json)
+if(BUILD_TESTING)
+  target_compile_definitions(base_test PRIVATE PACELINE_CORPUS="${PROJECT_SOURCE_DIR}/tests/corpus")
+endif()

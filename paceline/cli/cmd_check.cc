@@ -5,6 +5,7 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/algo/sync/registry.h"
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/load_config.h"
@@ -170,7 +171,7 @@ int print_keys(bool json) {
   }
   Json out = Json::array();
   for (const store::KeyDoc& key : store::config_keys()) {
-    const Json value = key.value.empty() ? Json(nullptr) : Json::parse(key.value);
+    const Json value = parse_json_or_null(key.value, kLocalJson);
     out.push_back({{"key", key.key}, {"type", key.type}, {"default", value}, {"doc", key.doc}});
   }
   print_json(out);

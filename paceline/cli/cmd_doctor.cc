@@ -8,6 +8,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
@@ -52,7 +53,11 @@ Finding look_at_python() {
     return {false, cat(*python, ": ", last),
             "activate the environment that has PyTorch and Paceline, or install what is missing"};
   }
-  const Json found = Json::parse(last, nullptr, false);
+  const Json found = parse_json_or_null(last, kLocalJson);
+  if (!found.is_object()) {
+    return {false, cat(*python, " printed something unexpected: ", last),
+            "set PACELINE_PYTHON to a Python that has PyTorch and Paceline"};
+  }
   return {true,
           cat("Python ", found.value("python", ""), ", PyTorch ", found.value("torch", ""), ", ",
               found.value("gpus", 0), " GPUs, Paceline in ", found.value("paceline", ""))};

@@ -6,6 +6,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core {
@@ -134,8 +135,11 @@ std::string to_json(const DecisionLine& line) {
 }
 
 Result<DecisionLine> parse_decision(std::string_view text) {
+  const auto parsed = parse_json(text, kLocalJson);
+  if (!parsed)
+    return fail(Code::Corruption, cat("not a line of decisions.jsonl: ", parsed.error().what));
   try {
-    const ordered_json json = ordered_json::parse(text);
+    const ordered_json& json = *parsed;
     DecisionLine line;
     line.event.now = Time{whole<std::int64_t>(json.at("now"))};
     const auto event = json.at("event").get<std::string>();

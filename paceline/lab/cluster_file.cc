@@ -4,10 +4,10 @@
 #include <cmath>
 #include <map>
 #include <optional>
-#include <sstream>
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/lab/cluster_spec.h"
 
@@ -367,36 +367,19 @@ ClusterSpec cluster_of(Fields fields, const std::string& file) {
 }  // namespace
 
 Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& where) {
-  std::istringstream text{std::string(json)};
-  std::size_t counted = 0;
-  std::size_t line = 1;
-  const auto here = [&] {
-    const auto read = std::min(json.size(), static_cast<std::size_t>(text.rdbuf()->pubseekoff(
-                                                0, std::ios::cur, std::ios::in)));
-    line += static_cast<std::size_t>(std::count(json.data() + counted, json.data() + read, '\n'));
-    counted = read;
-    return line;
-  };
-  std::vector<FileJson> lines;  // of the objects that are open
-  const auto note_lines = [&](int, FileJson::parse_event_t event, FileJson& parsed) {
-    if (event == FileJson::parse_event_t::object_start) lines.push_back({{kLines, here()}});
-    if (event == FileJson::parse_event_t::key) lines.back()[parsed.get<std::string>()] = here();
-    if (event != FileJson::parse_event_t::object_end) return true;
-    parsed[kLines] = std::move(lines.back());
-    lines.pop_back();
-    return true;
-  };
+  const auto root = parse_json_with_lines(json, kLocalJson, where, kLines);
+  if (!root) {
+    return fail(Code::InvalidArgument, root.error().what,
+                "JSON knows finite numbers, \"texts\", true, false, null, [lists] and {objects}",
+                root.error().where);
+  }
   try {
-    const FileJson root = FileJson::parse(text, note_lines);
-    if (!root.is_object()) {
+    if (!root->is_object()) {
       refuse(cat(where, ":1"), "this is no cluster", "give {\"workers\": [{\"step\": 1.0}, ...]}");
     }
-    return cluster_of(Fields(root, "", where), where);
-  } catch (const FileJson::exception& error) {
-    const std::string_view what = error.what();  // "[json.exception.parse_error.101] parse ..."
-    return fail(Code::InvalidArgument, cat("this is no JSON: ", what.substr(what.find(' ') + 1)),
-                "JSON knows finite numbers, \"texts\", true, false, null, [lists] and {objects}",
-                cat(where, ":", here()));
+    return cluster_of(Fields(*root, "", where), where);
+  } catch (const Json::exception& error) {
+    return fail(Code::InvalidArgument, cat("this is no cluster: ", error.what()), {}, where);
   } catch (const Refused& refused) {
     return fail(refused.error);
   }

@@ -25,6 +25,7 @@
 #include <asio/use_awaitable.hpp>
 #include <asio/write.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/net/address.h"
 #include "paceline/net/stream.h"
@@ -309,7 +310,7 @@ asio::awaitable<void> put(asio::io_context& io, Address to, std::shared_ptr<TlsC
   if (asking.error) co_return;
   asking.stage = Asking::Stage::Answer;
   const std::size_t size = co_await asio::async_read_until(
-      stream, asio::dynamic_buffer(asking.answer), '\n', into(asking.error));
+      stream, asio::dynamic_buffer(asking.answer, kPeerJson.bytes), '\n', into(asking.error));
   if (asking.error) co_return;
   asking.answer.resize(size - 1);
   asking.stage = Asking::Stage::Done;

@@ -5,6 +5,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 
 namespace paceline::report {
@@ -201,7 +202,7 @@ Result<Json> read_summary(const store::RunFolder& run) {
     }
     return fail(std::move(error));
   }
-  Json summary = Json::parse(*text, nullptr, false);
+  Json summary = parse_json_or_null(*text, kLocalJson);
   if (!summary.is_object() || !summary.contains("run") || !summary.contains("policy")) {
     return fail(Code::Corruption, "this is no summary of a run", "was the file cut short?",
                 run.summary().string());
@@ -214,7 +215,7 @@ Json config_json(const store::RunSpec& config) {
   for (const store::KeyDoc& key : store::config_keys(config)) {
     Json* at = &out;
     for (const std::string_view part : split(key.key, '.')) at = &(*at)[std::string(part)];
-    *at = key.value.empty() ? Json(nullptr) : Json::parse(key.value, nullptr, false);
+    *at = parse_json_or_null(key.value, kLocalJson);
   }
   return out;
 }

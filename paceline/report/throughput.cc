@@ -4,6 +4,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/report/summary.h"
 
@@ -15,7 +16,7 @@ constexpr std::size_t kMoments = 11;
 
 // Returns the script's batch size, or 0 if the script does not state one.
 double batch_size(const std::string& start) {
-  const Json said = Json::parse(start, nullptr, false);
+  const Json said = parse_json_or_null(start, kPeerJson);
   if (!said.is_object() || !said.contains("batch_size")) return 0;
   const Json& size = said["batch_size"];
   return size.is_number_unsigned() ? size.get<double>() : 0;

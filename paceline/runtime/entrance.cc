@@ -9,6 +9,7 @@
 #include <nlohmann/json.hpp>
 #include <unistd.h>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/protocol/messages.h"
@@ -30,7 +31,7 @@ constexpr std::uint32_t kMaxWorkers = 1024;             // One host may bring th
 constexpr std::uint32_t kWorkersOfAll = 1U << 16U;
 constexpr std::uint32_t kMaxServers = 1000;  // cluster.servers has the same limit.
 
-Json parse(const std::string& text) { return Json::parse(text, nullptr, /*exceptions=*/false); }
+Json parse(const std::string& text) { return parse_json_or_null(text, kPeerJson); }
 
 // Peers are not trusted, so a field of the wrong type counts as missing.
 template <typename T>

@@ -104,6 +104,10 @@ TEST_F(EntranceTest, AnswersWhateverItIsAsked) {
     ASSERT_TRUE(answer) << question;
     EXPECT_TRUE(Json::accept(*answer)) << question;
   }
+  // Without a limit on the depth, this request overflows the stack of the coordinator.
+  const std::string nested = std::string(200'000, '[') + std::string(200'000, ']');
+  EXPECT_TRUE(
+      net::ask(key_, "{\"a\": " + nested + ", \"b\": 1, \"c\": 2}", std::chrono::seconds(60)));
 }
 
 TEST_F(EntranceTest, TellsHowTheRunGoes) {

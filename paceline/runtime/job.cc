@@ -4,6 +4,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 
 // These serializers need no versions, because both ends come from the same build.
@@ -73,19 +74,26 @@ std::string dump(const json& value) {
   return value.dump(-1, ' ', false, json::error_handler_t::replace);
 }
 
+// JSON has neither NaN nor infinity, so such a loss arrives as null.
+void replace_null_with_nan(json& value) {
+  if (value.is_null()) value = std::nan("");
+  if (!value.is_structured()) return;
+  for (json& inner : value) replace_null_with_nan(inner);
+}
+
 template <typename T>
 Result<T> parse(std::string_view line) {
-  // JSON has no NaN and no infinity, so such a loss arrives as null.
-  const auto numbers = [](int, json::parse_event_t, json& value) {
-    if (value.is_null()) value = std::nan("");
-    return true;
-  };
-  try {
-    const json value = json::parse(line, numbers);
-    return value.get<T>();
-  } catch (const json::exception& error) {
-    return fail(Code::Corruption, cat("this is no line of a run's process: ", error.what()),
+  const auto refuse = [](std::string_view why) {
+    return fail(Code::Corruption, cat("this is no line of a run's process: ", why),
                 "`paceline train` starts these programs");
+  };
+  auto value = parse_json<json>(line, kLocalJson);
+  if (!value) return refuse(value.error().what);
+  replace_null_with_nan(*value);
+  try {
+    return value->template get<T>();
+  } catch (const json::exception& error) {
+    return refuse(error.what());
   }
 }
 

@@ -10,6 +10,7 @@
 #include <netdb.h>
 #include <openssl/evp.h>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/net/address.h"
 #include "paceline/store/checkpoint.h"
@@ -75,7 +76,7 @@ bool is_this_host(const std::string& host) {
 
 Json ask(const net::GateKey& gate, const Json& question, Duration timeout) {
   const auto answer = net::ask(gate, question.dump(), timeout);
-  return answer ? Json::parse(*answer, nullptr, false) : Json();
+  return answer ? parse_json_or_null(*answer, kPeerJson) : Json();
 }
 
 }  // namespace
@@ -209,7 +210,7 @@ void Standby::ask_first_host(Clock::time_point now) {
       net::ask(run_, question.dump(), election_port_ ? kShortAskTimeout : kAskTimeout);
   const bool is_refused = !reply && reply.error().code == Code::NotFound;
   refused_since_ = is_refused ? std::optional(refused_since_.value_or(now)) : std::nullopt;
-  const Json answer = reply ? Json::parse(*reply, nullptr, false) : Json();
+  const Json answer = reply ? parse_json_or_null(*reply, kPeerJson) : Json();
   if (!answer.is_object() || !answer.contains("hosts")) return;
   heard_ = Clock::now();
   try {

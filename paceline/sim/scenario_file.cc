@@ -4,6 +4,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/sim/scenario.h"
 
@@ -93,8 +94,13 @@ void add_faults(const Json& of, Rng& rng, Scenario& scenario) {
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   Rng rng = Rng(seed).stream("scenario file");
   Scenario scenario = draw_scenario(seed);
+  const auto parsed = parse_json<Json>(file, kLocalJson);
+  if (!parsed) {
+    return fail(Code::InvalidArgument, cat("this is no scenario: ", parsed.error().what),
+                "see those in tests/scenarios");
+  }
   try {
-    const Json all = Json::parse(file);
+    const Json& all = *parsed;
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
     while (scenario.run.workers < least) scenario = draw_scenario(rng.next());
     if (auto ok = known(all, {"about", "least_workers", "policies", "local_steps", "samples",

@@ -21,6 +21,7 @@
 #include <unistd.h>
 
 #include "paceline/base/hash.h"
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/net/fd.h"
 #include "paceline/store/run_folder.h"
@@ -287,9 +288,12 @@ Result<SavedModel> parse_model(const std::string& path, Payload file) {
   if (length > bytes.size() - sizeof length) return damaged;
   const auto numbers = bytes.subspan(sizeof length + length);
   const std::string_view text(reinterpret_cast<const char*>(bytes.data()) + sizeof length, length);
+  JsonLimits limits = kLocalJson;
+  limits.keys = limits.values;  // Each tensor is a key, and `json` finds a key in logarithmic time.
+  const auto header = parse_json<json>(text, limits);
+  if (!header) return damaged;
   try {
-    const auto header = json::parse(text);
-    for (const auto& [name, entry] : header.items()) {
+    for (const auto& [name, entry] : header->items()) {
       if (name == "__metadata__") continue;
       const auto offsets = entry.at("data_offsets").get<std::array<std::size_t, 2>>();
       if (offsets[0] > offsets[1] || offsets[1] > numbers.size()) return damaged;
@@ -329,8 +333,10 @@ Result<Manifest> read_manifest(const fs::path& path) {
   const auto text = read_file(path);
   if (!text) return fail(text.error());
   const auto damaged = fail(Code::Corruption, "this checkpoint is damaged", {}, path.string());
+  auto parsed = parse_json<json>(*text, kLocalJson);
+  if (!parsed) return damaged;
   try {
-    json all = json::parse(*text);
+    json& all = *parsed;
     const std::string sum = all.at("sha256");
     all.erase("sha256");
     if (sha256_hex(all.dump()) != sum) return damaged;
@@ -476,7 +482,10 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   if (!state) return fail(state.error());
   json all = {{"run", checkpoint}, {"files", {{kModel, *model}, {kState, *state}}}};
   // The checksum must cover the text as it is read again, and invalid UTF-8 changes on the way.
-  all = json::parse(all.dump(-1, ' ', false, json::error_handler_t::replace));
+  auto reread =
+      parse_json<json>(all.dump(-1, ' ', false, json::error_handler_t::replace), kLocalJson);
+  if (!reread) return fail(reread.error());
+  all = std::move(*reread);
   all["sha256"] = sha256_hex(all.dump());
   Writer manifest(folder / cat(name, kRun));
   manifest.write(all.dump(1));

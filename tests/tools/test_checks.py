@@ -37,6 +37,12 @@ def test_a_sibling_torch_and_an_upward_include_are_found(tmp_path):
     assert len(result.stdout.splitlines()) == 5, result.stdout
 
 
+def test_a_json_parser_without_limits_is_found(tmp_path):
+    plant(tmp_path, "paceline/runtime/a.cc", "const auto value = Json::parse(text);\n")
+    result = run("check_layers.py", tmp_path)
+    assert result.returncode == 1 and "parse_json" in result.stdout
+
+
 def test_every_test_of_the_tree_is_run():
     result = run("check_tests.py")
     assert result.returncode == 0, result.stdout

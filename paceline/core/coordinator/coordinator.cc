@@ -7,6 +7,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/check.h"
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 
 // Who comes. Who leaves is in coordinator_leave.cc, the life of a push in coordinator_decide.cc,
@@ -58,7 +59,7 @@ RosterOptions roster_of(const CoordinatorOptions& options, std::shared_ptr<const
 
 // start: as protocol::Join has it.
 std::uint64_t first_step(const std::string& start) {
-  const auto said = nlohmann::json::parse(start, nullptr, false);
+  const auto said = parse_json_or_null(start, kPeerJson);
   const auto step = said.find("step");
   return step != said.end() && step->is_number_unsigned() ? step->get<std::uint64_t>() : 0;
 }

@@ -16,6 +16,7 @@
 #include <sys/eventfd.h>
 
 #include "paceline/base/finite.h"
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/push/push.h"
 #include "paceline/runtime/entrance.h"
@@ -133,7 +134,8 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
                   std::size_t scalar_count, char* error, std::size_t size) {
   try {
     const auto exchange = std::make_shared<script::Exchange>(
-        tensors_of(nlohmann::json::parse(tensors)), std::max<std::uint64_t>(batches, 1),
+        tensors_of(parse_json<nlohmann::json>(tensors, kLocalJson).value()),
+        std::max<std::uint64_t>(batches, 1),
         core::OptimizerStart{payload_of({vectors, vector_count}),
                              {scalars, scalars + scalar_count}});
     member = std::make_unique<Member>(
@@ -143,17 +145,17 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
                                 .from_launcher = from_launcher,
                                 .to_launcher = to_launcher},
         exchange,
-        runtime::WorkerParts{.source = exchange,
-                             .dataset_size = batches,
-                             .reads_ahead = reads_ahead,
-                             .untrained = untrained,
-                             .rules = rules_of(nlohmann::json::parse(rules)),
-                             .policy = policy,
-                             .local_steps = local_steps < 0
-                                                ? std::nullopt
-                                                : std::optional<std::uint64_t>(local_steps),
-                             .start = start,
-                             .max_steps = max_steps});
+        runtime::WorkerParts{
+            .source = exchange,
+            .dataset_size = batches,
+            .reads_ahead = reads_ahead,
+            .untrained = untrained,
+            .rules = rules_of(parse_json<nlohmann::json>(rules, kLocalJson).value()),
+            .policy = policy,
+            .local_steps =
+                local_steps < 0 ? std::nullopt : std::optional<std::uint64_t>(local_steps),
+            .start = start,
+            .max_steps = max_steps});
     return 0;
   } catch (const std::exception& problem) {
     put(problem.what(), error, size);
