@@ -6,9 +6,8 @@
 
 namespace paceline {
 
-// A block of memory that a tensor travels in. It belongs to the transport that handed it out (from
-// a pool, or from shared memory): a worker writes its gradient in place, a server reads it in
-// place, and the last handle gives it back.
+// A tensor travels in a buffer. The buffer comes from a pool or from shared memory. A worker writes
+// its gradient in place and a server reads it in place. The last handle releases the buffer.
 class Buffer {
  public:
   explicit Buffer(std::span<std::byte> bytes) : bytes_(bytes) {}
@@ -23,19 +22,19 @@ class Buffer {
   std::span<std::byte> bytes_;
 };
 
-// What is sent is not changed any more: any number of holders may read it, on any thread.
+// A payload never changes after it is sent, so any thread may read it.
 using Payload = std::shared_ptr<const Buffer>;
 using MutablePayload = std::shared_ptr<Buffer>;
 
-// Where buffers come from. Thread-safe.
+// A pool provides buffers. It is thread-safe.
 class BufferPool {
  public:
   virtual ~BufferPool() = default;
-  // `size` bytes, aligned for vectors (64), contents undefined; never null.
+  // Returns `size` uninitialized bytes, aligned to 64 bytes. It never returns null.
   virtual MutablePayload take(std::size_t size) = 0;
 };
 
-// Plain memory without reuse: for the simulator and tests.
+// This pool never reuses memory. The simulator and the tests use it.
 class HeapPool final : public BufferPool {
  public:
   MutablePayload take(std::size_t size) override;
@@ -43,7 +42,8 @@ class HeapPool final : public BufferPool {
 
 inline std::size_t size_of(const Payload& payload) { return payload ? payload->bytes().size() : 0; }
 
-// The floats in a buffer; a rest of less than four bytes is left out. Empty for a null payload.
+// These functions view a buffer as floats, and ignore up to three bytes at its end. A null payload
+// has no floats.
 std::span<const float> floats(const Payload& payload);
 std::span<float> floats(const MutablePayload& payload);
 

@@ -2,9 +2,9 @@
 
 #include <string_view>
 
-// PACELINE_CHECK(condition, "what must hold"): a broken invariant is our bug. It is on in every
-// build, prints what and where, and aborts. Nothing that a peer, a file or a user sends may reach
-// one: those are errors (result.h).
+// PACELINE_CHECK(condition, "what must hold") guards an invariant. It is on in every build, prints
+// the condition and its place, and aborts. No input from a peer, a file or a user may fail a check.
+// Bad input is an error (result.h).
 #define PACELINE_CHECK(condition, what)                                         \
   do {                                                                          \
     if (!(condition)) {                                                         \

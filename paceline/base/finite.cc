@@ -17,7 +17,7 @@ namespace {
 
 // Without its sign, a float that is infinite or NaN is the largest as an integer.
 constexpr std::uint32_t kInfinity = 0x7f800000;
-// Floats. So many are written past the caches, which would read the old ones first.
+// From this many floats on, the copy bypasses the caches, which would first read the old values.
 constexpr std::size_t kLarge = 1 << 20;
 
 PACELINE_VECTOR_CLONES
@@ -40,7 +40,7 @@ std::uint32_t copy_largest(const float* __restrict from, float* __restrict to, s
 }
 
 #ifdef __x86_64__
-// to: at a multiple of 32 bytes. size: a multiple of 8.
+// `to` is aligned to 32 bytes, and `size` is a multiple of 8.
 [[gnu::target("avx2")]] bool stream_finite(const float* from, float* to, std::size_t size) {
   const __m256i infinity = _mm256_set1_epi32(kInfinity);
   __m256i strange = _mm256_setzero_si256();

@@ -4,10 +4,11 @@
 
 namespace paceline {
 
-// No number is infinite or NaN. One pass, as fast as memory is read.
+// Returns true if no number is infinite or NaN. It runs as fast as memory can be read.
 bool is_finite(std::span<const float> values);
 
-// Copies, and says the same of what it copies, in one pass. to: of the same size, not overlapping.
+// Copies the numbers and returns is_finite(from), in one pass. The spans have the same size and do
+// not overlap.
 bool copy_finite(std::span<const float> from, std::span<float> to);
 
 }  // namespace paceline

@@ -9,7 +9,7 @@
 
 namespace paceline {
 
-// SHA-256 by OpenSSL, fed in pieces.
+// This class computes SHA-256 with OpenSSL, from data that arrives in pieces.
 class Sha256 {
  public:
   Sha256();
@@ -19,7 +19,7 @@ class Sha256 {
 
   void update(std::span<const std::byte> bytes);
   void update(std::string_view text);
-  // 64 hexadecimal digits. The object starts anew.
+  // Returns 64 hexadecimal digits, and resets the object.
   std::string hex();
 
  private:

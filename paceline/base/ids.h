@@ -6,18 +6,22 @@
 
 namespace paceline {
 
-// A worker's place in the run, 0..n-1: stable over its lives, the order in which sums are taken.
+// A worker's rank is 0 to n-1, and stays the same when the worker restarts. Sums follow this order.
 struct WorkerId {
   std::uint32_t value = 0;
   auto operator<=>(const WorkerId&) const = default;
 };
 
-using Incarnation = std::uint64_t;  // a worker's lives, numbered by the coordinator; 0: none yet
-using Generation = std::uint64_t;   // grows whenever the membership changes
-using Step = std::uint64_t;         // gradients computed by one worker in one life, from 0
-using Version = std::uint64_t;      // updates applied, the same on every shard
+// The coordinator gives a worker a new incarnation each time that it joins. 0 means none yet.
+using Incarnation = std::uint64_t;
+// The generation grows whenever the membership changes.
+using Generation = std::uint64_t;
+// A step numbers the pushes of one incarnation of a worker, from 0.
+using Step = std::uint64_t;
+// The version counts the applied updates. It is the same on every shard.
+using Version = std::uint64_t;
 
-// The identity of one gradient. A repeated, late or reordered push is recognised by it.
+// This id lets a receiver recognize a repeated, late or reordered push.
 struct PushId {
   WorkerId worker;
   Incarnation incarnation = 0;
@@ -27,7 +31,7 @@ struct PushId {
 
 enum class Role : std::uint8_t { Coordinator, Server, Worker, Evaluator, Replica };
 
-// One process of the run.
+// A node is one process of the run.
 struct NodeId {
   Role role = Role::Coordinator;
   std::uint32_t index = 0;
@@ -37,9 +41,7 @@ struct NodeId {
 inline constexpr NodeId kCoordinator{Role::Coordinator, 0};
 inline constexpr NodeId kEvaluator{Role::Evaluator, 0};
 constexpr NodeId server_node(std::uint32_t index) { return {Role::Server, index}; }
-constexpr NodeId replica_node(std::uint32_t index) {
-  return {Role::Replica, index};
-}  // of that server
+constexpr NodeId replica_node(std::uint32_t index) { return {Role::Replica, index}; }
 constexpr NodeId worker_node(WorkerId worker) { return {Role::Worker, worker.value}; }
 
 std::string to_string(WorkerId worker);     // "2"

@@ -3,7 +3,7 @@
 #include <condition_variable>
 #include <mutex>
 
-// Clang's thread-safety analysis; nothing to other compilers.
+// These macros drive Clang's thread-safety analysis. Other compilers ignore them.
 #if defined(__clang__)
 #define PACELINE_TSA(x) __attribute__((x))
 #else
@@ -15,7 +15,7 @@
 
 namespace paceline {
 
-// std::mutex, annotated. Nobody holds two of them, so there is no lock order.
+// This is std::mutex with annotations. No thread holds two mutexes, so there is no lock order.
 class PACELINE_TSA(capability("mutex")) Mutex {
  public:
   void lock() PACELINE_TSA(acquire_capability()) { mutex_.lock(); }
@@ -38,6 +38,6 @@ class PACELINE_TSA(scoped_lockable) MutexLock {
   Mutex& mutex_;
 };
 
-using Condition = std::condition_variable_any;  // waits on a Mutex
+using Condition = std::condition_variable_any;
 
 }  // namespace paceline

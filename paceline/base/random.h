@@ -7,24 +7,25 @@
 
 namespace paceline {
 
-// Random numbers from a seed, the same on every machine: xoshiro256** (Blackman and Vigna 2018)
-// seeded by splitmix64. Integers only; a probability is a ratio.
+// A seed gives the same numbers on every machine. The generator is xoshiro256** (Blackman and Vigna
+// 2018), seeded by splitmix64. It uses only integers, so a probability is a ratio.
 class Rng {
  public:
   explicit Rng(std::uint64_t seed);
 
-  // A generator of its own for one purpose, so that one more draw in one place does not shift all
-  // others. Depends on this generator's seed and the name, not on what was drawn from it.
+  // Returns a separate generator for one purpose, so that a new draw in one place does not shift
+  // the draws elsewhere. The result depends only on the seed, the purpose and the index.
   Rng stream(std::string_view purpose, std::uint64_t index = 0) const;
 
   std::uint64_t next();
-  // Uniform in [0, bound), without bias. bound: >= 1.
+  // Draws uniformly from [0, bound), without bias. The bound is at least 1.
   std::uint64_t below(std::uint64_t bound);
-  // Uniform in [low, high]. low <= high.
+  // Draws uniformly from [low, high], which must not be empty.
   std::int64_t between(std::int64_t low, std::int64_t high);
-  // True `numerator` times of `denominator`.
+  // Returns true with the probability numerator / denominator.
   bool chance(std::uint64_t numerator, std::uint64_t denominator);
-  // Uniform in [0, 1), 53 bits. For values (a delay's length); not where an order hangs on it.
+  // Draws 53 bits uniformly from [0, 1). Use it for values such as delays, never to decide an
+  // order.
   double unit();
 
   template <typename T>

@@ -8,22 +8,22 @@
 
 namespace paceline {
 
-// What the caller can do about it.
+// The code tells the caller what it can do about an error.
 enum class Code {
-  InvalidArgument,   // mend the call, the command line, the configuration
-  NotFound,          // the thing named is not there
-  Unavailable,       // try again: a peer is gone, the system refused something for now
-  DeadlineExceeded,  // it took too long; try again or raise the deadline
-  StaleGeneration,   // join again
-  Corruption,        // a file or message is not what it says it is
-  Refused,           // the machine said no: port, folder, memory, permission
-  Cancelled,         // somebody asked for it
+  InvalidArgument,   // Fix the call, the command line or the configuration.
+  NotFound,          // The named thing does not exist.
+  Unavailable,       // Try again: a peer is gone, or the system is busy.
+  DeadlineExceeded,  // Try again, or raise the deadline.
+  StaleGeneration,   // Join the run again.
+  Corruption,        // A file or a message is damaged.
+  Refused,           // The system refused a port, a folder, memory or a permission.
+  Cancelled,         // A user or another process cancelled the work.
 };
 
 std::string_view to_string(Code code);
 
-// An operating error: something the world did. `what` names the thing and what is wrong with it,
-// `fix` the way out, `where` the file and line or the option, where there is one.
+// An error has a cause outside the program. `what` names the thing and its problem, and `fix` names
+// the way out. `where` names the file and line, or the option, if there is one.
 struct Error {
   Code code = Code::InvalidArgument;
   std::string what;
@@ -33,10 +33,10 @@ struct Error {
   bool operator==(const Error&) const = default;
 };
 
-// "where: what; fix", as a person reads it.
+// Returns "where: what; fix".
 std::string to_string(const Error& error);
 
-// A value or the reason why there is none. `*result` and `result->` need `if (result)` before.
+// A result holds a value or an error. Test `if (result)` before `*result` and `result->`.
 template <typename T>
 using Result = tl::expected<T, Error>;
 

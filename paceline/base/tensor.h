@@ -6,8 +6,7 @@
 
 namespace paceline {
 
-// One tensor as a matrix of rows x columns, row-major. columns 1: whatever has no rows and columns
-// of its own: biases, norms, convolutions.
+// This shape views a tensor as a row-major matrix. Biases, norms and convolutions have one column.
 struct TensorShape {
   std::uint64_t rows = 0;
   std::uint64_t columns = 1;
@@ -15,36 +14,38 @@ struct TensorShape {
   bool operator==(const TensorShape&) const = default;
 };
 
-// How much of a matrix a sketch of it holds: so many columns and rows of it, mixed
-// (algo/coding/ranks.h). None: nothing.
+// A sketch holds this many mixtures of a matrix's columns and rows (algo/coding/ranks.h).
 struct Ranks {
   std::uint32_t columns = 0;
   std::uint32_t rows = 0;
   bool operator==(const Ranks&) const = default;
 };
 
-// What the servers do with a tensor.
+// The kind decides how the servers treat a tensor.
 enum class TensorKind : std::uint8_t {
-  Trained,  // the optimizer moves it
-  Buffer,   // each worker changes it while it computes: running statistics. Averaged by samples
-  Frozen,   // nobody changes it
+  Trained,  // The optimizer updates it.
+  Buffer,   // Workers change it, as with running statistics. Servers average it by samples.
+  Frozen,   // It never changes.
 };
 
-// One tensor of a model, as it lies in the flat vector that travels. All numbers travel as float32.
+// This describes one tensor in the flat parameter vector, which holds only float32.
 struct Tensor {
-  std::string name;                  // "conv1.weight", as PyTorch's state_dict() has it
-  std::vector<std::uint64_t> shape;  // {}: one number
+  // PyTorch's state_dict() uses the same name, such as "conv1.weight".
+  std::string name;
+  std::vector<std::uint64_t> shape;  // A scalar has an empty shape.
   TensorKind kind = TensorKind::Trained;
-  std::string saved_as = "F32";      // its type in a saved model, as safetensors spells it
-  std::vector<std::string> aliases;  // further names of the same (tied) tensor
-  std::uint32_t group = 0;           // of parameters that share an update rule
+  // A saved model stores the tensor with this safetensors type.
+  std::string saved_as = "F32";
+  std::vector<std::string> aliases;  // A tied tensor has these other names.
+  // The tensors of one group share an optimizer config.
+  std::uint32_t group = 0;
 
   std::uint64_t size() const {
     std::uint64_t size = 1;
     for (const std::uint64_t side : shape) size *= side;
     return size;
   }
-  // Only what is trained and has two dimensions is a matrix to a low-rank code.
+  // A low-rank code treats only trained tensors of two dimensions as matrices.
   TensorShape matrix() const {
     if (kind == TensorKind::Trained && shape.size() == 2) return {shape[0], shape[1]};
     return {size()};
@@ -52,11 +53,11 @@ struct Tensor {
   bool operator==(const Tensor&) const = default;
 };
 
-// A run of numbers of a shard that the servers treat alike.
+// The servers treat all numbers in one part of a shard alike.
 struct ShardPart {
   std::uint64_t count = 0;
   TensorKind kind = TensorKind::Trained;
-  std::uint32_t group = 0;  // as Tensor
+  std::uint32_t group = 0;
   bool operator==(const ShardPart&) const = default;
 };
 

@@ -90,7 +90,8 @@ std::optional<double> parse_double(std::string_view text) {
 
 namespace {
 
-// Characters to change, insert, remove, or swap with their neighbour.
+// Counts the edits from a to b. An edit changes, inserts or removes a character, or swaps two
+// neighbours.
 std::size_t edit_distance(std::string_view a, std::string_view b) {
   std::vector<std::size_t> before(b.size() + 1);  // the row above the last one
   std::vector<std::size_t> last(b.size() + 1);

@@ -11,21 +11,21 @@
 
 #include "paceline/base/ids.h"
 
-// Text without a formatting library in the header: LibTorch brings its own fmt, so nothing that
-// train/ includes may see Debian's.
+// These helpers use no formatting library. LibTorch brings its own fmt, so a file that includes
+// LibTorch must not see Debian's.
 namespace paceline {
 
-// Shortest digits that give the same double again: "0.1", "3", "1e+20"; "nan", "inf".
+// Returns the shortest text that parses to the same double: "0.1", "3", "1e+20", "nan" or "inf".
 std::string to_text(double value);
-// `digits` after the point: fixed(2.5, 2) == "2.50".
+// Prints `digits` digits after the point: fixed(2.5, 2) == "2.50".
 std::string fixed(double value, int digits);
-// With a unit that fits: "1.3 GB", "512 B".
+// Prints a size with a fitting unit: "1.3 GB" or "512 B".
 std::string bytes_text(double bytes);
 
 namespace detail {
 inline void append(std::string& out, std::string_view text) { out += text; }
 inline void append(std::string& out, char c) { out += c; }
-template <std::same_as<bool> T>  // else a pointer would be one
+template <std::same_as<bool> T>  // Otherwise a pointer would convert to bool.
 void append(std::string& out, T value) {
   out += value ? "true" : "false";
 }
@@ -41,7 +41,7 @@ void append(std::string& out, T value) {
 inline void append(std::string& out, WorkerId worker) { append(out, worker.value); }
 }  // namespace detail
 
-// Everything one after the other: cat("step ", 3, " of ", 7).
+// Concatenates its arguments: cat("step ", 3, " of ", 7).
 template <typename... Parts>
 std::string cat(const Parts&... parts) {
   std::string out;
@@ -49,24 +49,23 @@ std::string cat(const Parts&... parts) {
   return out;
 }
 
-// "a, b, c".
+// Returns "a, b, c".
 std::string join(std::span<const std::string> parts, std::string_view between = ", ");
 
 std::vector<std::string_view> split(std::string_view text, char at);
 std::string_view trim(std::string_view text);
 
-// Of a path: its last name, without the ending: "a/b.c.json" is "b.c".
+// Returns the file name without its extension: "a/b.c.json" gives "b.c".
 std::string_view stem_of(std::string_view path);
-// Of a path: what stands before its last name, without the slash; empty if nothing does.
+// Returns the path up to its last slash, or an empty text if it has no slash.
 std::string_view folder_of(std::string_view path);
 
-// The whole text is one number, in range; nothing else is accepted (no sign for unsigned, no
-// spaces).
+// The whole text must be one number in range, without spaces. An unsigned number has no sign.
 std::optional<std::uint64_t> parse_uint(std::string_view text);
 std::optional<double> parse_double(std::string_view text);
 
-// The candidate that a person most likely meant: least edit distance, at most a third of its
-// length; empty if none is near. For "did you mean".
+// Returns the candidate with the least edit distance, for "did you mean". It returns an empty text
+// if the distance is above a third of the length.
 std::string nearest(std::string_view word, std::span<const std::string> candidates);
 
 }  // namespace paceline

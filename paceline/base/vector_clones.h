@@ -1,10 +1,10 @@
 #pragma once
 
-// PACELINE_VECTOR_CLONES before a function: it is compiled for wider vectors too, and the widest
-// that the processor has is taken when the program loads. All clones give the same bits: the build
-// allows neither contraction nor reassociation, and +, *, / and sqrt are rounded the same in each.
+// PACELINE_VECTOR_CLONES compiles a function for several vector widths. The loader picks the widest
+// that the processor has. All clones give the same bits: the build allows neither contraction nor
+// reassociation, and +, *, / and sqrt round alike in each.
 //
-// Not under sanitizers: the loader would call the choosing function before their runtime is up.
+// Sanitizer builds have no clones, because the loader would pick one before their runtime starts.
 #if defined(__has_feature)
 #if __has_feature(address_sanitizer) || __has_feature(thread_sanitizer)
 #define PACELINE_SANITIZED

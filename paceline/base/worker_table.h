@@ -9,22 +9,21 @@
 
 namespace paceline {
 
-// A T for each worker id, as T{} until it is changed. Ids as a run counts them stand in a vector,
-// which grows to the highest one asked for; whatever else a caller makes up costs an entry of its
-// own, and no more.
+// The table holds a T for each worker id, which starts as T{}. Ids below kDense index a vector,
+// which grows to the highest id used. A larger id costs only one entry of a map.
 template <typename T>
 class WorkerTable {
  public:
   static constexpr std::uint32_t kDense = 1U << 20U;
 
-  // Valid until a higher one is asked for.
+  // The reference is valid until a caller uses a higher id.
   T& operator[](WorkerId worker) {
     if (worker.value >= kDense) return sparse_[worker];
     if (worker.value >= dense_.size()) dense_.resize(worker.value + std::size_t{1});
     return dense_[worker.value];
   }
 
-  // Null if nobody asked for it, or, below the highest one asked for, a T{}.
+  // Returns null for an id that was never used, unless the vector has already grown past it.
   const T* find(WorkerId worker) const {
     if (worker.value < dense_.size()) return &dense_[worker.value];
     const auto found = sparse_.find(worker);
@@ -34,7 +33,7 @@ class WorkerTable {
     return const_cast<T*>(static_cast<const WorkerTable*>(this)->find(worker));
   }
 
-  // visit(T&), by worker id; also of those below the highest one that nobody asked for.
+  // Calls visit(T&) in the order of the ids, also for the unused entries of the vector.
   template <typename Visit>
   void for_each(Visit visit) {
     for (T& each : dense_) visit(each);

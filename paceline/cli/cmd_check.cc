@@ -96,7 +96,7 @@ std::string describe(const store::RunSpec& config, const Plan& plan) {
   out += cat("processes   1 coordinator, ", count(config.cluster.servers, "server"), ", ",
              count(config.cluster.workers, "worker"),
              config.train.evaluate ? ", 1 evaluator" : ", no evaluator", " over ",
-             to_string(config.cluster.transport), config.cluster.tls ? " with TLS" : "", "\n");
+             to_string(config.cluster.transport), "\n");
   out += describe_model_and_data(config, plan);
   out += cat("policy      ", config.sync.policy, "\n",
              plan.policy ? wrapped(plan.policy->doc, 12) : "");

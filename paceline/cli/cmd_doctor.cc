@@ -14,7 +14,7 @@
 #include "paceline/cli/output.h"
 #include "paceline/cli/python.h"
 #include "paceline/report/summary.h"
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 
 namespace paceline::cli {
 namespace {
@@ -63,13 +63,13 @@ Finding look_at_python() {
               found.value("gpus", 0), " GPUs, Paceline in ", found.value("paceline", ""))};
 }
 
-std::vector<Finding> look_at_run(const net::GateKey& gate) {
-  const auto status = runtime::ask_for_status(gate);
+std::vector<Finding> look_at_run(const net::JoinToken& proxy) {
+  const auto status = runtime::ask_for_status(proxy);
   if (!status) return {{false, status.error().what, status.error().fix}};
-  const auto link = runtime::measure_link(gate);
+  const auto link = runtime::measure_link(proxy);
   if (!link) return {{false, to_string(link.error())}};
   std::vector<Finding> findings{
-      {true, cat("the run ", status->value("run", ""), " at ", gate.address,
+      {true, cat("the run ", status->value("run", ""), " at ", proxy.address,
                  " answers: ", status->value("phase", ""))}};
   const double rate = link->bytes_per_second;
   findings.push_back(
@@ -88,7 +88,7 @@ std::vector<Finding> look_at_run(const net::GateKey& gate) {
 int cmd_doctor(const DoctorArgs& args) {
   std::vector<Finding> findings{look_at_python()};
   if (!args.key.empty()) {
-    const auto key = net::parse_gate_key(args.key);
+    const auto key = net::parse_join_token(args.key);
     if (!key) return report_error(key.error(), args.json);
     for (Finding& finding : look_at_run(*key)) findings.push_back(std::move(finding));
   }

@@ -13,27 +13,27 @@
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 #include "paceline/report/throughput.h"
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
 namespace {
 
 // args.run names a run as for `show`, or is ADDRESS:PORT/TOKEN.
-Result<net::GateKey> gate_of(const ShowArgs& args) {
-  if (auto key = net::parse_gate_key(args.run)) return key;
+Result<net::JoinToken> join_token_of(const ShowArgs& args) {
+  if (auto key = net::parse_join_token(args.run)) return key;
   const auto run = store::find_run(args.dir, args.run);
   if (!run) return fail(run.error());
-  return runtime::read_gate_key(*run);
+  return runtime::read_join_token(*run);
 }
 
 // Once the coordinator has died, another one answers after a moment.
 template <typename Ask>
-auto ask_run(const ShowArgs& args, const Ask& ask) -> decltype(ask(net::GateKey{})) {
+auto ask_run(const ShowArgs& args, const Ask& ask) -> decltype(ask(net::JoinToken{})) {
   using namespace std::chrono_literals;
   const auto until = std::chrono::steady_clock::now() + 3s;
   while (true) {
-    const auto key = gate_of(args);
+    const auto key = join_token_of(args);
     if (!key) return fail(key.error());
     auto answer = ask(*key);
     if (answer || std::chrono::steady_clock::now() > until) return answer;
@@ -65,7 +65,7 @@ std::string status_text(const report::Json& status) {
 
 int cmd_status(const ShowArgs& args) {
   const auto status =
-      ask_run(args, [](const net::GateKey& run) { return runtime::ask_for_status(run); });
+      ask_run(args, [](const net::JoinToken& run) { return runtime::ask_for_status(run); });
   if (!status) return report_error(status.error(), args.json);
   args.json ? print_json(*status) : print(status_text(*status));
   return 0;
@@ -73,7 +73,7 @@ int cmd_status(const ShowArgs& args) {
 
 int cmd_scale(const ScaleArgs& args) {
   const auto told = ask_run(
-      args, [&](const net::GateKey& run) { return runtime::ask_to_scale(run, args.servers); });
+      args, [&](const net::JoinToken& run) { return runtime::ask_to_scale(run, args.servers); });
   if (!told) return report_error(told.error(), args.json);
   args.json ? print_json({{"servers", args.servers}})
             : print(cat("the run moves its parameters to ", args.servers,

@@ -111,18 +111,18 @@ Result<store::RunSpec> follower_spec(const std::string& of_leader, ScriptArgs ar
 // ---- join ----
 
 // The environment and standard input keep the token out of the list of processes.
-Result<net::GateKey> gate_key(const JoinArgs& args) {
+Result<net::JoinToken> join_token(const JoinArgs& args) {
   std::string text = args.key;
   if (const char* const given = std::getenv("PACELINE_JOIN")) text = given;
   if (text == "-") std::getline(std::cin, text);
-  return net::parse_gate_key(trim(text));
+  return net::parse_join_token(trim(text));
 }
 
-// keys: of one gate, which may be reached at several addresses.
-Result<runtime::Admission> request_slots(const std::vector<net::GateKey>& keys,
+// keys: of one proxy, which may be reached at several addresses.
+Result<runtime::Admission> request_slots(const std::vector<net::JoinToken>& keys,
                                          const Script& script) {
   Result<runtime::Admission> admission = fail(Code::NotFound, "there is no run");
-  for (const net::GateKey& key : keys) {
+  for (const net::JoinToken& key : keys) {
     admission = runtime::request_slots(key, script.workers, script.sha256);
     // The run has answered.
     if (admission || admission.error().code == Code::InvalidArgument) break;
@@ -132,17 +132,17 @@ Result<runtime::Admission> request_slots(const std::vector<net::GateKey>& keys,
 
 int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
          const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard);
-int follow_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
+int follow_again(const ScriptArgs& args, const Script& script, const net::JoinToken& key,
                  const std::string& run, int exit_code, pid_t guard);
 
 // Asks the new leader for slots. It may still be starting.
-Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script& script) {
+Result<runtime::Admission> await_leader(const net::JoinToken& leader, const Script& script) {
   const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(2);
   const sigset_t stops = runtime::stop_signals();  // They were blocked when the workers started.
   while (true) {
     auto admission = request_slots({leader}, script);
     if (admission || std::chrono::steady_clock::now() > until) return admission;
-    const timespec pause{1, 0};  // its gate opens with the run
+    const timespec pause{1, 0};  // its proxy opens with the run
     if (sigtimedwait(&stops, nullptr, &pause) > 0) {
       return fail(Code::Cancelled, "stopped while this machine waited for the run's new leader");
     }
@@ -154,14 +154,14 @@ Result<runtime::Admission> await_leader(const net::GateKey& leader, const Script
 int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admission> admission,
            pid_t guard, const std::filesystem::path& before = {}) {
   if (!admission) return report_error(admission.error(), false);
-  const net::GateKey key{admission->job.gate, admission->job.token};
+  const net::JoinToken key{admission->job.proxy, admission->job.token};
   const std::string run = admission->run;
   const auto config = follower_spec(admission->config, args, script);
   if (!config) return report_error(config.error(), false);
   runtime::block_stop_signals();  // This process must live to remove its key file.
   const auto folder = store::make_run_folder(*config, std::chrono::system_clock::now(), run);
   if (!folder) return report_error(folder.error(), false);
-  if (auto ok = runtime::write_gate_key(*folder, key); !ok) notify(to_string(ok.error()));
+  if (auto ok = runtime::write_join_token(*folder, key); !ok) notify(to_string(ok.error()));
   if (!before.empty()) (void)store::adopt_checkpoints(before, folder->checkpoints());
   set_environment(script.workers);
   notify(cat("joined the run ", admission->run, " at ", key.address, " with ", script.workers,
@@ -172,7 +172,7 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
                                                     .folder = *folder,
                                                     .guard = guard,
                                                     .on_notice = notify});
-  runtime::remove_gate_key(*folder);
+  runtime::remove_join_token(*folder);
   if (result.end == runtime::Standby::End::Leads) {
     return lead(args, script, *config, *folder, {key, run}, guard);
   }
@@ -191,24 +191,24 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
 }
 
 // Two networks may connect the machines, and the name of a host may lead to the slow one.
-void warn_of_a_slow_link(const net::GateKey& gate) {
+void warn_of_a_slow_link(const net::JoinToken& proxy) {
   constexpr double kLargeBytes = 4e6;
   constexpr double kLongSeconds = 5;
-  const auto status = runtime::ask_for_status(gate);
+  const auto status = runtime::ask_for_status(proxy);
   if (!status || !status->contains("parameter_count")) return;
   const auto& count = status->at("parameter_count");
   const double bytes = count.is_number() ? sizeof(float) * count.get<double>() : 0;
   if (bytes < kLargeBytes) return;
-  const auto link = runtime::measure_link(gate);
+  const auto link = runtime::measure_link(proxy);
   if (!link || bytes / link->bytes_per_second < kLongSeconds) return;
-  notify(cat("the connection to ", gate.address, " carries about ",
+  notify(cat("the connection to ", proxy.address, " carries about ",
              fixed(8e-6 * link->bytes_per_second, 1), " Mbit a second, so the model of ",
              fixed(1e-6 * bytes, 0), " MB travels for ", fixed(bytes / link->bytes_per_second, 0),
              " s. If a faster network connects both machines, join with that address"));
 }
 
 int join_run(const JoinArgs& args, pid_t guard) {
-  const auto key = gate_key(args);
+  const auto key = join_token(args);
   if (!key) return report_error(key.error(), false);
   hide_job_scheduler({});
   const auto script = look_at(args);
@@ -235,7 +235,7 @@ Result<std::string> given_token() {
   constexpr std::size_t kShortest = 32;
   const char* const given = std::getenv("PACELINE_JOIN");
   if (given == nullptr) return std::string();
-  const auto key = net::parse_gate_key(trim(given));
+  const auto key = net::parse_join_token(trim(given));
   if (!key) return fail(key.error());
   if (key->token.size() >= kShortest) return key->token;
   return fail(Code::InvalidArgument, "the token is too short to be a secret",
@@ -264,20 +264,20 @@ std::vector<std::string> own_addresses() {
   return found;
 }
 
-// The gate's address for each network card. The last address works on this host only.
-std::vector<net::GateKey> seen_from_outside(const net::GateKey& gate) {
+// The proxy's address for each network card. The last address works on this host only.
+std::vector<net::JoinToken> seen_from_outside(const net::JoinToken& proxy) {
   constexpr std::string_view kAnywhere = "0.0.0.0:";
-  if (!gate.address.starts_with(kAnywhere)) return {gate};
-  const std::string port = gate.address.substr(kAnywhere.size());
-  std::vector<net::GateKey> keys;
+  if (!proxy.address.starts_with(kAnywhere)) return {proxy};
+  const std::string port = proxy.address.substr(kAnywhere.size());
+  std::vector<net::JoinToken> keys;
   for (const std::string& each : own_addresses())
-    keys.push_back({cat(each, ":", port), gate.token});
-  keys.push_back({cat("127.0.0.1:", port), gate.token});
+    keys.push_back({cat(each, ":", port), proxy.token});
+  keys.push_back({cat("127.0.0.1:", port), proxy.token});
   return keys;
 }
 
-void invite(const net::GateKey& gate, const std::vector<std::string>& script) {
-  const std::vector<net::GateKey> keys = seen_from_outside(gate);
+void invite(const net::JoinToken& proxy, const std::vector<std::string>& script) {
+  const std::vector<net::JoinToken> keys = seen_from_outside(proxy);
   std::string text = cat("other machines can join this run. On each, type:\n    paceline join ",
                          net::to_string(keys.front()));
   for (const std::string& word : script) text += cat(" ", quoted(word));
@@ -364,25 +364,26 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   if (!prepared) return report_error(prepared.error(), false);
   const Prepared& run = *prepared;
   set_environment(run.config.cluster.workers);
-  runtime::LaunchOptions options{
-      .config = run.config,
-      .folder = run.folder,
-      .paceline = runtime::program_folder() + "/paceline",
-      .script_sha256 = script->sha256,
-      .token = *token,
-      .former = former,
-      .guard = guard,
-      .began = began,
-      .on_notice = notify,
-      .outside = [](const net::GateKey& gate) { return seen_from_outside(gate).front().address; }};
+  runtime::LaunchOptions options{.config = run.config,
+                                 .folder = run.folder,
+                                 .paceline = runtime::program_folder() + "/paceline",
+                                 .script_sha256 = script->sha256,
+                                 .token = *token,
+                                 .former = former,
+                                 .guard = guard,
+                                 .began = began,
+                                 .on_notice = notify,
+                                 .outside = [](const net::JoinToken& proxy) {
+                                   return seen_from_outside(proxy).front().address;
+                                 }};
   if (args.open.is_given) {
-    options.gate = args.open.value.empty() ? kOpenPort : args.open.value;
-    options.on_gate = [&](const net::GateKey& key) { invite(key, args.script); };
+    options.proxy = args.open.value.empty() ? kOpenPort : args.open.value;
+    options.on_proxy = [&](const net::JoinToken& key) { invite(key, args.script); };
   } else if (scheduler.size > 1) {
-    options.gate = "0.0.0.0:0";
+    options.proxy = "0.0.0.0:0";
   }
   if (scheduler.size > 1) {
-    options.on_gate = [&](const net::GateKey& key) {
+    options.on_proxy = [&](const net::JoinToken& key) {
       const Status told = publish(scheduler, rendezvous, script->python, seen_from_outside(key));
       if (!told) notify(to_string(told.error()));
       if (args.open.is_given) invite(key, args.script);
@@ -409,7 +410,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
 }
 
 // Follows the run's first leader if it is back. Otherwise the run is over.
-int follow_again(const ScriptArgs& args, const Script& script, const net::GateKey& key,
+int follow_again(const ScriptArgs& args, const Script& script, const net::JoinToken& key,
                  const std::string& run, int exit_code, pid_t guard) {
   if (runtime::reconcile({key, run}, 0) != runtime::Reconciliation::ItLeads) return exit_code;
   auto admission = request_slots({key}, script);
@@ -421,7 +422,7 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
          const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard) {
   RunArgs run;
   static_cast<ScriptArgs&>(run) = args;
-  const std::string here = runtime::successor_address(former.gate.address);
+  const std::string here = runtime::successor_address(former.proxy.address);
   run.open = {true, here};
   const bool has_checkpoint = !store::newest_checkpoint(folder.checkpoints()).empty();
   run.resume.clear();
@@ -429,10 +430,10 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
   if (has_checkpoint) spec.run.resume = folder.path.string();
   notify(cat("the run's first machine is lost; this one leads the run from now on, ",
              has_checkpoint ? "from its newest checkpoint" : "from its beginning"));
-  setenv("PACELINE_JOIN", cat(here, "/", former.gate.token).c_str(), 1);
+  setenv("PACELINE_JOIN", cat(here, "/", former.proxy.token).c_str(), 1);
   const int exit_code = run_script(run, guard, former, std::move(spec));
   if (exit_code != to_int(ExitCode::Terminated)) return exit_code;
-  return follow_again(args, script, former.gate, former.run, exit_code, guard);
+  return follow_again(args, script, former.proxy, former.run, exit_code, guard);
 }
 
 }  // namespace

@@ -152,9 +152,9 @@ Result<std::optional<JobScheduler>> find_job_scheduler() {
 }
 
 Status publish(const JobScheduler& scheduler, const std::string& folder, const std::string& python,
-               const std::vector<net::GateKey>& keys) {
+               const std::vector<net::JoinToken>& keys) {
   std::vector<std::string> lines;
-  for (const net::GateKey& key : keys) lines.push_back(net::to_string(key));
+  for (const net::JoinToken& key : keys) lines.push_back(net::to_string(key));
   const std::string text = join(lines, " ");
   if (scheduler.name == "torchrun") {
     const auto done = ask_store(scheduler, python, text);
@@ -169,8 +169,9 @@ Status publish(const JobScheduler& scheduler, const std::string& folder, const s
   return written;
 }
 
-Result<std::vector<net::GateKey>> await_run(const JobScheduler& scheduler,
-                                            const std::string& folder, const std::string& python) {
+Result<std::vector<net::JoinToken>> await_run(const JobScheduler& scheduler,
+                                              const std::string& folder,
+                                              const std::string& python) {
   const auto until = std::chrono::steady_clock::now() + kPatience;
   const fs::path place = rendezvous_file(scheduler, folder);
   Result<std::string> text = fail(Code::NotFound, "");
@@ -189,9 +190,9 @@ Result<std::vector<net::GateKey>> await_run(const JobScheduler& scheduler,
             place.string()),
         "start it in a folder that all machines share, or name one with --set run.dir=FOLDER");
   }
-  std::vector<net::GateKey> keys;
+  std::vector<net::JoinToken> keys;
   for (const std::string_view word : split(trim(*text), ' ')) {
-    auto key = net::parse_gate_key(word);
+    auto key = net::parse_join_token(word);
     if (!key) return fail(key.error());
     keys.push_back(std::move(*key));
   }

@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "paceline/base/result.h"
-#include "paceline/net/gate.h"
+#include "paceline/net/proxy.h"
 
 // A job scheduler (Slurm, Open MPI, torchrun) starts `paceline run` several times. The first
 // process starts the run, and the other processes join it.
@@ -29,11 +29,11 @@ Result<std::optional<JobScheduler>> find_job_scheduler();
 // The first process tells the others how to join the run. Under torchrun it uses torchrun's store.
 // Otherwise it writes a file into `folder`, which all machines must share.
 Status publish(const JobScheduler& scheduler, const std::string& folder, const std::string& python,
-               const std::vector<net::GateKey>& keys);
+               const std::vector<net::JoinToken>& keys);
 // Waits for what publish() tells. All keys lead to the same run, at different addresses of its
 // host.
-Result<std::vector<net::GateKey>> await_run(const JobScheduler& scheduler,
-                                            const std::string& folder, const std::string& python);
+Result<std::vector<net::JoinToken>> await_run(const JobScheduler& scheduler,
+                                              const std::string& folder, const std::string& python);
 void withdraw(const JobScheduler& scheduler, const std::string& folder);
 
 // Removes the scheduler's variables, so that the script does not start its own distributed

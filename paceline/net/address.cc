@@ -8,7 +8,7 @@ namespace paceline::net {
 namespace {
 
 constexpr std::string_view kUnix = "unix:";
-constexpr std::size_t kMaxName = sizeof(sockaddr_un::sun_path) - 1;  // after the byte 0
+constexpr std::size_t kMaxName = sizeof(sockaddr_un::sun_path) - 1;  // The first byte is 0.
 
 }  // namespace
 

@@ -8,18 +8,18 @@
 
 namespace paceline::net {
 
-// "127.0.0.1:7000", "[::1]:7000", "node17:7000", "unix:job-server-0". A Unix socket has a name in
-// Linux's abstract namespace and no file: nothing is left of it when its process is killed.
+// An address is "127.0.0.1:7000", "[::1]:7000", "node17:7000" or "unix:job-server-0". A Unix socket
+// has a name in Linux's abstract namespace, so a killed process leaves no file behind.
 struct Address {
   enum class Kind { Tcp, Unix };
   Kind kind = Kind::Tcp;
-  std::string host;  // without brackets
+  std::string host;  // An IPv6 host has no brackets here.
   std::uint16_t port = 0;
-  std::string name;  // of a Unix socket
+  std::string name;  // Only a Unix socket has a name.
   bool operator==(const Address&) const = default;
 };
 
-// InvalidArgument, with the way to write it.
+// Returns InvalidArgument with an example of a valid address.
 Result<Address> parse_address(std::string_view text);
 std::string to_string(const Address& address);
 

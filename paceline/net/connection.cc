@@ -12,18 +12,19 @@ namespace paceline::net {
 namespace {
 
 using Clock = std::chrono::steady_clock;
-constexpr std::size_t kMaxBuffers = 64;  // what one writev takes from us
+constexpr std::size_t kMaxBuffers = 64;  // One writev takes at most this many.
 
 }  // namespace
 
 Connection::Connection(std::uint64_t id, Owner& owner, const Setup& setup,
-                       std::unique_ptr<Stream> stream, protocol::Handshake handshake, bool called)
+                       std::unique_ptr<Stream> stream, protocol::Handshake handshake,
+                       bool is_outgoing)
     : id_(id),
       owner_(&owner),
       setup_(setup),
       stream_(std::move(stream)),
       handshake_(std::move(handshake)),
-      called_(called),
+      is_outgoing_(is_outgoing),
       peer_(handshake_->peer()),
       deadline_(stream_->socket().get_executor()),
       read_at_(Clock::now()),
@@ -32,7 +33,7 @@ Connection::Connection(std::uint64_t id, Owner& owner, const Setup& setup,
 void Connection::start() {
   set_deadline(setup_.handshake_timeout,
                {Code::DeadlineExceeded, "did not prove the job's secret in time"});
-  stream_->secure(called_, [self = shared_from_this()](const std::error_code& error) {
+  stream_->secure(is_outgoing_, [self = shared_from_this()](const std::error_code& error) {
     if (self->state_ != State::Securing) return;
     if (error) return self->close(stream_error(error));
     self->on_secured();
@@ -43,13 +44,13 @@ void Connection::set_deadline(Duration timeout, Error why) {
   deadline_.expires_after(timeout);
   deadline_.async_wait(
       [self = shared_from_this(), why = std::move(why)](const std::error_code& cancelled) {
-        const bool late = Clock::now() >= self->deadline_.expiry();  // not moved meanwhile
+        const bool late = Clock::now() >= self->deadline_.expiry();  // The deadline may have moved.
         if (!cancelled && late && self->state_ != State::Up) self->close(why);
       });
 }
 
 void Connection::on_secured() {
-  state_ = State::Proving;
+  state_ = State::Authenticating;
   if (std::string hello = handshake_->begin(); !hello.empty()) send(std::move(hello), nullptr);
   read_next();
 }
@@ -74,16 +75,16 @@ void Connection::on_read(const std::error_code& error, std::size_t n) {
   if (error && state_ == State::Leaving) return close(leaving_because_);
   if (error) {
     Error why = stream_error(error);
-    if (state_ == State::Proving && why.fix.empty()) {
+    if (state_ == State::Authenticating && why.fix.empty()) {
       why.what += " before it proved the job's secret";
-      why.fix = "is TLS on at both ends, or at none?";
+      why.fix = "is this the right address?";
     }
     return close(why);
   }
   read_at_ = Clock::now();
   setup_.counters.bytes_in += n;
-  if (state_ == State::Proving) {
-    on_proving(std::span(small_).first(n));
+  if (state_ == State::Authenticating) {
+    on_handshake_bytes(std::span(small_).first(n));
   } else if (state_ == State::Up) {
     reader_->commit(n);
     take_frames();
@@ -91,7 +92,7 @@ void Connection::on_read(const std::error_code& error, std::size_t n) {
   if (state_ != State::Closed) read_next();
 }
 
-void Connection::on_proving(std::span<const std::byte> bytes) {
+void Connection::on_handshake_bytes(std::span<const std::byte> bytes) {
   auto outcome = handshake_->receive(bytes);
   if (!outcome.send.empty()) send(std::move(outcome.send), nullptr);
   if (state_ == State::Closed) return;
@@ -106,16 +107,16 @@ void Connection::become_up() {
   handshake_.reset();
   reader_.emplace(setup_.limits, setup_.pool);
   ++setup_.counters.links;
-  owner_->on_proven(*this);
+  owner_->on_authenticated(*this);
 }
 
 void Connection::take_frames() {
-  while (state_ == State::Up) {  // whoever gets a frame may close us
+  while (state_ == State::Up) {  // The receiver of a frame may close this connection.
     auto frame = reader_->next();
     if (!frame) return refuse(frame.error().what);
     if (!*frame) return;
-    if ((*frame)->lent_bytes > 0) {
-      auto payload = borrow(stream_->take_loan(), (*frame)->lent_bytes);
+    if ((*frame)->shared_bytes > 0) {
+      auto payload = map_shared(stream_->take_handle(), (*frame)->shared_bytes);
       if (!payload) return refuse(payload.error().what);
       (*frame)->payload = std::move(*payload);
     }
@@ -135,12 +136,12 @@ void Connection::send(std::string head, Payload payload) {
   write_next();
 }
 
-// A loan goes with the next write. That write must hold the frame too, or loans would pile up at
-// the peer.
-bool Connection::lend(const Payload& payload) {
+// A handle goes with the next write. That write must hold the frame too, or handles would pile up
+// at the peer.
+bool Connection::share(const Payload& payload) {
   constexpr std::size_t kMaxAhead = 4096;  // bytes
   const bool is_next = queued_bytes_ <= kMaxAhead && 2 * outbox_.size() < kMaxBuffers;
-  return size_of(payload) > 0 && is_next && stream_->lend(*payload);
+  return size_of(payload) > 0 && is_next && stream_->share(*payload);
 }
 
 void Connection::write_next() {
@@ -180,8 +181,8 @@ void Connection::on_written(const std::error_code& error, std::size_t n) {
   writing_ = false;
   if (state_ == State::Closed) return;
   if (error) {
-    // A peer that refuses us says why before it closes: that is still there to be read.
-    if (state_ == State::Proving) return;
+    // A peer that refuses us says why before it closes, and we still want to read the reason.
+    if (state_ == State::Authenticating) return;
     return close(state_ == State::Leaving ? leaving_because_ : stream_error(error));
   }
   written_at_ = Clock::now();
@@ -200,7 +201,7 @@ void Connection::refuse(const std::string& what) {
 
 void Connection::leave(Error why) {
   if (state_ == State::Closed || state_ == State::Leaving) return;
-  // Whoever called has nothing to explain.
+  // A failed handshake with nothing to send can close at once.
   if (outbox_.empty() && !up()) return close(why);
   state_ = State::Leaving;
   leaving_because_ = why;
@@ -212,7 +213,7 @@ void Connection::shut() {
   state_ = State::Closed;
   deadline_.cancel();
   stream_->close();
-  if (!writing_) outbox_.clear();  // else the kernel or TLS may still read it
+  if (!writing_) outbox_.clear();  // During a write, the kernel or TLS may still read it.
   queued_bytes_ = 0;
 }
 

@@ -14,7 +14,7 @@
 namespace paceline::net {
 namespace {
 
-// Further ahead than any run; keeps the sum with the epoch within the clock's range.
+// No run lasts this long. The limit keeps epoch + time within the range of the clock.
 constexpr Duration kFarAhead = std::chrono::hours(24 * 365 * 10);
 
 }  // namespace
@@ -24,7 +24,8 @@ struct EventLoop::State {
 
   struct Timer {
     asio::steady_timer timer;
-    std::uint64_t setting = 0;  // of the wait that counts; an earlier one may be under way
+    // This numbers the current wait. An earlier wait may still complete.
+    std::uint64_t setting = 0;
   };
 
   Clock::time_point epoch;
@@ -74,8 +75,6 @@ void EventLoop::set_timer_on_loop(std::uint32_t id, Time at, Task task) {
     run();
   });
 }
-
-void EventLoop::cancel_timer_on_loop(std::uint32_t id) { state_->timers.erase(id); }
 
 asio::io_context& EventLoop::context() { return state_->io; }
 

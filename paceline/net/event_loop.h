@@ -14,40 +14,40 @@ class io_context;
 
 namespace paceline::net {
 
-// The one thread that owns a process's sockets, timers and role. Functions that end in _on_loop
-// belong to that thread, or to any one thread while run() is not running; the others to all.
+// The loop's thread owns the sockets, timers and role of a process. Only this thread may call
+// functions that end in _on_loop, except while run() is not running. Any thread may call the
+// others.
 class EventLoop {
  public:
   using Task = std::function<void()>;
   using Clock = std::chrono::steady_clock;
 
-  // What waits to be run at most; beyond it post() refuses.
+  // post() refuses a task if this many are waiting.
   static constexpr std::size_t kMaxTasks = 1U << 16U;
 
-  // epoch: when now() is zero: the beginning of the run, the same in all its processes on a host.
+  // now() is zero at `epoch`, the start of the run. All processes of a host share the epoch.
   explicit EventLoop(Clock::time_point epoch = Clock::now());
-  // After run() has returned, and after whatever was built on this loop is gone.
+  // Destroy the loop after run() has returned, and after everything that uses the loop.
   ~EventLoop();
   EventLoop(const EventLoop&) = delete;
   EventLoop& operator=(const EventLoop&) = delete;
 
-  // Runs tasks, timers and sockets on the calling thread until stop(). Once only.
+  // Runs tasks, timers and sockets on the calling thread until stop(). Call it only once.
   void run();
-  // run() returns after the task it is in. What still waits is never run.
+  // Makes run() return after the current task. Waiting tasks never run.
   void stop();
 
-  // Runs the task on the loop, never inside this call, in the order of the calls. False: the queue
-  // is full or the loop has stopped; the task is gone.
+  // Runs the task on the loop in the order of the calls, never inside this call. It drops the task
+  // and returns false if the queue is full or the loop has stopped.
   [[nodiscard]] bool post(Task task);
 
   Time now() const;
 
-  // Runs the task once, at that time or at once when it has passed. A timer of the same id is
-  // moved: its old task is not run any more.
+  // Runs the task once at that time, or at once if the time has passed. It replaces an earlier
+  // timer with the same id.
   void set_timer_on_loop(std::uint32_t id, Time at, Task task);
-  void cancel_timer_on_loop(std::uint32_t id);
 
-  // For what is built on it in this folder.
+  // Only the classes of this folder use the context.
   asio::io_context& context();
 
  private:

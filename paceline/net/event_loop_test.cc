@@ -137,9 +137,6 @@ TEST(EventLoop, SettingATimerAgainMovesIt) {
   set(1, 40, "later");
   set(2, 10'000'000, "far, moved up");
   set(2, 20, "sooner");
-  set(3, 10, "cancelled");
-  loop.cancel_timer_on_loop(3);
-  loop.cancel_timer_on_loop(99);  // never set
   loop.set_timer_on_loop(4, start + milliseconds(60), [&loop] { loop.stop(); });
   loop.run();
   EXPECT_EQ(ran, (std::vector<std::string>{"sooner", "later"}));
@@ -156,11 +153,7 @@ TEST(EventLoop, ATimerThatIsDueCanStillBeMoved) {
         // The first to run moves all others.
         for (std::uint32_t other = 1; other <= 50; ++other) {
           if (other == id) continue;
-          if (other % 2 == 0) {
-            loop.cancel_timer_on_loop(other);
-          } else {
-            loop.set_timer_on_loop(other, loop.now() + std::chrono::hours(1), [] {});
-          }
+          loop.set_timer_on_loop(other, loop.now() + std::chrono::hours(1), [] {});
         }
         ++old_runs;
       });

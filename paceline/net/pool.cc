@@ -18,11 +18,11 @@ namespace {
 
 constexpr std::size_t kAlignment = 64;
 constexpr std::size_t kHugePage = std::size_t{2} << 20U;
-constexpr std::size_t kSharedLeast = std::size_t{2} << 20U;  // smaller buffers are cheap to copy
+constexpr std::size_t kMinShared = std::size_t{2} << 20U;  // Smaller buffers are cheap to copy.
 constexpr std::size_t kSmallest = 256;
 constexpr std::size_t kLargest = std::size_t{1} << 46U;
 
-// Four classes between two powers of two.
+// There are four size classes between two powers of two.
 std::size_t class_of(std::size_t size) {
   if (size <= kSmallest) return kSmallest;
   if (size > kLargest) throw std::bad_alloc();
@@ -35,7 +35,7 @@ std::byte* allocate(std::size_t size) {
   const std::size_t rounded = (size + alignment - 1) / alignment * alignment;
   void* memory = std::aligned_alloc(alignment, rounded);
   if (memory == nullptr) throw std::bad_alloc();
-  // A wish: where it is not granted, pages are small and all is well.
+  // This is only a hint. If the kernel refuses it, the buffer has small pages.
   if (size >= kHugePage) static_cast<void>(madvise(memory, rounded, MADV_HUGEPAGE));
   return static_cast<std::byte*>(memory);
 }
@@ -46,7 +46,7 @@ class PrivateMemory final : public Buffer {
   ~PrivateMemory() override { std::free(bytes().data()); }
 };
 
-using Memory = std::unique_ptr<Buffer>;  // of a whole class
+using Memory = std::unique_ptr<Buffer>;  // It has the full size of its class.
 
 const SharedMemory* as_shared(const Memory& memory) {
   return dynamic_cast<const SharedMemory*>(memory.get());
@@ -55,16 +55,16 @@ const SharedMemory* as_shared(const Memory& memory) {
 }  // namespace
 
 struct Pool::Core {
-  explicit Core(std::size_t most) : cached_bytes_most(most) {}
+  explicit Core(std::size_t most) : max_cached_bytes(most) {}
 
-  // Memory of that class from the cache; null if there is none.
+  // Returns cached memory of that size class, or null.
   Memory reuse(std::size_t size) PACELINE_EXCLUDES(mutex) {
     const MutexLock lock(mutex);
     ++statistics.taken;
     std::vector<Memory>& cached = free[size];
     const auto found = std::find_if(cached.rbegin(), cached.rend(), [](const Memory& memory) {
       const SharedMemory* const shared = as_shared(memory);
-      return shared == nullptr || !shared->is_lent();
+      return shared == nullptr || !shared->has_readers();
     });
     if (found == cached.rend()) return nullptr;
     Memory memory = std::move(*found);
@@ -78,7 +78,7 @@ struct Pool::Core {
   // Shared memory has no huge pages, so it pays off only if it is used again.
   Memory make(std::size_t size) PACELINE_EXCLUDES(mutex) {
     Memory memory;
-    if (size >= kSharedLeast && size <= cached_bytes_most / 4) memory = SharedMemory::make(size);
+    if (size >= kMinShared && size <= max_cached_bytes / 4) memory = SharedMemory::make(size);
     if (!memory) memory = std::make_unique<PrivateMemory>(size);
     const MutexLock lock(mutex);
     statistics.used_bytes += size;
@@ -89,14 +89,14 @@ struct Pool::Core {
     const std::size_t size = memory->bytes().size();
     const MutexLock lock(mutex);
     statistics.used_bytes -= size;
-    if (statistics.cached_bytes + size > cached_bytes_most) return;
+    if (statistics.cached_bytes + size > max_cached_bytes) return;
     free[size].push_back(std::move(memory));
     statistics.cached_bytes += size;
   }
 
-  const std::size_t cached_bytes_most;
+  const std::size_t max_cached_bytes;
   Mutex mutex;
-  std::map<std::size_t, std::vector<Memory>> free PACELINE_GUARDED_BY(mutex);  // by class
+  std::map<std::size_t, std::vector<Memory>> free PACELINE_GUARDED_BY(mutex);
   Statistics statistics PACELINE_GUARDED_BY(mutex);
 };
 
@@ -113,7 +113,7 @@ class Pool::Block final : public Buffer {
   std::shared_ptr<Core> core_;
 };
 
-Pool::Pool(std::size_t cached_bytes_most) : core_(std::make_shared<Core>(cached_bytes_most)) {}
+Pool::Pool(std::size_t max_cached_bytes) : core_(std::make_shared<Core>(max_cached_bytes)) {}
 Pool::~Pool() = default;
 
 MutablePayload Pool::take(std::size_t size) {
@@ -123,9 +123,9 @@ MutablePayload Pool::take(std::size_t size) {
   return std::make_shared<Block>(std::move(memory), size, core_);
 }
 
-Fd Pool::lend(const Buffer& buffer) {
+Fd Pool::share(const Buffer& buffer) {
   const auto* const block = dynamic_cast<const Block*>(&buffer);
-  return block != nullptr && block->shared() != nullptr ? block->shared()->lend() : Fd();
+  return block != nullptr && block->shared() != nullptr ? block->shared()->share() : Fd();
 }
 
 Pool::Statistics Pool::statistics() const {

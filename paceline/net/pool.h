@@ -9,28 +9,27 @@
 
 namespace paceline::net {
 
-// Buffers that are used again, because fresh memory is dear: the kernel clears and maps each page
-// of it when it is first touched. Sizes are rounded up to classes, at most a quarter above what was
-// asked for; large buffers lie in shared memory if the pool can keep several of them.
-// Thread-safe: the last handle may go on any thread, even after the pool.
+// The pool reuses buffers, because the kernel must clear and map each page of fresh memory. It
+// rounds a size up by at most a quarter. Large buffers lie in shared memory if the pool can cache
+// several of them. The pool is thread-safe, and a buffer may outlive it.
 class Pool final : public BufferPool {
  public:
-  // cached_bytes_most: what is kept for later at most; beyond it memory goes back to the system.
-  explicit Pool(std::size_t cached_bytes_most = std::size_t{1} << 30U);
+  // The pool caches at most max_cached_bytes, and returns further memory to the system.
+  explicit Pool(std::size_t max_cached_bytes = std::size_t{1} << 30U);
   ~Pool() override;
 
-  // Throws std::bad_alloc when the machine has no such memory.
+  // Throws std::bad_alloc if the machine has too little memory.
   MutablePayload take(std::size_t size) override;
 
-  // A loan of that buffer (shared_memory.h). Its pool does not use the memory again while the loan
-  // lasts. Not open if the buffer is not in a pool's shared memory.
-  static Fd lend(const Buffer& buffer);
+  // Returns a handle to the buffer (shared_memory.h). The pool does not reuse the memory while the
+  // handle or a mapping of it exists. The handle is closed if the buffer is not in shared memory.
+  static Fd share(const Buffer& buffer);
 
   struct Statistics {
-    std::uint64_t taken = 0;       // calls of take()
-    std::uint64_t reused = 0;      // of these, how many got memory that was there
-    std::size_t used_bytes = 0;    // held by somebody now
-    std::size_t cached_bytes = 0;  // kept for later now
+    std::uint64_t taken = 0;       // take() was called this often.
+    std::uint64_t reused = 0;      // This many calls got cached memory.
+    std::size_t used_bytes = 0;    // Callers hold this much now.
+    std::size_t cached_bytes = 0;  // The cache holds this much now.
   };
   Statistics statistics() const;
 

@@ -98,30 +98,30 @@ TEST(Pool, BuffersOutliveIt) {
   std::memset(buffer->bytes().data(), 7, 1000);
 }
 
-TEST(Pool, UsesLentMemoryAgainOnlyAfterTheLoan) {
+TEST(Pool, ReusesSharedMemoryOnlyAfterItsReadersAreGone) {
   constexpr std::size_t kSize = 5'000'000;
   Pool pool;
   MutablePayload buffer = pool.take(kSize);
   buffer->bytes().back() = std::byte{7};
   const std::byte* const first = buffer->bytes().data();
-  Fd loan = Pool::lend(*buffer);
+  Fd handle = Pool::share(*buffer);
   buffer.reset();
   const MutablePayload while_sent = pool.take(kSize);
-  auto borrowed = borrow(loan, kSize);
-  ASSERT_TRUE(borrowed);
-  loan.reset();
+  auto mapped = map_shared(handle, kSize);
+  ASSERT_TRUE(mapped);
+  handle.reset();
   const MutablePayload while_read = pool.take(kSize);
   EXPECT_EQ(pool.statistics().reused, 0U);
-  EXPECT_EQ((*borrowed)->bytes().back(), std::byte{7});
-  borrowed->reset();
+  EXPECT_EQ((*mapped)->bytes().back(), std::byte{7});
+  mapped->reset();
   EXPECT_EQ(pool.take(kSize)->bytes().data(), first);
 }
 
-TEST(SharedMemory, IsNotBorrowedIfAReadCouldCrash) {
-  EXPECT_FALSE(borrow(SharedMemory::make(4096)->lend(), 4097));
+TEST(SharedMemory, IsNotMappedIfAReadCouldCrash) {
+  EXPECT_FALSE(map_shared(SharedMemory::make(4096)->share(), 4097));
   const Fd may_shrink(memfd_create("test", MFD_CLOEXEC));
   ASSERT_EQ(ftruncate(may_shrink.get(), 4096), 0);
-  EXPECT_FALSE(borrow(may_shrink, 4096));
+  EXPECT_FALSE(map_shared(may_shrink, 4096));
 }
 
 TEST(Pool, SaysWhenThereIsNoMemory) {

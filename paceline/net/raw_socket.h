@@ -15,7 +15,7 @@
 
 #include "paceline/net/address.h"
 
-// A plain blocking socket: the stranger in tests, the yardstick in benchmarks.
+// Tests use this blocking socket as an unauthenticated peer, and benchmarks use it as a baseline.
 namespace paceline::net::testing {
 
 class RawSocket {
@@ -26,7 +26,7 @@ class RawSocket {
   RawSocket(const RawSocket&) = delete;
   RawSocket& operator=(const RawSocket&) = delete;
 
-  // To an address that a listen() gave.
+  // Connects to an address that listen() returned.
   static RawSocket connected(const std::string& text) {
     const Address address = parse_address(text).value();
     RawSocket socket(::socket(address.kind == Address::Kind::Tcp ? AF_INET : AF_UNIX,
@@ -57,7 +57,7 @@ class RawSocket {
     if (file_ >= 0) ::close(std::exchange(file_, -1));
   }
 
-  // False once the peer is gone.
+  // Returns false once the peer is gone.
   bool write(std::string_view bytes) {
     while (!bytes.empty()) {
       const ssize_t n = ::send(file_, bytes.data(), bytes.size(), MSG_NOSIGNAL);
@@ -66,7 +66,7 @@ class RawSocket {
     }
     return true;
   }
-  // Exactly so many bytes, less at the end of the stream.
+  // Reads exactly this many bytes, or fewer at the end of the stream.
   std::string read(std::size_t size) {
     std::string bytes(size, '\0');
     std::size_t done = 0;
@@ -78,7 +78,7 @@ class RawSocket {
     bytes.resize(done);
     return bytes;
   }
-  // Waits for the end: everything that still came.
+  // Returns everything that arrives until the end of the stream.
   std::string rest() {
     std::string all;
     for (std::string part = read(1); !part.empty(); part = read(1)) all += part;

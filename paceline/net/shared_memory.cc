@@ -13,24 +13,24 @@
 namespace paceline::net {
 namespace {
 
-// Empty if the system refuses.
+// Returns an empty span if the system refuses.
 std::span<std::byte> map_file(const Fd& file, std::size_t size, int sharing) {
   void* const memory = mmap(nullptr, size, PROT_READ | PROT_WRITE, sharing, file.get(), 0);
   if (memory == MAP_FAILED) return {};
   return {static_cast<std::byte*>(memory), size};
 }
 
-class Borrowed final : public Buffer {
+class Mapping final : public Buffer {
  public:
   using Buffer::Buffer;
-  ~Borrowed() override { munmap(bytes().data(), bytes().size()); }
+  ~Mapping() override { munmap(bytes().data(), bytes().size()); }
 };
 
 }  // namespace
 
 std::unique_ptr<SharedMemory> SharedMemory::make(std::size_t size) {
   rlimit files{};
-  rlimit file_size{};  // a larger file would raise SIGXFSZ
+  rlimit file_size{};  // A larger file would raise SIGXFSZ.
   if (getrlimit(RLIMIT_NOFILE, &files) != 0 || getrlimit(RLIMIT_FSIZE, &file_size) != 0 ||
       size > file_size.rlim_cur) {
     return nullptr;
@@ -44,9 +44,9 @@ std::unique_ptr<SharedMemory> SharedMemory::make(std::size_t size) {
   std::unique_ptr<SharedMemory> memory(new SharedMemory(bytes, std::move(file)));
   constexpr int kSeals = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_FUTURE_WRITE | F_SEAL_SEAL;
   if (fcntl(memory->file_.get(), F_ADD_SEALS, kSeals) != 0) return nullptr;
-  // A sandbox that imitates Linux may treat locks differently. Then we would overwrite loans.
-  const Result<Payload> trial = borrow(memory->lend(), size);
-  return trial && memory->is_lent() ? std::move(memory) : nullptr;
+  // A sandbox that imitates Linux may ignore locks. We would then overwrite what a peer reads.
+  const Result<Payload> trial = map_shared(memory->share(), size);
+  return trial && memory->has_readers() ? std::move(memory) : nullptr;
 }
 
 SharedMemory::SharedMemory(std::span<std::byte> bytes, Fd file)
@@ -54,34 +54,35 @@ SharedMemory::SharedMemory(std::span<std::byte> bytes, Fd file)
 
 SharedMemory::~SharedMemory() { munmap(bytes().data(), bytes().size()); }
 
-Fd SharedMemory::lend() const {
+Fd SharedMemory::share() const {
   // The file is opened anew, because a duplicate would share its lock with our own descriptor.
-  Fd loan(open(cat("/proc/self/fd/", file_.get()).c_str(), O_RDONLY | O_CLOEXEC));
-  if (flock(loan.get(), LOCK_SH | LOCK_NB) != 0) loan.reset();
-  return loan;
+  Fd handle(open(cat("/proc/self/fd/", file_.get()).c_str(), O_RDONLY | O_CLOEXEC));
+  if (flock(handle.get(), LOCK_SH | LOCK_NB) != 0) handle.reset();
+  return handle;
 }
 
-bool SharedMemory::is_lent() const {
+bool SharedMemory::has_readers() const {
   return flock(file_.get(), LOCK_EX | LOCK_NB) != 0 || flock(file_.get(), LOCK_UN) != 0;
 }
 
-Result<Payload> borrow(const Fd& loan, std::size_t size) {
+Result<Payload> map_shared(const Fd& handle, std::size_t size) {
   // A read beyond the file's end would raise SIGBUS.
-  const int seals = fcntl(loan.get(), F_GET_SEALS);
+  const int seals = fcntl(handle.get(), F_GET_SEALS);
   struct stat status {};
-  if (seals < 0 || (seals & F_SEAL_SHRINK) == 0 || fstat(loan.get(), &status) != 0 ||
+  if (seals < 0 || (seals & F_SEAL_SHRINK) == 0 || fstat(handle.get(), &status) != 0 ||
       std::cmp_less(status.st_size, size)) {
     return fail(
         Code::Corruption,
         cat("a payload of ", size, " bytes without its shared memory (is `ulimit -n` too low?)"));
   }
-  // Private: older kernels refuse any shared mapping of a file that is sealed against writes.
-  const std::span<std::byte> bytes = map_file(loan, size, MAP_PRIVATE);
+  // The mapping is private, because older kernels refuse to share a file that is sealed against
+  // writes.
+  const std::span<std::byte> bytes = map_file(handle, size, MAP_PRIVATE);
   if (bytes.empty())
     return fail(Code::Refused, cat("a payload of ", size, " bytes that cannot be mapped"));
-  // The processes of a DataLoader would keep the loan for as long as they live.
+  // Otherwise the forks of a DataLoader would hold the lock for as long as they live.
   static_cast<void>(madvise(bytes.data(), size, MADV_DONTFORK));
-  return std::make_shared<Borrowed>(bytes);
+  return std::make_shared<Mapping>(bytes);
 }
 
 }  // namespace paceline::net

@@ -10,20 +10,20 @@
 
 namespace paceline::net {
 
-// Memory that other processes of this host can read in place (ADR 12).
+// Other processes of this host can read this memory without a copy (ADR 12).
 //
-// A loan is a descriptor that holds a shared lock on the memory's file. The kernel releases the
-// lock when the borrower unmaps the memory or dies, so no message has to give a loan back.
+// A handle is a file descriptor that holds a shared lock on the memory's file. The kernel releases
+// the lock when the reader unmaps the memory or dies, so no message has to release it.
 class SharedMemory final : public Buffer {
  public:
-  // Null if the system refuses, or if descriptors are scarce.
+  // Returns null if the system refuses, or if few file descriptors are left.
   static std::unique_ptr<SharedMemory> make(std::size_t size);
   ~SharedMemory() override;
 
-  // Not open if the system refuses. A loan stays valid after this object has gone.
-  Fd lend() const;
+  // Returns a handle, which may outlive this object. The handle is closed if the system refuses.
+  Fd share() const;
   // The owner must not write while this is true.
-  bool is_lent() const;
+  bool has_readers() const;
 
  private:
   SharedMemory(std::span<std::byte> bytes, Fd file);
@@ -31,8 +31,8 @@ class SharedMemory final : public Buffer {
   Fd file_;
 };
 
-// The first `size` bytes of a peer's loan. Corruption: the loan is not shared memory, is too small,
-// or could shrink. Refused: the system cannot map it.
-Result<Payload> borrow(const Fd& loan, std::size_t size);
+// Maps the first `size` bytes of a peer's memory. It returns Corruption if the handle is not shared
+// memory, is too small or could shrink. It returns Refused if the system cannot map it.
+Result<Payload> map_shared(const Fd& handle, std::size_t size);
 
 }  // namespace paceline::net

@@ -50,7 +50,7 @@ class PlainStream : public Stream {
 };
 
 // Each side sends a test descriptor with its first bytes. If the peer's descriptor arrives, this
-// link can carry loans. A gate passes on the bytes only.
+// link can carry handles to shared memory. A proxy relays only the bytes.
 class UnixStream final : public PlainStream {
  public:
   using PlainStream::PlainStream;
@@ -63,7 +63,7 @@ class UnixStream final : public PlainStream {
     if (!std::exchange(has_written_, true)) {
       outgoing_ = Fd(eventfd(0, EFD_CLOEXEC));
       const ssize_t n = send(buffers);
-      outgoing_.reset();  // if the system refuses it, the bytes go alone
+      outgoing_.reset();  // If the system refuses the descriptor, the bytes go alone.
       if (n > 0) return complete(n, std::move(done));
     }
     if (!outgoing_.is_open()) return PlainStream::write_some(buffers, std::move(done));
@@ -72,30 +72,32 @@ class UnixStream final : public PlainStream {
   }
 
   // A peer that does not read gets copies, because the bounds of the queue count only those.
-  bool lend(const Buffer& buffer) override {
-    if (!carries_loans_ || outgoing_.is_open()) return false;
-    Fd loan = Pool::lend(buffer);
+  bool share(const Buffer& buffer) override {
+    if (!carries_handles_ || outgoing_.is_open()) return false;
+    Fd handle = Pool::share(buffer);
     int unread = 0;
-    if (!loan.is_open() || ioctl(socket().native_handle(), TIOCOUTQ, &unread) != 0 ||
+    if (!handle.is_open() || ioctl(socket().native_handle(), TIOCOUTQ, &unread) != 0 ||
         unread > kMaxUnread) {
       return false;
     }
-    outgoing_ = std::move(loan);
+    outgoing_ = std::move(handle);
     return true;
   }
 
-  Fd take_loan() override {
-    if (loans_.empty()) return {};
-    Fd loan = std::move(loans_.front());
-    loans_.pop_front();
-    return loan;
+  Fd take_handle() override {
+    if (handles_.empty()) return {};
+    Fd handle = std::move(handles_.front());
+    handles_.pop_front();
+    return handle;
   }
 
  private:
-  static constexpr int kMaxUnread = 4096;      // bytes of the kernel's memory: about five writes
-  static constexpr std::size_t kMaxLoans = 4;  // that have come before their frames
+  // This many bytes of the kernel's memory hold about five writes.
+  static constexpr int kMaxUnread = 4096;
+  // This many handles may arrive before their frames.
+  static constexpr std::size_t kMaxHandles = 4;
 
-  // A message for the kernel, with room for exactly one descriptor.
+  // This message for the kernel has room for exactly one descriptor.
   struct Envelope {
     explicit Envelope(std::span<iovec> parts) {
       header.msg_iov = parts.data();
@@ -107,7 +109,7 @@ class UnixStream final : public PlainStream {
     alignas(cmsghdr) char control[CMSG_SPACE(sizeof(int))]{};
   };
 
-  // Asio cannot pass descriptors. call: a system call that does not block.
+  // Asio cannot pass descriptors. `call` makes a system call that does not block.
   template <typename Call>
   void attempt(Socket::wait_type ready, Call call, IoDone done) {
     const ssize_t n = call();
@@ -121,7 +123,7 @@ class UnixStream final : public PlainStream {
     complete(n, std::move(done));
   }
 
-  // n: what a system call has just returned.
+  // n is the result of the system call just before.
   void complete(ssize_t n, IoDone done) {
     std::error_code error;
     if (n < 0) error = {errno, asio::error::get_system_category()};
@@ -143,14 +145,14 @@ class UnixStream final : public PlainStream {
       std::memcpy(&number, CMSG_DATA(control), sizeof number);
     }
     Fd file(number);
-    // A descriptor that the kernel had to drop keeps its place, so no frame gets another's loan.
+    // A descriptor that the kernel had to drop keeps its position, so no frame gets a wrong handle.
     const bool was_sent = file.is_open() || (envelope.header.msg_flags & MSG_CTRUNC) != 0;
     if (!std::exchange(has_read_, true)) {
-      carries_loans_ = file.is_open();
+      carries_handles_ = file.is_open();
     } else if (was_sent) {
-      loans_.push_back(std::move(file));
+      handles_.push_back(std::move(file));
     }
-    if (loans_.size() <= kMaxLoans) return n;
+    if (handles_.size() <= kMaxHandles) return n;
     errno = EPROTO;
     return -1;
   }
@@ -175,9 +177,9 @@ class UnixStream final : public PlainStream {
 
   bool has_written_ = false;
   bool has_read_ = false;
-  bool carries_loans_ = false;
-  Fd outgoing_;  // goes with the next write
-  std::deque<Fd> loans_;
+  bool carries_handles_ = false;
+  Fd outgoing_;  // It goes with the next write.
+  std::deque<Fd> handles_;
 };
 
 class TlsStream final : public Stream {
@@ -204,7 +206,7 @@ class TlsStream final : public Stream {
 };
 
 void set_option(Socket& socket, int level, int name, int value) {
-  // Not every system has each of them; without it a dead peer is noticed later.
+  // Not every system has each option. Without one, a dead peer is noticed later.
   static_cast<void>(setsockopt(socket.native_handle(), level, name, &value, sizeof value));
 }
 
@@ -237,7 +239,8 @@ void tune_tcp(Socket& socket, std::chrono::milliseconds timeout) {
   const auto family = socket.local_endpoint(error).protocol().family();
   if (error || (family != AF_INET && family != AF_INET6)) return;
   const int ms = static_cast<int>(std::max<std::int64_t>(1, timeout.count()));
-  const int third = std::max(1, ms / 3000);  // seconds: quiet for one, then two probes
+  // The link may be idle for a third of the timeout, in seconds. Two probes follow.
+  const int third = std::max(1, ms / 3000);
   set_option(socket, IPPROTO_TCP, TCP_NODELAY, 1);
   set_option(socket, IPPROTO_TCP, TCP_USER_TIMEOUT, ms);
   set_option(socket, SOL_SOCKET, SO_KEEPALIVE, 1);
@@ -246,7 +249,7 @@ void tune_tcp(Socket& socket, std::chrono::milliseconds timeout) {
   set_option(socket, IPPROTO_TCP, TCP_KEEPCNT, 2);
 }
 
-void keep_from_children(int file) { static_cast<void>(fcntl(file, F_SETFD, FD_CLOEXEC)); }
+void close_on_exec(int file) { static_cast<void>(fcntl(file, F_SETFD, FD_CLOEXEC)); }
 
 Error stream_error(const std::error_code& error) {
   if (error == asio::error::eof || error == asio::ssl::error::stream_truncated) {

@@ -18,7 +18,7 @@ namespace paceline::net {
 
 using Socket = asio::generic::stream_protocol::socket;  // TCP or Unix
 
-// A connected socket, with or without TLS over it. Handlers are never called inside the call.
+// A stream is a connected socket, with or without TLS. It never calls a handler inside a call.
 class Stream {
  public:
   using Done = std::function<void(const std::error_code&)>;
@@ -27,35 +27,34 @@ class Stream {
   virtual ~Stream() = default;
   virtual void secure(bool as_client, Done done) = 0;
   virtual void read_some(std::span<std::byte> space, IoDone done) = 0;
-  // buffers: stay until done, as does what they point to.
+  // The buffers and their bytes must stay valid until `done` is called.
   virtual void write_some(std::span<const asio::const_buffer> buffers, IoDone done) = 0;
   virtual Socket& socket() = 0;
 
-  // True: a loan of that buffer goes to the peer with the next write.
-  virtual bool lend(const Buffer&) { return false; }
-  // The oldest loan that has come from the peer. Not open if there is none.
-  virtual Fd take_loan() { return {}; }
+  // Returns true if a handle to the buffer's shared memory goes to the peer with the next write.
+  virtual bool share(const Buffer&) { return false; }
+  // Returns the oldest handle that the peer has sent, or a closed one if there is none.
+  virtual Fd take_handle() { return {}; }
 
-  // All that waits ends with an error.
+  // Ends all pending operations with an error.
   void close();
   // The peer sees the end of the stream once it has read what was written.
   void end_writing();
 };
 
 std::unique_ptr<Stream> make_plain_stream(Socket socket);
-// Lends buffers, if the peer has such a stream too and no gate lies in between.
+// This stream shares memory if the peer has such a stream too and no proxy lies between them.
 std::unique_ptr<Stream> make_unix_stream(Socket socket);
 std::unique_ptr<Stream> make_tls_stream(Socket socket, std::shared_ptr<TlsContext> context);
 
-// For links that carry data: no delay, and a peer that is gone is noticed within `timeout` even
-// where nothing says so. TCP only; nothing happens on a Unix socket.
+// Turns off Nagle's delay, and makes the kernel notice a vanished peer within `timeout`. It does
+// nothing to a Unix socket.
 void tune_tcp(Socket& socket, std::chrono::milliseconds timeout);
 
-// The programs that this process starts do not get the socket: else a link would stay open when its
-// owner dies.
-void keep_from_children(int file);
+// Child processes must not inherit a socket, or its link would stay open when its owner dies.
+void close_on_exec(int file);
 
-// Why a stream ended, in words for the peer's name before it: "closed the connection".
+// Describes why a stream ended. The text follows the peer's name: "closed the connection".
 Error stream_error(const std::error_code& error);
 
 }  // namespace paceline::net

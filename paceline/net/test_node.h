@@ -20,10 +20,10 @@
 #include "paceline/net/pool.h"
 #include "paceline/net/transport.h"
 
-// A transport on a loop of its own, with what happened to it written down: for tests.
+// A test node is a transport with its own loop. It records its events.
 namespace paceline::net::testing {
 
-// Far above what anything takes, also under a sanitizer on a busy machine.
+// Nothing takes this long, even under a sanitizer on a busy machine.
 inline constexpr auto kDeadline = std::chrono::seconds(60);
 
 inline protocol::Secret secret_of(unsigned char first) {
@@ -42,7 +42,7 @@ inline TransportOptions options_of(NodeId self) {
   return options;
 }
 
-// Another one each time.
+// Each call returns a new address.
 inline std::string unix_address() {
   static std::atomic<int> last = 0;
   return "unix:paceline-test-" + std::to_string(getpid()) + "-" + std::to_string(++last);
@@ -85,7 +85,7 @@ class Node {
     transport_.reset();
   }
 
-  // Runs it on the loop and gives what it returns.
+  // Runs the function on the loop and returns its result.
   template <typename F>
   auto on_loop(F f) {
     std::packaged_task<decltype(f(*transport_))()> task([&] { return f(*transport_); });
@@ -93,7 +93,7 @@ class Node {
     EXPECT_TRUE(loop.post([&task] { task(); }));
     return result.get();
   }
-  // For what already runs on the loop.
+  // Only code that already runs on the loop may use this.
   void on_loop_now(const std::function<void(Transport&)>& f) { f(*transport_); }
   std::string listen(const std::string& address) {
     const auto actual = on_loop([&](Transport& t) { return t.listen(address); });
@@ -108,13 +108,13 @@ class Node {
     on_loop([&](Transport& t) { t.send(peer, message, std::move(payload)); });
   }
 
-  // Waits until it holds; false when it never does.
+  // Waits until the condition holds. Returns false after the timeout.
   bool wait(const std::function<bool()>& holds) PACELINE_EXCLUDES(mutex_) {
     const auto deadline = std::chrono::steady_clock::now() + kDeadline;
     for (;;) {
       if (holds()) return true;
       {
-        // Not everything that is waited for tells of its change (counters): look now and then.
+        // A counter does not notify anybody when it changes, so the wait also polls.
         const MutexLock lock(mutex_);
         changed_.wait_for(mutex_, std::chrono::milliseconds(5));
       }
@@ -133,8 +133,8 @@ class Node {
           log(), [&](const std::string& line) { return line.find(part) != std::string::npos; });
     });
   }
-  bool wait_for_strangers(std::uint64_t n) {
-    return wait([&] { return counters().strangers >= n; });
+  bool wait_for_unauthenticated(std::uint64_t n) {
+    return wait([&] { return counters().unauthenticated >= n; });
   }
 
   std::vector<std::string> events() { return copy(events_); }
@@ -149,7 +149,7 @@ class Node {
 
   EventLoop loop;
   Pool pool;
-  // On the loop, before the message is written down. Set before anybody connects.
+  // This runs on the loop before the node records a message. Set it before anybody connects.
   std::function<void(NodeId, const protocol::Message&, const Payload&)> on_message;
 
  private:
@@ -169,7 +169,7 @@ class Node {
   std::thread thread_;
   Mutex mutex_;
   Condition changed_;
-  std::vector<Got> got_;  // these: guarded by mutex_
+  std::vector<Got> got_;  // mutex_ guards this member and those below.
   std::vector<std::string> events_, reasons_, log_;
 };
 

@@ -21,7 +21,7 @@ int context_index() {
   return index;
 }
 
-// OpenSSL takes a pre-shared key as a session to resume. Null: there is no memory.
+// OpenSSL takes a pre-shared key as a session to resume. Returns null if memory runs out.
 SSL_SESSION* make_session(SSL* ssl) {
   const auto* tls =
       static_cast<const TlsContext*>(SSL_CTX_get_ex_data(SSL_get_SSL_CTX(ssl), context_index()));
@@ -45,7 +45,7 @@ int use_key(SSL* ssl, const EVP_MD*, const unsigned char** identity, std::size_t
 }
 
 int find_key(SSL* ssl, const unsigned char*, std::size_t, SSL_SESSION** session) {
-  *session = make_session(ssl);  // whatever name it goes by: the key is what counts
+  *session = make_session(ssl);  // Only the key counts, not the client's name for it.
   return *session == nullptr ? 0 : 1;
 }
 
@@ -67,10 +67,11 @@ std::shared_ptr<TlsContext> make_tls(std::string_view secret) {
   SSL_CTX* native = tls->context.native_handle();
   SSL_CTX_set_min_proto_version(native, TLS1_3_VERSION);
   SSL_CTX_set_max_proto_version(native, TLS1_3_VERSION);
-  SSL_CTX_set_ciphersuites(native, "TLS_AES_128_GCM_SHA256");  // a key belongs to one hash
+  SSL_CTX_set_ciphersuites(native, "TLS_AES_128_GCM_SHA256");  // A key belongs to one hash.
   SSL_CTX_set_session_cache_mode(native, SSL_SESS_CACHE_OFF);
-  SSL_CTX_set_num_tickets(native, 0);  // nobody resumes, and a ticket would be one more message
-  // Nobody has a certificate. One that is shown all the same proves nothing.
+  // No client resumes a session, and a ticket would cost one more message.
+  SSL_CTX_set_num_tickets(native, 0);
+  // No peer needs a certificate, and no certificate is accepted in place of the key.
   SSL_CTX_set_verify(native, SSL_VERIFY_PEER, nullptr);
   SSL_CTX_set_session_id_context(native, kIdentity, sizeof kIdentity - 1);
   SSL_CTX_set_ex_data(native, context_index(), tls.get());

@@ -3,15 +3,15 @@
 #include <memory>
 #include <string_view>
 
-// TLS 1.3 by a key that both sides know (RFC 8446, 2.2): it proves each side to the other, and
-// there is no certificate, no authority and no clock. Whoever listens later with the key reads
-// nothing: the keys of each connection are drawn afresh.
+// Paceline uses TLS 1.3 with a pre-shared key (RFC 8446, 2.2). The key authenticates both sides
+// without a certificate, an authority or a clock. Each connection has fresh session keys, so the
+// pre-shared key does not decrypt a recording.
 namespace paceline::net {
 
-// Ready for connections, as client and as server.
+// One context serves both clients and servers.
 class TlsContext;
 
-// secret: any text that nobody can guess.
+// The secret is any text that nobody can guess.
 std::shared_ptr<TlsContext> make_tls(std::string_view secret);
 
 }  // namespace paceline::net

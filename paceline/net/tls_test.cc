@@ -31,7 +31,7 @@ TEST(Tls, AnotherRunsKeyIsRefusedOnBothSides) {
   Node worker(with_tls(kWorker, "two"));
   worker.connect(kServer, server.listen("127.0.0.1:0"));
   ASSERT_TRUE(worker.wait_for_log("key of the same run"));
-  ASSERT_TRUE(server.wait_for_strangers(1));
+  ASSERT_TRUE(server.wait_for_unauthenticated(1));
   ASSERT_TRUE(server.wait_for_log("TLS"));
   EXPECT_TRUE(server.events().empty());
   EXPECT_TRUE(worker.events().empty());
@@ -41,14 +41,14 @@ TEST(Tls, OneSideWithoutTlsIsRefused) {
   Node server(with_tls(kServer, "one"));
   Node plain(options_of(kWorker));
   plain.connect(kServer, server.listen("127.0.0.1:0"));
-  ASSERT_TRUE(server.wait_for_strangers(1));
+  ASSERT_TRUE(server.wait_for_unauthenticated(1));
   ASSERT_TRUE(server.wait_for_log("both sides need TLS"));
   ASSERT_TRUE(plain.wait_for_log("TLS"));
 
   Node plain_server(options_of(server_node(1)));
   Node worker(with_tls(kWorker, "one"));
   worker.connect(server_node(1), plain_server.listen("127.0.0.1:0"));
-  ASSERT_TRUE(plain_server.wait_for_strangers(1));
+  ASSERT_TRUE(plain_server.wait_for_unauthenticated(1));
   EXPECT_TRUE(server.events().empty());
   EXPECT_TRUE(plain_server.events().empty());
 }
@@ -88,7 +88,7 @@ TEST(Tls, NobodyComesInWithoutTheKey) {
   const std::string address = server.listen("127.0.0.1:0");
   EXPECT_FALSE(is_answered(address, TLS1_3_VERSION));
   EXPECT_FALSE(is_answered(address, TLS1_2_VERSION));
-  ASSERT_TRUE(server.wait_for_strangers(2));
+  ASSERT_TRUE(server.wait_for_unauthenticated(2));
   EXPECT_TRUE(server.events().empty());
 }
 

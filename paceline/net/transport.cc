@@ -1,6 +1,6 @@
-// The links of one process. The loop's thread owns all of it but the counters.
+// The loop's thread owns everything here except the counters.
 //
-// Impl outlives its Transport while completions are under way; `closed_` tells them so.
+// Impl outlives its Transport while completions are pending. `closed_` tells them to do nothing.
 #include "paceline/net/transport.h"
 
 #include <algorithm>
@@ -34,7 +34,8 @@ using Local = asio::local::stream_protocol;
 using Clock = std::chrono::steady_clock;
 
 constexpr Duration kAcceptPause = std::chrono::milliseconds(100);
-constexpr std::size_t kMaxWarnings = 64;  // different ones that are said aloud
+// After this many different warnings, further ones become debug lines.
+constexpr std::size_t kMaxWarnings = 64;
 
 protocol::Nonce fresh_nonce() {
   protocol::Nonce nonce;
@@ -55,7 +56,6 @@ Error cannot_listen(const std::string& address, const std::error_code& error) {
           std::move(fix)};
 }
 
-// A listening socket.
 class Listener {
  public:
   virtual ~Listener() = default;
@@ -73,7 +73,7 @@ class ProtocolListener final : public Listener {
   }
 
   typename Protocol::acceptor acceptor;
-  asio::steady_timer pause;  // before accepting again when the system refused
+  asio::steady_timer pause;  // It delays the next accept after an error.
 };
 
 Local::endpoint endpoint_of(const Address& address) {
@@ -103,30 +103,30 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   void flush(Duration deadline, std::function<void()> done);
   Counters counters() const;
 
-  void on_proven(Connection& connection) override;
+  void on_authenticated(Connection& connection) override;
   void on_frame(Connection& connection, protocol::Frame frame) override;
   void on_closed(Connection& connection, const Error& why) override;
 
  private:
   using ConnectionPtr = std::shared_ptr<Connection>;
 
-  // Reaching a peer, again and again.
-  struct Calling {
-    explicit Calling(asio::io_context& io) : timer(io), resolver(io), tcp(io), local(io) {}
+  // A dialer tries to reach one peer until it succeeds.
+  struct Dialer {
+    explicit Dialer(asio::io_context& io) : timer(io), resolver(io), tcp(io), local(io) {}
     Address address;
-    std::uint64_t attempt = 0;  // of the try that counts; completions of others are late
-    Duration pause{};           // before the next try
+    std::uint64_t attempt = 0;  // Completions of other attempts are stale.
+    Duration pause{};           // The next attempt waits this long.
     Clock::time_point linked_at{};
-    asio::steady_timer timer;  // the pause, or the deadline of the try
+    asio::steady_timer timer;  // It times the pause, or the deadline of the attempt.
     Tcp::resolver resolver;
     Tcp::socket tcp;
     Local::socket local;
-    ConnectionPtr proving;
-    std::string last_trouble;
+    ConnectionPtr pending;
+    std::string last_error;
   };
   struct Peer {
-    ConnectionPtr link;  // proven; may be closed with its on_closed still to come
-    std::unique_ptr<Calling> calling;
+    ConnectionPtr link;  // It is authenticated. It may be closed, with on_closed still to come.
+    std::unique_ptr<Dialer> dialer;
   };
   struct Flush {
     explicit Flush(asio::io_context& io) : timer(io) {}
@@ -147,16 +147,16 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   void accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>> listener);
   void accepted_on_loop(Socket socket, bool is_tcp);
   ConnectionPtr make_connection(Socket socket, bool is_tcp, protocol::Handshake handshake,
-                                bool called);
+                                bool is_outgoing);
 
-  void call_on_loop(NodeId peer);
-  void call_tcp_on_loop(NodeId peer, Calling& calling);
-  void call_unix_on_loop(NodeId peer, Calling& calling);
+  void dial_on_loop(NodeId peer);
+  void dial_tcp_on_loop(NodeId peer, Dialer& dialer);
+  void dial_unix_on_loop(NodeId peer, Dialer& dialer);
   void reached_on_loop(NodeId peer, std::uint64_t attempt, const std::error_code& error);
-  void trouble_on_loop(NodeId peer, Calling& calling, const Error& why);
-  void call_later_on_loop(NodeId peer, Calling& calling);
-  Calling* calling_of(NodeId peer, std::uint64_t attempt);
-  static void stop_calling(Calling& calling);
+  void dial_failed_on_loop(NodeId peer, Dialer& dialer, const Error& why);
+  void dial_later_on_loop(NodeId peer, Dialer& dialer);
+  Dialer* dialer_of(NodeId peer, std::uint64_t attempt);
+  static void stop_dialing(Dialer& dialer);
 
   void link_lost_on_loop(NodeId peer, const Error& why);
   void sweep_on_loop();
@@ -172,7 +172,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   bool closed_ = false;
   std::uint64_t last_id_ = 0;
   std::vector<std::shared_ptr<Listener>> listeners_;
-  std::map<std::uint64_t, ConnectionPtr> unproven_;  // accepted; the oldest first
+  std::map<std::uint64_t, ConnectionPtr> unauthenticated_;  // The oldest comes first.
   std::map<std::uint64_t, ConnectionPtr> leaving_;
   std::map<NodeId, Peer> peers_;
   std::set<std::string> warned_;
@@ -201,7 +201,7 @@ Result<std::string> Transport::Impl::listen_at(Address address,
   auto listener = std::make_shared<ProtocolListener<Protocol>>(io());
   auto& acceptor = listener->acceptor;
   acceptor.open(endpoint.protocol(), error);
-  if (!error) keep_from_children(acceptor.native_handle());
+  if (!error) close_on_exec(acceptor.native_handle());
   if (!error && kIsTcp) acceptor.set_option(asio::socket_base::reuse_address(true), error);
   if (!error) acceptor.bind(endpoint, error);
   if (!error) acceptor.listen(asio::socket_base::max_listen_connections, error);
@@ -226,7 +226,7 @@ void Transport::Impl::accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>>
           self->accepted_on_loop(Socket(std::move(socket)), std::is_same_v<Protocol, Tcp>);
           return self->accept_on_loop(std::move(listener));
         }
-        // Out of file descriptors, most likely: not in a circle without rest.
+        // The process is probably out of file descriptors, so an immediate retry would spin.
         self->warn_once(cat("cannot accept a connection: ", stream_error(error).what));
         auto& pause = listener->pause;
         pause.expires_after(kAcceptPause);
@@ -238,146 +238,146 @@ void Transport::Impl::accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>>
 
 Transport::Impl::ConnectionPtr Transport::Impl::make_connection(Socket socket, bool is_tcp,
                                                                 protocol::Handshake handshake,
-                                                                bool called) {
-  keep_from_children(socket.native_handle());
+                                                                bool is_outgoing) {
+  close_on_exec(socket.native_handle());
   tune_tcp(socket, std::chrono::ceil<std::chrono::milliseconds>(options_.link_timeout));
   auto stream = !is_tcp        ? make_unix_stream(std::move(socket))
                 : options_.tls ? make_tls_stream(std::move(socket), options_.tls)
                                : make_plain_stream(std::move(socket));
   return std::make_shared<Connection>(++last_id_, *this, setup_, std::move(stream),
-                                      std::move(handshake), called);
+                                      std::move(handshake), is_outgoing);
 }
 
 void Transport::Impl::accepted_on_loop(Socket socket, bool is_tcp) {
-  if (unproven_.size() >= options_.unproven_most) {
-    ++counters_.strangers;
-    unproven_.begin()->second->abandon();
-    unproven_.erase(unproven_.begin());
+  if (unauthenticated_.size() >= options_.max_unauthenticated) {
+    ++counters_.unauthenticated;
+    unauthenticated_.begin()->second->abandon();
+    unauthenticated_.erase(unauthenticated_.begin());
   }
   auto connection = make_connection(std::move(socket), is_tcp,
                                     protocol::Handshake::acceptor(identity_, fresh_nonce()), false);
-  unproven_.emplace(connection->id(), connection);
+  unauthenticated_.emplace(connection->id(), connection);
   connection->start();
 }
 
-// ---- calling ----
+// ---- dialing ----
 
 Status Transport::Impl::connect(NodeId peer, const std::string& text) {
-  auto address = parse_address(options_.gate.empty() ? text : options_.gate);
+  auto address = parse_address(options_.proxy.empty() ? text : options_.proxy);
   if (!address) return fail(address.error());
-  auto& calling = peers_[peer].calling;
-  if (calling && calling->address == *address) return {};
-  if (calling) stop_calling(*calling);
-  calling = std::make_unique<Calling>(io());
-  calling->address = std::move(*address);
-  calling->pause = options_.retry_first;
-  calling->attempt = ++last_id_;
+  auto& dialer = peers_[peer].dialer;
+  if (dialer && dialer->address == *address) return {};
+  if (dialer) stop_dialing(*dialer);
+  dialer = std::make_unique<Dialer>(io());
+  dialer->address = std::move(*address);
+  dialer->pause = options_.retry_first;
+  dialer->attempt = ++last_id_;
   if (linked(peer)) return {};
-  asio::post(io(), [self = shared_from_this(), peer, attempt = calling->attempt] {
-    if (self->calling_of(peer, attempt) != nullptr) self->call_on_loop(peer);
+  asio::post(io(), [self = shared_from_this(), peer, attempt = dialer->attempt] {
+    if (self->dialer_of(peer, attempt) != nullptr) self->dial_on_loop(peer);
   });
   return {};
 }
 
-Transport::Impl::Calling* Transport::Impl::calling_of(NodeId peer, std::uint64_t attempt) {
+Transport::Impl::Dialer* Transport::Impl::dialer_of(NodeId peer, std::uint64_t attempt) {
   if (closed_) return nullptr;
   const auto found = peers_.find(peer);
-  if (found == peers_.end() || !found->second.calling) return nullptr;
-  Calling* calling = found->second.calling.get();
-  return calling->attempt == attempt ? calling : nullptr;
+  if (found == peers_.end() || !found->second.dialer) return nullptr;
+  Dialer* dialer = found->second.dialer.get();
+  return dialer->attempt == attempt ? dialer : nullptr;
 }
 
-void Transport::Impl::stop_calling(Calling& calling) {
+void Transport::Impl::stop_dialing(Dialer& dialer) {
   std::error_code ignored;
-  calling.attempt = 0;
-  calling.timer.cancel();
-  calling.resolver.cancel();
-  calling.tcp.close(ignored);
-  calling.local.close(ignored);
-  if (auto proving = std::exchange(calling.proving, nullptr)) proving->abandon();
+  dialer.attempt = 0;
+  dialer.timer.cancel();
+  dialer.resolver.cancel();
+  dialer.tcp.close(ignored);
+  dialer.local.close(ignored);
+  if (auto pending = std::exchange(dialer.pending, nullptr)) pending->abandon();
 }
 
-void Transport::Impl::call_on_loop(NodeId peer) {
-  Calling& calling = *peers_.at(peer).calling;
-  stop_calling(calling);
-  calling.attempt = ++last_id_;
-  calling.timer.expires_after(options_.handshake_timeout);
-  calling.timer.async_wait([self = shared_from_this(), peer,
-                            attempt = calling.attempt](const std::error_code& cancelled) {
+void Transport::Impl::dial_on_loop(NodeId peer) {
+  Dialer& dialer = *peers_.at(peer).dialer;
+  stop_dialing(dialer);
+  dialer.attempt = ++last_id_;
+  dialer.timer.expires_after(options_.handshake_timeout);
+  dialer.timer.async_wait([self = shared_from_this(), peer,
+                           attempt = dialer.attempt](const std::error_code& cancelled) {
     if (!cancelled) self->reached_on_loop(peer, attempt, asio::error::timed_out);
   });
-  if (calling.address.kind == Address::Kind::Tcp) {
-    call_tcp_on_loop(peer, calling);
+  if (dialer.address.kind == Address::Kind::Tcp) {
+    dial_tcp_on_loop(peer, dialer);
   } else {
-    call_unix_on_loop(peer, calling);
+    dial_unix_on_loop(peer, dialer);
   }
 }
 
-void Transport::Impl::call_tcp_on_loop(NodeId peer, Calling& calling) {
-  const auto reached = [self = shared_from_this(), peer, attempt = calling.attempt](
+void Transport::Impl::dial_tcp_on_loop(NodeId peer, Dialer& dialer) {
+  const auto reached = [self = shared_from_this(), peer, attempt = dialer.attempt](
                            const std::error_code& error, const auto&...) {
     self->reached_on_loop(peer, attempt, error);
   };
   std::error_code no_number;
-  const auto numeric = asio::ip::make_address(calling.address.host, no_number);
+  const auto numeric = asio::ip::make_address(dialer.address.host, no_number);
   if (!no_number) {
-    calling.tcp.async_connect(Tcp::endpoint(numeric, calling.address.port), reached);
+    dialer.tcp.async_connect(Tcp::endpoint(numeric, dialer.address.port), reached);
     return;
   }
-  calling.resolver.async_resolve(
-      calling.address.host, std::to_string(calling.address.port),
-      [self = shared_from_this(), peer, attempt = calling.attempt, reached](
+  dialer.resolver.async_resolve(
+      dialer.address.host, std::to_string(dialer.address.port),
+      [self = shared_from_this(), peer, attempt = dialer.attempt, reached](
           const std::error_code& error, const Tcp::resolver::results_type& found) {
-        Calling* mine = self->calling_of(peer, attempt);
+        Dialer* mine = self->dialer_of(peer, attempt);
         if (mine == nullptr) return;
         if (error) return self->reached_on_loop(peer, attempt, error);
         asio::async_connect(mine->tcp, found, reached);
       });
 }
 
-void Transport::Impl::call_unix_on_loop(NodeId peer, Calling& calling) {
-  calling.local.async_connect(
-      endpoint_of(calling.address),
-      [self = shared_from_this(), peer, attempt = calling.attempt](const std::error_code& error) {
+void Transport::Impl::dial_unix_on_loop(NodeId peer, Dialer& dialer) {
+  dialer.local.async_connect(
+      endpoint_of(dialer.address),
+      [self = shared_from_this(), peer, attempt = dialer.attempt](const std::error_code& error) {
         self->reached_on_loop(peer, attempt, error);
       });
 }
 
 void Transport::Impl::reached_on_loop(NodeId peer, std::uint64_t attempt,
                                       const std::error_code& error) {
-  Calling* calling = calling_of(peer, attempt);
-  if (calling == nullptr) return;
+  Dialer* dialer = dialer_of(peer, attempt);
+  if (dialer == nullptr) return;
   if (error) {
-    return trouble_on_loop(peer, *calling,
-                           {Code::Unavailable, stream_error(error).what, "is it running?"});
+    return dial_failed_on_loop(peer, *dialer,
+                               {Code::Unavailable, stream_error(error).what, "is it running?"});
   }
-  calling->timer.cancel();
-  const bool tcp = calling->address.kind == Address::Kind::Tcp;
-  Socket socket = tcp ? Socket(std::move(calling->tcp)) : Socket(std::move(calling->local));
-  calling->proving = make_connection(
+  dialer->timer.cancel();
+  const bool tcp = dialer->address.kind == Address::Kind::Tcp;
+  Socket socket = tcp ? Socket(std::move(dialer->tcp)) : Socket(std::move(dialer->local));
+  dialer->pending = make_connection(
       std::move(socket), tcp, protocol::Handshake::initiator(identity_, peer, fresh_nonce()), true);
-  calling->proving->start();
+  dialer->pending->start();
 }
 
-void Transport::Impl::trouble_on_loop(NodeId peer, Calling& calling, const Error& why) {
-  const std::uint64_t attempt = calling.attempt;
+void Transport::Impl::dial_failed_on_loop(NodeId peer, Dialer& dialer, const Error& why) {
+  const std::uint64_t attempt = dialer.attempt;
   const std::string text =
-      cat(to_string(peer), " at ", to_string(calling.address), ": ", to_string(why));
-  if (text != std::exchange(calling.last_trouble, text)) {
+      cat(to_string(peer), " at ", to_string(dialer.address), ": ", to_string(why));
+  if (text != std::exchange(dialer.last_error, text)) {
     log(why.code == Code::Unavailable ? LogLevel::Info : LogLevel::Warning, text);
   }
-  // Whoever got the log may have stopped it.
-  if (Calling* mine = calling_of(peer, attempt)) call_later_on_loop(peer, *mine);
+  // The log handler may have disconnected the peer.
+  if (Dialer* mine = dialer_of(peer, attempt)) dial_later_on_loop(peer, *mine);
 }
 
-void Transport::Impl::call_later_on_loop(NodeId peer, Calling& calling) {
-  stop_calling(calling);
-  calling.attempt = ++last_id_;
-  calling.timer.expires_after(calling.pause);
-  calling.pause = std::min(2 * calling.pause, options_.retry_last);
-  calling.timer.async_wait([self = shared_from_this(), peer,
-                            attempt = calling.attempt](const std::error_code& cancelled) {
-    if (!cancelled && self->calling_of(peer, attempt) != nullptr) self->call_on_loop(peer);
+void Transport::Impl::dial_later_on_loop(NodeId peer, Dialer& dialer) {
+  stop_dialing(dialer);
+  dialer.attempt = ++last_id_;
+  dialer.timer.expires_after(dialer.pause);
+  dialer.pause = std::min(2 * dialer.pause, options_.retry_last);
+  dialer.timer.async_wait([self = shared_from_this(), peer,
+                           attempt = dialer.attempt](const std::error_code& cancelled) {
+    if (!cancelled && self->dialer_of(peer, attempt) != nullptr) self->dial_on_loop(peer);
   });
 }
 
@@ -386,7 +386,7 @@ void Transport::Impl::disconnect(NodeId peer) {
   if (found == peers_.end()) return;
   Peer gone = std::move(found->second);
   peers_.erase(found);
-  if (gone.calling) stop_calling(*gone.calling);
+  if (gone.dialer) stop_dialing(*gone.dialer);
   if (gone.link && gone.link->up()) {
     leaving_.emplace(gone.link->id(), gone.link);
     gone.link->leave({Code::Cancelled, "is not wanted any more"});
@@ -395,29 +395,30 @@ void Transport::Impl::disconnect(NodeId peer) {
 
 // ---- links ----
 
-void Transport::Impl::on_proven(Connection& connection) {
+void Transport::Impl::on_authenticated(Connection& connection) {
   const NodeId peer = connection.peer();
   Peer& entry = peers_[peer];
-  ConnectionPtr proven;
-  if (connection.called()) {
-    proven = std::exchange(entry.calling->proving, nullptr);
-  } else if (const auto found = unproven_.find(connection.id()); found != unproven_.end()) {
-    proven = found->second;
-    unproven_.erase(found);
+  ConnectionPtr authenticated;
+  if (connection.is_outgoing()) {
+    authenticated = std::exchange(entry.dialer->pending, nullptr);
+  } else if (const auto found = unauthenticated_.find(connection.id());
+             found != unauthenticated_.end()) {
+    authenticated = found->second;
+    unauthenticated_.erase(found);
   }
-  PACELINE_CHECK(proven.get() == &connection, "only our own connections are proven");
-  if (entry.calling) {
-    stop_calling(*entry.calling);
-    entry.calling->last_trouble.clear();
-    entry.calling->linked_at = Clock::now();
+  PACELINE_CHECK(authenticated.get() == &connection, "only our own connections are authenticated");
+  if (entry.dialer) {
+    stop_dialing(*entry.dialer);
+    entry.dialer->last_error.clear();
+    entry.dialer->linked_at = Clock::now();
   }
-  const ConnectionPtr old = std::exchange(entry.link, proven);
+  const ConnectionPtr old = std::exchange(entry.link, authenticated);
   if (old) {
     old->abandon();
     if (handlers_.on_down) handlers_.on_down(peer, "a newer connection took its place", false);
   }
   // on_down may have disconnected it.
-  if (proven->up() && handlers_.on_up) handlers_.on_up(peer);
+  if (authenticated->up() && handlers_.on_up) handlers_.on_up(peer);
 }
 
 void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame) {
@@ -437,8 +438,8 @@ void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame) {
 
 void Transport::Impl::on_closed(Connection& connection, const Error& why) {
   if (leaving_.erase(connection.id()) > 0) return;
-  if (!connection.called() && unproven_.erase(connection.id()) > 0) {
-    ++counters_.strangers;
+  if (!connection.is_outgoing() && unauthenticated_.erase(connection.id()) > 0) {
+    ++counters_.unauthenticated;
     const std::string text = cat("refused a connection: ", to_string(why));
     return why.code == Code::Refused ? warn_once(text) : log(LogLevel::Debug, text);
   }
@@ -447,21 +448,21 @@ void Transport::Impl::on_closed(Connection& connection, const Error& why) {
   if (found == peers_.end()) return;
   Peer& entry = found->second;
   if (entry.link.get() == &connection) return link_lost_on_loop(peer, why);
-  if (entry.calling && entry.calling->proving.get() == &connection) {
+  if (entry.dialer && entry.dialer->pending.get() == &connection) {
     if (why.code != Code::Unavailable) ++counters_.refused;
-    trouble_on_loop(peer, *entry.calling, why);
+    dial_failed_on_loop(peer, *entry.dialer, why);
   }
 }
 
 void Transport::Impl::link_lost_on_loop(NodeId peer, const Error& why) {
   Peer& entry = peers_.at(peer);
   entry.link = nullptr;
-  if (entry.calling) {
-    Calling& calling = *entry.calling;
-    // One that breaks as soon as it is there does not start from the shortest pause again.
-    const bool lasted = Clock::now() - calling.linked_at >= options_.retry_last;
-    if (lasted) calling.pause = options_.retry_first;
-    call_later_on_loop(peer, calling);
+  if (entry.dialer) {
+    Dialer& dialer = *entry.dialer;
+    // A link that breaks at once does not reset the pause.
+    const bool lasted = Clock::now() - dialer.linked_at >= options_.retry_last;
+    if (lasted) dialer.pause = options_.retry_first;
+    dial_later_on_loop(peer, dialer);
   } else {
     peers_.erase(peer);
   }
@@ -488,8 +489,8 @@ void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload 
                                     ": more than the protocol's limits")});
   }
   const std::size_t bytes = link.waiting_bytes() + head.size() + payload_bytes;
-  const bool full = link.queued_messages() >= options_.queue_messages_most ||
-                    (link.queued_messages() > 0 && bytes > options_.queue_bytes_most);
+  const bool full = link.queued_messages() >= options_.max_queued_messages ||
+                    (link.queued_messages() > 0 && bytes > options_.max_queued_bytes);
   if (full) {
     return link.break_later(
         {Code::Unavailable,
@@ -498,7 +499,7 @@ void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload 
   }
   ++counters_.messages_out;
   counters_.payload_bytes_out += payload_bytes;
-  if (link.lend(payload))
+  if (link.share(payload))
     return link.send(protocol::encode_frame(message, payload_bytes, true), nullptr);
   link.send(std::move(head), payload_bytes > 0 ? std::move(payload) : nullptr);
 }
@@ -516,11 +517,11 @@ void Transport::Impl::sweep_on_loop() {
   sweep_.expires_after(options_.link_timeout / 4);
   sweep_.async_wait([self = shared_from_this()](const std::error_code&) {
     if (self->closed_) return;
-    std::vector<ConnectionPtr> links;  // breaking one changes peers_
+    std::vector<ConnectionPtr> links;  // Breaking a link changes peers_.
     for (const auto& [peer, entry] : self->peers_) {
       if (entry.link) links.push_back(entry.link);
     }
-    // Three quarters of the time, and what is left until the sweep that sees it.
+    // The last quarter of the timeout may pass until the next sweep.
     const auto limit = Clock::now() - self->options_.link_timeout * 3 / 4;
     for (const ConnectionPtr& link : links) link->check_progress(limit);
     self->sweep_on_loop();
@@ -556,25 +557,25 @@ void Transport::Impl::close() {
   handlers_ = {};
   sweep_.cancel();
   for (const auto& listener : listeners_) listener->close();
-  for (const auto& [id, connection] : unproven_) connection->abandon();
+  for (const auto& [id, connection] : unauthenticated_) connection->abandon();
   for (const auto& [id, connection] : leaving_) connection->abandon();
   for (const auto& [peer, entry] : peers_) {
-    if (entry.calling) stop_calling(*entry.calling);
+    if (entry.dialer) stop_dialing(*entry.dialer);
     if (entry.link) entry.link->abandon();
   }
-  unproven_.clear();
+  unauthenticated_.clear();
   leaving_.clear();
   peers_.clear();
 }
 
 Counters Transport::Impl::counters() const {
   const AtomicCounters& c = counters_;
-  return {c.strangers,   c.refused,          c.links,
-          c.messages_in, c.messages_out,     c.bytes_in,
-          c.bytes_out,   c.payload_bytes_in, c.payload_bytes_out};
+  return {c.unauthenticated, c.refused,          c.links,
+          c.messages_in,     c.messages_out,     c.bytes_in,
+          c.bytes_out,       c.payload_bytes_in, c.payload_bytes_out};
 }
 
-// ---- the face ----
+// ---- the public interface ----
 
 Transport::Transport(EventLoop& loop, TransportOptions options, BufferPool& pool, Handlers handlers)
     : impl_(std::make_shared<Impl>(loop, std::move(options), pool, std::move(handlers))) {

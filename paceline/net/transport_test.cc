@@ -96,7 +96,7 @@ TEST_P(TransportContract, DeliversMessagesInOrderBothWays) {
       ASSERT_EQ(got[i].payload, nullptr);
     }
   }
-  EXPECT_EQ(server.counters().strangers, 0U);
+  EXPECT_EQ(server.counters().unauthenticated, 0U);
   EXPECT_EQ(server.counters().messages_in, kMessages);
   EXPECT_EQ(server.counters().messages_out, kMessages);
 }
@@ -173,7 +173,7 @@ TEST_P(TransportContract, ComesUpInAnyOrderAndSeesTheCallerGo) {
   worker.reset();
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("worker 3"));
-  EXPECT_EQ(server.counters().strangers, 0U);
+  EXPECT_EQ(server.counters().unauthenticated, 0U);
 }
 
 TEST_P(TransportContract, WhoeverDoesNotKnowTheSecretChangesNothingButACounter) {
@@ -181,14 +181,14 @@ TEST_P(TransportContract, WhoeverDoesNotKnowTheSecretChangesNothingButACounter) 
   const std::string address = server.listen(any_address());
   TransportOptions wrong = options(kWorker);
   wrong.secret = testing::secret_of(2);
-  Node stranger(wrong);
-  stranger.connect(kServer, address);
-  ASSERT_TRUE(stranger.wait_for_log("start all processes with the same secret"));
-  ASSERT_TRUE(server.wait_for_strangers(1));
-  ASSERT_TRUE(stranger.wait([&] { return stranger.counters().refused >= 1; }));
+  Node intruder(wrong);
+  intruder.connect(kServer, address);
+  ASSERT_TRUE(intruder.wait_for_log("start all processes with the same secret"));
+  ASSERT_TRUE(server.wait_for_unauthenticated(1));
+  ASSERT_TRUE(intruder.wait([&] { return intruder.counters().refused >= 1; }));
   ASSERT_TRUE(server.wait_for_log("does not know this job's secret"));
   EXPECT_TRUE(server.events().empty());
-  EXPECT_TRUE(stranger.events().empty());
+  EXPECT_TRUE(intruder.events().empty());
   EXPECT_EQ(server.counters().links, 0U);
 
   Node worker(options(kWorker));
@@ -212,7 +212,7 @@ TEST_P(TransportContract, RefusesAnotherProcessAtTheAddress) {
   Node worker(options(kWorker));
   worker.connect(kServer, other.listen(any_address()));
   ASSERT_TRUE(worker.wait_for_log("server 7"));
-  ASSERT_TRUE(other.wait_for_strangers(1));
+  ASSERT_TRUE(other.wait_for_unauthenticated(1));
   EXPECT_TRUE(worker.events().empty());
   EXPECT_TRUE(other.events().empty());
 }
@@ -224,7 +224,7 @@ TEST_P(TransportContract, RefusesAnotherJob) {
   Node worker(other);
   worker.connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(worker.wait_for_log("another job"));
-  ASSERT_TRUE(server.wait_for_strangers(1));
+  ASSERT_TRUE(server.wait_for_unauthenticated(1));
   EXPECT_TRUE(server.events().empty());
 }
 
@@ -237,19 +237,19 @@ TEST_P(TransportContract, RandomBytesChangeNothingButACounter) {
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
 
   Rng rng(6);
-  constexpr std::uint64_t kStrangers = 40;
-  for (std::uint64_t i = 0; i < kStrangers; ++i) {
+  constexpr std::uint64_t kIntruders = 40;
+  for (std::uint64_t i = 0; i < kIntruders; ++i) {
     std::string bytes(8 + rng.below(4000), '\0');
     for (char& c : bytes) c = static_cast<char>(rng.below(256));
-    RawSocket stranger = RawSocket::connected(address);
-    ASSERT_TRUE(stranger.good());
-    stranger.write(bytes);
+    RawSocket intruder = RawSocket::connected(address);
+    ASSERT_TRUE(intruder.good());
+    intruder.write(bytes);
     if (GetParam() != Kind::Tls) {
-      EXPECT_EQ(stranger.rest(), "");  // closed without an answer
+      EXPECT_EQ(intruder.rest(), "");  // closed without an answer
     }
   }
-  ASSERT_TRUE(server.wait_for_strangers(kStrangers));
-  EXPECT_EQ(server.counters().strangers, kStrangers);
+  ASSERT_TRUE(server.wait_for_unauthenticated(kIntruders));
+  EXPECT_EQ(server.counters().unauthenticated, kIntruders);
   EXPECT_THAT(server.events(), ElementsAre("up worker 3"));
   worker.send(kServer, protocol::Ping{1});
   EXPECT_TRUE(server.wait_for_messages(1));
@@ -269,7 +269,7 @@ TEST_P(TransportContract, AHalfHandshakeEndsInTime) {
           .begin();
   half.write(std::string_view(hello).substr(0, 50));
   half.rest();
-  ASSERT_TRUE(server.wait_for_strangers(2));
+  ASSERT_TRUE(server.wait_for_unauthenticated(2));
   EXPECT_TRUE(server.events().empty());
 }
 
@@ -290,23 +290,23 @@ TEST_P(TransportContract, ASilentListenerIsGivenUp) {
 }
 
 // A flood of connections that prove nothing: the oldest go, so that a peer still comes in.
-TEST_P(TransportContract, StrangersDoNotKeepAPeerOut) {
+TEST_P(TransportContract, UnauthenticatedPeersDoNotKeepAPeerOut) {
   TransportOptions tight = options(kServer);
-  tight.unproven_most = 4;
+  tight.max_unauthenticated = 4;
   tight.handshake_timeout = testing::kDeadline;
   Node server(tight);
   const std::string address = server.listen(any_address());
-  std::vector<RawSocket> strangers;
+  std::vector<RawSocket> intruders;
   for (int i = 0; i < 20; ++i) {
-    strangers.push_back(RawSocket::connected(address));
-    ASSERT_TRUE(strangers.back().good());
+    intruders.push_back(RawSocket::connected(address));
+    ASSERT_TRUE(intruders.back().good());
   }
-  ASSERT_TRUE(server.wait_for_strangers(16));
-  EXPECT_EQ(strangers[0].rest(), "");
+  ASSERT_TRUE(server.wait_for_unauthenticated(16));
+  EXPECT_EQ(intruders[0].rest(), "");
   Node worker(options(kWorker));
   worker.connect(kServer, address);
   EXPECT_TRUE(worker.wait_for_event("up server 0"));
-  EXPECT_EQ(server.counters().strangers, 17U);
+  EXPECT_EQ(server.counters().unauthenticated, 17U);
 }
 
 TEST_P(TransportContract, ANewerConnectionOfTheSameNodeTakesTheOldOnesPlace) {
@@ -332,9 +332,9 @@ TEST_P(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
   for (const bool by_bytes : {false, true}) {
     TransportOptions tight = options(kServer);
     if (by_bytes) {
-      tight.queue_bytes_most = 50'000'000;
+      tight.max_queued_bytes = 50'000'000;
     } else {
-      tight.queue_messages_most = 50;
+      tight.max_queued_messages = 50;
     }
     Node server(tight);
     Node worker(options(kWorker));
@@ -357,7 +357,7 @@ TEST_P(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
 // The bound is for what waits, not for what has ever been sent.
 TEST_P(TransportContract, WhatIsWrittenNoLongerCountsForTheQueue) {
   TransportOptions tight = options(kServer);
-  tight.queue_bytes_most = 1'000'000;
+  tight.max_queued_bytes = 1'000'000;
   Node server(tight);
   Node worker(options(kWorker));
   worker.connect(kServer, server.listen(any_address()));
@@ -377,7 +377,7 @@ TEST_P(TransportContract, WhatIsWrittenNoLongerCountsForTheQueue) {
 // A single message may be larger than the bound: it must be possible to send it at all.
 TEST_P(TransportContract, OneMessageAlwaysFitsTheQueue) {
   TransportOptions tight = options(kServer);
-  tight.queue_bytes_most = 10;
+  tight.max_queued_bytes = 10;
   Node server(tight);
   Node worker(options(kWorker));
   worker.connect(kServer, server.listen(any_address()));
@@ -490,7 +490,7 @@ TEST_P(TransportContract, FlushWaitsUntilAllIsWithTheSystem) {
   worker->connect(kServer, server.listen(any_address()));
   ASSERT_TRUE(worker->wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
-  HeapPool heap;  // it lends nothing
+  HeapPool heap;  // It never uses shared memory.
   const Payload payload = random_payload(heap, 30'000'000, 1);
   std::promise<std::uint64_t> flushed;
   worker->on_loop([&](Transport& t) {
@@ -512,7 +512,7 @@ TEST_P(TransportContract, FlushGivesUpAtItsDeadline) {
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   std::promise<void> go_on;
   ASSERT_TRUE(server.loop.post([wait = go_on.get_future().share()] { wait.wait(); }));
-  HeapPool heap;  // it lends nothing
+  HeapPool heap;  // It never uses shared memory.
   const Payload payload = random_payload(heap, 50'000'000, 1);
   std::promise<bool> flushed;
   worker.on_loop([&](Transport& t) {
@@ -576,7 +576,7 @@ TEST_P(TransportContract, StopsInTheMiddleOfEverything) {
 // ---- a peer that is there and does not move: by a socket that we drive by hand ----
 
 // Plays a proven worker on a plain socket, up to the end of the handshake.
-RawSocket proven_worker(const std::string& address) {
+RawSocket authenticated_worker(const std::string& address) {
   RawSocket socket = RawSocket::connected(address);
   protocol::Nonce nonce{};
   nonce[0] = std::byte{9};
@@ -612,7 +612,7 @@ INSTANTIATE_TEST_SUITE_P(All, StalledPeer, ::testing::Bool(), name_of_stalled);
 
 TEST_P(StalledPeer, ThatTakesNoBytesLosesItsLink) {
   Node server(hasty());
-  const RawSocket worker = proven_worker(server.listen(any_address()));
+  const RawSocket worker = authenticated_worker(server.listen(any_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   server.send(kWorker, protocol::Ping{}, random_payload(server.pool, 30'000'000, 1));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
@@ -621,7 +621,7 @@ TEST_P(StalledPeer, ThatTakesNoBytesLosesItsLink) {
 
 TEST_P(StalledPeer, ThatStopsWithinAMessageLosesItsLink) {
   Node server(hasty());
-  RawSocket worker = proven_worker(server.listen(any_address()));
+  RawSocket worker = authenticated_worker(server.listen(any_address()));
   worker.write(protocol::encode_frame(protocol::Initialise{}, 1000) + "only a part");
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("in the middle"));
@@ -629,7 +629,7 @@ TEST_P(StalledPeer, ThatStopsWithinAMessageLosesItsLink) {
 
 TEST_P(StalledPeer, ThatHasNothingToSayKeepsItsLink) {
   Node server(hasty());
-  RawSocket worker = proven_worker(server.listen(any_address()));
+  RawSocket worker = authenticated_worker(server.listen(any_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   std::promise<void> later;
   server.on_loop([&](Transport&) {
@@ -645,30 +645,30 @@ TEST_P(StalledPeer, ThatHasNothingToSayKeepsItsLink) {
 TEST_P(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
   Node server(hasty());
   const std::string address = server.listen(any_address());
-  RawSocket worker = proven_worker(address);
+  RawSocket worker = authenticated_worker(address);
   worker.write("this is no frame, whatever it is");
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("magic"));
   // This frame is whole, but its Ping ends in the middle of a varint.
-  RawSocket again = proven_worker(address);
+  RawSocket again = authenticated_worker(address);
   std::string frame = protocol::encode_frame(protocol::Ping{}, 0);
   frame.back() = '\x80';
   again.write(frame);
   ASSERT_TRUE(server.wait_for_event("down worker 3", 2));
   EXPECT_THAT(server.reasons()[1], HasSubstr("Ping"));
   EXPECT_TRUE(server.got().empty());
-  EXPECT_EQ(server.counters().strangers, 0U);  // it had proven who it is
+  EXPECT_EQ(server.counters().unauthenticated, 0U);  // it had proven who it is
 }
 
-TEST_P(StalledPeer, ThatClaimsALoanLosesItsLink) {
+TEST_P(StalledPeer, ThatFalselyClaimsSharedMemoryLosesItsLink) {
   Node server(hasty());
-  RawSocket worker = proven_worker(server.listen(any_address()));
+  RawSocket worker = authenticated_worker(server.listen(any_address()));
   worker.write(protocol::encode_frame(protocol::Initialise{}, 1000, true));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("without its shared memory"));
 }
 
-TEST(Loans, ToAFrozenPeerAreFewAndOutliveTheLender) {
+TEST(SharedPayloads, ToAFrozenPeerAreFewAndOutliveTheSender) {
   Node server(options_of(kServer));
   auto worker = std::make_unique<Node>(options_of(kWorker));
   worker->connect(kServer, server.listen(testing::unix_address()));
@@ -684,9 +684,9 @@ TEST(Loans, ToAFrozenPeerAreFewAndOutliveTheLender) {
   go_on.set_value();
   ASSERT_TRUE(server.wait_for_messages(kCount));
   worker.reset();
-  const std::size_t lent = kCount - server.counters().bytes_in / kSize;
-  EXPECT_GE(lent, 1U);
-  EXPECT_LE(lent, kCount / 2);
+  const std::size_t shared = kCount - server.counters().bytes_in / kSize;
+  EXPECT_GE(shared, 1U);
+  EXPECT_LE(shared, kCount / 2);
   for (std::size_t i = 0; i < kCount; ++i) {
     EXPECT_TRUE(same_bytes(server.got()[i].payload, random_payload(server.pool, kSize, i))) << i;
   }

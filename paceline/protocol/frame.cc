@@ -14,15 +14,15 @@ namespace paceline::protocol {
 namespace {
 
 constexpr std::uint32_t kMagic = 0x314C4350;  // "PCL1"
-constexpr std::uint16_t kLent = 1;            // flag
+constexpr std::uint16_t kShared = 1;          // flag
 constexpr std::size_t kStagingBytes = 64U << 10U;
-// From here on a read straight to the target is worth a system call of its own.
+// From this size on, a direct read into the target is worth its own system call.
 constexpr std::size_t kDirectBytes = kStagingBytes / 2;
 
 std::string frame_of(std::uint16_t type, std::string_view head, std::uint64_t payload_bytes,
-                     bool is_lent) {
+                     bool is_shared) {
   const auto header =
-      encode_header({type, static_cast<std::uint32_t>(head.size()), payload_bytes, is_lent});
+      encode_header({type, static_cast<std::uint32_t>(head.size()), payload_bytes, is_shared});
   std::string frame;
   frame.reserve(header.size() + head.size());
   frame.append(reinterpret_cast<const char*>(header.data()), header.size());
@@ -35,7 +35,7 @@ std::array<std::byte, kFrameHeaderBytes> encode_header(const FrameHeader& header
   std::array<std::byte, kFrameHeaderBytes> bytes{};
   detail::store<std::uint32_t>(bytes, 0, kMagic);
   detail::store<std::uint16_t>(bytes, 4, header.type);
-  detail::store<std::uint16_t>(bytes, 6, header.is_lent ? kLent : 0);
+  detail::store<std::uint16_t>(bytes, 6, header.is_shared ? kShared : 0);
   detail::store<std::uint32_t>(bytes, 8, header.head_bytes);
   detail::store<std::uint64_t>(bytes, 12, header.payload_bytes);
   return bytes;
@@ -49,11 +49,11 @@ Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> 
   const auto flags = detail::load<std::uint16_t>(bytes, 6);
   const FrameHeader header{detail::load<std::uint16_t>(bytes, 4),
                            detail::load<std::uint32_t>(bytes, 8),
-                           detail::load<std::uint64_t>(bytes, 12), flags == kLent};
+                           detail::load<std::uint64_t>(bytes, 12), flags == kShared};
   if (header.type > kTypes) {
     return fail(Code::Corruption, cat("a frame of the unknown type ", header.type));
   }
-  if (flags > (header.payload_bytes > 0 ? kLent : 0)) {
+  if (flags > (header.payload_bytes > 0 ? kShared : 0)) {
     return fail(Code::Corruption, cat("a frame with the unknown flags ", flags));
   }
   if (header.head_bytes > limits.head_bytes) {
@@ -67,9 +67,9 @@ Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> 
   return header;
 }
 
-std::string encode_frame(const Message& message, std::uint64_t payload_bytes, bool is_lent) {
+std::string encode_frame(const Message& message, std::uint64_t payload_bytes, bool is_shared) {
   return frame_of(static_cast<std::uint16_t>(type_of(message)), encode(message), payload_bytes,
-                  is_lent);
+                  is_shared);
 }
 
 std::string encode_refusal(std::string_view why) {
@@ -96,7 +96,7 @@ std::span<std::byte> FrameReader::space() {
     }
   }
   direct_ = false;
-  if (staged_begin_ > 0) {  // the start of a header, less than 20 bytes
+  if (staged_begin_ > 0) {  // Only the start of a header is left.
     std::memmove(staging_.data(), staging_.data() + staged_begin_, staged_end_ - staged_begin_);
     staged_end_ -= staged_begin_;
     staged_begin_ = 0;
@@ -118,7 +118,7 @@ Status FrameReader::begin_frame() {
   if (!header) return fail(header.error());
   try {
     head_.resize(header->head_bytes);
-    const bool follows = header->payload_bytes > 0 && !header->is_lent;
+    const bool follows = header->payload_bytes > 0 && !header->is_shared;
     payload_ = follows ? pool_.take(header->payload_bytes) : nullptr;
   } catch (const std::bad_alloc&) {
     return fail(Code::Refused, cat("no memory for a payload of ",
@@ -131,7 +131,7 @@ Status FrameReader::begin_frame() {
   return {};
 }
 
-// True when the target is full.
+// Returns true when the target is full.
 bool FrameReader::fill_from_staging() {
   const std::span<std::byte> rest = target();
   const std::size_t n = std::min(rest.size(), staged_end_ - staged_begin_);
@@ -145,7 +145,7 @@ Result<std::optional<Frame>> FrameReader::finish_frame() {
   state_ = State::Header;
   filled_ = 0;
   return Frame{header_.type, std::exchange(head_, {}), std::exchange(payload_, nullptr),
-               header_.is_lent ? header_.payload_bytes : 0};
+               header_.is_shared ? header_.payload_bytes : 0};
 }
 
 Result<std::optional<Frame>> FrameReader::next() {

@@ -13,75 +13,78 @@
 #include "paceline/base/result.h"
 #include "paceline/protocol/messages.h"
 
-// A message on a stream: a header of fixed size, the encoded message (the head), the raw payload.
+// A frame is a message on a stream. It has a header of fixed size, the encoded message (the head)
+// and the raw payload.
 //
 //   0   4  magic "PCL1"
 //   4   2  type: the message's number, from 1; or kRefusal
-//   6   2  flags: 1 if the payload is lent, else 0
+//   6   2  flags: 1 if the payload is in shared memory, else 0
 //   8   4  head_bytes
 //   12  8  payload_bytes
 //
-// Little-endian. docs/reference/wire-format describes the whole conversation.
+// Numbers are little-endian. docs/reference/wire-format.md describes the whole conversation.
 namespace paceline::protocol {
 
 inline constexpr std::size_t kFrameHeaderBytes = 20;
 
-// Type of a link's last frame: its sender could not read what it was sent. The head says why.
+// The last frame of a link has this type if its sender could not decode a frame. The head says why.
 inline constexpr std::uint16_t kRefusal = 0;
 
 struct FrameHeader {
   std::uint16_t type = 0;
   std::uint32_t head_bytes = 0;
   std::uint64_t payload_bytes = 0;
-  bool is_lent = false;  // the payload lies in shared memory, and does not follow
+  bool is_shared = false;  // The payload lies in shared memory and does not follow.
   bool operator==(const FrameHeader&) const = default;
 };
 
 std::array<std::byte, kFrameHeaderBytes> encode_header(const FrameHeader& header);
-// Corruption on a wrong magic, an unknown type or flag, or a length above the limits.
+// Returns Corruption for a wrong magic, an unknown type or flag, or a length above the limits.
 Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> bytes,
                                   const Limits& limits);
 
-// Header and head of a message, ready to send; its payload goes out raw behind it, unless it is
-// lent.
-std::string encode_frame(const Message& message, std::uint64_t payload_bytes, bool is_lent = false);
+// Returns the header and the head of a message. The caller sends the payload after them, unless it
+// is in shared memory.
+std::string encode_frame(const Message& message, std::uint64_t payload_bytes,
+                         bool is_shared = false);
 std::string encode_refusal(std::string_view why);
 
 struct Frame {
   std::uint32_t type = 0;
   std::vector<std::byte> head;
-  Payload payload;  // null: none, or lent
-  std::uint64_t lent_bytes = 0;
+  Payload payload;  // It is null if there is none, or if it is in shared memory.
+  std::uint64_t shared_bytes = 0;
 };
 
-// Takes frames out of a stream. The caller reads bytes straight to where they belong: a large
-// payload's go into its buffer from the pool, without a copy. Knows no socket:
+// The reader splits a stream into frames, and knows no socket. The caller reads into the space that
+// the reader names, so a large payload reaches its buffer without a copy:
 //
 //   n = read(reader.space());
 //   reader.commit(n);
 //   while (frame = reader.next()) ...
 //
-// Invariants: (1) no memory is taken for a length that is above the limits; (2) after an error,
-// every next() gives that error.
+// Invariants: (1) the reader allocates nothing for a length above the limits; (2) after an error,
+// every next() returns that error.
 class FrameReader {
  public:
   // The pool outlives the reader.
   FrameReader(const Limits& limits, BufferPool& pool);
 
-  // Where the next bytes go. Not empty once next() has given all that it had.
+  // Returns the space for the next bytes. It is not empty once next() has returned all frames.
   std::span<std::byte> space();
-  // The first n bytes of the last space() are filled. n: at most its size.
+  // Reports that the caller has filled the first n bytes of the last space().
   void commit(std::size_t n);
-  // The next whole frame; none: more bytes are needed.
+  // Returns the next whole frame, or nullopt if it needs more bytes.
   Result<std::optional<Frame>> next();
 
-  // A frame has begun and is not whole yet.
+  // Returns true if only a part of a frame has arrived.
   bool mid_frame() const { return state_ != State::Header || staged_begin_ != staged_end_; }
 
  private:
   enum class State { Header, Head, Payload, Broken };
 
-  std::span<std::byte> target();  // what is still missing of the head or payload
+  // Returns the part of the head or payload that is still missing.
+  std::span<std::byte> target();
   bool fill_from_staging();
   Status begin_frame();
   Result<std::optional<Frame>> finish_frame();
@@ -90,15 +93,15 @@ class FrameReader {
   BufferPool& pool_;
   State state_ = State::Header;
   Error error_;
-  // Small things are read many at a time into here.
+  // One read can bring many small frames into this buffer.
   std::vector<std::byte> staging_;
   std::size_t staged_begin_ = 0;
   std::size_t staged_end_ = 0;
-  bool direct_ = false;  // the last space() was the target itself
+  bool direct_ = false;  // The last space() was the target itself.
   FrameHeader header_;
   std::vector<std::byte> head_;
   MutablePayload payload_;
-  std::size_t filled_ = 0;  // bytes of the head or payload that are there
+  std::size_t filled_ = 0;  // This many bytes of the head or payload have arrived.
 };
 
 }  // namespace paceline::protocol

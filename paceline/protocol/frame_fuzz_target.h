@@ -44,7 +44,7 @@ inline ReadStream read_stream(std::span<const std::byte> stream, std::size_t mos
       PACELINE_CHECK(size_of(got.payload) <= limits.payload_bytes, "no payload above the limit");
       append(encode_header({static_cast<std::uint16_t>(got.type),
                             static_cast<std::uint32_t>(got.head.size()),
-                            size_of(got.payload) + got.lent_bytes, got.lent_bytes > 0}));
+                            size_of(got.payload) + got.shared_bytes, got.shared_bytes > 0}));
       append(got.head);
       if (got.payload) append(got.payload->bytes());
     }

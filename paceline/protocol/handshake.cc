@@ -25,7 +25,7 @@ namespace {
 //   20  4  index of whom it wants
 //   24 32  SHA-256 of the job's name
 //   56 32  nonce
-// Magic and version stay where they are in every version to come.
+// The magic and the version keep their offsets in every future version.
 constexpr std::uint32_t kHelloMagic = 0x484C4350;
 constexpr std::uint32_t kProofMagic = 0x504C4350;
 constexpr std::size_t kStartBytes = 8;
@@ -88,12 +88,12 @@ Result<Secret> parse_secret(std::string_view hex) {
     good = high >= 0 && low >= 0;
     secret[i] = static_cast<std::byte>(16 * high + low);
   }
-  // Says nothing about the text itself: it may be a secret with a slip.
+  // The error does not quote the text, which may be a secret with a typo.
   if (!good) return fail(Code::InvalidArgument, "the job's secret is not 64 hexadecimal digits");
   return secret;
 }
 
-std::optional<NodeId> wanted_in(std::span<const std::byte, kHelloBytes> hello) {
+std::optional<NodeId> requested_node(std::span<const std::byte, kHelloBytes> hello) {
   if (detail::load<std::uint32_t>(hello, 0) != kHelloMagic) return std::nullopt;
   return node_at(std::string(reinterpret_cast<const char*>(hello.data()), hello.size()), 16);
 }
@@ -157,14 +157,14 @@ Handshake::Outcome Handshake::failed(Error error, std::string send) {
   return {std::move(send), std::move(error)};
 }
 
-// Looks at magic and version as soon as they are there, so that random bytes and other versions,
-// whose hello may have another size, are told apart at once.
+// Checks the magic and the version as soon as they arrive. The hello of another version may have
+// another size, so the reader must not wait for all of it.
 std::optional<Error> Handshake::check_start(std::span<const std::byte> start) const {
   const bool hello = state_ == State::AwaitHello;
   const std::uint32_t magic = detail::load<std::uint32_t>(start, 0);
   if (magic != (hello ? kHelloMagic : kProofMagic)) {
     return Error{Code::Corruption, cat(name_of_peer(), " does not speak Paceline's protocol"),
-                 "is this the right address, and TLS on at both ends or at none?"};
+                 "is this the right address?"};
   }
   const std::uint32_t version = detail::load<std::uint32_t>(start, 4);
   if (hello && version != identity_.version) {
@@ -181,7 +181,7 @@ Handshake::Outcome Handshake::receive(std::span<const std::byte> bytes) {
   received_.append(reinterpret_cast<const char*>(bytes.data()), bytes.size());
   if (bytes.empty() || received_.size() < kStartBytes) return {};
   if (auto error = check_start(bytes_of(received_))) {
-    // Another version learns of it from our hello, whose start it can read.
+    // A peer of another version can read the start of our hello, and so learns of the mismatch.
     const bool answer = error->code == Code::Refused && side_ == Side::Acceptor;
     return failed(std::move(*error), answer ? hello() : std::string{});
   }
@@ -201,7 +201,7 @@ Handshake::Outcome Handshake::on_hello() {
   const auto refuse = [&](Error error, Verdict reason) {
     return failed(std::move(error), accepts ? hello() + verdict(reason) : std::string{});
   };
-  if (accepts) peer_ = *from;  // our hello names it
+  if (accepts) peer_ = *from;  // Our hello names the peer.
   if (hello_of_peer_.compare(24, 32, digest(identity_.job)) != 0) {
     return refuse({Code::Refused, cat(to_string(*from), " belongs to another job")},
                   Verdict::WrongJob);

@@ -12,16 +12,16 @@
 #include "paceline/base/result.h"
 #include "paceline/protocol/messages.h"
 
-// How both ends of a new connection prove that they know the job's secret, before anything else is
-// read. A pure state machine: bytes in, bytes out, random numbers handed in.
+// Both ends of a new connection prove that they know the job's secret before they read anything
+// else. The handshake is a pure state machine: the caller passes bytes and nonces in.
 //
 //   initiator -> acceptor   hello: version, who I am, whom I want, job, nonce
 //   acceptor -> initiator   hello: version, who I am, who you say you are, job, nonce
 //   initiator -> acceptor   proof = HMAC(secret, "initiator" + both hellos)
 //   acceptor -> initiator   proof = HMAC(secret, "acceptor" + both hellos), or a reason why not
 //
-// HMAC-SHA256 (RFC 2104) over a transcript with fresh nonces of both sides, as in the
-// challenge-response protocols of ISO/IEC 9798-4.
+// The proof is an HMAC-SHA256 (RFC 2104) over a transcript with fresh nonces of both sides, as in
+// the challenge-response protocols of ISO/IEC 9798-4.
 //
 // Invariants:
 //   (1) an acceptor gives no proof before it has seen one;
@@ -29,14 +29,13 @@
 //   (3) a reflected one neither: the proofs of the two sides differ in their first word, and
 //       nobody talks to itself;
 //   (4) nothing is taken from a peer but these messages, of fixed size.
-// It proves who opened the connection. Against someone who sits on the path and changes what
-// follows there is TLS.
+// The handshake only proves who opened the connection. TLS protects the bytes that follow.
 namespace paceline::protocol {
 
 using Secret = std::array<std::byte, 32>;
-using Nonce = std::array<std::byte, 32>;  // never used twice
+using Nonce = std::array<std::byte, 32>;  // A nonce is never used twice.
 
-// 64 hexadecimal digits, as a secret stands in a file or variable.
+// As text, a secret has 64 hexadecimal digits.
 std::string secret_hex(const Secret& secret);
 Result<Secret> parse_secret(std::string_view hex);
 
@@ -47,40 +46,40 @@ struct HandshakeIdentity {
   NodeId self;
   std::string job;
   Secret secret{};
-  std::uint32_t version = kProtocolVersion;  // another one only in tests
+  std::uint32_t version = kProtocolVersion;  // Only tests change it.
 };
 
-// Whom the sender of that hello wants to speak with. Nothing: it is no hello. Proves nothing.
-std::optional<NodeId> wanted_in(std::span<const std::byte, kHelloBytes> hello);
+// Returns the node that a hello asks for, or nullopt if it is not a hello. It authenticates nobody.
+std::optional<NodeId> requested_node(std::span<const std::byte, kHelloBytes> hello);
 
 class Handshake {
  public:
-  // Opens a connection to `peer`; whoever else answers is refused.
+  // Opens a connection to `peer`, and refuses any other node that answers.
   static Handshake initiator(const HandshakeIdentity& identity, NodeId peer, const Nonce& nonce);
   static Handshake acceptor(const HandshakeIdentity& identity, const Nonce& nonce);
 
-  // What to send first: the initiator's hello; empty for the acceptor.
+  // Returns the bytes to send first: the initiator's hello, or nothing for the acceptor.
   std::string begin() const;
 
-  // Bytes to read before the next receive() can say more; 0: done or failed. Reading no more than
-  // this leaves what follows the handshake in the stream.
+  // Returns how many bytes receive() needs next, or 0 after the end. A caller that reads no more
+  // than this leaves the first frame in the stream.
   std::size_t wanted() const;
 
   struct Outcome {
-    std::string send;            // goes out, even beside an error: the reason for the peer
-    std::optional<Error> error;  // the connection is to be closed
+    std::string send;            // The caller sends this even after an error.
+    std::optional<Error> error;  // The caller closes the connection.
   };
-  // bytes: at most wanted().
+  // Takes at most wanted() bytes.
   Outcome receive(std::span<const std::byte> bytes);
 
   bool done() const { return state_ == State::Done; }
-  // Who the other side says it is; proven once done() holds.
+  // Returns who the other side claims to be. The claim is proven once done() is true.
   NodeId peer() const { return peer_; }
 
  private:
   enum class State { AwaitHello, AwaitProof, Done, Failed };
   enum class Side : std::uint8_t { Initiator, Acceptor };
-  // Why an acceptor says no: the number on the wire.
+  // An acceptor sends one of these numbers with its proof.
   enum class Verdict : std::uint32_t { Accepted, WrongSecret, WrongJob, WrongPeer };
 
   Handshake(const HandshakeIdentity& identity, Side side, NodeId peer, const Nonce& nonce);
@@ -100,8 +99,8 @@ class Handshake {
   State state_ = State::AwaitHello;
   NodeId peer_;
   Nonce nonce_;
-  std::string received_;       // the message that is arriving
-  std::string hello_of_peer_;  // whole
+  std::string received_;  // This part of the next message has arrived.
+  std::string hello_of_peer_;
 };
 
 }  // namespace paceline::protocol

@@ -107,7 +107,7 @@ TEST(Handshake, AWrongSecretIsRefusedAndBothSaySo) {
   talk(initiator, acceptor);
   expect_error(initiator, Code::Refused, "same secret");
   expect_error(acceptor, Code::Refused, "does not know this job's secret");
-  // Nothing made with the secret went to a stranger.
+  // Nothing made with the secret went to an unauthenticated peer.
   EXPECT_EQ(acceptor.said.substr(kHelloBytes + 8), std::string(32, '\0'));
 }
 

@@ -72,17 +72,17 @@ std::vector<T> flat_of(const std::vector<std::span<T>>& shards) {
   return flat;
 }
 
-// `gate`: each gradient waits for it, if there is one.
+// `latch`: each gradient waits for it, if there is one.
 class Fit final : public core::GradientSource {
  public:
-  explicit Fit(std::shared_future<void> gate = {}) : gate_(std::move(gate)) {}
+  explicit Fit(std::shared_future<void> latch = {}) : latch_(std::move(latch)) {}
   std::uint64_t parameter_count() const override { return kParameters; }
   void initial_parameters(std::span<float> parameters) override {
     for (std::size_t p = 0; p < parameters.size(); ++p)
       parameters[p] = static_cast<float>(p) * 0.01F;
   }
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
-    if (gate_.valid()) gate_.wait();
+    if (latch_.valid()) latch_.wait();
     std::vector<float> w;
     for (const auto shard : task.parameters) w.insert(w.end(), shard.begin(), shard.end());
     if (w.size() != kParameters) return fail(Code::InvalidArgument, "wrong size");
@@ -104,7 +104,7 @@ class Fit final : public core::GradientSource {
   }
 
  private:
-  std::shared_future<void> gate_;
+  std::shared_future<void> latch_;
 };
 
 class Distance final : public core::Evaluation {
@@ -209,7 +209,7 @@ struct RunOptions {
   std::uint32_t servers = 2;
   std::uint64_t samples = 600;
   std::string decisions_file;  // empty: in the folder
-  std::shared_future<void> gate;
+  std::shared_future<void> latch;
   bool evaluator = true;
 };
 
@@ -276,7 +276,7 @@ class Cluster {
     live->start(std::make_unique<core::Server>(options, live->pool()));
   }
   void start_worker(std::uint32_t w) {
-    sources_.push_back(std::make_unique<Fit>(options_.gate));
+    sources_.push_back(std::make_unique<Fit>(options_.latch));
     auto& live = workers_.emplace_back(
         std::make_unique<Live>(worker_node({w}), Effects{.source = sources_.back().get()}));
     core::WorkerOptions options{.id = {w},
@@ -392,11 +392,11 @@ TEST(Driver, TheRunsFilesAreWholeWhenItEnds) {
 
 TEST(Driver, AVanishedWorkerIsMissedAndTheOthersFinish) {
   for (const std::string policy : {"bsp", "ssp:3", "elastic_bsp:15"}) {
-    std::promise<void> gate;
-    Cluster run({.policy = policy, .gate = gate.get_future().share()});
-    // All gradients wait at the gate; worker 1 goes before any is done.
+    std::promise<void> latch;
+    Cluster run({.policy = policy, .latch = latch.get_future().share()});
+    // All gradients wait at the latch; worker 1 goes before any is done.
     run.coordinator().wait_for_log("training begins");
-    std::thread opens([&] { gate.set_value(); });
+    std::thread opens([&] { latch.set_value(); });
     run.worker(1).vanish();
     opens.join();
     EXPECT_EQ(run.end().exit_code, ExitCode::Ok) << run.coordinator().log();
@@ -407,8 +407,8 @@ TEST(Driver, AVanishedWorkerIsMissedAndTheOthersFinish) {
 }
 
 TEST(Driver, AStopFromOutsideEndsARunInTheMiddle) {
-  std::promise<void> gate;
-  Cluster run({.gate = gate.get_future().share()});
+  std::promise<void> latch;
+  Cluster run({.latch = latch.get_future().share()});
   run.coordinator().wait_for_log("training begins");
   run.coordinator().driver().post(core::StopRequested{ExitCode::Interrupted, "Ctrl+C"});
   EXPECT_EQ(run.end().exit_code, ExitCode::Interrupted);
@@ -418,19 +418,19 @@ TEST(Driver, AStopFromOutsideEndsARunInTheMiddle) {
     EXPECT_EQ(run.worker(w).stop().exit_code, ExitCode::Ok);
     EXPECT_EQ(run.worker(w).stop().run_exit_code, ExitCode::Interrupted);
   }
-  gate.set_value();
+  latch.set_value();
 }
 
 TEST(Driver, ALostServerEndsTheRunAndIsNamed) {
-  std::promise<void> gate;
-  Cluster run({.gate = gate.get_future().share()});
+  std::promise<void> latch;
+  Cluster run({.latch = latch.get_future().share()});
   run.coordinator().wait_for_log("training begins");
   run.coordinator().driver().post(
       core::ProcessDied{server_node(1), 0, 9, "killed by signal 9 (SIGKILL)"});
   const core::Stop stop = run.end();
   EXPECT_EQ(stop.exit_code, ExitCode::Failed);
   EXPECT_THAT(stop.why, HasSubstr("server 1"));
-  gate.set_value();
+  latch.set_value();
 }
 
 // A gradient of four samples; without parameters it fails.
@@ -442,8 +442,8 @@ core::Compute compute_of(Step step, BufferPool& pool) {
 }
 
 TEST(Driver, NothingReentersAndNothingFollowsAStop) {
-  std::promise<void> gate;
-  Fit source(gate.get_future().share());
+  std::promise<void> latch;
+  Fit source(latch.get_future().share());
   net::Pool pool;
   net::EventLoop loop;
   std::vector<std::string> seen;
@@ -458,7 +458,7 @@ TEST(Driver, NothingReentersAndNothingFollowsAStop) {
       if (std::holds_alternative<core::Started>(input)) {
         for (Step step = 0; step < 4; ++step) outputs.emplace_back(compute_of(step, pool));
         outputs.emplace_back(core::Log{core::Level::Info, "last output"});
-        gate.set_value();
+        latch.set_value();
       } else {
         EXPECT_EQ(std::get<core::GradientComputed>(input).step, 0U);
         seen.push_back("the first answer");

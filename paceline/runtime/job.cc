@@ -60,10 +60,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SavedFiles, model, problem, left_out, is_comp
 
 namespace paceline::runtime {
 
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, gate, token, script,
-                                   term, before, rolls_back, follows)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, proxy, token,
+                                   script, term, before, rolls_back, follows)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, gate, metrics, notice, leader, kept, failed,
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, proxy, metrics, notice, leader, kept, failed,
                                    stopped, is_replicated, asked, servers, hands_over, script_ended)
 
 namespace {

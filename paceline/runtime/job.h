@@ -24,8 +24,8 @@ struct Job {
   std::string coordinator;  // This is its address. It is empty for the first coordinator.
   std::int64_t epoch = 0;   // The run's time is zero at this nanosecond of the steady clock.
   // To the coordinator: where other machines and commands reach the run, and what opens the way
-  // (net/gate.h). To a worker on another host: how it reaches the run. Else empty.
-  std::string gate;
+  // (net/proxy.h). To a worker on another host: how it reaches the run. Else empty.
+  std::string proxy;
   std::string token;
   std::string script;  // Only the coordinator gets this SHA-256 of the workers' script.
   // A later coordinator learns how many came before it, and the last one's statistics. If the
@@ -47,7 +47,7 @@ struct Command {
 // A child sends events to the launcher. Each event has one member set.
 struct Event {
   std::optional<std::string> listening;      // The child listens at this address.
-  std::optional<std::string> gate;           // Other machines reach the coordinator here.
+  std::optional<std::string> proxy;          // Other machines reach the coordinator here.
   std::optional<core::RunStats> metrics;     // The coordinator sends several a second.
   std::optional<std::string> notice;         // The launcher shows this text to the user.
   std::optional<std::string> leader;         // This host steps down for the leader at this address.

@@ -40,7 +40,7 @@ class Joiner {
  public:
   explicit Joiner(const JoinOptions& options)
       : options_(options),
-        standby_(gate(), options.admission.first, options.config.cluster.workers,
+        standby_(proxy(), options.admission.first, options.config.cluster.workers,
                  options.folder.checkpoints()) {}
 
   JoinResult run() {
@@ -72,8 +72,8 @@ class Joiner {
     }
     if (leaving_ != ExitCode::Ok) return {leaving_};
     if (end_ != Standby::End::None) {
-      const net::GateKey& leader = standby_.leader();
-      return {ExitCode::Failed, end_, leader.address.empty() ? gate() : leader};
+      const net::JoinToken& leader = standby_.leader();
+      return {ExitCode::Failed, end_, leader.address.empty() ? proxy() : leader};
     }
     if (const std::string why = failure(); !why.empty()) {
       options_.on_notice(cat("the run has failed: ", why));
@@ -127,7 +127,7 @@ class Joiner {
   // This host is cut off from most of the run's machines. It saves its model, waits, and joins
   // again.
   void be_alone() {
-    options_.on_notice(cat("the run cannot be reached. This machine waits until ", gate().address,
+    options_.on_notice(cat("the run cannot be reached. This machine waits until ", proxy().address,
                            " answers, and then joins again. If the other machines are lost, press "
                            "Ctrl+C, and then `paceline run --open --resume latest SCRIPT`"));
     await_the_model("the run cannot be reached");
@@ -219,11 +219,13 @@ class Joiner {
         cat(to_string(member.node), " is lost: ", how, returns ? "; it is started again" : ""));
     if (Clock::now() < next_telling_) return;
     const Status told = report_death(
-        gate(), {member.node, member.ended->exit_code, member.ended->signal, how, returns});
+        proxy(), {member.node, member.ended->exit_code, member.ended->signal, how, returns});
     if (!told) next_telling_ = Clock::now() + kNotAgain;
   }
 
-  net::GateKey gate() const { return {options_.admission.job.gate, options_.admission.job.token}; }
+  net::JoinToken proxy() const {
+    return {options_.admission.job.proxy, options_.admission.job.token};
+  }
 
   // Workers wait for minutes for the first machine. If it is lost, the others go on without it.
   void look_for_the_run() {
@@ -231,7 +233,7 @@ class Joiner {
     end_ = standby_.step();
     const bool is_silent = standby_.silence() > kSilent;
     if (is_silent != std::exchange(is_silent_, is_silent)) {
-      options_.on_notice(cat("the run's first machine at ", gate().address,
+      options_.on_notice(cat("the run's first machine at ", proxy().address,
                              is_silent ? " does not answer" : " answers again"));
     }
     if (is_alone_ && !is_silent && end_ == Standby::End::None) end_ = Standby::End::Moves;

@@ -6,7 +6,7 @@
 
 #include <sys/types.h>
 
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 #include "paceline/runtime/standby.h"
 #include "paceline/store/run_folder.h"
 
@@ -25,7 +25,7 @@ struct JoinResult {
   ExitCode exit_code = ExitCode::Ok;  // Interrupted and Terminated concern only this host.
   // If the leader was lost, this says how the run goes on.
   Standby::End end = Standby::End::None;
-  net::GateKey leader;
+  net::JoinToken leader;
 };
 
 // Runs this host as a follower. It starts the workers and waits for their end.

@@ -16,7 +16,7 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 #include "paceline/runtime/launcher_class.h"
 #include "paceline/store/checkpoint.h"
 
@@ -75,7 +75,7 @@ LaunchResult Launcher::run() {
                     handle_signals();
                     return hurry_;
                   });
-  remove_gate_key(options_.folder);
+  remove_join_token(options_.folder);
   return result();
 }
 
@@ -120,7 +120,7 @@ Status Launcher::prepare() {
   job_.id = cat(options_.folder.name(), "-", random);
   job_.folder = store::absolute_path(options_.folder.path);
   job_.epoch = std::chrono::nanoseconds(options_.began.time_since_epoch()).count();
-  job_.gate = options_.gate;
+  job_.proxy = options_.proxy;
   job_.script = options_.script_sha256;
   job_.token = options_.token;
   if (!job_.token.empty()) return {};
@@ -165,7 +165,7 @@ Status Launcher::start(NodeId node) {
                          index};
   }
   Job job = job_;
-  if (node != kCoordinator) job.gate = job.token = job.script = "";
+  if (node != kCoordinator) job.proxy = job.token = job.script = "";
   if (node == kCoordinator && !job_.coordinator.empty()) {
     job.term = ++term_;
     job.before = stats_;
@@ -280,7 +280,7 @@ void Launcher::handle_event(Member& member, Event event) {
     checkpoints_then_ = stats_.checkpoints;
   }
   if (event.kept) kept_ = std::move(*event.kept);
-  if (event.gate) open_gate(*event.gate);
+  if (event.proxy) announce_proxy(*event.proxy);
   if (event.failed && setup_seconds_) {  // Training has begun, so the others go on.
     member.stop_reason = {exit_code_of(*event.failed), to_string(*event.failed)};
   } else if (event.failed) {
@@ -303,14 +303,15 @@ void Launcher::handle_event(Member& member, Event event) {
 }
 
 // The owner of the run's folder may query and stop the run.
-void Launcher::open_gate(const std::string& address) {
-  const net::GateKey key{address, job_.token};
+void Launcher::announce_proxy(const std::string& address) {
+  const net::JoinToken key{address, job_.token};
   const std::string outside = options_.outside ? options_.outside(key) : "";
-  if (const Status written = write_gate_key(options_.folder, key, outside); !written) {
+  if (const Status written = write_join_token(options_.folder, key, outside); !written) {
     notice(to_string(written.error()));
   }
-  if (options_.on_gate && term_ == 0) options_.on_gate(key);
-  if (job_.gate != kLocalGate) job_.gate = address;  // The next coordinator must listen there too.
+  if (options_.on_proxy && term_ == 0) options_.on_proxy(key);
+  if (job_.proxy != kLocalProxy)
+    job_.proxy = address;  // The next coordinator must listen there too.
 }
 
 void Launcher::handle_metrics(core::RunStats stats) {

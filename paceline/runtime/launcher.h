@@ -10,8 +10,8 @@
 #include <sys/types.h>
 
 #include "paceline/base/result.h"
-#include "paceline/net/gate.h"
-#include "paceline/runtime/entrance.h"
+#include "paceline/net/proxy.h"
+#include "paceline/runtime/control_service.h"
 #include "paceline/runtime/job.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
@@ -24,20 +24,20 @@ struct LaunchOptions {
   // This program contains the coordinator and the servers. paceline-worker lies beside it.
   std::string paceline;
   std::string script_sha256 = {};  // Machines that join must have the same script.
-  // Where commands and other machines reach the run (net/gate.h). Nothing else listens beyond this
+  // Where commands and other machines reach the run (net/proxy.h). Nothing else listens beyond this
   // host.
-  std::string gate = std::string(kLocalGate);
-  std::string token = {};  // of the gate; empty: drawn
+  std::string proxy = std::string(kLocalProxy);
+  std::string token = {};  // of the proxy; empty: drawn
   // If this is set, this host leads because another leader was lost. If that leader returns, one of
   // the two steps down.
   std::optional<FormerRun> former = {};
   pid_t guard = 0;  // The run ends when this process of guarded() does. 0 means no guard.
   std::chrono::steady_clock::time_point began;
-  std::function<void(const core::RunStats&)> on_metrics;  // It is called several times a second.
-  std::function<void(const std::string&)> on_notice;      // It shows a text to the user.
-  std::function<void(const net::GateKey&)> on_gate = {};  // the gate is open
+  std::function<void(const core::RunStats&)> on_metrics;     // It is called several times a second.
+  std::function<void(const std::string&)> on_notice;         // It shows a text to the user.
+  std::function<void(const net::JoinToken&)> on_proxy = {};  // the proxy is open
   // It returns the address for other hosts.
-  std::function<std::string(const net::GateKey&)> outside = {};
+  std::function<std::string(const net::JoinToken&)> outside = {};
 };
 
 struct LaunchResult {
@@ -47,7 +47,8 @@ struct LaunchResult {
   std::optional<Error> error;           // This says why the run has failed.
   store::SavedFiles kept;               // This names the model, or says why there is none.
   std::uint32_t servers = 0;            // The run ended with this many servers.
-  std::optional<net::GateKey> leader;  // This host has stepped down, and should follow that leader.
+  std::optional<net::JoinToken>
+      leader;  // This host has stepped down, and should follow that leader.
 };
 
 // Runs a whole run on this host. It starts the coordinator, servers, workers and evaluator as

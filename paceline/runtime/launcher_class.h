@@ -41,7 +41,7 @@ class Launcher {
   void handle_signals();
   void handle_lines(Member& member);
   void handle_event(Member& member, Event event);
-  void open_gate(const std::string& address);
+  void announce_proxy(const std::string& address);
   void handle_metrics(core::RunStats stats);
   void handle_endings();
   void handle_ending(const Member& member);
@@ -92,11 +92,11 @@ class Launcher {
   // The run gets this many servers after the next checkpoint.
   std::optional<std::uint32_t> moves_to_;
   std::uint64_t checkpoints_then_ = 0;
-  std::set<std::uint32_t> replicated_;          // The replicas of these servers could take over.
-  std::optional<net::GateKey> steps_down_for_;  // This host will step down for that leader.
+  std::set<std::uint32_t> replicated_;            // The replicas of these servers could take over.
+  std::optional<net::JoinToken> steps_down_for_;  // This host will step down for that leader.
   Clock::time_point steps_down_at_;
-  std::optional<net::GateKey> leader_;  // See LaunchResult::leader.
-  bool has_reconciled_ = false;         // The former leader has answered.
+  std::optional<net::JoinToken> leader_;  // See LaunchResult::leader.
+  bool has_reconciled_ = false;           // The former leader has answered.
   bool listening_ = false;
   bool is_main_lost_ = false;
   bool has_script_ended_ = false;  // The main script trains no more, but may still run.

@@ -224,17 +224,17 @@ TEST(LineFile, OneThatCannotBeMadeIsGivenUp) {
 TEST(ComputeThread, DoesOneJobAfterTheOther) {
   ComputeThread compute;
   std::promise<void> started;
-  std::promise<void> gate;
+  std::promise<void> latch;
   std::promise<void> done;
   EXPECT_TRUE(compute.idle());
   compute.submit([&] {
     started.set_value();
-    gate.get_future().wait();
+    latch.get_future().wait();
   });
   started.get_future().wait();
   EXPECT_FALSE(compute.idle());
   compute.submit([&] { done.set_value(); });
-  gate.set_value();
+  latch.set_value();
   done.get_future().wait();
 }
 

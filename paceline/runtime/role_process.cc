@@ -18,7 +18,7 @@
 #include "paceline/core/worker/kept_model.h"
 #include "paceline/core/worker/worker.h"
 #include "paceline/report/summary.h"
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
 #include "paceline/store/checkpoint.h"
@@ -131,7 +131,7 @@ Result<int> coordinate(RunProcess& process) {
   if (auto address = process.listen(process.job().coordinator); !address) {
     return fail(address.error());
   }
-  auto opened = Entrance::open(
+  auto opened = ControlService::open(
       {.job = process.job(),
        .config = process.config(),
        .workers = static_cast<std::uint32_t>(coordinator.stats().workers.size()),
@@ -145,20 +145,20 @@ Result<int> coordinate(RunProcess& process) {
        .on_notice = [&](const std::string& text) { process.send({.notice = text}); },
        .on_leader = [&](const std::string& address) { process.send({.leader = address}); },
        .on_scale = [&](std::uint32_t servers) { process.send({.servers = servers}); }});
-  if (!opened && process.job().gate != kLocalGate) return fail(opened.error());
-  const std::unique_ptr<Entrance> entrance = opened ? std::move(*opened) : nullptr;
-  if (entrance) {
-    process.send({.gate = entrance->address()});
+  if (!opened && process.job().proxy != kLocalProxy) return fail(opened.error());
+  const std::unique_ptr<ControlService> control = opened ? std::move(*opened) : nullptr;
+  if (control) {
+    process.send({.proxy = control->address()});
   } else {
     process.log(core::Level::Warning, to_string(opened.error()));  // The run trains anyway.
   }
   process.driver().every(kMetricsEvery, [&] {
-    if (entrance) entrance->update(coordinator.stats());
+    if (control) control->update(coordinator.stats());
     process.offer([&] { return Event{.metrics = coordinator.stats()}; });
   });
-  if (entrance && !process.job().script.empty()) {
+  if (control && !process.job().script.empty()) {
     process.driver().every(kThroughputEvery, [&] {
-      if (std::string throughput = entrance->throughput(); !throughput.empty())
+      if (std::string throughput = control->throughput(); !throughput.empty())
         process.send({.notice = throughput});
     });
   }
@@ -168,10 +168,10 @@ Result<int> coordinate(RunProcess& process) {
   if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
   kept.left_out = recorder.left_out();
   process.send({.kept = std::move(kept)});
-  if (entrance) entrance->close(coordinator.stats());
+  if (control) control->close(coordinator.stats());
   const net::Counters counters = process.driver().counters();
-  process.log(core::Level::Info,
-              cat("connections: ", counters.links, " links, ", counters.strangers, " strangers"));
+  process.log(core::Level::Info, cat("connections: ", counters.links, " links, ",
+                                     counters.unauthenticated, " unauthenticated peers"));
   return process.end(stop);
 }
 

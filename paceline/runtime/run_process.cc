@@ -130,9 +130,8 @@ void RunProcess::log(core::Level level, const std::string& text) {
 Status RunProcess::make_driver(Effects effects) {
   net::TransportOptions options{.self = self_, .job = job_.id, .secret = job_.secret, .tls = {}};
   options.link_timeout = from_seconds(config_.cluster.lost_after);
-  if (config_.cluster.tls) options.tls = net::make_tls(protocol::secret_hex(job_.secret));
-  if (self_ != kCoordinator && !job_.gate.empty()) {  // The other processes are on another host.
-    options.gate = job_.gate;
+  if (self_ != kCoordinator && !job_.proxy.empty()) {  // The other processes are on another host.
+    options.proxy = job_.proxy;
     options.tls = net::make_tls(job_.token);
   }
   effects.log = [this](core::Level level, const std::string& text) { log(level, text); };

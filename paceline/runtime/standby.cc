@@ -74,8 +74,8 @@ bool is_this_host(const std::string& host) {
   return is_found;
 }
 
-Json ask(const net::GateKey& gate, const Json& question, Duration timeout) {
-  const auto answer = net::ask(gate, question.dump(), timeout);
+Json ask(const net::JoinToken& proxy, const Json& question, Duration timeout) {
+  const auto answer = net::request(proxy, question.dump(), timeout);
   return answer ? parse_json_or_null(*answer, kPeerJson) : Json();
 }
 
@@ -169,14 +169,15 @@ Followers::Clock::time_point Followers::awaited_until(const core::RunStats& stat
 
 // ---- a host that helps ----
 
-Standby::Standby(net::GateKey run, std::uint32_t first, std::uint32_t workers, fs::path checkpoints)
+Standby::Standby(net::JoinToken run, std::uint32_t first, std::uint32_t workers,
+                 fs::path checkpoints)
     : run_(std::move(run)),
       first_(first),
       workers_(workers),
       checkpoints_(std::move(checkpoints)) {}
 Standby::~Standby() = default;
 
-net::GateKey Standby::at(const std::string& host) const {
+net::JoinToken Standby::at(const std::string& host) const {
   auto address = net::parse_address(run_.address).value_or(net::Address{});
   address.host = host;
   return {net::to_string(address), run_.token};
@@ -207,7 +208,7 @@ void Standby::ask_first_host(Clock::time_point now) {
   next_question_ = now + (election_port_ ? Clock::duration(kReconcileEvery) : kAskEvery);
   const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};
   const auto reply =
-      net::ask(run_, question.dump(), election_port_ ? kShortAskTimeout : kAskTimeout);
+      net::request(run_, question.dump(), election_port_ ? kShortAskTimeout : kAskTimeout);
   const bool is_refused = !reply && reply.error().code == Code::NotFound;
   refused_since_ = is_refused ? std::optional(refused_since_.value_or(now)) : std::nullopt;
   const Json answer = reply ? parse_json_or_null(*reply, kPeerJson) : Json();
@@ -274,7 +275,7 @@ Standby::End Standby::reconcile() {
   // Only one process of a host opens the port.
   const bool has_the_port = std::find(hosts_.begin(), own, *own) == own;
   if (!election_port_ && has_the_port) {
-    auto opened = net::Gate::open(
+    auto opened = net::Proxy::open(
         {.key = {successor_address(run_.address), run_.token},
          .answer = [](const std::string&, const std::string&) { return R"({"waits": true})"; },
          .address_of = [](NodeId) { return std::string(); }});

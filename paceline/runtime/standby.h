@@ -13,7 +13,7 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/core/run_stats.h"
-#include "paceline/net/gate.h"
+#include "paceline/net/proxy.h"
 
 // If a run's leader is lost, a follower takes over. So each follower knows where the others are,
 // and the first follower keeps the newest checkpoint.
@@ -77,7 +77,7 @@ class Standby {
   };
 
   // `run` reaches the leader. `first` is the rank of this host's first worker.
-  Standby(net::GateKey run, std::uint32_t first, std::uint32_t workers,
+  Standby(net::JoinToken run, std::uint32_t first, std::uint32_t workers,
           std::filesystem::path checkpoints);
   ~Standby();
 
@@ -85,7 +85,7 @@ class Standby {
   End step();
   // Tells the leader, once, that this host leaves and need not hear of the run's end.
   void say_goodbye();
-  const net::GateKey& leader() const { return leader_; }
+  const net::JoinToken& leader() const { return leader_; }
   // Returns how long the leader has not answered.
   Clock::duration silence() const { return Clock::now() - heard_; }
   // Returns true if the leader's host refuses connections. The run has then died or ended.
@@ -99,9 +99,9 @@ class Standby {
   void fetch(Clock::time_point now);
   void give_up_fetching();
   End reconcile();
-  net::GateKey at(const std::string& host) const;
+  net::JoinToken at(const std::string& host) const;
 
-  net::GateKey run_;
+  net::JoinToken run_;
   std::uint32_t first_;
   std::uint32_t workers_;
   std::filesystem::path checkpoints_;
@@ -117,12 +117,12 @@ class Standby {
   std::uint64_t offset_ = 0;
   std::uint64_t piece_ = 0;  // A piece has as many bytes as arrive in a second.
   Clock::time_point next_piece_;
-  std::unique_ptr<net::Gate> election_port_;        // It is open while the leader is lost.
+  std::unique_ptr<net::Proxy> election_port_;       // It is open while the leader is lost.
   std::optional<Clock::time_point> refused_since_;  // See is_refused().
   bool ends_ = false;
   std::string failure_;
-  int agreed_ = 0;       // This host has won this many rounds in a row.
-  net::GateKey leader_;  // It has no address until another host leads.
+  int agreed_ = 0;         // This host has won this many rounds in a row.
+  net::JoinToken leader_;  // It has no address until another host leads.
 };
 
 }  // namespace paceline::runtime

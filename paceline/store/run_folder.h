@@ -27,7 +27,9 @@ struct RunFolder {
   std::filesystem::path checkpoints() const { return path / "checkpoints"; }
   // A host's first worker writes the newest merged model here when the leader or a server is lost.
   std::filesystem::path kept() const { return path / "kept"; }
-  std::filesystem::path gate() const { return path / "gate"; }  // while it runs: net::GateKey
+  std::filesystem::path join_token() const {
+    return path / "join-token";
+  }                                              // while it runs: net::JoinToken
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
   // Each process that holds a shard, as its server or as a replica, has its own journal.
   std::filesystem::path journal(std::uint32_t shard, std::uint64_t process_id) const {

@@ -199,7 +199,6 @@ void each_key(C& config, const Visit& visit) {
             {0, 1}},
         cluster.replicas);
   visit(Key{"cluster.transport", "unix (sockets on one host) or tcp."}, cluster.transport);
-  visit(Key{"cluster.tls", "With tcp: TLS, by the run's secret."}, cluster.tls);
   visit(Key{"cluster.journal", "Each server writes down which pushes it holds, applies and drops."},
         cluster.journal);
   visit(Key{"cluster.listen", "With tcp: address and port. Port 0: any free one."}, cluster.listen);
@@ -613,10 +612,6 @@ Status Reader::check_policy() const {
 
 Status Reader::check_cluster() const {
   const RunSpec::Cluster& cluster = config_.cluster;
-  if (cluster.tls && cluster.transport == Transport::Unix) {
-    return wrong("cluster.tls goes with tcp only",
-                 "set cluster.transport = \"tcp\", or cluster.tls = false", "cluster.tls");
-  }
   if (cluster.replicas.count > 0 && !can_have_replicas(config_)) {
     return wrong("a low-rank code does not go with replicas",
                  "set cluster.replicas = 0, or use its inner code alone", "cluster.replicas");

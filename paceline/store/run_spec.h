@@ -106,7 +106,6 @@ struct RunSpec {
     std::uint32_t servers = 2;
     Replicas replicas;
     Transport transport = Transport::Unix;
-    bool tls = false;
     bool journal = false;
     std::string listen = "127.0.0.1:0";
     std::vector<std::uint64_t> batch_sizes;  // [workers]

@@ -60,7 +60,6 @@ scheme = "none"
 workers = 4
 servers = 2
 transport = "tcp"
-tls = true
 listen = "127.0.0.1:0"
 batch_sizes = [64, 64, 64, 16]
 step_floor_ms = [60, 60, 60, 180]
@@ -79,7 +78,6 @@ TEST(RunSpecTest, ReadsEveryKeyOfTheContract) {
   EXPECT_EQ(config->optimizer.schedule.name, optim::ScheduleName::Step);
   EXPECT_THAT(config->optimizer.schedule.at, ElementsAre(0.5, 0.75));
   EXPECT_EQ(config->cluster.transport, Transport::Tcp);
-  EXPECT_TRUE(config->cluster.tls);
   EXPECT_THAT(config->cluster.step_floor_ms, ElementsAre(60, 60, 60, 180));
 }
 
@@ -167,7 +165,6 @@ TEST(RunSpecTest, WhatCannotBeTogetherIsAnError) {
               AllOf(HasSubstr("demo.toml:4: "), HasSubstr("elastic_bsp")));
   EXPECT_THAT(with("[code]\nscheme = \"frc:s=1\""),
               HasSubstr("demo.toml:4: a gradient code goes with bsp"));
-  EXPECT_THAT(with("[cluster]\ntls = true"), HasSubstr("demo.toml:4: cluster.tls goes with tcp"));
   EXPECT_THAT(with("[cluster]\ntransport = \"udp\""), HasSubstr("use \"unix\" or \"tcp\""));
   EXPECT_THAT(with("[cluster]\nstep_floor_ms = [1, 2]"), HasSubstr("has 2 numbers for 4 workers"));
   EXPECT_THAT(with("[cluster]\nstep_floor_ms = [1, 2, 3, -4]"),
@@ -306,7 +303,6 @@ RunSpec random_config(Rng& rng) {
   config.cluster.servers = static_cast<std::uint32_t>(1 + rng.below(10));
   if (rng.chance(1, 2)) {
     config.cluster.transport = Transport::Tcp;
-    config.cluster.tls = rng.chance(1, 2);
   }
   config.cluster.listen = rng.chance(1, 2) ? "127.0.0.1:0" : "[::1]:8123";
   const bool has_floors = rng.chance(1, 2);

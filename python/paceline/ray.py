@@ -256,7 +256,7 @@ class _Machine:
 
     def _join_token(self) -> str | None:
         """The run writes its join token once it has a port. The secret tells it from other runs in the same folder."""
-        for path in self._storage.glob("*/gate"):
+        for path in self._storage.glob("*/join-token"):
             with contextlib.suppress(OSError):  # another run may end meanwhile, or belong to another user
                 token = path.read_text().partition("\n")[0]
                 if token.endswith(f"/{self._secret}"):

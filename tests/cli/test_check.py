@@ -56,7 +56,7 @@ def test_json_has_the_plan(paceline, config):
     ("workers = 0", "demo.toml:9", "cluster.workers = 0"),
     ("workers = 3", "demo.toml:8", "4 numbers for 3 workers"),
     ("workers = 4\nservers = 2.5", "demo.toml:10", "cluster.servers"),
-    ("tls = 1", "demo.toml:9", "cluster.tls"),
+    ("journal = 1", "demo.toml:9", "cluster.journal"),
     ("transport = \"udp\"", "demo.toml:9", "udp"),
     ("[sync]\npolicy = \"eslatic_bsp\"", "demo.toml:10", "eslatic_bsp"),
     ("[sync]\npolicy = \"dssp:5-3\"", "demo.toml:10", "dssp:5-3"),

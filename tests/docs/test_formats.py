@@ -90,7 +90,7 @@ def test_sizes_on_the_wire():
     assert constant("paceline/protocol/messages.h", "payload_bytes") == "16ULL << 30U" and "16 GiB" in WIRE
     transport = "paceline/net/transport.h"
     assert constant(transport, "handshake_timeout") == "std::chrono::seconds(5)"
-    assert constant(transport, "unproven_most") == "256"
+    assert constant(transport, "max_unauthenticated") == "256"
     assert "within 5 s" in WIRE and "At most 256 connections" in WIRE
     for table in re.findall(r"\| offset \| bytes \| what \|\n\|.*\n((?:\|.*\n)+)", WIRE):
         at = 0

@@ -19,7 +19,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/push/push.h"
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/trainers/embedded/exchange.h"
@@ -220,7 +220,7 @@ int paceline_run_exit_code() {
 // How the run of that folder goes, as JSON. saves: it writes a checkpoint now, or soon. 0, or 1 and
 // an error as text.
 int paceline_status(const char* folder, int saves, char* text, std::size_t size) {
-  const auto key = runtime::read_gate_key({folder});
+  const auto key = runtime::read_join_token({folder});
   const auto status = key ? runtime::ask_for_status(*key, saves != 0) : fail(key.error());
   put(status ? status->dump() : to_string(status.error()), text, size);
   return status ? 0 : 1;

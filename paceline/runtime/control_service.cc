@@ -1,4 +1,4 @@
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 
 #include <algorithm>
 #include <chrono>
@@ -26,7 +26,7 @@ namespace {
 constexpr Duration kAnswer = std::chrono::seconds(8);
 constexpr Duration kShort = std::chrono::seconds(2);  // This applies while other work waits.
 constexpr int kTries = 3;
-constexpr Duration kBriefly = std::chrono::seconds(1);  // where the gate itself waits
+constexpr Duration kBriefly = std::chrono::seconds(1);  // where the proxy itself waits
 constexpr std::uint32_t kMaxWorkers = 1024;             // One host may bring this many.
 constexpr std::uint32_t kWorkersOfAll = 1U << 16U;
 constexpr std::uint32_t kMaxServers = 1000;  // cluster.servers has the same limit.
@@ -46,7 +46,7 @@ T get(const Json& object, const char* name, T otherwise) {
   }
 }
 
-// Whatever a stranger calls itself must not move the cursor of a terminal.
+// Whatever a peer calls itself must not move the cursor of a terminal.
 std::string printable(std::string text) {
   text.resize(std::min<std::size_t>(text.size(), 64));
   std::ranges::replace_if(
@@ -60,9 +60,9 @@ std::string dump(const Json& json) {
 
 }  // namespace
 
-Status write_gate_key(const store::RunFolder& folder, const net::GateKey& key,
-                      const std::string& outside) {
-  const std::string path = folder.gate().string();
+Status write_join_token(const store::RunFolder& folder, const net::JoinToken& key,
+                        const std::string& outside) {
+  const std::string path = folder.join_token().string();
   Fd file(open(path.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600));
   const std::string others = outside.empty() ? "" : cat("\n", host_name(), " ", outside);
   if (file.is_open() && write_line(file.get(), cat(net::to_string(key), others), 0)) return {};
@@ -71,23 +71,23 @@ Status write_gate_key(const store::RunFolder& folder, const net::GateKey& key,
                                  "do not find this run"));
 }
 
-Result<net::GateKey> read_gate_key(const store::RunFolder& folder) {
-  const auto text = store::read_file(folder.gate());
+Result<net::JoinToken> read_join_token(const store::RunFolder& folder) {
+  const auto text = store::read_file(folder.join_token());
   if (!text) {
     return fail(Code::NotFound, cat("the run ", folder.name(), " is not running"),
                 "`paceline runs` lists all of them");
   }
   const auto lines = split(trim(*text), '\n');
-  auto key = net::parse_gate_key(lines.front());
+  auto key = net::parse_join_token(lines.front());
   if (!key || lines.size() == 1) return key;
   const auto others = split(lines[1], ' ');
   if (others.size() == 2 && others[0] != host_name()) key->address = others[1];
   return key;
 }
 
-void remove_gate_key(const store::RunFolder& folder) {
+void remove_join_token(const store::RunFolder& folder) {
   std::error_code error;
-  std::filesystem::remove(folder.gate(), error);
+  std::filesystem::remove(folder.join_token(), error);
 }
 
 std::string host_name() {
@@ -97,31 +97,31 @@ std::string host_name() {
 
 // ---- the run's side ----
 
-Entrance::Entrance(Options options)
+ControlService::ControlService(Options options)
     : options_(std::move(options)),
       hosts_(options_.config.cluster.workers, host_name()),
       followers_(store::RunFolder{options_.job.folder}.checkpoints()) {
   if (options_.workers > hosts_.size()) hosts_.resize(options_.workers, "another host");
 }
 
-Result<std::unique_ptr<Entrance>> Entrance::open(Options options) {
-  std::unique_ptr<Entrance> entrance(new Entrance(std::move(options)));
-  const Options& its = entrance->options_;
-  auto gate = net::Gate::open(
-      {.key = {its.job.gate, its.job.token},
-       .answer = [self = entrance.get()](
+Result<std::unique_ptr<ControlService>> ControlService::open(Options options) {
+  std::unique_ptr<ControlService> control(new ControlService(std::move(options)));
+  const Options& its = control->options_;
+  auto proxy = net::Proxy::open(
+      {.key = {its.job.proxy, its.job.token},
+       .answer = [self = control.get()](
                      const std::string& question,
                      const std::string& from) { return self->answer(question, from); },
        .address_of = its.address_of});
-  if (!gate) return fail(gate.error());
-  entrance->gate_ = std::move(*gate);
-  const auto here = net::parse_address(entrance->address());
-  const MutexLock lock(entrance->mutex_);
-  entrance->here_ = here.value_or(net::Address{});
-  return entrance;
+  if (!proxy) return fail(proxy.error());
+  control->proxy_ = std::move(*proxy);
+  const auto here = net::parse_address(control->address());
+  const MutexLock lock(control->mutex_);
+  control->here_ = here.value_or(net::Address{});
+  return control;
 }
 
-void Entrance::close(const core::RunStats& last) {
+void ControlService::close(const core::RunStats& last) {
   is_stopping_ = true;
   {
     const MutexLock lock(mutex_);
@@ -130,10 +130,10 @@ void Entrance::close(const core::RunStats& last) {
       follower_asked_.wait_until(mutex_, followers_.awaited_until(last));
     }
   }
-  gate_.reset();
+  proxy_.reset();
 }
 
-void Entrance::update(const core::RunStats& stats) {
+void ControlService::update(const core::RunStats& stats) {
   const MutexLock lock(mutex_);
   throughput_.update(stats);
   if (!is_stopping_ && stats.phase == core::Phase::Training) watch_the_hosts();
@@ -141,7 +141,7 @@ void Entrance::update(const core::RunStats& stats) {
 
 // A network partition must not split the run. Only the side with more than half of the hosts
 // trains.
-void Entrance::watch_the_hosts() {
+void ControlService::watch_the_hosts() {
   const auto now = Followers::Clock::now();
   const Duration waited = now - minority_since_.value_or(now);
   const bool is_over = waited >= from_seconds(options_.config.cluster.minority_timeout);
@@ -158,12 +158,12 @@ void Entrance::watch_the_hosts() {
                            "latest SCRIPT`");
 }
 
-std::string Entrance::throughput() {
+std::string ControlService::throughput() {
   const MutexLock lock(mutex_);
   return report::throughput_text(throughput_.json(options_.config, hosts_));
 }
 
-std::string Entrance::answer(const std::string& question, const std::string& from) {
+std::string ControlService::answer(const std::string& question, const std::string& from) {
   const Json asked = parse(question);
   if (asked.contains("join")) {
     auto admission = admit(asked["join"], from);
@@ -207,7 +207,7 @@ std::string Entrance::answer(const std::string& question, const std::string& fro
   return dump(status);
 }
 
-Status Entrance::scale(std::uint32_t servers) {
+Status ControlService::scale(std::uint32_t servers) {
   if (options_.config.code.scheme != "none") {
     return fail(
         Code::InvalidArgument, "the parameters of a run with a gradient code do not move",
@@ -233,7 +233,7 @@ Status Entrance::scale(std::uint32_t servers) {
 
 // After a partition another host leads the run too. This host steps down if it was in the minority
 // or has trained less. An empty answer means that it cannot compare the runs now.
-Json Entrance::reconcile(const Json& other, const std::string& from) {
+Json ControlService::reconcile(const Json& other, const std::string& from) {
   Json told{{"run", store::RunFolder{options_.job.folder}.name()}, {"steps_down", false}};
   if (get<std::string>(other, "run", "") != told["run"]) return told;
   std::string there;
@@ -252,7 +252,7 @@ Json Entrance::reconcile(const Json& other, const std::string& from) {
       return told;
     alone = stats.samples - std::min(get<std::uint64_t>(other, "begun", 0), stats.samples);
   }
-  const bool is_reached = !!net::ask({there, options_.job.token}, "{}", kBriefly);
+  const bool is_reached = !!net::request({there, options_.job.token}, "{}", kBriefly);
   const MutexLock lock(mutex_);
   // If a firewall is in the way, the other one has to come here.
   if (!is_reached) return ++unreached_ < kTries ? Json::object() : told;
@@ -264,7 +264,7 @@ Json Entrance::reconcile(const Json& other, const std::string& from) {
   return told;
 }
 
-Result<Json> Entrance::admit(const Json& request, const std::string& from) {
+Result<Json> ControlService::admit(const Json& request, const std::string& from) {
   const std::string name = printable(get<std::string>(request, "host", "a machine"));
   const auto refuse = [&](std::string why, std::string fix) {
     options_.on_notice(cat(name, " (", from, ") may not join: ", why));
@@ -318,12 +318,12 @@ Result<Json> Entrance::admit(const Json& request, const std::string& from) {
 
 namespace {
 
-Result<Json> ask(const net::GateKey& gate, const Json& question) {
-  const auto answer = net::ask(gate, dump(question), kAnswer);
+Result<Json> ask(const net::JoinToken& proxy, const Json& question) {
+  const auto answer = net::request(proxy, dump(question), kAnswer);
   if (!answer) return fail(answer.error());
   Json json = parse(*answer);
   if (!json.is_object()) {
-    return fail(Code::Corruption, cat(gate.address, " gives an answer that is none"),
+    return fail(Code::Corruption, cat(proxy.address, " gives an answer that is none"),
                 "is it the same version of Paceline?");
   }
   if (const auto error = json.find("error"); error != json.end()) {
@@ -335,53 +335,53 @@ Result<Json> ask(const net::GateKey& gate, const Json& question) {
 
 }  // namespace
 
-Result<Admission> request_slots(const net::GateKey& gate, std::uint32_t workers,
+Result<Admission> request_slots(const net::JoinToken& proxy, std::uint32_t workers,
                                 const std::string& script_sha256) {
-  const auto answer = ask(gate, {{"join",
-                                  {{"protocol", protocol::kProtocolVersion},
-                                   {"script", script_sha256},
-                                   {"workers", workers},
-                                   {"host", host_name()}}}});
+  const auto answer = ask(proxy, {{"join",
+                                   {{"protocol", protocol::kProtocolVersion},
+                                    {"script", script_sha256},
+                                    {"workers", workers},
+                                    {"host", host_name()}}}});
   if (!answer) return fail(answer.error());
   const auto secret = protocol::parse_secret(get<std::string>(*answer, "secret", ""));
   if (!secret) return fail(secret.error());
   return Admission{.job = {.id = get<std::string>(*answer, "id", ""),
                            .secret = *secret,
-                           .coordinator = gate.address,
-                           .gate = gate.address,
-                           .token = gate.token},
+                           .coordinator = proxy.address,
+                           .proxy = proxy.address,
+                           .token = proxy.token},
                    .first = get<std::uint32_t>(*answer, "first", 0),
                    .size = get<std::uint32_t>(*answer, "size", 0),
                    .run = get<std::string>(*answer, "run", ""),
                    .config = get<std::string>(*answer, "config", "")};
 }
 
-Status report_death(const net::GateKey& gate, const core::ProcessDied& died) {
-  const auto answer = net::ask(gate, to_line(Command{.died = died}), kShort);
+Status report_death(const net::JoinToken& proxy, const core::ProcessDied& died) {
+  const auto answer = net::request(proxy, to_line(Command{.died = died}), kShort);
   return answer ? Status{} : fail(answer.error());
 }
 
 Reconciliation reconcile(const FormerRun& former, std::uint64_t samples, std::uint64_t begun) {
   const Json question = {
       {"reconcile", {{"run", former.run}, {"samples", samples}, {"begun", begun}}}};
-  const auto answer = net::ask(former.gate, dump(question), kShort);
+  const auto answer = net::request(former.proxy, dump(question), kShort);
   const Json told = answer ? parse(*answer) : Json();
   if (get<std::string>(told, "run", "") != former.run) return Reconciliation::Nobody;
   return told.value("steps_down", Json()) == true ? Reconciliation::ItStepsDown
                                                   : Reconciliation::ItLeads;
 }
 
-Result<Json> ask_for_status(const net::GateKey& gate, bool saves) {
-  return ask(gate, {{saves ? "save" : "status", true}});
+Result<Json> ask_for_status(const net::JoinToken& proxy, bool saves) {
+  return ask(proxy, {{saves ? "save" : "status", true}});
 }
 
 // A short request measures the latency, and a long one the bandwidth.
-Result<LinkSpeed> measure_link(const net::GateKey& gate) {
+Result<LinkSpeed> measure_link(const net::JoinToken& proxy) {
   constexpr std::size_t kLong = 900'000;
   const auto seconds_for = [&](std::size_t bytes) -> Result<double> {
     const auto began = std::chrono::steady_clock::now();
     const auto answer =
-        net::ask(gate, dump({{"ignored", std::string(bytes, 'x')}}), std::chrono::seconds(30));
+        net::request(proxy, dump({{"ignored", std::string(bytes, 'x')}}), std::chrono::seconds(30));
     if (!answer) return fail(answer.error());
     return to_seconds(std::chrono::steady_clock::now() - began);
   };
@@ -392,13 +392,13 @@ Result<LinkSpeed> measure_link(const net::GateKey& gate) {
   return LinkSpeed{*quick, kLong / std::max(*slow - *quick, 1e-4)};
 }
 
-Status ask_to_scale(const net::GateKey& gate, std::uint32_t servers) {
-  const auto answer = ask(gate, {{"scale", servers}});
+Status ask_to_scale(const net::JoinToken& proxy, std::uint32_t servers) {
+  const auto answer = ask(proxy, {{"scale", servers}});
   return answer ? Status{} : fail(answer.error());
 }
 
-Status ask_to_stop(const net::GateKey& gate) {
-  const auto answer = ask(gate, {{"stop", host_name()}});
+Status ask_to_stop(const net::JoinToken& proxy) {
+  const auto answer = ask(proxy, {{"stop", host_name()}});
   if (!answer) return fail(answer.error());
   return {};
 }

@@ -13,37 +13,37 @@
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
 #include "paceline/net/address.h"
-#include "paceline/net/gate.h"
+#include "paceline/net/proxy.h"
 #include "paceline/report/throughput.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/standby.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
-// How other machines and commands speak with a run: through its gate, a line of JSON each way.
+// How other machines and commands speak with a run: through its proxy, a line of JSON each way.
 namespace paceline::runtime {
 
-inline constexpr std::string_view kLocalGate = "127.0.0.1:0";  // for commands on this host
+inline constexpr std::string_view kLocalProxy = "127.0.0.1:0";  // for commands on this host
 
 // This is the run's side, in the coordinator's process. Anybody who has the token can send it
 // requests.
-class Entrance {
+class ControlService {
  public:
   struct Options {
     Job job;
     store::RunSpec config;
     // This counts the workers of all hosts. With 0 the spec's number holds.
     std::uint32_t workers = 0;
-    std::function<std::string(NodeId)> address_of;      // as net::GateOptions
+    std::function<std::string(NodeId)> address_of;      // as net::ProxyOptions
     std::function<void(core::Input)> post;              // This passes an input to the coordinator.
     std::function<void(const std::string&)> on_notice;  // This shows a text to the user.
     // This host steps down for the leader at that address.
     std::function<void(const std::string&)> on_leader;
     std::function<void(std::uint32_t)> on_scale = {};  // The user wants this many servers.
   };
-  static Result<std::unique_ptr<Entrance>> open(Options options);
+  static Result<std::unique_ptr<ControlService>> open(Options options);
 
-  std::string address() const { return gate_->address(); }
+  std::string address() const { return proxy_->address(); }
   // Sends what is queued, and refuses new connections. It first waits up to ten seconds for
   // followers that do not know of the end. They would take the leader for lost, and lead the run
   // again.
@@ -52,7 +52,7 @@ class Entrance {
   std::string throughput() PACELINE_EXCLUDES(mutex_);  // It returns a line for the user.
 
  private:
-  explicit Entrance(Options options);
+  explicit ControlService(Options options);
   std::string answer(const std::string& question, const std::string& from)
       PACELINE_EXCLUDES(mutex_);
   void watch_the_hosts() PACELINE_REQUIRES(mutex_);
@@ -71,11 +71,11 @@ class Entrance {
   std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);
   Followers followers_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Followers::Clock::time_point> minority_since_ PACELINE_GUARDED_BY(mutex_);
-  net::Address here_ PACELINE_GUARDED_BY(mutex_);  // the gate's
+  net::Address here_ PACELINE_GUARDED_BY(mutex_);  // the proxy's
   // This counts the failed attempts to reach a rival leader.
   int unreached_ PACELINE_GUARDED_BY(mutex_) = 0;
   std::string leader_ PACELINE_GUARDED_BY(mutex_);  // This is empty until this host steps down.
-  std::unique_ptr<net::Gate> gate_;                 // goes first: it calls answer()
+  std::unique_ptr<net::Proxy> proxy_;               // goes first: it calls answer()
 };
 
 // ---- the other side ----
@@ -88,14 +88,14 @@ struct Admission {
   std::string run;
   std::string config;  // This is the leader's RunSpec as TOML.
 };
-Result<Admission> request_slots(const net::GateKey& gate, std::uint32_t workers,
+Result<Admission> request_slots(const net::JoinToken& proxy, std::uint32_t workers,
                                 const std::string& script_sha256);
 // Tells the leader that a worker of this host has ended.
-Status report_death(const net::GateKey& gate, const core::ProcessDied& died);
+Status report_death(const net::JoinToken& proxy, const core::ProcessDied& died);
 
 // This host followed that run before it became a leader itself.
 struct FormerRun {
-  net::GateKey gate;
+  net::JoinToken proxy;
   std::string run;
 };
 enum class Reconciliation : std::uint8_t { Nobody, ItLeads, ItStepsDown };
@@ -105,26 +105,26 @@ enum class Reconciliation : std::uint8_t { Nobody, ItLeads, ItStepsDown };
 Reconciliation reconcile(const FormerRun& former, std::uint64_t samples, std::uint64_t begun = 0);
 
 // Returns what `paceline status --json` prints. With `saves` the run also writes a checkpoint soon.
-Result<nlohmann::ordered_json> ask_for_status(const net::GateKey& gate, bool saves = false);
+Result<nlohmann::ordered_json> ask_for_status(const net::JoinToken& proxy, bool saves = false);
 // measure_link() sends about a megabyte to the leader to measure this.
 struct LinkSpeed {
   double answer_seconds = 0;
   double bytes_per_second = 0;
 };
-Result<LinkSpeed> measure_link(const net::GateKey& gate);
+Result<LinkSpeed> measure_link(const net::JoinToken& proxy);
 // Asks the run to move its parameters to this many servers.
-Status ask_to_scale(const net::GateKey& gate, std::uint32_t servers);
+Status ask_to_scale(const net::JoinToken& proxy, std::uint32_t servers);
 // Asks the run to save its model and end.
-Status ask_to_stop(const net::GateKey& gate);
+Status ask_to_stop(const net::JoinToken& proxy);
 
 std::string host_name();
 
 // Writes the key into the run's folder, where commands find it. Only the owner can read the file.
 // If `outside` is set, other hosts that share the disk use that address.
-Status write_gate_key(const store::RunFolder& folder, const net::GateKey& key,
-                      const std::string& outside = {});
+Status write_join_token(const store::RunFolder& folder, const net::JoinToken& key,
+                        const std::string& outside = {});
 // Returns Code::NotFound if the run is over.
-Result<net::GateKey> read_gate_key(const store::RunFolder& folder);
-void remove_gate_key(const store::RunFolder& folder);
+Result<net::JoinToken> read_join_token(const store::RunFolder& folder);
+void remove_join_token(const store::RunFolder& folder);
 
 }  // namespace paceline::runtime

@@ -1,4 +1,4 @@
-#include "paceline/runtime/entrance.h"
+#include "paceline/runtime/control_service.h"
 
 #include <algorithm>
 #include <filesystem>
@@ -22,29 +22,29 @@ using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using Json = nlohmann::ordered_json;
 
-class EntranceTest : public ::testing::Test {
+class ControlServiceTest : public ::testing::Test {
  protected:
-  EntranceTest() {
+  ControlServiceTest() {
     Job job{.id = "run-1",
             .folder = "runs/a-run",
-            .gate = "127.0.0.2:0",
+            .proxy = "127.0.0.2:0",
             .token = "token",
             .script = "abc"};
     job.secret[5] = std::byte{7};
     store::RunSpec config;
     config.train.samples = 10;
     config.cluster.workers = 2;
-    auto entrance =
-        Entrance::open({.job = job,
-                        .config = config,
-                        .address_of = [](NodeId) { return std::string(); },
-                        .post = [this](core::Input input) { note(inputs_, std::move(input)); },
-                        .on_notice = [this](const std::string& text) { note(notices_, text); },
-                        .on_leader = [this](const std::string& at) { note(leaders_, at); },
-                        .on_scale = [this](std::uint32_t servers) { note(scaled_, servers); }});
-    EXPECT_TRUE(entrance) << to_string(entrance.error());
-    entrance_ = std::move(*entrance);
-    key_ = {entrance_->address(), "token"};
+    auto control = ControlService::open(
+        {.job = job,
+         .config = config,
+         .address_of = [](NodeId) { return std::string(); },
+         .post = [this](core::Input input) { note(inputs_, std::move(input)); },
+         .on_notice = [this](const std::string& text) { note(notices_, text); },
+         .on_leader = [this](const std::string& at) { note(leaders_, at); },
+         .on_scale = [this](std::uint32_t servers) { note(scaled_, servers); }});
+    EXPECT_TRUE(control) << to_string(control.error());
+    control_ = std::move(*control);
+    key_ = {control_->address(), "token"};
   }
   template <typename T>
   void note(std::vector<T>& list, T what) {
@@ -63,11 +63,11 @@ class EntranceTest : public ::testing::Test {
   std::vector<std::string> notices_;
   std::vector<std::string> leaders_;
   std::vector<std::uint32_t> scaled_;
-  std::unique_ptr<Entrance> entrance_;
-  net::GateKey key_;
+  std::unique_ptr<ControlService> control_;
+  net::JoinToken key_;
 };
 
-TEST_F(EntranceTest, EachHostGetsTheNextSlots) {
+TEST_F(ControlServiceTest, EachHostGetsTheNextSlots) {
   const auto one = request_slots(key_, 3, "abc");
   const auto two = request_slots(key_, 1, "abc");
   ASSERT_TRUE(one && two);
@@ -76,19 +76,19 @@ TEST_F(EntranceTest, EachHostGetsTheNextSlots) {
   EXPECT_EQ(two->size, 2U) << "the same for all workers";
   EXPECT_EQ(two->run, "a-run");
   EXPECT_EQ(two->job.secret[5], std::byte{7});
-  EXPECT_EQ(two->job.gate, key_.address);
+  EXPECT_EQ(two->job.proxy, key_.address);
   EXPECT_TRUE(store::parse_run_spec(two->config, "the run's"));
   ASSERT_NE(posted<core::SlotsAdded>(), nullptr);
   EXPECT_EQ(posted<core::SlotsAdded>()->workers, 1U);
 }
 
-TEST_F(EntranceTest, WhoeverDoesNotFitIsToldSoAndTheRunToo) {
+TEST_F(ControlServiceTest, WhoeverDoesNotFitIsToldSoAndTheRunToo) {
   const auto other = request_slots(key_, 1, "another script");
   ASSERT_FALSE(other);
   EXPECT_THAT(to_string(other.error()), HasSubstr("its script is not the run's"));
   EXPECT_THAT(notices_, Contains(HasSubstr("may not join: its script is not the run's")));
-  const auto old =
-      net::ask(key_, R"({"join": {"protocol": 1, "host": "\u001b[2J"}})", std::chrono::seconds(60));
+  const auto old = net::request(key_, R"({"join": {"protocol": 1, "host": "\u001b[2J"}})",
+                                std::chrono::seconds(60));
   ASSERT_TRUE(old);
   EXPECT_THAT(*old, HasSubstr("another version of Paceline"));
   EXPECT_EQ(notices_.back().find('\x1b'), std::string::npos) << "it cannot clear the screen";
@@ -97,53 +97,53 @@ TEST_F(EntranceTest, WhoeverDoesNotFitIsToldSoAndTheRunToo) {
   EXPECT_TRUE(inputs_.empty());
 }
 
-TEST_F(EntranceTest, AnswersWhateverItIsAsked) {
+TEST_F(ControlServiceTest, AnswersWhateverItIsAsked) {
   for (const char* question : {"{}", "{", "{\"join\": 3}", "{\"meets\": []}", "{\"join\": []}",
                                "{\"died\": {}}", "{\"scale\": -1}", "{\"stop\": 1}"}) {
-    const auto answer = net::ask(key_, question, std::chrono::seconds(60));
+    const auto answer = net::request(key_, question, std::chrono::seconds(60));
     ASSERT_TRUE(answer) << question;
     EXPECT_TRUE(Json::accept(*answer)) << question;
   }
   // Without a limit on the depth, this request overflows the stack of the coordinator.
   const std::string nested = std::string(200'000, '[') + std::string(200'000, ']');
   EXPECT_TRUE(
-      net::ask(key_, "{\"a\": " + nested + ", \"b\": 1, \"c\": 2}", std::chrono::seconds(60)));
+      net::request(key_, "{\"a\": " + nested + ", \"b\": 1, \"c\": 2}", std::chrono::seconds(60)));
 }
 
-TEST_F(EntranceTest, TellsHowTheRunGoes) {
+TEST_F(ControlServiceTest, TellsHowTheRunGoes) {
   core::RunStats stats;
   stats.phase = core::Phase::Training;
   stats.training = true;
   stats.workers.resize(2);
-  entrance_->update(stats);
+  control_->update(stats);
   stats.now = std::chrono::seconds(10);
   stats.workers[0] = {.steps = 60, .busy = std::chrono::seconds(10)};
   stats.workers[1] = {.steps = 20, .busy = std::chrono::seconds(5)};
-  entrance_->update(stats);
+  control_->update(stats);
   const auto status = ask_for_status(key_);
   ASSERT_TRUE(status) << to_string(status.error());
   EXPECT_EQ((*status)["run"], "a-run");
   EXPECT_DOUBLE_EQ((*status)["steps_per_second"], 8);
   EXPECT_DOUBLE_EQ((*status)["workers"][1]["steps_per_second_alone"], 4);
   EXPECT_DOUBLE_EQ((*status)["sum_of_parts"], 0.8);
-  EXPECT_THAT(entrance_->throughput(), HasSubstr("8.0 steps a second"));
-  EXPECT_THAT(entrance_->throughput(), HasSubstr("0.80 of the sum of the parts"));
+  EXPECT_THAT(control_->throughput(), HasSubstr("8.0 steps a second"));
+  EXPECT_THAT(control_->throughput(), HasSubstr("0.80 of the sum of the parts"));
   EXPECT_TRUE((*status)["samples_per_second"].is_null());
   stats.start = R"({"epoch": 0, "batch_size": 32})";
-  entrance_->update(stats);
-  EXPECT_THAT(entrance_->throughput(), HasSubstr("256 samples a second"));
+  control_->update(stats);
+  EXPECT_THAT(control_->throughput(), HasSubstr("256 samples a second"));
 }
 
-TEST_F(EntranceTest, TheLeaderThatHasTrainedLessStepsDown) {
+TEST_F(ControlServiceTest, TheLeaderThatHasTrainedLessStepsDown) {
   const auto meets = [&](const char* run, std::uint64_t samples) {
     return reconcile({key_, run}, samples);
   };
   core::RunStats stats;
-  entrance_->update(stats);
+  control_->update(stats);
   EXPECT_EQ(meets("a-run", 101), Reconciliation::Nobody) << "it does not train yet, or not again";
   stats.phase = core::Phase::Training;
   stats.samples = 100;
-  entrance_->update(stats);
+  control_->update(stats);
   EXPECT_EQ(meets("a-run", 100), Reconciliation::ItLeads);
   EXPECT_EQ(meets("another-run", 101), Reconciliation::Nobody);
   for (const Reconciliation outcome :
@@ -152,7 +152,7 @@ TEST_F(EntranceTest, TheLeaderThatHasTrainedLessStepsDown) {
   }
   // The other one's host, and the port that all hosts use.
   const std::string there = cat("127.0.0.1", key_.address.substr(key_.address.rfind(':')));
-  const auto other = net::Gate::open(
+  const auto other = net::Proxy::open(
       {.key = {there, "token"},
        .answer = [](const std::string&, const std::string&) { return std::string("{}"); },
        .address_of = [](NodeId) { return std::string(); }});
@@ -166,14 +166,14 @@ TEST_F(EntranceTest, TheLeaderThatHasTrainedLessStepsDown) {
 }
 
 // Else that host takes the run for lost, and trains it again.
-TEST_F(EntranceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
+TEST_F(ControlServiceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
   Standby follower(key_, 2, 2, ::testing::TempDir());
   follower.step();
   ASSERT_FALSE(follower.ends());
   core::RunStats last;
   last.workers.resize(3, {.state = core::WorkerStats::State::Done});
   last.workers.resize(4);
-  const std::jthread closing([&] { entrance_->close(last); });
+  const std::jthread closing([&] { control_->close(last); });
   while (!follower.ends() && !follower.is_refused()) follower.step();
   EXPECT_TRUE(follower.ends());
 }
@@ -225,13 +225,13 @@ TEST(Successor, ListensBeyondThisHostOnlyIfTheRunDid) {
   EXPECT_EQ(successor_address("127.0.0.1:7000"), "127.0.0.1:7000");
 }
 
-TEST_F(EntranceTest, MovesTheParametersWhileTheRunTrains) {
+TEST_F(ControlServiceTest, MovesTheParametersWhileTheRunTrains) {
   core::RunStats stats;
   stats.parameter_count = 5;
-  entrance_->update(stats);
+  control_->update(stats);
   EXPECT_FALSE(ask_to_scale(key_, 3)) << "it does not train yet";
   stats.phase = core::Phase::Training;
-  entrance_->update(stats);
+  control_->update(stats);
   EXPECT_FALSE(ask_to_scale(key_, 0));
   EXPECT_FALSE(ask_to_scale(key_, 6)) << "more than there are parameters";
   EXPECT_TRUE(ask_to_scale(key_, 5));
@@ -239,7 +239,7 @@ TEST_F(EntranceTest, MovesTheParametersWhileTheRunTrains) {
   EXPECT_NE(posted<core::SaveNow>(), nullptr);
 }
 
-TEST_F(EntranceTest, StopsTheRun) {
+TEST_F(ControlServiceTest, StopsTheRun) {
   EXPECT_FALSE(ask_to_stop({key_.address, "another"}));
   EXPECT_EQ(posted<core::StopRequested>(), nullptr);
   ASSERT_TRUE(ask_to_stop(key_));
@@ -248,30 +248,30 @@ TEST_F(EntranceTest, StopsTheRun) {
 }
 
 // Its owner alone may read it.
-TEST(GateKeyFile, ComesThroughAndGoes) {
+TEST(JoinTokenFile, ComesThroughAndGoes) {
   const store::RunFolder folder{std::filesystem::path(::testing::TempDir())};
-  ASSERT_TRUE(write_gate_key(folder, {"10.0.0.1:7077", "token"}));
-  const auto rights = std::filesystem::status(folder.gate()).permissions();
+  ASSERT_TRUE(write_join_token(folder, {"10.0.0.1:7077", "token"}));
+  const auto rights = std::filesystem::status(folder.join_token()).permissions();
   EXPECT_EQ(rights, std::filesystem::perms::owner_read | std::filesystem::perms::owner_write);
-  const auto key = read_gate_key(folder);
+  const auto key = read_join_token(folder);
   ASSERT_TRUE(key);
   EXPECT_EQ(net::to_string(*key), "10.0.0.1:7077/token");
-  remove_gate_key(folder);
-  EXPECT_THAT(to_string(read_gate_key(folder).error()), HasSubstr("is not running"));
-  ASSERT_TRUE(write_gate_key(folder, {"0.0.0.0:7077", "token"}, "10.0.0.1:7077"));
-  EXPECT_EQ(read_gate_key(folder)->address, "0.0.0.0:7077");
-  std::ofstream(folder.gate()) << "0.0.0.0:7077/token\nanother-host 10.0.0.1:7077\n";
-  EXPECT_EQ(read_gate_key(folder)->address, "10.0.0.1:7077") << "of a host that shares the disk";
+  remove_join_token(folder);
+  EXPECT_THAT(to_string(read_join_token(folder).error()), HasSubstr("is not running"));
+  ASSERT_TRUE(write_join_token(folder, {"0.0.0.0:7077", "token"}, "10.0.0.1:7077"));
+  EXPECT_EQ(read_join_token(folder)->address, "0.0.0.0:7077");
+  std::ofstream(folder.join_token()) << "0.0.0.0:7077/token\nanother-host 10.0.0.1:7077\n";
+  EXPECT_EQ(read_join_token(folder)->address, "10.0.0.1:7077") << "of a host that shares the disk";
 }
 
-TEST_F(EntranceTest, ARunThatIsFullSaysSo) {
+TEST_F(ControlServiceTest, ARunThatIsFullSaysSo) {
   for (int host = 0; host < 63; ++host) ASSERT_TRUE(request_slots(key_, 1024, "abc"));
   const auto refused = request_slots(key_, 1024, "abc");
   ASSERT_FALSE(refused);
   EXPECT_THAT(to_string(refused.error()), HasSubstr("room for 65536"));
 }
 
-TEST_F(EntranceTest, AWorkerThatIsGoneIsMarkedAndItsRateGoes) {
+TEST_F(ControlServiceTest, AWorkerThatIsGoneIsMarkedAndItsRateGoes) {
   using State = core::WorkerStats::State;
   core::RunStats stats;
   stats.training = true;
@@ -282,7 +282,7 @@ TEST_F(EntranceTest, AWorkerThatIsGoneIsMarkedAndItsRateGoes) {
     for (core::WorkerStats& worker : stats.workers) {
       if (worker.state == State::Computing) ++worker.steps;
     }
-    entrance_->update(stats);
+    control_->update(stats);
   }
   const auto status = ask_for_status(key_);
   ASSERT_TRUE(status) << to_string(status.error());

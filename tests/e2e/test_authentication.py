@@ -1,10 +1,8 @@
 """Whoever does not know the job's secret changes nothing but a counter."""
 
-import os
 import random
 import re
 import socket
-import ssl
 
 import pytest
 
@@ -36,15 +34,15 @@ def pester(address):
     return [open_socket(address) for _ in range(3)]  # say nothing
 
 
-def strangers(run):
-    return int(re.search(r"(\d+) strangers", run.log("coordinator")).group(1))
+def unauthenticated_peers(run):
+    return int(re.search(r"(\d+) unauthenticated peers", run.log("coordinator")).group(1))
 
 
 @pytest.mark.parametrize("transport", ["tcp"])
-def test_strangers_at_every_port_change_only_a_counter(train, transport):
+def test_unauthenticated_peers_at_every_port_change_only_a_counter(train, transport):
     quiet = train("bsp", **STEADY, cluster__transport=transport)
     calm = quiet.finish()
-    assert strangers(quiet) == 0
+    assert unauthenticated_peers(quiet) == 0
     run = train("bsp", **STEADY, cluster__transport=transport)
     run.wait_for_pushes(10)
     held = []
@@ -53,47 +51,13 @@ def test_strangers_at_every_port_change_only_a_counter(train, transport):
     summary = run.finish()
     for connection in held:
         connection.close()
-    assert strangers(run) >= 4
+    assert unauthenticated_peers(run) >= 4
     assert summary["param_sha256"] == calm["param_sha256"]
     assert summary["failures"] == []
 
 
-def tls_context():
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context
-
-
-def is_refused(address, context):
-    with open_socket(address) as plain:
-        try:
-            with context.wrap_socket(plain) as secure:
-                secure.sendall(b"hello")
-                return secure.recv(1) == b""
-        except OSError:  # ssl.SSLError is one
-            return True
-
-
-@pytest.mark.full
-def test_tls_trains_and_refuses_whoever_has_no_key(train):
-    calm = train("bsp", **STEADY).finish()
-    run = train("bsp", **STEADY, cluster__transport="tcp", cluster__tls="true")
-    run.wait_for_pushes(10)
-    for role, rank in [("coordinator", 0), ("server", 0), ("server", 1)]:
-        address = run.address(role, rank)
-        assert is_refused(address, tls_context())
-        with open_socket(address) as plain:  # without TLS
-            plain.sendall(os.urandom(100))
-    summary = run.finish()
-    assert strangers(run) >= 2
-    assert summary["param_sha256"] == calm["param_sha256"]
-    assert summary["failures"] == []
-
-
-@pytest.mark.full
 def test_the_secret_stands_in_no_command_line_environment_or_file(train):
-    run = train("bsp", **STEADY, cluster__transport="tcp", cluster__tls="true")
+    run = train("bsp", **STEADY)
     run.wait_for_pushes(10)
     secret = re.compile(rb"[0-9a-f]{64}")
     for role, rank in [("coordinator", 0), ("server", 1), ("worker", 2), ("evaluator", 0)]:

@@ -1,4 +1,4 @@
-#include "paceline/net/gate.h"
+#include "paceline/net/proxy.h"
 
 #include <algorithm>
 #include <chrono>
@@ -15,7 +15,7 @@
 #include "paceline/net/tls.h"
 
 namespace paceline::net {
-namespace gate_test {
+namespace proxy_test {
 
 using namespace std::chrono_literals;
 using ::testing::HasSubstr;
@@ -26,47 +26,47 @@ using testing::RawSocket;
 constexpr NodeId kServer = server_node(0);
 constexpr NodeId kWorker = worker_node(WorkerId{3});
 
-class GateTest : public ::testing::Test {
+class ProxyTest : public ::testing::Test {
  protected:
-  GateTest() {
-    auto gate = Gate::open(
+  ProxyTest() {
+    auto proxy = Proxy::open(
         {.key = {"127.0.0.1:0", "token"},
          .answer = [](const std::string& question,
                       const std::string& from) { return cat(question, " from ", from); },
          .address_of = [this](NodeId node) { return node == kServer ? inside_ : std::string(); }});
-    EXPECT_TRUE(gate) << to_string(gate.error());
-    gate_ = std::move(*gate);
+    EXPECT_TRUE(proxy) << to_string(proxy.error());
+    proxy_ = std::move(*proxy);
   }
   TransportOptions from_outside() const {
     TransportOptions options = options_of(kWorker);
-    options.gate = gate_->address();
+    options.proxy = proxy_->address();
     options.tls = make_tls("token");
     return options;
   }
 
   std::string inside_ = testing::unix_address();
-  std::unique_ptr<Gate> gate_;
+  std::unique_ptr<Proxy> proxy_;
 };
 
-TEST_F(GateTest, AnswersWhoeverHasTheToken) {
-  const auto answer = ask({gate_->address(), "token"}, "{a question}", testing::kDeadline);
+TEST_F(ProxyTest, AnswersWhoeverHasTheToken) {
+  const auto answer = request({proxy_->address(), "token"}, "{a question}", testing::kDeadline);
   ASSERT_TRUE(answer) << to_string(answer.error());
   EXPECT_EQ(*answer, "{a question} from 127.0.0.1");
 }
 
-TEST_F(GateTest, EachTroubleHasItsOwnSentence) {
-  const auto why = [](const GateKey& key, Duration timeout = 30s) {
-    const auto answer = ask(key, "{}", timeout);
+TEST_F(ProxyTest, EachTroubleHasItsOwnSentence) {
+  const auto why = [](const JoinToken& key, Duration timeout = 30s) {
+    const auto answer = request(key, "{}", timeout);
     return answer ? "an answer" : to_string(answer.error());
   };
-  EXPECT_THAT(why({gate_->address(), "another"}), HasSubstr("does not know this token"));
+  EXPECT_THAT(why({proxy_->address(), "another"}), HasSubstr("does not know this token"));
   EXPECT_THAT(why({"127.0.0.1:1", "token"}), HasSubstr("nobody listens at 127.0.0.1:1"));
   EXPECT_THAT(why({"no-such-host.invalid:1", "token"}), HasSubstr("cannot be found"));
   Node silent(options_of(kServer));  // speaks, but no TLS
   EXPECT_THAT(why({silent.listen("127.0.0.1:0"), "token"}, 100ms), HasSubstr("127.0.0.1"));
 }
 
-TEST_F(GateTest, LeadsToTheProcessThatIsWanted) {
+TEST_F(ProxyTest, LeadsToTheProcessThatIsWanted) {
   Node server(options_of(kServer));
   Node worker(from_outside());
   server.listen(inside_);
@@ -86,7 +86,7 @@ TEST_F(GateTest, LeadsToTheProcessThatIsWanted) {
   EXPECT_TRUE(worker.wait_for_event("down server 0"));
 }
 
-TEST_F(GateTest, ASecretThatIsWrongInsideIsNamed) {
+TEST_F(ProxyTest, ASecretThatIsWrongInsideIsNamed) {
   Node server(options_of(kServer));
   server.listen(inside_);
   TransportOptions options = from_outside();
@@ -97,12 +97,12 @@ TEST_F(GateTest, ASecretThatIsWrongInsideIsNamed) {
 }
 
 // They keep nobody out, and take no memory.
-TEST_F(GateTest, ManyWhoSayNothingAreClosed) {
+TEST_F(ProxyTest, ManyWhoSayNothingAreClosed) {
   std::vector<RawSocket> silent;
-  for (int i = 0; i < 100; ++i) silent.push_back(RawSocket::connected(gate_->address()));
-  EXPECT_TRUE(ask({gate_->address(), "token"}, "{}", testing::kDeadline));
+  for (int i = 0; i < 100; ++i) silent.push_back(RawSocket::connected(proxy_->address()));
+  EXPECT_TRUE(request({proxy_->address(), "token"}, "{}", testing::kDeadline));
   EXPECT_EQ(silent.front().rest(), "") << "the oldest had to go";
 }
 
-}  // namespace gate_test
+}  // namespace proxy_test
 }  // namespace paceline::net

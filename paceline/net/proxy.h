@@ -1,0 +1,57 @@
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <string>
+#include <string_view>
+
+#include "paceline/base/ids.h"
+#include "paceline/base/result.h"
+#include "paceline/base/time.h"
+
+// Other machines reach a run through its proxy, which has one port and uses TLS with the run's
+// token. A client may send a request and get a response, one line of JSON each. Or it may begin the
+// handshake of protocol/handshake.h. The proxy then relays its bytes to the process that the
+// handshake names.
+namespace paceline::net {
+
+// A join token says where a proxy listens, and holds the secret that the proxy asks for.
+struct JoinToken {
+  std::string address;  // "192.168.1.20:7077"
+  std::string token;
+};
+// As text, a join token is "ADDRESS:PORT/TOKEN".
+std::string to_string(const JoinToken& key);
+Result<JoinToken> parse_join_token(std::string_view text);
+
+struct ProxyOptions {
+  JoinToken key;  // Port 0 means any free port.
+  // The proxy's thread calls both functions.
+  std::function<std::string(const std::string& question, const std::string& from)> answer;
+  // Returns the "unix:name" of a process on this host, or an empty text if there is no such
+  // process.
+  std::function<std::string(NodeId)> address_of;
+};
+
+class Proxy {
+ public:
+  // Returns Refused if it cannot listen at the address.
+  static Result<std::unique_ptr<Proxy>> open(ProxyOptions options);
+  // Waits up to two seconds for the clients to leave, and then closes their connections.
+  ~Proxy();
+  Proxy(const Proxy&) = delete;
+  Proxy& operator=(const Proxy&) = delete;
+
+  std::string address() const;  // It has the actual port.
+
+ private:
+  class Impl;
+  explicit Proxy(std::unique_ptr<Impl> impl);
+  std::unique_ptr<Impl> impl_;
+};
+
+// Sends a request to a proxy, and waits for the response. It returns NotFound if the machine
+// answers but nobody listens at the port.
+Result<std::string> request(const JoinToken& key, const std::string& question, Duration timeout);
+
+}  // namespace paceline::net
