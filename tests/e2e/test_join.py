@@ -232,7 +232,7 @@ def trained_alone(epochs):
 def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, is_killed):
     """If it returns, it has trained more than they have. But they are the majority."""
     every = 3 if returns else 60
-    options = ["--set", f"run.checkpoint_every={every}", *["--local-steps", "1"] * is_killed]
+    options = ["--set", f"run.checkpoint_every={every}", "--set", "cluster.servers=3", *["--local-steps", "1"] * is_killed]
     with open_run(hosts, tmp_path, floor="10", options=options) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key, floor="10")
@@ -252,7 +252,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
             wait_for("the first host to wait", lambda: "This one saves the model and waits" in (tmp_path / "0/err").read_text())
             (tmp_path / "seen-2").unlink()
             hosts.plug(0, "up")
-            wait_for("the first host to help", lambda: trained(tmp_path, 2))
+            wait_for("the first host to follow", lambda: trained(tmp_path, 2))
             assert "is back, and follows this one from now on" in (tmp_path / "1/err").read_text()
             (tmp_path / "enough").touch()
             assert run.wait(300) == 0, (tmp_path / "0/err").read_text()
@@ -263,7 +263,8 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
         assert third.wait(300) == 0, (tmp_path / "2/err").read_text()
     if not returns:
         assert "2 workers trained" in (tmp_path / "1/err").read_text()
-        assert ("local_steps = 1\n" in (tmp_path / "1/runs/latest/config.toml").read_text()) == is_killed
+        spec = (tmp_path / "1/runs/latest/config.toml").read_text()
+        assert ("local_steps = 1\n" in spec) == is_killed and "servers = 3\n" in spec
         log = (tmp_path / "1/runs/latest/logs/coordinator-0.log").read_text()
         assert int(re.search(r"it goes on after (\d+) batches", log).group(1)) > before / 2, "the last merged model"
         saved = safetensors.torch.load_file(tmp_path / "1/runs/latest/checkpoints/final.safetensors")
@@ -272,7 +273,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
 
 @pytest.mark.full
 def test_of_two_hosts_both_go_on_when_the_cable_is_pulled(hosts, tmp_path):
-    """Nobody can tell who is cut off. When they meet again, the one that has trained less helps the other."""
+    """Nobody can tell who is cut off. When they reconcile, the one that has trained less steps down."""
     with open_run(hosts, tmp_path, floor="10", options=["--set", "run.checkpoint_every=3"]) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key, floor="200")
@@ -308,7 +309,7 @@ def test_the_first_host_saves_and_waits_while_it_reaches_no_majority(hosts, tmp_
 
 
 @pytest.mark.full
-def test_a_host_that_is_cut_off_for_long_waits_and_helps_again(hosts, tmp_path):
+def test_a_host_that_is_cut_off_for_long_waits_and_joins_again(hosts, tmp_path):
     with open_run(hosts, tmp_path, options=["--set", "cluster.server_timeout=25"]) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key)
@@ -346,7 +347,7 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
 
 @pytest.mark.full
 @pytest.mark.parametrize("starts_again", [False, True], ids=["while it trains", "while its script starts again"])
-def test_a_host_that_helps_hears_that_the_run_has_failed(hosts, tmp_path, starts_again):
+def test_a_follower_hears_that_the_run_has_failed(hosts, tmp_path, starts_again):
     with open_run(hosts, tmp_path) as (run, key):
         second = join(hosts, 1, tmp_path, key)
         wait_for("the second host", lambda: trained(tmp_path, 1))
