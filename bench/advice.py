@@ -36,7 +36,7 @@ CLUSTERS = {
 
 
 def score(run, longest):
-    """Seconds to the target; a run that misses it counts as twice the longest."""
+    """Returns the seconds to the target. A run that misses it counts as twice the longest."""
     if run["seconds_to_target"] is None:
         return 2 * longest
     needed = next(each["samples"] for each in run["evaluations"] if each["seconds"] >= run["seconds_to_target"])
@@ -44,7 +44,7 @@ def score(run, longest):
 
 
 def lost(cluster, advised, candidates, seeds):
-    """How much longer the advised one takes than the best one, and which that is."""
+    """Returns how much longer the advised policy takes than the best one, and the best one."""
     outcomes = []
     for candidate in candidates:
         with contextlib.suppress(paceline.Unavailable):  # with some seed too many workers are away for it
@@ -61,8 +61,8 @@ def main():
     parser.add_argument("--clusters", nargs="+", type=int, default=range(len(CLUSTERS)), help="their places, from 0")
     args = parser.parse_args()
     print("| cluster | advice | it says | seeds | the best | lost |\n|---|---|---|---|---|---|")
-    for place in args.clusters:
-        name = list(CLUSTERS)[place]
+    for index in args.clusters:
+        name = list(CLUSTERS)[index]
         cluster = sim.cluster({"name": name, "workers": CLUSTERS[name]})
         advice = sim.advise(cluster)
         candidates = [each["policy"] for each in advice.ranking]

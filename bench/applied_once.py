@@ -32,7 +32,7 @@ _WORKERS = 4
 
 
 def count(samples):
-    """The script of each worker."""
+    """Each worker runs this function as its script."""
     import torch
 
     import paceline
@@ -52,7 +52,7 @@ def count(samples):
 def read_journals(folder):
     """Counts the applied `pushes` and `samples`, the pushes that all servers held and then `dropped`, and what is `wrong`."""
     shards = collections.defaultdict(lambda: collections.defaultdict(set))
-    for path in folder.glob("logs/journal-*.jsonl"):  # of all processes that have held a shard
+    for path in folder.glob("logs/journal-*.jsonl"):  # Each process that has held a shard has one.
         said = shards[path.name.split("-")[1]]
         for line in map(json.loads, path.read_text().splitlines()):
             what = next(iter(line))
@@ -68,7 +68,7 @@ def read_journals(folder):
 
 
 def run_under_fire(args, policy, local_steps, base):
-    """By how much each sample has moved its parameter: float32 [samples]. Who was killed, and what the journals say."""
+    """Returns how far each sample has moved its parameter (float32 [samples]), the kills, and the journals' counts."""
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
     settings = {"run.dir": base, "cluster.replicas": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update",
                 "outer.lr": 1, "outer.momentum": 0, "cluster.journal": "true"}
@@ -114,12 +114,12 @@ def main():
         policy, _, local_steps = sync.partition(",")
         with tempfile.TemporaryDirectory() as base:
             moved, kills, journals = run_under_fire(args, policy, int(local_steps or 1), pathlib.Path(base))
-        sizes = collections.Counter()  # of updates: samples that were applied in one of so many pushes
+        sizes = collections.Counter()  # This counts the samples by the number of pushes in their update.
         strange = 0
         for by, samples in collections.Counter(moved.round(4).tolist()).items():
             size = round(1 / by) if by > 0 else 0
             is_once = size > 0 and abs(by - 1 / size) < 1e-3
-            # One applied in two updates of four looks as one in an update of two. But there are more of these, or fewer.
+            # A sample in two updates of four pushes looks like a sample in one update of two. But then the count does not fit.
             is_once &= size >= _WORKERS - 1 if local_steps else samples % size == 0 if size else False
             sizes[size] += samples * is_once
             strange += samples * (not is_once)

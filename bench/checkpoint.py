@@ -19,7 +19,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 
 
 def train(programs, steps, every):
-    """Seconds of training, and how many checkpoints were written meanwhile."""
+    """Returns the seconds of training, and how many checkpoints were written meanwhile."""
     with tempfile.TemporaryDirectory() as folder:
         settings = {"run.dir": folder, "run.seed": 1, "run.checkpoint_every": every, "train.samples": steps * 64,
                     "train.batch_size": 32, "train.evaluate": "false", "optimizer.lr": 0.01, "optimizer.momentum": 0.9,

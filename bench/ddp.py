@@ -33,7 +33,7 @@ KEEP_MEMORY = {"MALLOC_MMAP_MAX_": "0", "MALLOC_TRIM_THRESHOLD_": str(2**31 - 1)
 
 
 def paceline_step(programs, model, steps, folder):
-    """Seconds of a step under bsp."""
+    """Returns the seconds of a step under bsp."""
     settings = {
         "run.dir": f'"{folder}"', "train.samples": steps * WORKERS * BATCH, "train.batch_size": BATCH,
         "train.evaluate": "false", "optimizer.lr": LR, "cluster.workers": WORKERS,
@@ -51,7 +51,7 @@ def paceline_step(programs, model, steps, folder):
 
 
 def script_step(programs, model, steps, folder):
-    """Seconds of a step of this file as a script of `paceline run`, which pushes each gradient."""
+    """Returns the seconds of a step of this file as a script of `paceline run`, which pushes each gradient."""
     command = [programs / "paceline", "run", "-np", str(WORKERS), "--sync", "bsp", "--local-steps", "1",
                "--set", f"run.dir={folder}", __file__, "--rank", "-1", "--models", model, "--steps", str(steps)]
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -63,7 +63,7 @@ def script_step(programs, model, steps, folder):
 
 
 def ddp_step(model, steps, folder):
-    """Seconds of a step under DDP: this file once more, a process for each worker."""
+    """Returns the seconds of a step under DDP. It starts this file once for each worker."""
     meeting = folder / f"gloo{time.monotonic_ns()}"
     workers = [
         subprocess.Popen([sys.executable, __file__, "--rank", str(rank), "--meeting", meeting,
@@ -78,7 +78,7 @@ def ddp_step(model, steps, folder):
 
 
 def make_resnet20():
-    """He et al. 2016, for small pictures of one colour."""
+    """This follows He et al. 2016, for small grey images."""
     from torch import nn
 
     class Block(nn.Module):
@@ -99,7 +99,7 @@ def make_resnet20():
 
 
 def train(rank, meeting, model, steps):
-    """One worker, under DDP or, without a meeting, under Paceline. Prints the seconds of a step."""
+    """Runs one worker under DDP or, without a rendezvous, under Paceline. It prints the seconds of a step."""
     import torch
     from torch import nn
     from torch.nn import functional

@@ -22,11 +22,11 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 _STEP = 0.05  # seconds
 _EVERY = 5  # seconds between two kills: all are back, and have trained for a while
-_MOST = {"worker": 0.25, "server": 1, "coordinator": 3}  # seconds, the median; the coordinator is started again after 1 s
+_LIMITS = {"worker": 0.25, "server": 1, "coordinator": 3}  # seconds, the median; the coordinator is started again after 1 s
 
 
 def updates(folder):
-    """When updates were decided, in seconds of the run. Each coordinator writes a file of its own."""
+    """Returns when updates were decided, in seconds of the run. Each coordinator writes a file of its own."""
     times = []
     for path in folder.glob("decisions*.jsonl"):
         for line in path.read_text().split("\n")[:-1]:
@@ -44,7 +44,7 @@ def start(args, settings, folder):
 
 
 def model_of(run, folder):
-    """Its SHA-256, once the run has ended."""
+    """Returns the model's SHA-256, once the run has ended."""
     if run.wait(600):
         sys.exit(f"the run ended with {run.returncode}")
     return json.loads((folder / "latest/summary.json").read_text())["param_sha256"]
@@ -56,9 +56,9 @@ def main():
     parser.add_argument("--kills", type=int, default=10, help="of each role")
     args = parser.parse_args()
 
-    steps = round((len(_MOST) * args.kills + 2) * _EVERY / _STEP)
+    steps = round((len(_LIMITS) * args.kills + 2) * _EVERY / _STEP)
     settings = {"cluster.workers": 4, "train.batch_size": 32, "train.samples": steps * 4 * 32, "model.name": "mlp", "optimizer.lr": 0.01}
-    kills = {role: [] for role in _MOST}
+    kills = {role: [] for role in _LIMITS}
     with tempfile.TemporaryDirectory() as base:
         base = pathlib.Path(base)
         run = start(args, settings | {"cluster.replicas": 1, "cluster.restarts": 100_000, "cluster.step_floor_ms": [1000 * _STEP] * 4},
@@ -67,7 +67,7 @@ def main():
         while not (folder / "metrics.jsonl").exists() or len(updates(folder)) < 20:
             if run.poll() is not None:
                 raise SystemExit("the run ended before it trained")
-            time.sleep(0.1)  # look again
+            time.sleep(0.1)
         for _ in range(args.kills):
             for role, times in kills.items():
                 time.sleep(_EVERY)  # the run trains on
@@ -85,8 +85,8 @@ def main():
         gaps = [next(each for each in when if each > at) - at for at in times]
         # An update that was decided already may still come, so the next two are looked at.
         gaps = [max(gap, next(b - a for a, b in zip(when, when[1:]) if a > at)) for gap, at in zip(gaps, times)]
-        print(f"{role:<12} median {statistics.median(gaps):.2f}  longest {max(gaps):.2f}  of {len(gaps)}, at most {_MOST[role]} allowed")
-        is_wrong |= statistics.median(gaps) > _MOST[role]
+        print(f"{role:<12} median {statistics.median(gaps):.2f}  longest {max(gaps):.2f}  of {len(gaps)}, at most {_LIMITS[role]} allowed")
+        is_wrong |= statistics.median(gaps) > _LIMITS[role]
     print(f"after {sum(map(len, kills.values()))} kills and {steps} updates the model has {'the same' if is_same else 'OTHER'} bits")
     sys.exit(is_wrong)
 

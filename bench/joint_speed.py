@@ -27,7 +27,7 @@ KINDS = ("steady", "varying", "slower")
 
 
 def train(times, kind, batches, out):
-    """One worker: writes how many steps a second it would have made alone, on average."""
+    """Runs one worker, and writes how many steps a second it would have made alone, on average."""
     import paceline
     import torch
 

@@ -37,7 +37,7 @@ SCHEMES = {
 
 
 def train(scheme, seed, args, folder):
-    """The summary of a run behind a link of RATE."""
+    """Returns the summary of a run behind a link of RATE."""
     settings = {
         "run.seed": seed, "run.dir": folder, "model.name": "mlp", "train.samples": args.samples,
         "train.eval_every_samples": 8192, "train.target_accuracy": args.target,
@@ -84,8 +84,8 @@ def main():
                     lambda seed: train(scheme, seed, args, pathlib.Path(folder)),
                     range(1, args.seeds + 1)))
 
-            def median(figure):
-                return statistics.median(figure(run) for run in runs)
+            def median(metric):
+                return statistics.median(metric(run) for run in runs)
 
             reached = median(lambda run: run["seconds_to_target"] or float("inf"))
             print(f"{scheme:11} {reached:8.1f} s {median(lambda run: run['seconds']):8.1f} s"

@@ -28,7 +28,7 @@ def ip(*words):
 
 
 def connect(names, rate, queue="200ms"):
-    """Hosts 10.78.0.1 and on, all on one switch, which is the first name. queue: what a full link holds back."""
+    """Creates hosts from 10.78.0.1 on. The first name is their switch. A full link buffers `queue`."""
     ip("netns", "add", names[0])
     ip("-n", names[0], "link", "add", "switch", "up", "type", "bridge")
     for i, name in enumerate(names[1:], 1):
@@ -55,7 +55,7 @@ def start(host, folder, floor, *words):
 
 def until(folder, pattern):
     while not (found := re.search(pattern, (folder / "err").read_text())):
-        time.sleep(0.1)  # look again
+        time.sleep(0.1)
     return found[1]
 
 

@@ -33,7 +33,7 @@ GRADIENT = 4e-9  # seconds a parameter for a push, beside the floor: the first h
 
 
 def train(parameters):
-    """A worker's script: a model of that size, whose steps cost next to nothing."""
+    """Each worker runs this. It trains a model of that size, whose steps cost next to nothing."""
     import paceline
     import torch
 
@@ -64,7 +64,7 @@ def events(folder):
 
 
 def live(hosts, folder, model, policy, local_steps):
-    """Seconds of a step of those who joined, once all are there."""
+    """Returns the seconds of a follower's step, after all have joined."""
     seconds = MODELS[model][-1]
     first = start(hosts[0], folder / "0", model, "run", "--open", "--set", "cluster.replicas=0",  # as simulated
                   "--sync", policy.split(",")[0],
@@ -72,13 +72,13 @@ def live(hosts, folder, model, policy, local_steps):
     runs = [first]
     try:
         while not (key := re.search(r"paceline join (\S+)", (folder / "0/err").read_text())):
-            time.sleep(0.1)  # look again
+            time.sleep(0.1)
         runs += [start(host, folder / host, model, "join", key[1]) for host in hosts[1:]]
         since = None
         while since is None or time.monotonic() < since + seconds:
             if any(run.poll() is not None for run in runs):
                 sys.exit("".join(path.read_text()[-2000:] for path in folder.glob("*/err")))
-            time.sleep(0.5)  # look again
+            time.sleep(0.5)
             seen = events(folder / "0")  # not after the stop, which cuts the last local steps short
             pushed = {event["push"][0] for event in seen if event["event"] == "pushed"}
             if since is None and len(pushed) == len(hosts):

@@ -35,7 +35,7 @@ _GROWTH = 1.1  # of the memory
 
 
 def megabytes(pid):
-    """Memory of a process."""
+    """Returns the memory of a process."""
     try:
         pages = int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1])
     except (OSError, IndexError):
@@ -44,7 +44,7 @@ def megabytes(pid):
 
 
 def is_last_copy(process, processes):
-    """processes: those that live. A server hears of its replica's death only a moment later."""
+    """`processes` must be alive. A server hears of its replica's death only a moment later."""
     if process["role"] not in ("server", "replica"):
         return False
     copies = [each for each in processes if each["role"] in ("server", "replica") and each["rank"] == process["rank"]]
@@ -77,7 +77,7 @@ class Watch:
 
 
 class HereRun:
-    """`paceline train` on this machine."""
+    """Runs `paceline train` on this machine."""
 
     def __init__(self, args, settings, base):
         self.folder = base / "latest"
@@ -97,7 +97,7 @@ class HereRun:
 
 
 class HostsRun:
-    """`paceline run --open` on a network namespace, and `paceline join` on others."""
+    """Runs `paceline run --open` on a network namespace, and `paceline join` on others."""
 
     def __init__(self, args, settings, base):
         self.names = [f"paceline-{os.getpid()}-{i}" for i in range(args.hosts + 1)]
@@ -113,7 +113,7 @@ class HostsRun:
             if self.process.poll() is not None:
                 self.close()
                 sys.exit(f"the run did not begin: {self.errors.read_text()}")
-            time.sleep(0.1)  # look again
+            time.sleep(0.1)
         self.followers = [self.start(i, base, "join", key[1], "--step-floor-ms", 20 * (i + 1), *script)
                         for i in range(1, args.hosts)]
 
@@ -176,13 +176,13 @@ def main():
             while not (folder / "metrics.jsonl").exists() or not (folder / "metrics.jsonl").stat().st_size:
                 if run.poll() is not None:
                     sys.exit(f"the run did not begin: {started.errors.read_text()}")
-                time.sleep(0.1)  # look again
+                time.sleep(0.1)
             watch = Watch(folder)
             begun = time.monotonic()
             next_kill = begun + args.every
             memory = []
             while run.poll() is None and time.monotonic() - begun < 60 * args.minutes:
-                time.sleep(0.1)  # look again
+                time.sleep(0.1)
                 watch.look()
                 if time.monotonic() < next_kill:
                     continue

@@ -28,7 +28,7 @@ ALONE = 12  # seconds
 
 
 def run(folder, floors, *words, stop_after=None):
-    """Its summary, the accuracies that it printed, and the CPU seconds that it took."""
+    """Returns the run's summary, the accuracies that it printed, and the CPU seconds that it took."""
     command = [ROOT / "build/release/bin/paceline", "run", "-np", str(len(floors))]
     command += ["--step-floor-ms", ",".join(map(str, floors)), "--set", f"run.dir={folder}/runs"]
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -38,7 +38,7 @@ def run(folder, floors, *words, stop_after=None):
                                stdout=subprocess.PIPE, stderr=errors.open("w"), env=os.environ | {"PATH": path})
     if stop_after:
         while " a second: " not in errors.read_text():
-            time.sleep(0.1)  # look again
+            time.sleep(0.1)
         time.sleep(stop_after)  # what is measured
         process.send_signal(signal.SIGTERM)
     output, _ = process.communicate()

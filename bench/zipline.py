@@ -21,7 +21,7 @@ ALGORITHMS = ["zipline", "zipline_printed", "zipline_opt", "zipline_opt_bs", "gr
 
 
 def matrix(seed, workers, ends):
-    """A line for each worker: when its steps end, in ms. The slowest one has made twenty steps."""
+    """Returns a line for each worker with the ends of its steps, in ms. The slowest one has made twenty steps."""
     chance = random.Random(seed)
     steps = [chance.randint(1000, 1500) for _ in range(workers)]
     last = [chance.randrange(workers) + 19 * step for step in steps]

@@ -40,7 +40,7 @@ class Backdated:
 
 
 class DelayedNesterov:
-    """Algorithm 2 of the paper with c = 0: momentum once in as many changes as there are workers."""
+    """This is algorithm 2 of the paper with c = 0. It applies momentum once in as many changes as there are workers."""
 
     def __init__(self, size):
         self.momentum, self.gathered, self.count = torch.zeros(size), torch.zeros(size), 0

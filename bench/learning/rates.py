@@ -32,7 +32,7 @@ STEP_DECAY = [0.667, 0.833]  # the DSSP paper divides the rate by ten at epochs 
 
 
 def simulate(args, rate, policy, seed):
-    """The accuracy at the end, or the seconds to the target; None if a gradient was not finite any more."""
+    """Returns the final accuracy, or the seconds to the target. It returns None if a gradient was not finite any more."""
     settings = {
         "model.name": args.model, "train.samples": args.samples, "train.eval_every_samples": 4000 if args.target else 0,
         "optimizer.lr": rate, "optimizer.momentum": 0.9, "optimizer.momentum_scale": "none",
@@ -50,9 +50,9 @@ def simulate(args, rate, policy, seed):
     told = json.loads(run.stdout)
     if run.returncode and "not finite" not in told["error"]["what"]:
         raise SystemExit(told["error"]["what"])
-    figure = told["policies"][0]["seconds_to_target" if args.target else "test_accuracy"] if run.returncode == 0 else None
-    print(policy, rate, seed, figure, file=sys.stderr, flush=True)
-    return figure
+    metric = told["policies"][0]["seconds_to_target" if args.target else "test_accuracy"] if run.returncode == 0 else None
+    print(policy, rate, seed, metric, file=sys.stderr, flush=True)
+    return metric
 
 
 def cell(accuracies):

@@ -23,7 +23,7 @@ POLICIES = {"ssp:0": 0, "ssp:3": 3, "dssp:3-15": 15, "elastic_bsp:15": None, "as
 
 
 def geometric_median(points):
-    """Weiszfeld's algorithm."""
+    """This is Weiszfeld's algorithm."""
     median = points.mean(axis=0)
     for _ in range(200):
         weights = 1 / numpy.maximum(numpy.linalg.norm(points - median, axis=1), 1e-12)
@@ -32,7 +32,7 @@ def geometric_median(points):
 
 
 def longest_superstep(pushes):
-    """How many steps a worker makes at most between two barriers. Only there are several pushes one update."""
+    """Returns the most steps that a worker makes between two barriers. Only a barrier's update has several pushes."""
     most, steps = 0, collections.Counter()
     for workers in numpy.split(pushes["worker"], numpy.flatnonzero(numpy.diff(pushes["version"] + pushes["staleness"])) + 1):
         steps.update(workers.tolist())
@@ -42,7 +42,7 @@ def longest_superstep(pushes):
 
 
 def loss(versions, step, points):
-    """The sum over all steps. versions: of each gradient, in the order in which they are applied."""
+    """Returns the sum over all steps. `versions` has each gradient's version, in the order in which they are applied."""
     models = [numpy.zeros(points.shape[1])]
     losses = []
     for t, (version, point) in enumerate(zip(versions, points), 1):

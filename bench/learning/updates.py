@@ -37,7 +37,7 @@ def fashion_mnist(part):
 
 
 def network(name):
-    """Paceline's model of that name, which begins with the same distribution of weights."""
+    """Builds Paceline's model of that name, with the same distribution of weights."""
     nn = torch.nn
     if name == "mlp":
         layers = [nn.Flatten(), nn.Linear(784, 128), nn.ReLU(), nn.Linear(128, 64), nn.ReLU(), nn.Linear(64, 10)]
@@ -52,7 +52,7 @@ def network(name):
 
 
 def updates_of(pushes, at_the_barrier):
-    """The pushes of each update: their workers, and the update after which each worker fetched the model."""
+    """Returns the workers of each update's pushes, and the update after which each worker fetched the model."""
     made = collections.defaultdict(list)
     for worker, version, late in zip(pushes["worker"], pushes["version"], pushes["staleness"]):
         made[int(version + late)].append((int(worker), int(version)))
@@ -73,7 +73,7 @@ def rate_at(share, rate):
 
 
 def train(model, updates, on_the_workers, rate, data):
-    """The test accuracy after all updates; None if the model is not finite any more."""
+    """Returns the test accuracy after all updates, or None if the model is not finite any more."""
     (images, labels), (test_images, test_labels) = data
     net = network(model)
     parameters = parameters_to_vector(net.parameters()).detach()

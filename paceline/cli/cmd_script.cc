@@ -118,7 +118,7 @@ Result<net::JoinToken> join_token(const JoinArgs& args) {
   return net::parse_join_token(trim(text));
 }
 
-// keys: of one proxy, which may be reached at several addresses.
+// Tries each address of one proxy.
 Result<runtime::Admission> request_slots(const std::vector<net::JoinToken>& keys,
                                          const Script& script) {
   Result<runtime::Admission> admission = fail(Code::NotFound, "there is no run");
@@ -142,7 +142,7 @@ Result<runtime::Admission> await_leader(const net::JoinToken& leader, const Scri
   while (true) {
     auto admission = request_slots({leader}, script);
     if (admission || std::chrono::steady_clock::now() > until) return admission;
-    const timespec pause{1, 0};  // its proxy opens with the run
+    const timespec pause{1, 0};  // The proxy opens when the run starts.
     if (sigtimedwait(&stops, nullptr, &pause) > 0) {
       return fail(Code::Cancelled, "stopped while this machine waited for the run's new leader");
     }
@@ -264,7 +264,7 @@ std::vector<std::string> own_addresses() {
   return found;
 }
 
-// The proxy's address for each network card. The last address works on this host only.
+// Returns the proxy's address on each network card. The last address works on this host only.
 std::vector<net::JoinToken> seen_from_outside(const net::JoinToken& proxy) {
   constexpr std::string_view kAnywhere = "0.0.0.0:";
   if (!proxy.address.starts_with(kAnywhere)) return {proxy};

@@ -15,6 +15,7 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
 #include "paceline/runtime/process.h"
+#include "paceline/runtime/role_process.h"
 
 namespace paceline::cli {
 namespace {
@@ -189,21 +190,21 @@ int main(int argc, char** argv) {
        .example = "paceline train demo.toml",
        .doc = "Started by `paceline train`, one a run.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true}},
-       .run = [&] { return cmd_coordinator(role); },
+       .run = [&] { return paceline::runtime::run_coordinator(role.folder); },
        .is_hidden = true},
       {.name = "server",
        .example = "paceline train demo.toml",
        .doc = "Started by `paceline train`, one a shard.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true},
                    {"--index I", "Of the shard, from 0", &role.index, true}},
-       .run = [&] { return cmd_server(role); },
+       .run = [&] { return paceline::runtime::run_server(role.folder, role.index); },
        .is_hidden = true},
       {.name = "replica",
        .example = "paceline train demo.toml",
        .doc = "Started by `paceline train`, one a server where the run has replicas.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true},
                    {"--index I", "Of the shard, from 0", &role.index, true}},
-       .run = [&] { return cmd_replica(role); },
+       .run = [&] { return paceline::runtime::run_replica(role.folder, role.index); },
        .is_hidden = true},
   };
   for (const LabCommand& command : kLabCommands) {

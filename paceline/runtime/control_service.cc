@@ -26,8 +26,9 @@ namespace {
 constexpr Duration kAnswer = std::chrono::seconds(8);
 constexpr Duration kShort = std::chrono::seconds(2);  // This applies while other work waits.
 constexpr int kTries = 3;
-constexpr Duration kBriefly = std::chrono::seconds(1);  // where the proxy itself waits
-constexpr std::uint32_t kMaxWorkers = 1024;             // One host may bring this many.
+// The proxy's own thread waits at most this long.
+constexpr Duration kBriefly = std::chrono::seconds(1);
+constexpr std::uint32_t kMaxWorkers = 1024;  // One host may bring this many.
 constexpr std::uint32_t kWorkersOfAll = 1U << 16U;
 constexpr std::uint32_t kMaxServers = 1000;  // cluster.servers has the same limit.
 

@@ -20,10 +20,11 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
-// How other machines and commands speak with a run: through its proxy, a line of JSON each way.
+// Other machines and commands reach a run through its proxy. Each request and each answer is a line
+// of JSON.
 namespace paceline::runtime {
 
-inline constexpr std::string_view kLocalProxy = "127.0.0.1:0";  // for commands on this host
+inline constexpr std::string_view kLocalProxy = "127.0.0.1:0";  // Only this host reaches it.
 
 // This is the run's side, in the coordinator's process. Anybody who has the token can send it
 // requests.
@@ -34,7 +35,7 @@ class ControlService {
     store::RunSpec config;
     // This counts the workers of all hosts. With 0 the spec's number holds.
     std::uint32_t workers = 0;
-    std::function<std::string(NodeId)> address_of;      // as net::ProxyOptions
+    std::function<std::string(NodeId)> address_of;      // See net::ProxyOptions.
     std::function<void(core::Input)> post;              // This passes an input to the coordinator.
     std::function<void(const std::string&)> on_notice;  // This shows a text to the user.
     // This host steps down for the leader at that address.
@@ -71,11 +72,11 @@ class ControlService {
   std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);
   Followers followers_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Followers::Clock::time_point> minority_since_ PACELINE_GUARDED_BY(mutex_);
-  net::Address here_ PACELINE_GUARDED_BY(mutex_);  // the proxy's
+  net::Address here_ PACELINE_GUARDED_BY(mutex_);  // The proxy listens here.
   // This counts the failed attempts to reach a rival leader.
   int unreached_ PACELINE_GUARDED_BY(mutex_) = 0;
   std::string leader_ PACELINE_GUARDED_BY(mutex_);  // This is empty until this host steps down.
-  std::unique_ptr<net::Proxy> proxy_;               // goes first: it calls answer()
+  std::unique_ptr<net::Proxy> proxy_;  // It is destroyed first, because it calls answer().
 };
 
 // ---- the other side ----

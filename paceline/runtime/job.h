@@ -23,8 +23,8 @@ struct Job {
   std::string folder;       // This is the absolute path of the run's folder.
   std::string coordinator;  // This is its address. It is empty for the first coordinator.
   std::int64_t epoch = 0;   // The run's time is zero at this nanosecond of the steady clock.
-  // To the coordinator: where other machines and commands reach the run, and what opens the way
-  // (net/proxy.h). To a worker on another host: how it reaches the run. Else empty.
+  // The coordinator opens its proxy (net/proxy.h) at this address, with this token. A follower's
+  // workers reach the run with them. Other processes get neither.
   std::string proxy;
   std::string token;
   std::string script;  // Only the coordinator gets this SHA-256 of the workers' script.

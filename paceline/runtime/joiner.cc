@@ -65,7 +65,8 @@ class Joiner {
     end_descendants(0s);
     // A host that was not in the run yet cannot tell whether the run is over.
     adopt_the_model();
-    if (end_ == Standby::End::Leads && standby_.is_refused() && !was_in_the_run_) say_it_is_gone();
+    if (end_ == Standby::End::Leads && standby_.is_refused() && !was_in_the_run_)
+      note_that_the_run_is_gone();
     if (problem_) {
       options_.on_notice(to_string(*problem_));
       return {exit_code_of(*problem_)};
@@ -217,10 +218,10 @@ class Joiner {
     const std::string how = explainer_.how_it_ended(member);
     options_.on_notice(
         cat(to_string(member.node), " is lost: ", how, returns ? "; it is started again" : ""));
-    if (Clock::now() < next_telling_) return;
+    if (Clock::now() < next_death_report_) return;
     const Status told = report_death(
         proxy(), {member.node, member.ended->exit_code, member.ended->signal, how, returns});
-    if (!told) next_telling_ = Clock::now() + kNotAgain;
+    if (!told) next_death_report_ = Clock::now() + kNotAgain;
   }
 
   net::JoinToken proxy() const {
@@ -238,11 +239,11 @@ class Joiner {
     }
     if (is_alone_ && !is_silent && end_ == Standby::End::None) end_ = Standby::End::Moves;
     if (end_ != Standby::End::Over) return;
-    say_it_is_gone();
+    note_that_the_run_is_gone();
     end_workers(ExitCode::Failed, "the run is gone", true);
   }
 
-  void say_it_is_gone() {
+  void note_that_the_run_is_gone() {
     end_ = Standby::End::None;
     has_ended_ = standby_.ends();
     if (!has_ended_) options_.on_notice("the run is gone from its first machine");
@@ -278,7 +279,7 @@ class Joiner {
   bool has_ended_them_ = false;                 // The workers were told to end.
   std::optional<Error> problem_;
   std::optional<Clock::time_point> deadline_;
-  Clock::time_point next_telling_;  // No death is reported before this time.
+  Clock::time_point next_death_report_;  // No death is reported before this time.
   Standby standby_;
   Standby::End end_ = Standby::End::None;
   bool was_in_the_run_ = false;      // A worker of this host has had the merged model.

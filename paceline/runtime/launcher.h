@@ -24,10 +24,10 @@ struct LaunchOptions {
   // This program contains the coordinator and the servers. paceline-worker lies beside it.
   std::string paceline;
   std::string script_sha256 = {};  // Machines that join must have the same script.
-  // Where commands and other machines reach the run (net/proxy.h). Nothing else listens beyond this
+  // Commands and other machines reach the run here (net/proxy.h). Nothing else listens beyond this
   // host.
   std::string proxy = std::string(kLocalProxy);
-  std::string token = {};  // of the proxy; empty: drawn
+  std::string token = {};  // If this is empty, the launcher draws a random token.
   // If this is set, this host leads because another leader was lost. If that leader returns, one of
   // the two steps down.
   std::optional<FormerRun> former = {};
@@ -35,7 +35,7 @@ struct LaunchOptions {
   std::chrono::steady_clock::time_point began;
   std::function<void(const core::RunStats&)> on_metrics;     // It is called several times a second.
   std::function<void(const std::string&)> on_notice;         // It shows a text to the user.
-  std::function<void(const net::JoinToken&)> on_proxy = {};  // the proxy is open
+  std::function<void(const net::JoinToken&)> on_proxy = {};  // It is called once the proxy is open.
   // It returns the address for other hosts.
   std::function<std::string(const net::JoinToken&)> outside = {};
 };

@@ -113,9 +113,9 @@ std::string EndExplainer::how_it_ended(const Member& member) const {
         "; the kernel killed for want of memory meanwhile (see `dmesg`): fewer workers or a "
         "smaller batch need less";
   }
-  const std::string words =
+  const std::string last_line =
       member.stop_reason || ending.signal == SIGKILL ? "" : last_log_line(member.log);
-  return words.empty() ? text : cat(text, "; the last line of its log: ", words);
+  return last_line.empty() ? text : cat(text, "; the last line of its log: ", last_line);
 }
 
 Result<Fd> become_launcher() {

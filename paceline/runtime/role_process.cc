@@ -208,11 +208,11 @@ struct Watched {
 
 Result<int> serve(RunProcess& process) {
   constexpr std::uint64_t kMaxJournal = 256U << 20U;  // bytes
-  const std::uint64_t life = draw_process_id();
+  const std::uint64_t process_id = draw_process_id();
   std::optional<store::LineFile> journal;
   if (process.config().cluster.journal) {
-    journal.emplace(process.folder().journal(process.self().index, life).string(), kMaxJournal,
-                    store::LineFile::Full::KeepFirst);
+    journal.emplace(process.folder().journal(process.self().index, process_id).string(),
+                    kMaxJournal, store::LineFile::Full::KeepFirst);
   }
   const auto make_driver = [&] {
     return process.make_driver(
@@ -229,7 +229,7 @@ Result<int> serve(RunProcess& process) {
   core::ReplicatedServer server({.index = process.self().index,
                                  .coordinator = process.job().coordinator,
                                  .address = *address,
-                                 .life = life,
+                                 .life = process_id,
                                  .codes = &core::coded::library(),
                                  .give_up = process.give_up(),
                                  .keeps_journal = journal.has_value()},
@@ -330,17 +330,17 @@ void run_embedded_worker(const EmbeddedWorker& embedded, WorkerParts parts) {
   const std::string log = store::RunFolder{embedded.folder}.log(self).string();
   Channel channel{Fd(embedded.from_launcher), Fd(embedded.to_launcher),
                   Fd(open(log.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC))};
-  bool is_told = false;
+  bool has_ended = false;
   EmbeddedWorker watched = embedded;
   watched.on_end = [&](const core::Stop& stop) {
-    is_told = true;
+    has_ended = true;
     embedded.on_end(stop);
   };
   const int code = as_process(
       self, embedded.folder,
       [&](RunProcess& process) { return work(process, std::move(parts), &watched); },
       std::move(channel), &watched);
-  if (!is_told)
+  if (!has_ended)
     embedded.on_end({static_cast<ExitCode>(code), cat("it could not join the run; see ", log)});
 }
 

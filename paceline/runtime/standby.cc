@@ -88,7 +88,7 @@ std::string successor_address(const std::string& address) {
   return net::to_string(parsed);
 }
 
-// ---- the first host ----
+// ---- the leader ----
 
 // Only the name comes from outside.
 Json Followers::piece_of(const std::string& name, std::uint64_t offset, std::uint64_t bytes) {
@@ -167,7 +167,7 @@ Followers::Clock::time_point Followers::awaited_until(const core::RunStats& stat
   return until;
 }
 
-// ---- a host that helps ----
+// ---- a follower ----
 
 Standby::Standby(net::JoinToken run, std::uint32_t first, std::uint32_t workers,
                  fs::path checkpoints)
@@ -186,7 +186,7 @@ net::JoinToken Standby::at(const std::string& host) const {
 Standby::End Standby::step() {
   const auto now = Clock::now();
   if (now >= next_question_) {
-    ask_first_host(now);
+    ask_leader(now);
     if (!leader_.address.empty()) return End::Moves;
     if (refused_since_ && (ends_ || now - *refused_since_ > kOver)) return End::Over;
     const bool is_lost = now - heard_ > (refused_since_ ? kDead : kLost);
@@ -204,7 +204,7 @@ void Standby::say_goodbye() {
   ask(run_, {{"standby", {{"first", first_}, {"workers", 0}}}}, kShortAskTimeout);
 }
 
-void Standby::ask_first_host(Clock::time_point now) {
+void Standby::ask_leader(Clock::time_point now) {
   next_question_ = now + (election_port_ ? Clock::duration(kReconcileEvery) : kAskEvery);
   const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};
   const auto reply =

@@ -95,7 +95,7 @@ class Standby {
   const std::string& failure() const { return failure_; }  // as core::RunStats has it
 
  private:
-  void ask_first_host(Clock::time_point now);
+  void ask_leader(Clock::time_point now);
   void fetch(Clock::time_point now);
   void give_up_fetching();
   End reconcile();

@@ -29,7 +29,7 @@ struct RunFolder {
   std::filesystem::path kept() const { return path / "kept"; }
   std::filesystem::path join_token() const {
     return path / "join-token";
-  }                                              // while it runs: net::JoinToken
+  }  // This file holds the net::JoinToken while the run lasts.
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
   // Each process that holds a shard, as its server or as a replica, has its own journal.
   std::filesystem::path journal(std::uint32_t shard, std::uint64_t process_id) const {

@@ -39,7 +39,7 @@ tl::unexpected<Error> wrong(std::string what, std::string fix, std::string where
 struct Limits {
   double min = -kNoLimit;
   double max = kNoLimit;
-  bool is_above = false;  // more than `min`
+  bool is_above = false;  // The value must exceed `min`.
   bool hold(double value) const { return value <= max && (is_above ? value > min : value >= min); }
 };
 

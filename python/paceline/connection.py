@@ -55,12 +55,12 @@ class Run(NamedTuple):
 
 
 def library() -> Any:
-    """The worker, for `ctypes`."""
+    """Loads the worker's library."""
     return ctypes.CDLL(str(pathlib.Path(__file__).with_name("libpaceline_worker.so")))
 
 
 def ask_for_status(folder: str, saves: bool = False) -> dict[str, Any]:
-    """As `paceline status --json` prints it. saves: the run writes a checkpoint now, or soon."""
+    """Returns what `paceline status --json` prints. With `saves` the run also writes a checkpoint soon."""
     text = ctypes.create_string_buffer(1 << 20)
     if library().paceline_status(os.fsencode(folder), int(saves), text, ctypes.c_size_t(len(text))):
         raise Unavailable(text.value.decode(errors="replace"))
@@ -159,21 +159,21 @@ class Connection:
 
     @property
     def is_open(self) -> bool:
-        """Until the script ends."""
+        """This is true until the script ends."""
         return self._library is not None
 
     def start(self) -> dict[str, Any]:
-        """Where the run's first script began, as it said."""
+        """Returns where the run's first script began."""
         text = ctypes.create_string_buffer(5000)
         self._library.paceline_start(text, ctypes.c_size_t(len(text)))
         return json.loads(text.value)
 
     def begun(self) -> int:
-        """Batches that all workers have begun, with this one's."""
+        """Returns how many batches all workers have begun, with this worker's."""
         return self._library.paceline_begun()
 
     def version(self) -> int:
-        """Updates in the merged model that this worker has."""
+        """Returns the version of this worker's merged model."""
         return self._library.paceline_version()
 
     def is_cancelled(self) -> bool:
@@ -189,7 +189,7 @@ class Connection:
         return epoch.value
 
     def next_batch(self, epoch: int, restarts: bool, waits: bool) -> int | None:
-        """The number of the batch that the loader is to read next, in the whole run. None: there is none in that epoch.
+        """Returns the position of the batch that the loader reads next, or None if that epoch has no more.
 
         restarts: what was read, and is not trained, is read again. waits: until there is one, or the epoch is over.
         """
@@ -217,7 +217,7 @@ class Connection:
         self._library.paceline_stepped()
 
     def fetch_state(self, _: Any) -> None:
-        """The optimizer's state, from the servers."""
+        """Fetches the optimizer's state from the servers."""
 
         def save() -> str | None:
             with contextlib.suppress(Unavailable):

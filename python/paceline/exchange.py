@@ -168,7 +168,7 @@ class Exchange:
         return [0.0 if is_skipped else float(group["lr"]) for group in groups] if is_finite else []
 
     def fetch_state(self, folder: pathlib.Path, version: Callable[[], int], save: Callable[[], str | None]) -> None:
-        """The servers' state of the optimizer, into the script's. As `server_state.fetch`."""
+        """Copies the servers' optimizer state into the script's optimizer. See `server_state.fetch`."""
         server_state.fetch(self._optimizers[0], self._tensors, self.rules, folder, version, save)
 
     def frozen_hash(self) -> str:
@@ -238,7 +238,7 @@ class Exchange:
         return f"{number}.{name}" if len(self._models) > 1 else name
 
     def _names(self, tensor: Any) -> list[str]:
-        """All names of a tied parameter."""
+        """Returns all names of a tied parameter."""
         return [
             self._name(number, name)
             for number, model in enumerate(self._models)
@@ -247,7 +247,7 @@ class Exchange:
         ]
 
     def _groups(self, tensors: dict[str, Any]) -> tuple[dict[int, int], list[dict[str, Any]]]:
-        """Of gradients that are pushed: each parameter's group, and the groups' update rules."""
+        """Returns each parameter's group and each group's optimizer config, if gradients are pushed."""
         if not self.pushes:
             return {}, []
         if len(self._optimizers) != 1:
@@ -269,7 +269,7 @@ class Exchange:
 
 
 def _inside(model: Any) -> Any:
-    """The model without DataParallel and torch.compile(): its names are the same on all machines."""
+    """Unwraps DataParallel and torch.compile(), so that the model's names are the same on all machines."""
     import torch
 
     parallel = (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)
@@ -279,7 +279,7 @@ def _inside(model: Any) -> Any:
 
 
 def _rule_of(optimizer: Any, group: dict[str, Any]) -> dict[str, Any]:
-    """The same rule for the servers, as [optimizer] of a configuration has it."""
+    """Returns the group's optimizer config for the servers, with the keys of [optimizer]."""
     import torch
 
     names = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "adamw"}

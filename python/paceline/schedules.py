@@ -21,7 +21,7 @@ _SCHEDULED = ("lr", "initial_lr", "min_lr", "max_lr", "swa_lr", "betas", "moment
 
 
 class Schedule:
-    """How far a scheduler is. One that is stepped after each batch follows the batches of all workers.
+    """Tracks a scheduler's progress. A scheduler that is stepped after each batch follows the batches of all workers.
 
     One that is stepped after an epoch makes one step for each epoch, also for those that its worker has missed.
     """
@@ -41,7 +41,7 @@ class Schedule:
         self._is_disturbed = False  # something else has moved the scheduler or the optimizer's options
 
     def position(self) -> int:
-        """Steps that it has made in its life."""
+        """Returns how many steps the scheduler has made since it was created."""
         chained = getattr(self._scheduler, "_schedulers", [self._scheduler])
         return int(getattr(self._scheduler, "last_epoch", None) or getattr(chained[0], "last_epoch", 0))
 
@@ -85,7 +85,7 @@ class Schedule:
         return None
 
     def skip(self, epochs: int) -> None:
-        """Those that the worker has missed. Below 0: the script is ahead of the run, and waits for it."""
+        """Skips the epochs that the worker has missed. With a negative number the script is ahead of the run, and waits for it."""
         if self._follows_batches:
             return
         self._ignored = max(0, -epochs)
@@ -96,7 +96,7 @@ class Schedule:
         self.done += max(0, epochs)
 
     def snapshot(self) -> dict[str, Any] | None:
-        """The scheduler's state as JSON, so that a late worker need not repeat all steps of the run.
+        """Returns the scheduler's state as JSON, so that a late worker need not repeat all steps of the run.
 
         None if the state depends on more than the number of batches, or JSON cannot hold it.
         """
@@ -135,7 +135,7 @@ class Schedule:
         return self._scheduler.state_dict(), self._options()
 
     def _values(self) -> dict[str, Any] | None:
-        """The state by path, without functions. None if it may be incomplete, or holds tensors or other objects."""
+        """Returns the state by path, without functions. It returns None if it may be incomplete, or holds tensors or other objects."""
         if not _is_of_pytorch(self._kind, self._scheduler):
             return None
         leaves: dict[str, Any] = {}
@@ -159,7 +159,7 @@ def _is_of_pytorch(kind: type, scheduler: Any) -> bool:
 
 
 def _map_leaves(tree: Any, function: Callable[[str, Any], Any], path: str = "") -> Any:
-    """A copy of nested dicts, lists and tuples, with `function(path, leaf)` in place of each leaf."""
+    """Copies nested dicts, lists and tuples, with `function(path, leaf)` in place of each leaf."""
     if type(tree) in (dict, collections.Counter):
         return type(tree)({key: _map_leaves(each, function, f"{path}/{key}") for key, each in tree.items()})
     if type(tree) in (list, tuple):

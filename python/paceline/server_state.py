@@ -1,4 +1,4 @@
-"""The state of an optimizer that the servers apply (`local_steps=1`): from PyTorch to them, and back."""
+"""Converts an optimizer's state between PyTorch and the servers, which apply it under `local_steps=1`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _names(rule: dict[str, Any]) -> list[str]:
 
 
 def give(optimizer: Any, tensors: dict[str, Any], rules: list[dict[str, Any]]) -> tuple[Any, list[float]]:
-    """What the servers begin with: vectors over all tensors, one after the other, and scalars.
+    """Returns the state that the servers begin with: vectors over all tensors, one after the other, and scalars.
 
     tensors: of the model, by name, in the order of the servers. rules: of each group of the optimizer. Both results
     are empty if the optimizer has made no step.
@@ -121,7 +121,7 @@ def _fits(scalars: Any, vectors: list[Any], size: int, rules: list[dict[str, Any
 
 
 def _newest(folder: pathlib.Path, names: list[str], version: int) -> tuple[list[float], list[Any]] | None:
-    """The optimizer's scalars and vectors, of the newest checkpoint of that model. version: the least one."""
+    """Returns the optimizer's scalars and vectors from that model's newest checkpoint of at least that version."""
     import safetensors.torch
 
     found = []

@@ -41,7 +41,7 @@ __all__ = [
 
 
 class PushId(NamedTuple):
-    """Names one gradient. Sorted by worker, incarnation (the worker's life) and step."""
+    """Names one gradient. Sorted by worker, incarnation (one stay of the worker in the run) and step."""
 
     worker: int
     incarnation: int
@@ -136,8 +136,8 @@ def _told(event: Event) -> tuple[str, tuple[int, int, int], float]:
     except (TypeError, ValueError):
         raise TypeError(f"now is {event.now!r}; it must be a number") from None
     if isinstance(event, Pushed):
-        life = _count("incarnation", event.incarnation, 0, 2**64 - 1)
-        return "pushed", (worker, life, _count("step", event.step, 0, 2**64 - 1)), now
+        incarnation = _count("incarnation", event.incarnation, 0, 2**64 - 1)
+        return "pushed", (worker, incarnation, _count("step", event.step, 0, 2**64 - 1)), now
     if isinstance(event, Joined):
         return "joined", (worker, 0, 0), now
     return "away" if event.may_return else "left", (worker, 0, 0), now

@@ -22,12 +22,12 @@ _ENDLESS = 2**40  # batches, where the workers share no loader
 
 
 def set_class(obj: Any, kind: type) -> None:
-    """`obj.__class__ = kind`, also for those whose class pretends to be another one."""
+    """Sets `obj.__class__ = kind`, also for an object whose class pretends to be another one."""
     object.__dict__["__class__"].__set__(obj, kind)
 
 
 def _prefetched(loader: Any) -> int:
-    """Batches that the processes of a DataLoader read ahead."""
+    """Returns how many batches the processes of a DataLoader read ahead."""
     return loader.num_workers * (loader.prefetch_factor or 2)
 
 
@@ -80,7 +80,7 @@ class Worker:
         self._exchange: Any = None
 
     def ask_for(self, local_steps: int | None, policy: str | None) -> None:
-        """How the script wants to train, whatever `paceline run` was told. None: as that says."""
+        """Overrides the options of `paceline run` with those of the script. None keeps an option."""
         if local_steps is not None:
             self.local_steps = local_steps
             self.pushes = local_steps == 1
@@ -119,7 +119,7 @@ class Worker:
         return self._without_update(optimizer, closure, lambda: self._push(optimizer))
 
     def _without_update(self, optimizer: Any, closure: Any, use: Callable[[], None]) -> Any:
-        """What optimizer.step() gets instead of its arguments. use: called once the gradient is there, and takes it away."""
+        """Returns the arguments that optimizer.step() gets instead. `use` takes the gradient away once it exists."""
         import torch
 
         if closure is None:
@@ -250,7 +250,7 @@ class Worker:
         set_class(loader, type(kind.__name__, (kind,), loop))
 
     def share_sampler(self, sampler: Any, read_ahead: int, window: int = 1) -> Any:
-        """A sampler of the batches that this worker trains. read_ahead: batches, by the loader."""
+        """Returns a sampler of the batches that this worker trains. The loader reads `read_ahead` batches ahead."""
         try:
             self.loader_length = len(sampler)
         except TypeError:
@@ -267,7 +267,7 @@ class Worker:
         return _Batches(self)
 
     def loop(self, read: Any) -> Any:
-        """One epoch: the batches that the run gives to this worker."""
+        """Yields the batches that the run gives to this worker in one epoch."""
         if not self.has_joined:
             self._join()
         epoch = self._next_step()
@@ -350,7 +350,7 @@ class Worker:
                 optimizer.zero_grad()
 
     def enter_epoch(self, epoch: int) -> int:
-        """The epoch that the run is in, if it is later; the next loop is of that one."""
+        """Returns the run's epoch if it is later than `epoch`. The next loop trains the returned epoch."""
         if not self.has_joined:
             self._join()
         if self._has_entered or self.epoch >= 0:
@@ -365,7 +365,7 @@ class Worker:
         return now - self._ahead
 
     def windows(self) -> Iterator[Any]:
-        """What the loader is to read in this loop."""
+        """Yields the indices that the loader reads in this loop."""
         if self.has_loop and not self._is_read:  # as skip_first_batches() of Accelerate does it
             raise InvalidArgument(
                 "another loader reads the batches of the one that paceline.prepare() got",
@@ -406,7 +406,7 @@ class Worker:
         self._windows.clear()
 
     def batches_read(self) -> int:
-        """This worker's batches, with those that the loader has read ahead."""
+        """Counts this worker's batches, with those that the loader has read ahead."""
         return max(self.batches, self._read)
 
     def check_reader(self, loader: Any) -> None:
@@ -422,7 +422,7 @@ class Worker:
         self.reads_ahead = batches
 
     def _next_window(self) -> list[Any]:
-        """What the loader is to read next; nothing at the end of the epoch."""
+        """Returns the indices that the loader reads next, or nothing at the end of the epoch."""
         # Who reads more than it keeps ahead has done with the first: without a step, if none came.
         while not self.has_loop and self._read - self.batches > self.reads_ahead:
             self._skip_step()
@@ -482,12 +482,12 @@ class Worker:
         return is_open and 0 < self.max_steps < self.first_step + self._connection.begun()
 
     def begun(self) -> int:
-        """Batches of all workers, with the one that the loop is in."""
+        """Counts the batches of all workers, with the one that the loop is in."""
         is_open = self.has_joined and self._connection.is_open
         return self._connection.begun() - int(self._is_ahead) if is_open else 0
 
     def _order_of(self, epoch: int) -> list[Any]:
-        """What the script's own sampler gives in that epoch: the same for every worker."""
+        """Returns what the script's own sampler gives in that epoch. Every worker gets the same order."""
         epoch += self.first_epoch
         if self._order[0] != epoch:
             for each in (self.sampler, getattr(self.sampler, "sampler", None)):
@@ -532,7 +532,7 @@ class Worker:
 
 
 class _Batches:
-    """In place of the loader's sampler: the batches that this worker trains."""
+    """Replaces the loader's sampler, and yields the batches that this worker trains."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
