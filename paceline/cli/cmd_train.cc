@@ -33,10 +33,10 @@ Status check_worker_program(const store::RunSpec& config) {
   }
   const std::string path = runtime::program_folder() + "/paceline-worker";
   if (access(path.c_str(), X_OK) == 0) return {};
-  return fail(Code::Refused,
-              cat("there is no program paceline-worker in ", runtime::program_folder()),
-              "it needs LibTorch: configure with -DPACELINE_TORCH=ON (tools/setup fetches it) and "
-              "build the target paceline-worker");
+  return fail(
+      Code::Refused, cat("there is no program paceline-worker in ", runtime::program_folder()),
+      "it needs LibTorch, so the wheel does not have it; run `make build` in a clone of Paceline, "
+      "or train a PyTorch script with `paceline run`");
 }
 
 Result<Prepared> prepare_training(const TrainArgs& args) {

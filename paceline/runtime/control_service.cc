@@ -101,7 +101,8 @@ std::string host_name() {
 ControlService::ControlService(Options options)
     : options_(std::move(options)),
       hosts_(options_.config.cluster.workers, host_name()),
-      followers_(store::RunFolder{options_.job.folder}.checkpoints()) {
+      followers_(store::RunFolder{options_.job.folder}.checkpoints(),
+                 HostTimes(options_.config.cluster.host_timeout)) {
   if (options_.workers > hosts_.size()) hosts_.resize(options_.workers, "another host");
 }
 

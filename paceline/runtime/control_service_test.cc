@@ -181,7 +181,7 @@ TEST_F(ControlServiceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
 // Each host asks every five seconds, until it is cut off. Returns the seconds of the first two
 // minutes in which the first host is in a minority.
 std::vector<int> seconds_in_a_minority(const std::vector<int>& cut_at, int back_at = 1000) {
-  Followers followers("nowhere");
+  Followers followers("nowhere", HostTimes(20));
   std::vector<int> seconds;
   for (int second = 0; second < 120; ++second) {
     const Followers::Clock::time_point now{std::chrono::seconds(second)};
@@ -211,7 +211,7 @@ TEST(Majority, TheFirstHostWaitsIfItLosesHalfOfTheHostsAtOnce) {
 }
 
 TEST(Majority, CountsMachinesAndNotProcesses) {
-  Followers followers("nowhere");
+  Followers followers("nowhere", HostTimes(20));
   Json answer;
   int first = 0;
   for (const char* const from : {"127.0.0.1", "203.0.113.2", "203.0.113.2", "203.0.113.3"}) {

@@ -29,7 +29,6 @@ constexpr int kTickMs = 200;
 constexpr auto kScriptGrace = 10s;  // A script has this long after its worker has left the run.
 constexpr auto kNotAgain = 2s;      // The follower pauses this long after an unanswered request.
 constexpr auto kWriting = 2min;     // A worker has this long to write the last merged model.
-constexpr auto kSilent = 20s;       // The user is told if the leader is silent this long.
 constexpr auto kAlone = 12h;        // A follower without workers waits this long for the leader.
 
 bool has_run_failed(const core::StopRequested& stop) {
@@ -41,7 +40,7 @@ class Joiner {
   explicit Joiner(const JoinOptions& options)
       : options_(options),
         standby_(proxy(), options.admission.first, options.config.cluster.workers,
-                 options.folder.checkpoints()) {}
+                 options.folder.checkpoints(), HostTimes(options.config.cluster.host_timeout)) {}
 
   JoinResult run() {
     auto signals = become_launcher();
@@ -232,7 +231,7 @@ class Joiner {
   void look_for_the_run() {
     if (deadline_ && !is_alone_) return standby_.say_goodbye();
     end_ = standby_.step();
-    const bool is_silent = standby_.silence() > kSilent;
+    const bool is_silent = standby_.silence() > from_seconds(options_.config.cluster.host_timeout);
     if (is_silent != std::exchange(is_silent_, is_silent)) {
       options_.on_notice(cat("the run's first machine at ", proxy().address,
                              is_silent ? " does not answer" : " answers again"));

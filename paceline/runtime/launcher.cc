@@ -18,6 +18,7 @@
 #include "paceline/base/text.h"
 #include "paceline/runtime/control_service.h"
 #include "paceline/runtime/launcher_class.h"
+#include "paceline/runtime/standby.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -27,11 +28,10 @@ using namespace std::chrono_literals;
 
 constexpr auto kTick = 200ms;
 constexpr auto kLookAtLogs = 10s;
-constexpr auto kRedirectFollowers = 7s;  // Followers ask for the new leader within this time.
-constexpr auto kTakeOver = 10s;          // A replica has this long to take over.
-constexpr Duration kEndGrace = 2s;       // The others have this long after the coordinator's end.
-constexpr Duration kLastWork = 10s;      // A script has this long after Ctrl+C.
-constexpr auto kSameSignal = 500ms;      // One Ctrl+C may arrive twice.
+constexpr auto kTakeOver = 10s;      // A replica has this long to take over.
+constexpr Duration kEndGrace = 2s;   // The others have this long after the coordinator's end.
+constexpr Duration kLastWork = 10s;  // A script has this long after Ctrl+C.
+constexpr auto kSameSignal = 500ms;  // One Ctrl+C may arrive twice.
 constexpr std::size_t kMaxLog = 32U << 20U;  // bytes
 constexpr std::size_t kLogKept = 1U << 20U;  // A log keeps this many bytes at each end.
 
@@ -268,7 +268,7 @@ void Launcher::handle_event(Member& member, Event event) {
   if (event.notice) notice(*event.notice);
   if (event.leader && !stopping_) {
     steps_down_for_ = {*event.leader, job_.token};
-    steps_down_at_ = Clock::now() + kRedirectFollowers;
+    steps_down_at_ = Clock::now() + HostTimes(options_.config.cluster.host_timeout).redirect;
   }
   if (event.is_replicated) {
     if (*event.is_replicated) replicated_.insert(member.node.index);

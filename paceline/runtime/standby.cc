@@ -22,18 +22,12 @@ namespace fs = std::filesystem;
 using Json = nlohmann::ordered_json;
 using namespace std::chrono_literals;
 
-constexpr auto kAskEvery = 5s;
-constexpr auto kLost = 20s;  // A host that is silent this long is lost.
-constexpr auto kReconcileEvery = 3s;
 // After this many rounds every follower has seen that the leader is lost.
 constexpr int kAgreed = 3;
-constexpr Duration kAskTimeout = 5s;
 constexpr Duration kShortAskTimeout = 1s;
 constexpr std::uint64_t kMinPiece = 16U << 10U;  // bytes
 constexpr std::uint64_t kMaxPiece = 1U << 20U;
-constexpr auto kDead = 60s;   // If the port refuses this long, no new coordinator comes.
-constexpr auto kOver = 2min;  // If nobody leads for this long, the run has ended.
-constexpr int kShare = 10;    // Fetching takes 1 / kShare of the time.
+constexpr int kShare = 10;  // Fetching takes 1 / kShare of the time.
 constexpr std::array<const char*, 3> kParts = {".safetensors", ".state.safetensors", ".json"};
 
 std::string encode(std::string_view bytes) {
@@ -122,8 +116,8 @@ Json Followers::answer(const Json& question, const std::string& from, bool ends,
     const std::uint64_t first = question.at("first");
     followers_[first] = {from, now, question.value("workers", std::uint64_t{1}), ends,
                          is_this_host(from)};
-    // Hosts that one cut has silenced were last heard of within kAskEvery of each other.
-    if (2 * host_count(now, kLost / 2) > host_count()) forget_the_lost(now);
+    // Hosts that one cut has silenced were last heard of within ask_every of each other.
+    if (2 * host_count(now, times_.lost / 2) > host_count()) forget_the_lost(now);
     Json hosts = Json::array();
     for (const auto& [number, follower] : followers_) hosts.push_back(follower.address);
     const auto self = std::distance(followers_.begin(), followers_.find(first));
@@ -147,11 +141,12 @@ std::size_t Followers::host_count(Clock::time_point now, Clock::duration silence
 }
 
 bool Followers::is_minority(Clock::time_point now) const {
-  return host_count() > 2 && 2 * host_count(now, kLost) <= host_count();
+  return host_count() > 2 && 2 * host_count(now, times_.lost) <= host_count();
 }
 
 void Followers::forget_the_lost(Clock::time_point now) {
-  std::erase_if(followers_, [&](const auto& each) { return now - each.second.heard > kLost; });
+  std::erase_if(followers_,
+                [&](const auto& each) { return now - each.second.heard > times_.lost; });
 }
 
 Followers::Clock::time_point Followers::awaited_until(const core::RunStats& stats) const {
@@ -162,7 +157,7 @@ Followers::Clock::time_point Followers::awaited_until(const core::RunStats& stat
       in += stats.workers[w].state != core::WorkerStats::State::Out;
     }
     if (in < follower.workers && !follower.knows_end)
-      until = std::max(until, follower.heard + kAskEvery + kAskTimeout);
+      until = std::max(until, follower.heard + 2 * times_.ask_every);
   }
   return until;
 }
@@ -170,11 +165,12 @@ Followers::Clock::time_point Followers::awaited_until(const core::RunStats& stat
 // ---- a follower ----
 
 Standby::Standby(net::JoinToken run, std::uint32_t first, std::uint32_t workers,
-                 fs::path checkpoints)
+                 fs::path checkpoints, HostTimes times)
     : run_(std::move(run)),
       first_(first),
       workers_(workers),
-      checkpoints_(std::move(checkpoints)) {}
+      checkpoints_(std::move(checkpoints)),
+      times_(times) {}
 Standby::~Standby() = default;
 
 net::JoinToken Standby::at(const std::string& host) const {
@@ -188,8 +184,8 @@ Standby::End Standby::step() {
   if (now >= next_question_) {
     ask_leader(now);
     if (!leader_.address.empty()) return End::Moves;
-    if (refused_since_ && (ends_ || now - *refused_since_ > kOver)) return End::Over;
-    const bool is_lost = now - heard_ > (refused_since_ ? kDead : kLost);
+    if (refused_since_ && (ends_ || now - *refused_since_ > times_.over)) return End::Over;
+    const bool is_lost = now - heard_ > (refused_since_ ? times_.dead : times_.lost);
     if (is_lost) return ends_ ? End::Over : reconcile();
     election_port_.reset();
     agreed_ = 0;
@@ -205,10 +201,10 @@ void Standby::say_goodbye() {
 }
 
 void Standby::ask_leader(Clock::time_point now) {
-  next_question_ = now + (election_port_ ? Clock::duration(kReconcileEvery) : kAskEvery);
+  next_question_ = now + (election_port_ ? times_.elect_every : times_.ask_every);
   const Json question = {{"standby", {{"first", first_}, {"workers", workers_}}}};
   const auto reply =
-      net::request(run_, question.dump(), election_port_ ? kShortAskTimeout : kAskTimeout);
+      net::request(run_, question.dump(), election_port_ ? kShortAskTimeout : times_.ask_every);
   const bool is_refused = !reply && reply.error().code == Code::NotFound;
   refused_since_ = is_refused ? std::optional(refused_since_.value_or(now)) : std::nullopt;
   const Json answer = reply ? parse_json_or_null(*reply, kPeerJson) : Json();
@@ -234,8 +230,9 @@ void Standby::ask_leader(Clock::time_point now) {
 // Fetches the checkpoint slowly, to leave the network to the training.
 void Standby::fetch(Clock::time_point now) {
   const std::string name = cat(wanted_, kParts[part_]);
-  const Json answer = ask(
-      run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}}, kAskTimeout);
+  const Json answer =
+      ask(run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}},
+          times_.ask_every);
   const auto took = Clock::now() - now;
   next_piece_ = Clock::now() + kShare * took;
   piece_ = took < 500ms ? std::min(2 * piece_, kMaxPiece) : std::max(piece_ / 2, kMinPiece);

@@ -23,11 +23,24 @@ namespace paceline::runtime {
 // open to other hosts only if the leader was.
 std::string successor_address(const std::string& address);
 
+// The hosts watch each other with these times. All of them follow from cluster.host_timeout.
+struct HostTimes {
+  explicit HostTimes(double timeout_seconds) : lost(from_seconds(timeout_seconds)) {}
+
+  Duration lost;                         // A host that is silent this long is lost.
+  Duration ask_every = lost / 4;         // A follower also waits this long for an answer.
+  Duration elect_every = lost * 3 / 20;  // An election has a round this often.
+  Duration redirect = lost * 7 / 20;     // Followers ask for the new leader within this time.
+  Duration dead = 3 * lost;              // If the port refuses this long, no new coordinator comes.
+  Duration over = 6 * lost;              // If nobody leads for this long, the run has ended.
+};
+
 // Followers answers the requests of each Standby. It lives in the coordinator's process.
 class Followers {
  public:
   using Clock = std::chrono::steady_clock;
-  explicit Followers(std::filesystem::path checkpoints) : checkpoints_(std::move(checkpoints)) {}
+  Followers(std::filesystem::path checkpoints, HostTimes times)
+      : checkpoints_(std::move(checkpoints)), times_(times) {}
   // `from` is the follower's address as the leader sees it. `ends` says that the run is about to
   // end.
   nlohmann::ordered_json answer(const nlohmann::ordered_json& question, const std::string& from,
@@ -57,6 +70,7 @@ class Followers {
                                   std::uint64_t bytes);
 
   std::filesystem::path checkpoints_;
+  HostTimes times_;
   // The key is the rank of the follower's first worker.
   std::map<std::uint64_t, Follower> followers_;
   // A follower is reading this checkpoint. Its files stay open, so that they can be read to their
@@ -78,7 +92,7 @@ class Standby {
 
   // `run` reaches the leader. `first` is the rank of this host's first worker.
   Standby(net::JoinToken run, std::uint32_t first, std::uint32_t workers,
-          std::filesystem::path checkpoints);
+          std::filesystem::path checkpoints, HostTimes times);
   ~Standby();
 
   // Call this often. It sends a request now and then, and takes at most a few seconds.
@@ -105,6 +119,7 @@ class Standby {
   std::uint32_t first_;
   std::uint32_t workers_;
   std::filesystem::path checkpoints_;
+  HostTimes times_;
   Clock::time_point heard_ = Clock::now();  // The leader last answered then.
   Clock::time_point next_question_;
   std::vector<std::string> hosts_;  // These are the followers, in the order in which they joined.

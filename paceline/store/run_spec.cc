@@ -227,6 +227,12 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"cluster.server_timeout",
             "Seconds that a run waits for a server, or a process for the coordinator.", kSeconds},
         cluster.server_timeout);
+  visit(
+      Key{"cluster.host_timeout",
+          "Seconds of silence until a machine counts as lost. If it is the first machine, another "
+          "one then leads the run.",
+          {1, 1e6}},
+      cluster.host_timeout);
   visit(Key{"cluster.minority_timeout",
             "Seconds that the first machine waits if it has lost half or more of three or more "
             "machines at once. Then it trains on. 0: it does not wait.",

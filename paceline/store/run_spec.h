@@ -115,6 +115,7 @@ struct RunSpec {
     double lost_after = 15;
     double give_up_after = 60;
     double server_timeout = 300;
+    double host_timeout = 20;
     double minority_timeout = 43200;
     std::uint32_t restarts = 5;
     bool operator==(const Cluster&) const = default;

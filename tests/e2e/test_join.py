@@ -46,6 +46,7 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
 
 ENVIRONMENT = os.environ | {
     "OMP_NUM_THREADS": "1", "PATH": f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"}
+SHORT_TIMEOUTS = ["--set", "cluster.lost_after=6", "--set", "cluster.host_timeout=8"]
 
 
 class Hosts:
@@ -130,7 +131,7 @@ def open_run(hosts, folder, epochs=1000, workers=1, floor="5", options=(), scrip
     """A run on host 0: its process, and what the others have to type."""
     (folder / "train.py").write_text(script)
     run = hosts.start(0, folder / "0", BIN / "paceline", "run", "-np", workers, "--open", "--step-floor-ms", floor,
-                      *options, folder / "train.py", folder, epochs)
+                      *SHORT_TIMEOUTS, *options, folder / "train.py", folder, epochs)
     line = wait_for("an invitation", lambda: re.search(
         r"paceline join (10.77.0.1:7077/\w+) ", (folder / "0/err").read_text()))
     try:
@@ -310,7 +311,7 @@ def test_the_first_host_saves_and_waits_while_it_reaches_no_majority(hosts, tmp_
 
 @pytest.mark.full
 def test_a_host_that_is_cut_off_for_long_waits_and_joins_again(hosts, tmp_path):
-    with open_run(hosts, tmp_path, options=["--set", "cluster.server_timeout=25"]) as (run, key):
+    with open_run(hosts, tmp_path, options=["--set", "cluster.server_timeout=12"]) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key)
         wait_for("the second host", lambda: trained(tmp_path, 1))
