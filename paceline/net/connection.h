@@ -36,8 +36,7 @@ struct AtomicCounters {
 
 // The loop's thread owns a connection. A pending completion keeps the connection alive.
 //
-//   Securing (TLS) -> Authenticating (handshake) -> Up -> Leaving (what was sent goes out) ->
-//   Closed
+//   Securing (TLS) -> Authenticating (handshake) -> Up -> Leaving (drains) -> Closed
 class Connection : public std::enable_shared_from_this<Connection> {
  public:
   class Owner {

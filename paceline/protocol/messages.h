@@ -20,9 +20,9 @@ namespace paceline::protocol {
 // Raise this number when a message changes. The handshake refuses a peer with another version.
 inline constexpr std::uint32_t kProtocolVersion = 13;
 
-// ---- into the run ----
+// ---- joining a run ----
 
-// Positions in the run's stream of samples that follow each other.
+// A range holds consecutive positions in the run's stream of samples.
 struct Range {
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
@@ -60,7 +60,7 @@ struct Lease {
   bool operator==(const Lease&) const = default;
 };
 
-// Who gets the parameters once the updates are made.
+// The servers send the parameters to a recipient after they have applied a decision's updates.
 struct Recipient {
   NodeId node;
   Incarnation incarnation = 0;
@@ -68,47 +68,49 @@ struct Recipient {
   bool operator==(const Recipient&) const = default;
 };
 
-// What a server last gave to a worker or the evaluator.
+// A grant records the last parameters that a server sent to a worker or the evaluator.
 struct Grant {
   Recipient recipient;
-  Version version = 0;      // of the parameters
-  bool is_decided = false;  // the push of that step
-  bool is_over = false;     // a later push of that worker was dropped: this life has ended
+  Version version = 0;      // The parameters had this version.
+  bool is_decided = false;  // The coordinator has decided on the push of that step.
+  // A later push of the worker was dropped, so its incarnation has ended.
+  bool is_over = false;
   bool operator==(const Grant&) const = default;
 };
 
-// What a policy has learned of a run, whoever its workers are.
+// A policy has learned this about a run. It does not depend on who the workers are.
 struct PolicyState {
-  std::uint64_t superstep = 1;  // as sync::State
+  std::uint64_t superstep = 1;  // See sync::State.
   std::uint64_t transfer_nanoseconds = 0;
-  double staleness = 0;  // of the last pushes, in updates (optim::MeanStaleness)
-  double behind = 0;     // the same in supersteps
+  double staleness = 0;  // This is the recent mean in updates (optim::MeanStaleness).
+  double behind = 0;     // This is the same mean in supersteps.
   bool operator==(const PolicyState&) const = default;
 };
 
-// Where the run stands after a decision. The servers keep it for a coordinator that takes over.
+// This is the run's progress after a decision. The servers keep it for the next coordinator.
 struct RunProgress {
-  std::uint64_t samples = 0;  // applied
+  std::uint64_t samples = 0;  // This many samples are applied.
   std::uint64_t samples_skipped = 0;
-  std::vector<Range> settled;  // positions of both
+  std::vector<Range> settled;  // These positions are applied or skipped.
   PolicyState policy = {};
   bool operator==(const RunProgress&) const = default;
 };
 
-// Server to coordinator: I am here, others reach me at that address. Said again after each
-// reconnection; the last decisions follow, as some servers may not have them. life: drawn once a
-// process, so that one that lost its shard is not taken for the old.
+// A server tells the coordinator its address and its state, again after each reconnection. It then
+// sends its last decisions, because other servers may lack them. Each process draws its own `life`,
+// so the coordinator notices a server that has restarted and lost its shard.
 struct Register {
   std::uint64_t life = 0;
   std::string address;
-  std::uint64_t decided = 0;  // the last decision that it has carried out, and what came of it
+  // The server has carried out this decision. `version` and `standing` are the result.
+  std::uint64_t decided = 0;
   Version version = 0;
   RunProgress standing;
-  std::vector<Grant> given = {};  // by node
+  std::vector<Grant> given = {};  // They are sorted by node.
   bool operator==(const Register&) const = default;
 };
 
-// An update rule: the fields of optim::OptimizerConfig.
+// These are the fields of optim::OptimizerConfig.
 struct OptimizerConfig {
   std::string name;
   double momentum = 0;
@@ -159,19 +161,18 @@ struct Join {
   bool operator==(const Join&) const = default;
 };
 
-// Where a part of the flat parameter vector lives.
+// A shard is the part of the flat parameter vector that one server holds. Its range counts floats.
 struct Shard {
   std::uint32_t server = 0;
   std::string address;
-  std::uint64_t begin = 0;  // first float
-  std::uint64_t count = 0;  // floats
+  std::uint64_t begin = 0;
+  std::uint64_t count = 0;
   bool operator==(const Shard&) const = default;
 };
 
-// The gradient code of the run: with its spelling, the number of workers and the seed everybody
-// makes the same coefficients.
+// Every process derives the same coefficients of the run's gradient code from these fields.
 struct Coding {
-  std::string spec;  // as coding::make_run_code() reads it; empty: no code
+  std::string spec;  // coding::make_run_code() parses it. It is empty without a code.
   std::uint32_t workers = 0;
   std::uint64_t seed = 0;
   bool operator==(const Coding&) const = default;
@@ -195,64 +196,65 @@ struct Welcome {
   bool operator==(const Welcome&) const = default;
 };
 
-// Coordinator to worker: you are not in the run (any more); join again. why: in words.
-// incarnation 0: you never will be, do not come back.
+// The coordinator tells a worker that its incarnation has ended, so the worker must join again.
+// Incarnation 0 means that the run refuses this worker for good.
 struct Expelled {
   Incarnation incarnation = 0;
   std::string why;
   bool operator==(const Expelled&) const = default;
 };
 
-// Coordinator to server: your shard and its update rules.
+// The coordinator assigns a shard and its optimizers to a server.
 struct Configure {
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
-  std::vector<OptimizerConfig> rules;  // of each group of parameters
-  std::vector<ShardPart> parts;        // what the shard is made of, in order
+  std::vector<OptimizerConfig> rules;  // Each group of parameters has one.
+  std::vector<ShardPart> parts;        // The shard consists of these parts, in order.
   Coding coding;
-  // Under a low-rank code, which cuts shards between tensors: those of this one, and how many of
-  // the model's are before them. Under Int8 and LowRank: the matrices that lie there.
+  // A low-rank code cuts shards between tensors. Then these are the shard's tensors, and
+  // `first_tensor` is the index of the first one in the model. With Int8 and LowRank compression
+  // they are the shard's matrices.
   std::vector<TensorShape> tensors;
   std::uint64_t first_tensor = 0;
   Compression compression = Compression::Float32;
   bool operator==(const Configure&) const = default;
 };
 
-// Worker to server, payload: the shard's first parameters. The first one counts. If the run goes on
-// from a checkpoint, they come from the coordinator, and behind them the numbers that the optimizer
-// keeps for each parameter.
+// A worker sends a server the shard's initial parameters as the payload. Only the first such
+// message counts. When a run resumes, the coordinator sends it, and the optimizer's vectors follow
+// the parameters.
 struct Initialise {
   Version version = 0;
-  std::vector<float> scalars;  // what it keeps for all of them
-  RunProgress standing = {};   // of the checkpoint
+  std::vector<float> scalars;  // These are the optimizer's scalars.
+  RunProgress standing = {};   // The checkpoint had this progress.
   bool operator==(const Initialise&) const = default;
 };
-// Server to whoever initialised it, and to the coordinator: the shard has its first parameters.
+// A server tells the sender of Initialise and the coordinator that its shard has parameters.
 struct Initialised {
   bool operator==(const Initialised&) const = default;
 };
 
-// Worker to coordinator: every server is reached, I can start.
+// A worker tells the coordinator that it has reached every server and can start.
 struct Ready {
   Incarnation incarnation = 0;
   bool operator==(const Ready&) const = default;
 };
 
-// ---- the life of a gradient ----
+// ---- training ----
 
-// Server to worker, evaluator or coordinator, payload: the shard at `version`, for that step. All
-// of them together let a worker begin it. The coordinator gets the optimizer's state too, as in
-// Initialise.
+// A server sends its shard at `version` as the payload. A worker begins the step when it has all
+// shards. The coordinator also gets the optimizer's state, laid out as in Initialise.
 struct Parameters {
   Incarnation incarnation = 0;
   Step step = 0;
   Version version = 0;
-  std::vector<Ranks> ranks;  // under a low-rank code: of each of the shard's tensors, to be pushed
+  // Under a low-rank code, the worker pushes each tensor of the shard with these ranks.
+  std::vector<Ranks> ranks;
   std::vector<float> scalars;
   bool operator==(const Parameters&) const = default;
 };
 
-// Worker or evaluator to server: send me the parameters of that release (again).
+// A worker or the evaluator asks a server to send the parameters of that step again.
 struct Pull {
   Incarnation incarnation = 0;
   Step step = 0;
@@ -274,14 +276,14 @@ struct Push {
   std::uint64_t failed = 0;  // with local steps: samples that it has used for nothing, after those
   bool operator==(const Push&) const = default;
 };
-// Server to worker, when asked: I hold it, or have dealt with it already. (Unasked, the parameters
-// of the next step say so.)
+// A server answers PushQuery: it holds the push or has finished with it. Without a query, the
+// parameters of the next step are the acknowledgement.
 struct PushAck {
   PushId push;
   bool operator==(const PushAck&) const = default;
 };
-// Worker to server: do you hold it? Answered by PushAck or PushMissing. (A link keeps its order, so
-// a push that is still under way is there before the question, and never sent twice.)
+// A worker asks whether a server has its push, and gets PushAck or PushMissing. A link keeps its
+// order, so a push that is still travelling arrives before the query and is never sent twice.
 struct PushQuery {
   PushId push;
   bool operator==(const PushQuery&) const = default;
@@ -290,31 +292,33 @@ struct PushMissing {
   PushId push;
   bool operator==(const PushMissing&) const = default;
 };
-// Server to worker: I will never take that; why in words (a gradient of the wrong size).
+// A server tells a worker that it will never accept this push, for example because of its size.
 struct PushRefused {
   PushId push;
   std::string why;
   bool operator==(const PushRefused&) const = default;
 };
-// Coordinator to worker: that push was not and will not be applied.
+// The coordinator tells a worker that this push will never be applied.
 struct Dropped {
   PushId push;
-  bool cancelled = false;  // nobody waits for it: go on with the next step, and ask for it
+  // Nobody waits for the push. The worker asks for its next step.
+  bool cancelled = false;
   bool operator==(const Dropped&) const = default;
 };
 
-// Server to coordinator: I hold that push. Also says what Decided says.
+// A server tells the coordinator that it holds a push. `samples` and `failed` come from the Push.
+// `decided` and `repeated` save a separate Decided.
 struct Held {
   PushId push;
-  std::uint64_t samples = 0;  // as the push says
+  std::uint64_t samples = 0;
   std::uint64_t decided = 0;
   std::uint64_t repeated = 0;
-  std::uint64_t failed = 0;  // as the push says
+  std::uint64_t failed = 0;
   bool operator==(const Held&) const = default;
 };
 
-// Instead of the configured momentum: w <- w - lr (carried v + displaced d), v <- kept v + entered
-// d, d being the gradient (algo/optim/momentum.h).
+// These coefficients replace the configured momentum for one update (algo/optim/momentum.h). With
+// the gradient d: w <- w - lr (carried v + displaced d), and v <- kept v + entered d.
 struct Momentum {
   float carried = 0;
   float displaced = 1;
@@ -322,36 +326,38 @@ struct Momentum {
   float entered = 1;
   bool operator==(const Momentum&) const = default;
 };
-// One update: the mean of these gradients, by their weights and summed in the order given, moves
-// the shard with lr. Under a code the sum over all partitions is decoded from the pushes.
+// An update moves the shard by the weighted mean of these pushes, summed in the given order. Under
+// a code, the server decodes the sum over all partitions from the pushes.
 //
-// Each is multiplied by weight / largest, so that equal batches are just added up, and the mean is
-// the sum over (weight of all / largest): the same numbers with a code and without.
+// The server multiplies each push by its weight / `largest`, so equal batches are simply added. It
+// divides the sum by `weight` / `largest`. This gives the same numbers with and without a code.
 struct Update {
   std::vector<PushId> pushes;
-  std::uint64_t weight = 0;   // of all; 0: there is nothing to apply, but it counts as a version
-  std::uint64_t largest = 0;  // weight of one
-  float lr = 0;               // of the samples that are here: lr of a whole superstep times share
-  float share = 0;            // of the samples that its superstep was planned to have, 0 to 1
-  std::optional<Momentum> momentum;  // null: the configured one
+  // This is the total weight. An update of weight 0 changes nothing, but counts as a version.
+  std::uint64_t weight = 0;
+  std::uint64_t largest = 0;  // This is the largest weight of one push.
+  float lr = 0;               // This is the learning rate of a whole superstep, times `share`.
+  float share = 0;            // The update has this share of its superstep's planned samples.
+  std::optional<Momentum> momentum;  // Without it, the configured momentum applies.
   bool operator==(const Update&) const = default;
 };
-// Coordinator to server, and back to a coordinator that takes over: the `number`th decision,
-// counted from 1. Servers carry them out strictly by number: so the version after it is the same on
-// every shard.
+// The coordinator sends each decision to all servers, numbered from 1. Servers carry decisions out
+// strictly in order, so all shards have the same versions. They send their last decisions back to a
+// new coordinator.
 struct Decide {
   std::uint64_t number = 0;
   std::vector<Update> updates;
   std::vector<PushId> drop;
   std::vector<Recipient> recipients;
-  std::uint64_t done = 0;  // every server has carried out all up to that one
-  RunProgress standing;    // after this one
+  std::uint64_t done = 0;  // Every server has carried out the decisions up to this number.
+  RunProgress standing;    // This is the progress after the decision.
   bool operator==(const Decide&) const = default;
 };
-// Server to coordinator: done with all decisions up to this one. Sent when no Held says so soon.
+// A server reports that it has carried out all decisions up to `number`, unless a Held says so
+// soon.
 struct Decided {
   std::uint64_t number = 0;
-  std::uint64_t repeated = 0;  // pushes that came again so far
+  std::uint64_t repeated = 0;  // This many pushes have arrived twice so far.
   bool operator==(const Decided&) const = default;
 };
 
@@ -384,11 +390,12 @@ struct Ask {
 
 // ---- evaluation ----
 
-// Coordinator to evaluator: measure that version; its parameters come as Parameters with this step.
+// The coordinator asks the evaluator to evaluate a version. The servers send that version as
+// Parameters whose step is `number`.
 struct Evaluate {
   std::uint64_t number = 0;
   Version version = 0;
-  bool skip_older = false;  // those that were asked for before and have not begun
+  bool skip_older = false;  // The evaluator drops earlier requests that it has not begun.
   bool operator==(const Evaluate&) const = default;
 };
 struct Evaluated {
@@ -416,9 +423,9 @@ struct Failed {
   std::string why;
   bool operator==(const Failed&) const = default;
 };
-// Worker to coordinator: I leave of my own will.
+// A worker tells the coordinator that it leaves on purpose.
 struct Goodbye {
-  bool has_pushed = false;  // every server holds its last push: that one counts
+  bool has_pushed = false;  // Every server holds the worker's last push, which still counts.
   bool operator==(const Goodbye&) const = default;
 };
 // The coordinator tells all processes that the run is over.
@@ -430,17 +437,19 @@ struct Finish {
 
 // ---- low-rank codes: when a step's ranks were not enough ----
 
-// Server to worker: of that push, whether it is here or still to come, send the numbers from these
-// ranks to those, of each of the shard's tensors. Repeated until a decodable set has answered.
+// A server asks a worker for more of a push's sketch: for each tensor of the shard, the ranks
+// `from` to `to`. The push itself may still be travelling. The server repeats the request until it
+// can decode the sum.
 struct Extend {
   PushId push;
-  std::uint32_t round = 0;  // of the step; the push itself was 0
+  std::uint32_t round = 0;  // The push itself was round 0.
   std::vector<Ranks> from;
   std::vector<Ranks> to;
-  Version version = 0;  // whose sum that is: a worker that pulled late computes at another
+  // The server decodes the gradients of this version. A worker that pulled late has another one.
+  Version version = 0;
   bool operator==(const Extend&) const = default;
 };
-// Worker to server, payload: what Extend asked for.
+// A worker answers Extend. The payload holds the requested numbers.
 struct Extension {
   PushId push;
   std::uint32_t round = 0;
@@ -449,14 +458,14 @@ struct Extension {
 
 // ---- local steps: the optimizer's state is the workers' ----
 
-// Coordinator to worker: send me the state of your optimizer, for a checkpoint.
+// The coordinator asks a worker for the state of its optimizer, for a checkpoint.
 struct KeepOptimizer {
   Incarnation incarnation = 0;
-  std::uint64_t number = 0;  // of the checkpoint
+  std::uint64_t number = 0;  // This numbers the checkpoint.
   bool operator==(const KeepOptimizer&) const = default;
 };
-// Worker to coordinator, and coordinator to a worker that comes in. Payload: the state, in the
-// worker's own format; null: it has none.
+// A worker answers KeepOptimizer with this message, and the coordinator passes it to workers that
+// join. The payload is the state in the worker's own format, or null if the optimizer has none.
 struct OptimizerState {
   Incarnation incarnation = 0;
   std::uint64_t number = 0;
@@ -465,24 +474,24 @@ struct OptimizerState {
 
 // ---- a run whose first host is lost ----
 
-// Coordinator to a worker of another host: where the run stands at that version of the model, which
-// the servers send to the worker now.
+// The coordinator tells a worker on another host the run's progress at `version`. The servers send
+// that version to the worker now, so its host can resume the run from there.
 struct CommitMarker {
   Version version = 0;
   RunProgress standing;
-  std::uint64_t local_steps = 1;  // between two merges
+  std::uint64_t local_steps = 1;  // A worker makes this many steps between two merges.
   bool operator==(const CommitMarker&) const = default;
 };
 
 // ---- replicas ----
 
-// Server to its replica: all that it knows. Payload: as in Initialise. Then come the pushes that it
-// holds, and from then on each Push and Decide that it takes.
+// A server sends its whole state to its replica, with a payload as in Initialise. It then forwards
+// the pushes that it holds, and each later Push and Decide.
 struct Copy {
   Register server;
   Configure configure;
-  std::vector<float> scalars;  // as Initialise
-  std::vector<Decide> last;    // carried out, and perhaps not yet by other servers
+  std::vector<float> scalars;  // These are the optimizer's scalars.
+  std::vector<Decide> last;    // Other servers may not have carried these out yet.
   bool operator==(const Copy&) const = default;
 };
 
@@ -493,12 +502,13 @@ using Message = std::variant<Register, Join, Welcome, Expelled, Configure, Initi
                              Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
                              KeepOptimizer, OptimizerState, Copy, CommitMarker>;
 
-std::string_view name_of(const Message& message);  // "Push"
+// Returns the name of the struct, such as "Push".
+std::string_view name_of(const Message& message);
 
-// Bounds that every decoder keeps before it takes memory.
+// A reader of frames checks these limits before it allocates memory.
 struct Limits {
-  std::uint32_t head_bytes = 16U << 20U;       // one encoded message
-  std::uint64_t payload_bytes = 16ULL << 30U;  // what a shard may weigh
+  std::uint32_t head_bytes = 16U << 20U;       // This limits one encoded message.
+  std::uint64_t payload_bytes = 16ULL << 30U;  // This limits the size of a shard.
 };
 
 }  // namespace paceline::protocol
