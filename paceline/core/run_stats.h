@@ -13,7 +13,7 @@
 
 namespace paceline::core {
 
-enum class Phase : std::uint8_t { Starting, Training, Finishing, Done };
+enum class Phase : std::uint8_t { Starting, Calibrating, Training, Finishing, Done };
 
 // This says how the run learned that it had lost a process.
 enum class FailureCause : std::uint8_t {

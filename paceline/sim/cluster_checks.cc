@@ -141,8 +141,8 @@ void Cluster::check_progress() {
   const auto steps =
       static_cast<std::int64_t>(std::max<std::uint64_t>(scenario_.run.local_steps, 1));
   const Duration wait = (is_literal ? 10 : 1) * steps * kCalm;
-  if (!coordinator().ledger().has_free_for({}, false)) return;
   if (coordinator().stats().phase != core::Phase::Training) return;
+  if (!coordinator().training()->ledger().has_free()) return;
   for (const Process& process : processes_) {
     if (!process.is_alive || process.node.role != Role::Worker) continue;
     if (now - std::max(process.progressed, calm) > wait) {
@@ -164,9 +164,9 @@ void Cluster::check_end() {
     return;
   }
   fail(updates_->at_end(coordinator().stats(), result_.parameters));
-  const bool all_applied = coordinator().ledger().is_done();
-  if (all_applied && coordinator().undecided() != 0) {
-    fail(cat("promise 9: ", coordinator().undecided(), " pushes are kept for ever"));
+  const bool all_applied = coordinator().training()->ledger().is_done();
+  if (all_applied && coordinator().training()->undecided() != 0) {
+    fail(cat("promise 9: ", coordinator().training()->undecided(), " pushes are kept for ever"));
   }
 }
 

@@ -852,14 +852,14 @@ TEST_F(CoordinatorTest, WhatFailsDuringLocalStepsIsForOthers) {
   const protocol::Held nothing{{{0}, 1, 0}, 0, 0, 0, 6};
   say(server_node(0), nothing);
   say(server_node(1), nothing);
-  EXPECT_EQ(coordinator_->ledger().leased_count(), 6U);
+  EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 6U);
   const auto again = sent<protocol::Lease>(held({{1}, 2, 0}, 6));
   ASSERT_THAT(again, SizeIs(1));
   EXPECT_EQ(again[0].begin, 0U);
   EXPECT_THAT(again[0].further, ElementsAre(protocol::Range{2, 2}, protocol::Range{4, 2}));
   held({{1}, 2, 1}, 6);
   EXPECT_EQ(stats().samples, 12U);
-  EXPECT_EQ(coordinator_->ledger().leased_count(), 0U);
+  EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 0U);
 }
 
 // Whoever makes larger steps does not get more say for it: a change weighs as one batch.
@@ -883,11 +883,11 @@ TEST_F(CoordinatorTest, InTheBackgroundTheNextRoundIsLeasedAtOnceAndComesBackWit
   make("asp", 2, 100);
   const auto leases = sent<protocol::Lease>(start());
   ASSERT_THAT(leases, SizeIs(4));
-  EXPECT_EQ(coordinator_->ledger().leased_count(), 16U);
+  EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 16U);
   EXPECT_EQ(leases[3].step, 1U);
   EXPECT_EQ(leases[3].merge_after, 1U);
   step(PeerDown{worker_node({1}), "reset"});
-  EXPECT_EQ(coordinator_->ledger().leased_count(), 8U);
+  EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 8U);
 }
 
 // A worker that is called gives back what it has not used.
@@ -977,7 +977,7 @@ TEST_F(CoordinatorTest, AutoChoosesByWhatPushingTakes) {
     EXPECT_EQ(stats().local_steps, exchange == 1 ? 1U : 7U);
     EXPECT_EQ(stats().phase, exchange == 1 ? Phase::Training : Phase::Starting)
         << "else all join anew";
-    EXPECT_EQ(coordinator_->ledger().applied_count(), 0U);
+    EXPECT_EQ(stats().samples, 0U);
   }
 }
 

@@ -58,4 +58,19 @@ std::span<const protocol::Decide> DecisionLog::missing(std::uint32_t server, Tim
   return std::span(kept_).last(last_ - servers_[server].done);
 }
 
+const protocol::Decide& DecisionLog::publish(protocol::Decide decide, Outbox& out) {
+  decide.done = done();
+  const protocol::Decide& numbered = add(std::move(decide), out.now());
+  for (std::uint32_t s = 0; s < servers_.size(); ++s) out.send(server_node(s), numbered);
+  return numbered;
+}
+
+void DecisionLog::send_overdue(std::uint32_t server, Outbox& out) {
+  for (const auto& decide : overdue(server, out.now())) out.send(server_node(server), decide);
+}
+
+void DecisionLog::send_missing(std::uint32_t server, Outbox& out) {
+  for (const auto& decide : missing(server, out.now())) out.send(server_node(server), decide);
+}
+
 }  // namespace paceline::core

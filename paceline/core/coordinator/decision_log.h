@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "paceline/base/time.h"
-#include "paceline/protocol/messages.h"
+#include "paceline/core/outbox.h"
 
 namespace paceline::core {
 
@@ -38,6 +38,11 @@ class DecisionLog {
   // Those that the server lacks if it is time to repeat them, or if it has just come (back).
   std::span<const protocol::Decide> overdue(std::uint32_t server, Time now);
   std::span<const protocol::Decide> missing(std::uint32_t server, Time now);
+
+  // These do the same as add(), overdue() and missing(), and send the result.
+  const protocol::Decide& publish(protocol::Decide decide, Outbox& out);
+  void send_overdue(std::uint32_t server, Outbox& out);
+  void send_missing(std::uint32_t server, Outbox& out);
 
  private:
   struct Server {

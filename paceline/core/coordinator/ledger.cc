@@ -100,7 +100,7 @@ void Ledger::applied(const Batch& batch, std::uint64_t used) {
 bool Ledger::failed(const Batch& batch, WorkerId worker) {
   end_lease(batch);
   if (batch.failed) {
-    set_aside_ += batch.count;
+    skipped_ += batch.count;
     settle(batch.begin, batch.count);
     return true;
   }
@@ -128,22 +128,29 @@ void Ledger::settle(std::uint64_t begin, std::uint64_t count) {
   }
 }
 
-std::vector<protocol::Range> Ledger::settled() const {
-  std::vector<protocol::Range> ranges;
-  for (const auto& [begin, end] : settled_) ranges.push_back({begin, end - begin});
-  return ranges;
+void Ledger::extend(const Epochs& epochs) {
+  const std::uint64_t rest = epochs.size - samples_ % epochs.size;
+  samples_ += epochs.last > samples_ ? std::min(rest, epochs.last - samples_) : rest;
 }
 
-void Ledger::go_on_from(const std::vector<protocol::Range>& settled, std::uint64_t skipped) {
+protocol::RunProgress Ledger::progress(const protocol::PolicyState& policy) const {
+  protocol::RunProgress progress{
+      .samples = applied_, .samples_skipped = skipped_, .policy = policy};
+  for (const auto& [begin, end] : settled_) progress.settled.push_back({begin, end - begin});
+  return progress;
+}
+
+void Ledger::restore(const protocol::RunProgress& progress, const Epochs& epochs) {
   PACELINE_CHECK(next_ == 0, "nothing is leased yet");
-  for (const protocol::Range& range : settled) {
+  for (const protocol::Range& range : progress.settled) {
     settle(range.begin, range.count);
     put_back({.begin = next_, .count = range.begin - next_});
     next_ = range.begin + range.count;
     applied_ += range.count;
   }
-  set_aside_ = skipped;
-  applied_ -= skipped;
+  skipped_ = progress.samples_skipped;
+  applied_ -= skipped_;
+  while (epochs.size > 0 && (samples_ < next_ || is_done())) extend(epochs);
   samples_ = std::max(samples_, next_);
 }
 

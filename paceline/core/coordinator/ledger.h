@@ -27,14 +27,21 @@ std::uint64_t count_of(const std::vector<protocol::Range>& ranges);
 std::vector<protocol::Range> slice(const std::vector<protocol::Range>& ranges, std::uint64_t skip,
                                    std::uint64_t count = ~std::uint64_t{0});
 
-// Which samples of the run's stream are where (promise 6). Each is free, leased, applied or set
-// aside.
+// A run without a budget stops at the end of each epoch until all samples so far are applied. So
+// all workers have the same model there.
+struct Epochs {
+  std::uint64_t size = 0;  // samples; 0: the run has a budget, and does not stop
+  std::uint64_t last = 0;  // The run also stops at this position. 0: nobody has named one.
+};
+
+// Which samples of the run's stream are where (promise 6). Each is free, leased, applied or
+// skipped.
 //
 // Invariants:
-//   (1) a sample is in one lease at most, and ends applied or set aside, once;
+//   (1) a sample is in one lease at most, and ends applied or skipped, once;
 //   (2) what came back is given out before anything new, the lowest first;
 //   (3) a batch on which a worker failed goes to another one, if there is one; the second failure
-//       sets it aside.
+//       skips it.
 //
 // Supersteps: the planned size M of a superstep is the sum of the batch sizes of all workers, or
 // what is left of the budget. An update of m samples moves the model by m/M of a full step. A
@@ -51,21 +58,20 @@ class Ledger {
   bool has_free_for(WorkerId worker, bool others) const;
   void begin_superstep() { plan_left_ = 0, ++superstep_; }
 
-  // So many more samples, after all that there are.
-  void extend(std::uint64_t samples) { samples_ += samples; }
+  // Adds the samples up to the next stop.
+  void extend(const Epochs& epochs);
 
   // Every lease ends in one of three ways. Its push will never be applied: another may have it.
   void give_back(const Batch& batch);
   // The first `used` samples are in the model; the rest comes back.
   void applied(const Batch& batch, std::uint64_t used);
-  // The worker could not compute it. True: that was the second time, and it is set aside.
+  // The worker could not compute it. True: that was the second time, and it is skipped.
   bool failed(const Batch& batch, WorkerId worker);
 
-  // For a checkpoint: what is applied or set aside, in order. All else is to be trained by whoever
-  // goes on from there.
-  std::vector<protocol::Range> settled() const;
-  // Of a new ledger. skipped: samples of these.
-  void go_on_from(const std::vector<protocol::Range>& settled, std::uint64_t skipped);
+  // What is applied or skipped. Whoever goes on from there trains all other samples.
+  protocol::RunProgress progress(const protocol::PolicyState& policy) const;
+  // The ledger must be new.
+  void restore(const protocol::RunProgress& progress, const Epochs& epochs);
   // For workers that got their samples from an earlier coordinator. False: some are not free, and
   // nothing has changed.
   bool lease_these(const std::vector<protocol::Range>& ranges);
@@ -75,8 +81,8 @@ class Ledger {
   std::uint64_t samples() const { return samples_; }
   std::uint64_t applied_count() const { return applied_; }
   std::uint64_t leased_count() const { return leased_; }
-  std::uint64_t set_aside_count() const { return set_aside_; }
-  bool is_done() const { return applied_ + set_aside_ == samples_; }
+  std::uint64_t skipped_count() const { return skipped_; }
+  bool is_done() const { return applied_ + skipped_ == samples_; }
 
  private:
   using Returned = std::map<std::uint64_t, Batch>;  // by first position
@@ -93,7 +99,7 @@ class Ledger {
   std::map<std::uint64_t, std::uint64_t> settled_;  // ranges that do not touch: begin, end
   std::uint64_t leased_ = 0;
   std::uint64_t applied_ = 0;
-  std::uint64_t set_aside_ = 0;
+  std::uint64_t skipped_ = 0;
   std::uint64_t superstep_ = 0;
   std::uint64_t planned_ = 0;    // of that one
   std::uint64_t plan_left_ = 0;  // of it, not leased yet

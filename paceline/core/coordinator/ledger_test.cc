@@ -60,7 +60,7 @@ TEST(Ledger, WhatOneWorkerCannotComputeAnotherTriesOnce) {
   const Batch again = lease(ledger, 10, kTwo);
   EXPECT_EQ(again.begin, 0U);
   EXPECT_TRUE(ledger.failed(again, kTwo));
-  EXPECT_EQ(ledger.set_aside_count(), 10U);
+  EXPECT_EQ(ledger.skipped_count(), 10U);
   EXPECT_FALSE(ledger.is_done());
 }
 

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/algo/compression/compressor.h"
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/shards.h"
 
@@ -11,6 +12,15 @@ namespace paceline::core {
 namespace {
 
 constexpr std::uint64_t kMaxSamples = std::uint64_t{1} << 48U;  // more than any training set has
+
+constexpr std::uint64_t kMaxReadAhead = 1U << 20U;  // samples
+
+// start: as protocol::Join has it.
+std::uint64_t first_step(const std::string& start) {
+  const auto said = parse_json_or_null(start, kPeerJson);
+  const auto step = said.find("step");
+  return step != said.end() && step->is_number_unsigned() ? step->get<std::uint64_t>() : 0;
+}
 
 tl::unexpected<Error> misfit(std::string why) {
   return fail(Code::InvalidArgument, std::move(why),
@@ -66,7 +76,7 @@ void Roster::heard(NodeId node, Time now) {
 void Roster::forgive_silence(Time now) {
   for (const WorkerId worker : members_.members()) members_.heard(worker, now);
   for (Server& server : servers_) server.since = server.heard = now;
-  evaluator_.heard = now;
+  evaluator_.heard = empty_since_ = now;
 }
 
 bool Roster::is_up(NodeId node) const {
@@ -120,6 +130,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   if (tensors_.empty()) {
     rules_ = join.rules;
     start_ = options_.start.empty() ? join.start : options_.start;
+    last_position_ = join.max_steps - std::min(join.max_steps, first_step(start_));
   }
   parameter_count_ = join.parameter_count;
   dataset_size_ = join.dataset_size;
@@ -157,7 +168,7 @@ std::vector<std::uint64_t> Roster::cuts() const {
 }
 
 std::vector<protocol::OptimizerConfig> Roster::rules() const {
-  return rules_.empty() ? std::vector{rule_of(options_.optimizer)} : rules_;
+  return rules_.empty() ? std::vector{rule_of(options_.optimizers.servers)} : rules_;
 }
 
 std::uint64_t Roster::shard_size(std::uint32_t server) const {
@@ -212,10 +223,16 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
   return configure;
 }
 
-void Roster::use_optimizers(const optim::OptimizerConfig& servers,
-                            const std::optional<optim::OptimizerConfig>& local) {
-  options_.optimizer = servers;
-  options_.local = local;
+bool Roster::initialised(std::uint32_t index) {
+  Server& server = servers_[index];
+  const bool is_news = !server.initialised || server.changes_rule;
+  server.initialised = true;
+  server.changes_rule = false;
+  return is_news;
+}
+
+void Roster::use(const Optimizers& optimizers) {
+  options_.optimizers = optimizers;
   for (Server& server : servers_) server.changes_rule = true;
 }
 
@@ -236,14 +253,22 @@ Membership::Admission Roster::admit(WorkerId id, const protocol::Join& join, Tim
     Worker& worker = workers_[id.value];
     set_state(worker, false, false);
     worker.attempt = join.attempt;
+    worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
   }
   return admission;
 }
 
-bool Roster::leave(WorkerId worker) {
+void Roster::adopt(WorkerId worker, Incarnation earlier) {
+  members_.keep(worker, earlier);
+  ready(worker);
+}
+
+bool Roster::leave(WorkerId worker, Time now) {
   Worker& state = workers_[worker.value];
-  set_state(state, false, state.ended || is_far(worker));  // nobody waits for its return
-  return members_.leave(worker);
+  set_state(state, false, state.ended || is_remote(worker));  // nobody waits for its return
+  if (!members_.leave(worker)) return false;
+  empty_since_ = now;
+  return true;
 }
 
 void Roster::ended(WorkerId worker) {
@@ -251,7 +276,7 @@ void Roster::ended(WorkerId worker) {
   set_state(state, state.ready, true);
 }
 
-void Roster::add_workers(std::uint32_t count) {
+void Roster::add_slots(std::uint32_t count) {
   options_.workers += count;
   workers_.resize(options_.workers, Worker{.ended = true});
 }
@@ -283,7 +308,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
       .compression = options_.compression,
       .start = start_};
   if (options_.code) welcome.coding = {options_.code->spec(), options_.workers, options_.seed};
-  if (options_.local) welcome.local = rule_of(*options_.local);
+  if (options_.optimizers.workers) welcome.local = rule_of(*options_.optimizers.workers);
   const auto cut = cuts();
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     welcome.shards.push_back({s, servers_[s].address, cut[s], cut[s + 1] - cut[s]});

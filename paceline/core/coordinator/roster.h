@@ -7,24 +7,28 @@
 #include <vector>
 
 #include "paceline/algo/optim/optimizer.h"
+#include "paceline/core/coordinator/ledger.h"
 #include "paceline/core/coordinator/membership.h"
 #include "paceline/core/push/codes.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::core {
 
+struct Optimizers {
+  optim::OptimizerConfig servers;
+  std::optional<optim::OptimizerConfig> workers = {};  // null: they make no local steps
+};
+
 struct RosterOptions {
   std::uint32_t workers = 1;
   std::uint32_t servers = 1;
   std::uint64_t seed = 1;
-  optim::OptimizerConfig optimizer;             // of the servers
-  std::optional<optim::OptimizerConfig> local;  // of the workers; null: they make no local steps
-  std::shared_ptr<const CodePlan> code;         // null: none
+  Optimizers optimizers;
+  std::shared_ptr<const CodePlan> code;  // null: none
   Compression compression = Compression::Float32;
-  bool is_resumed = false;  // the first parameters come from a checkpoint, and from no worker
-  Incarnation after = 0;    // lives that an earlier coordinator has counted
-  std::string start =
-      {};  // as protocol::Welcome, of the run that goes on; empty: of the first worker
+  bool is_resumed = false;  // The first parameters come from a checkpoint, not from a worker.
+  Incarnation after = 0;    // Earlier coordinators have numbered the incarnations up to this one.
+  std::string start = {};   // Where the run began (Join::start). Empty: the first worker says it.
 };
 
 // Who is in the run: links, lives and silence of every process, and the model that they have in
@@ -46,6 +50,7 @@ class Roster {
   struct Evaluator {
     bool up = false;
     bool in = false;
+    bool is_gone = false;       // Nobody waits for it any more.
     std::uint64_t attempt = 0;  // of the Join that it came in with
     Time heard{};
   };
@@ -65,6 +70,8 @@ class Roster {
   // Why that process does not fit into the run, in words. The first worker that fits is the
   // measure.
   Status fits(NodeId from, const protocol::Join& join);
+  bool has_model() const { return !tensors_.empty(); }
+  Epochs epochs() const { return {dataset_size_, last_position_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
   std::uint64_t dataset_size() const { return dataset_size_; }
   const std::vector<Tensor>& tensors() const { return tensors_; }
@@ -76,30 +83,30 @@ class Roster {
   // ---- servers
   // False: another process than before took its place, without what that one held.
   bool registered(std::uint32_t server, const protocol::Register& message);
-  void initialised(std::uint32_t server) {
-    servers_[server].initialised = true;
-    servers_[server].changes_rule = false;
-  }
+  bool initialised(std::uint32_t server);  // False: that was known.
   const std::vector<Server>& servers() const { return servers_; }
   bool all_registered() const;
   bool all_initialised() const;  // with the rule of the run
   // Nothing if it has its parameters, or if it is not known yet how the model is cut.
   std::optional<protocol::Configure> configure(std::uint32_t server) const;
 
-  // From now on, as RosterOptions has them. The servers are to be configured anew.
-  void use_optimizers(const optim::OptimizerConfig& servers,
-                      const std::optional<optim::OptimizerConfig>& local);
+  // The servers must be configured anew.
+  void use(const Optimizers& optimizers);
 
   // ---- workers
   Membership::Admission admit(WorkerId worker, const protocol::Join& join, Time now);
-  void keep(WorkerId worker, Incarnation earlier) { members_.keep(worker, earlier); }
-  bool leave(WorkerId worker);
-  void ended(WorkerId worker);            // its process
-  void add_workers(std::uint32_t count);  // that may come, or not
+  // The worker was just admitted, and goes on in an incarnation of an earlier coordinator.
+  void adopt(WorkerId worker, Incarnation earlier);
+  bool leave(WorkerId worker, Time now);  // False: it was not in.
+  void ended(WorkerId worker);            // Its process has ended for good.
+  void add_slots(std::uint32_t count);    // Their workers may come, or not.
+  std::uint32_t slots() const { return static_cast<std::uint32_t>(workers_.size()); }
+  std::uint64_t reads_ahead(WorkerId worker) const { return workers_[worker.value].reads_ahead; }
+  Time empty_since() const { return empty_since_; }  // if count() is 0
   void ready(WorkerId worker);
   bool is_in(WorkerId worker) const { return members_.is_in(worker); }
   bool is_ready(WorkerId worker) const { return workers_[worker.value].ready; }
-  bool is_far(WorkerId worker) const { return worker.value >= own_workers_; }  // on another host
+  bool is_remote(WorkerId worker) const { return worker.value >= own_workers_; }  // on another host
   // It has not come yet, and its process was not seen to end.
   bool is_awaited(WorkerId worker) const {
     return !workers_[worker.value].ready && !workers_[worker.value].ended;
@@ -130,7 +137,8 @@ class Roster {
     bool up = false;
     bool ended = false;
     bool ready = false;
-    std::uint64_t attempt = 0;  // of the Join that this life began with
+    std::uint64_t attempt = 0;  // of the Join that this incarnation began with
+    std::uint64_t reads_ahead = 0;
   };
   void set_state(Worker& worker, bool ready, bool ended);
   bool all_have_parameters() const;
@@ -146,11 +154,13 @@ class Roster {
   std::uint32_t ready_ = 0;
   std::uint32_t awaited_;
   Time oldest_heard_{};  // every member was heard of since then
+  Time empty_since_{};
   std::optional<WorkerId> initialiser_;
 
   std::uint64_t parameter_count_ = 0;  // floats in the flat vector; 0: nobody said yet
   std::uint64_t dataset_size_ = 0;
-  std::vector<Tensor> tensors_;  // empty: nobody said yet
+  std::uint64_t last_position_ = 0;  // as Epochs has it
+  std::vector<Tensor> tensors_;      // empty: nobody said yet
   std::string inputs_;
   std::string start_;
   std::string untrained_;

@@ -49,7 +49,7 @@ TEST_F(RosterTest, AsksOneWorkerForTheFirstParametersAndAnotherIfItIsGone) {
   EXPECT_EQ(roster_.choose_initialiser(), WorkerId{0});
   EXPECT_TRUE(roster_.welcome(worker_node({0}))->initialise);
   EXPECT_FALSE(roster_.welcome(worker_node({1}))->initialise);
-  roster_.leave({0});
+  roster_.leave({0}, Time{});
   EXPECT_EQ(roster_.choose_initialiser(), WorkerId{1});
 }
 

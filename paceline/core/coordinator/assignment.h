@@ -1,0 +1,61 @@
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/core/coordinator/plan.h"
+#include "paceline/core/coordinator/push_tracker.h"
+#include "paceline/core/coordinator/worker_slots.h"
+
+namespace paceline::core {
+
+// The weights of the pushes of one update, as protocol::Update has them.
+struct Weights {
+  std::uint64_t total = 0;
+  std::uint64_t largest = 0;
+  double share = 0;  // of a whole superstep; it may be above 1
+};
+
+// What an update has done to the ledger.
+struct Settlement {
+  struct Applied {
+    WorkerId worker;
+    std::uint64_t samples = 0;
+  };
+  struct Skipped {
+    PushId push;  // the second one that failed on the batch
+    Batch batch;
+  };
+  std::vector<Applied> applied;
+  std::vector<Skipped> skipped;
+};
+
+// Which worker computes which samples of the ledger. Without a gradient code each sample goes to
+// one worker. With a code all workers get the same superstep, and the code picks their partitions.
+class Assignment {
+ public:
+  virtual ~Assignment() = default;
+
+  virtual std::uint64_t step_size(WorkerId worker) const = 0;  // samples
+  // The samples of one step of every worker that takes part.
+  virtual std::uint64_t superstep_size() const = 0;
+
+  // The samples of one step, or fewer. Null: the ledger has none for this worker.
+  virtual std::optional<Batch> lease(WorkerId worker) = 0;
+  // No push of the worker that had these samples will be applied.
+  virtual void give_back(std::span<const Batch> batches) = 0;
+
+  // Both take the complete pushes of one update, in the update's order.
+  virtual Weights weigh(std::span<const PendingPush> pushes) const = 0;
+  virtual Settlement settle(std::span<const PendingPush> pushes) = 0;
+};
+
+// All references must outlive the result. superstep: under a code, the samples that are leased.
+std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options, const Plan& plan,
+                                            const Roster& roster, const WorkerSlots& slots,
+                                            Ledger& ledger, std::optional<Batch> superstep);
+
+}  // namespace paceline::core

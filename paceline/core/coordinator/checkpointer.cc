@@ -1,0 +1,135 @@
+#include "paceline/core/coordinator/checkpointer.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr int kMinIntervalOverWriteTime = 20;
+constexpr Duration kOptimizerDeadline = std::chrono::seconds(10);
+
+}  // namespace
+
+Checkpointer::Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+                           const Plan& plan, const DecisionLog& log, RunStats& stats)
+    : options_(options),
+      out_(out),
+      roster_(roster),
+      plan_(plan),
+      log_(log),
+      stats_(stats),
+      interval_(options.checkpoint_every),
+      optimizer_(options.resume ? options.resume->optimizer : options.saved_optimizer) {}
+
+void Checkpointer::start(std::uint64_t samples) {
+  last_ = {out_.now(), samples};
+  number_ = log_.last();  // Shards for an earlier coordinator have lower numbers.
+}
+
+bool Checkpointer::is_due(std::uint64_t samples) const {
+  if (!is_idle()) return false;
+  const Duration interval = std::max(interval_, kMinIntervalOverWriteTime * last_.took);
+  const std::uint64_t every = options_.checkpoint_every_samples;
+  return (interval_ > Duration{} && out_.now() - last_.at >= interval) ||
+         (every > 0 && samples - last_.samples >= every);
+}
+
+void Checkpointer::begin(protocol::Decide& decide, Version version, protocol::RunProgress progress,
+                         WorkerId first_worker) {
+  stats_.checkpoint_problem.clear();
+  collection_ = Collection{.number = ++number_, .decision = log_.last() + 1, .since = out_.now()};
+  collection_->checkpoint = {.tensors = roster_.tensors(),
+                             .inputs = roster_.inputs(),
+                             .start = roster_.start(),
+                             .rules = roster_.rules(),
+                             .seed = options_.seed,
+                             .dataset_size = roster_.dataset_size(),
+                             .version = version,
+                             .samples = progress.samples,
+                             .samples_skipped = progress.samples_skipped,
+                             .settled = std::move(progress.settled),
+                             .local_steps = plan_.local_steps(),
+                             .policy = plan_.policy().spec(),
+                             .policy_state = progress.policy};
+  for (std::uint32_t s = 0; s < options_.servers; ++s) {
+    collection_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
+  }
+  decide.recipients.push_back({kCoordinator, 0, number_});
+  if (!plan_.has_local_steps()) return;
+  // One worker's state stands for all. The lowest ids are on this host, so the way is short.
+  for (WorkerId worker = first_worker; worker.value < roster_.slots(); ++worker.value) {
+    if (!roster_.is_ready(worker)) continue;
+    collection_->asked = worker;
+    return out_.send(worker_node(worker),
+                     protocol::KeepOptimizer{roster_.incarnation(worker), number_});
+  }
+}
+
+bool Checkpointer::take(std::uint32_t server, const protocol::Parameters& parameters,
+                        const Payload& payload) {
+  if (!collection_ || parameters.step != collection_->number) return false;
+  Checkpoint& checkpoint = collection_->checkpoint;
+  Checkpoint::Shard& shard = checkpoint.shards[server];
+  if (parameters.version != checkpoint.version) return false;
+  if (size_of(payload) < shard.count * sizeof(float)) return false;
+  shard.numbers = payload;
+  checkpoint.scalars = parameters.scalars;
+  return true;
+}
+
+bool Checkpointer::take(WorkerId worker, const protocol::OptimizerState& state,
+                        const Payload& payload) {
+  if (!collection_ || collection_->asked != worker || state.number != collection_->number) {
+    return false;
+  }
+  optimizer_ = payload;
+  collection_->asked.reset();
+  return true;
+}
+
+// A link keeps its order, so a shard that was sent arrives before the answer to a later ping.
+bool Checkpointer::abandon_if_lost(std::uint32_t server) {
+  if (!collection_ || collection_->checkpoint.shards[server].numbers) return false;
+  if (log_.done(server) < collection_->decision) return false;
+  collection_.reset();
+  return true;
+}
+
+std::optional<std::uint32_t> Checkpointer::missing_server() const {
+  for (std::uint32_t s = 0; collection_ && s < options_.servers; ++s) {
+    if (!collection_->checkpoint.shards[s].numbers) return s;
+  }
+  return std::nullopt;
+}
+
+std::optional<Checkpoint> Checkpointer::finish() {
+  if (!collection_ || missing_server()) return std::nullopt;
+  const bool may_answer = collection_->asked && roster_.is_in(*collection_->asked);
+  if (may_answer && out_.now() - collection_->since <= kOptimizerDeadline) return std::nullopt;
+  Checkpoint checkpoint = std::exchange(collection_, std::nullopt)->checkpoint;
+  checkpoint.optimizer = optimizer_;
+  return checkpoint;
+}
+
+void Checkpointer::write(Save::When when, Checkpoint checkpoint) {
+  last_ = {out_.now(), checkpoint.samples, last_.took};
+  ++writing_;
+  out_.emit(Save{when, std::move(checkpoint), stats_.policy});
+}
+
+void Checkpointer::written(const Saved& saved, bool is_periodic) {
+  if (writing_ > 0) --writing_;
+  if (!is_periodic) return;
+  stats_.checkpoint_problem = saved.problem;
+  last_.took = out_.now() - last_.at;
+  if (saved.problem.empty()) {
+    ++stats_.checkpoints;
+  } else {
+    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
+  }
+}
+
+}  // namespace paceline::core

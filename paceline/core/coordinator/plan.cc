@@ -1,0 +1,94 @@
+#include "paceline/core/coordinator/plan.h"
+
+#include <utility>
+
+#include "paceline/algo/sync/registry.h"
+#include "paceline/base/check.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr std::uint64_t kMaxRequestedLocalSteps = 1'000'000;
+constexpr std::uint64_t kFirstGuess = 8;
+
+std::shared_ptr<const CodePlan> make_code(const CoordinatorOptions& options) {
+  if (options.code.empty()) return nullptr;
+  PACELINE_CHECK(options.codes != nullptr, "a run with a code has the library of codes");
+  auto plan = options.codes->plan({options.code, options.workers, options.seed});
+  PACELINE_CHECK(plan.has_value(), to_string(plan.error()));
+  return std::move(*plan);
+}
+
+}  // namespace
+
+Plan::Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy)
+    : options_(options),
+      code_(make_code(options)),
+      policy_(std::move(policy)),
+      requested_(options.local_steps),
+      local_steps_(first_local_steps()),
+      is_chosen_(!is_auto() || options.own_steps || options.resume || options.term > 0) {
+  PACELINE_CHECK(policy_ != nullptr, "a coordinator has a policy");
+  if (code_) {
+    PACELINE_CHECK(policy_->spec() == "bsp", "a gradient code goes with bsp");
+    PACELINE_CHECK(!has_local_steps(), "a gradient code codes gradients, not local steps");
+    policy_ = code_->make_policy();
+  }
+  if (is_auto() && is_chosen_) policy_ = make_policy();
+}
+
+std::uint64_t Plan::first_local_steps() const {
+  if (!is_auto()) return requested_;
+  const std::uint64_t earlier = options_.before   ? options_.before->local_steps
+                                : options_.resume ? options_.resume->local_steps
+                                                  : 1;
+  return options_.own_steps && earlier == 1 ? kFirstGuess : earlier;
+}
+
+std::unique_ptr<sync::SyncPolicy> Plan::make_policy() const {
+  if (requested_policy_.empty()) return options_.policy_for(local_steps_);
+  return std::move(*sync::make_policy(requested_policy_, local_steps_));
+}
+
+Result<bool> Plan::follow(const protocol::Join& join) {
+  const std::uint64_t steps = join.local_steps.value_or(requested_);
+  if (join.policy.empty() && steps == requested_) return false;
+  if (!options_.own_steps || code_) {
+    return fail(Code::InvalidArgument, "this run trains as its configuration says");
+  }
+  if (steps > kMaxRequestedLocalSteps) {
+    return fail(Code::InvalidArgument,
+                cat("there are at most ", kMaxRequestedLocalSteps, " local steps"));
+  }
+  if (!join.policy.empty()) {
+    if (const auto made = sync::make_policy(join.policy, steps); !made) return fail(made.error());
+  }
+  requested_policy_ = join.policy;
+  requested_ = steps;
+  choose(first_local_steps());
+  return true;
+}
+
+void Plan::choose(std::uint64_t local_steps) {
+  local_steps_ = local_steps;
+  is_chosen_ = true;
+  policy_ = make_policy();
+}
+
+std::uint64_t Plan::superstep_size(const Roster& roster) const {
+  if (code_) return code_->partitions() * options_.batch_size;
+  if (options_.batch_sizes.empty()) return roster.ready_count() * options_.batch_size;
+  std::uint64_t size = 0;
+  for (std::uint32_t w = 0; w < roster.slots(); ++w) {
+    if (roster.is_ready({w})) size += options_.batch_sizes[w];
+  }
+  return size;
+}
+
+Optimizers Plan::optimizers() const {
+  if (has_local_steps()) return {.servers = options_.outer, .workers = options_.optimizer};
+  return {.servers = options_.optimizer};
+}
+
+}  // namespace paceline::core

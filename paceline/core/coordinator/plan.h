@@ -1,0 +1,59 @@
+#pragma once
+
+#include <cstdint>
+#include <memory>
+
+#include "paceline/core/coordinator/options.h"
+#include "paceline/core/coordinator/roster.h"
+
+namespace paceline::core {
+
+// How the run trains: its policy, its gradient code and its number of local steps. The options give
+// the first plan. The first worker or the calibration may replace it before training begins.
+//
+// Invariants: (1) a run with a code has the policy bsp and no local steps; (2) once training has
+// begun, only the number of local steps changes, and it stays above 1.
+class Plan {
+ public:
+  // policy: not null. A code that cannot be made is a bug, because the configuration was checked.
+  Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy);
+
+  sync::SyncPolicy& policy() const { return *policy_; }
+  const std::shared_ptr<const CodePlan>& code() const { return code_; }  // null: none
+  std::uint64_t local_steps() const { return local_steps_; }  // 1: every gradient is pushed
+  bool has_local_steps() const { return local_steps_ > 1; }
+  bool has_streams() const { return has_local_steps() || options_.own_steps; }
+  // True: a round has no fixed length, and lasts until the policy flushes it.
+  bool has_open_rounds() const { return has_local_steps() && policy_->calls(); }
+  bool is_auto() const { return requested_ == 0; }  // the run chooses the local steps
+  bool needs_calibration() const { return !is_chosen_; }
+  // The policy that a worker has asked for. Empty: the run uses the configured one.
+  const std::string& requested_policy() const { return requested_policy_; }
+
+  // Takes the policy and the local steps that the run's first worker asks for. True: the plan has
+  // changed.
+  Result<bool> follow(const protocol::Join& join);
+  // Takes the result of the calibration.
+  void choose(std::uint64_t local_steps);
+  // Takes the result of the tuner, while training.
+  void tune(std::uint64_t local_steps) { local_steps_ = local_steps; }
+
+  // The samples of one step of every worker that is ready.
+  std::uint64_t superstep_size(const Roster& roster) const;
+  // With local steps the workers apply the run's optimizer, and the servers apply the outer one.
+  Optimizers optimizers() const;
+
+ private:
+  std::uint64_t first_local_steps() const;
+  std::unique_ptr<sync::SyncPolicy> make_policy() const;
+
+  const CoordinatorOptions& options_;
+  std::shared_ptr<const CodePlan> code_;
+  std::unique_ptr<sync::SyncPolicy> policy_;
+  std::string requested_policy_;
+  std::uint64_t requested_;  // local steps; 0: "auto"
+  std::uint64_t local_steps_;
+  bool is_chosen_;
+};
+
+}  // namespace paceline::core

@@ -1,0 +1,233 @@
+#include "paceline/core/coordinator/recovery.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/algo/sync/limits.h"
+#include "paceline/base/text.h"
+
+namespace paceline::core {
+namespace {
+
+// A peer may send anything. Sound is one round, or two that follow each other.
+bool is_sound(const protocol::InFlight& in_flight) {
+  const std::vector<protocol::Lease>& steps = in_flight.steps;
+  if (steps.size() == 1) {
+    return in_flight.is_local || (steps[0].merge_after == 0 && in_flight.samples.size() == 1);
+  }
+  return steps.size() == 2 && in_flight.is_local && steps[1].incarnation == steps[0].incarnation &&
+         steps[1].step == steps[0].step + 1;
+}
+
+const protocol::Grant* last_grant(const protocol::Register& server, WorkerId worker,
+                                  Incarnation incarnation) {
+  const auto found = std::ranges::find_if(server.given, [&](const protocol::Grant& grant) {
+    return grant.recipient.node == worker_node(worker) &&
+           grant.recipient.incarnation == incarnation;
+  });
+  return found == server.given.end() || found->is_over ? nullptr : &*found;
+}
+
+}  // namespace
+
+Recovery::Recovery(Parts parts)
+    : options_(parts.options),
+      out_(parts.out),
+      roster_(parts.roster),
+      plan_(parts.plan),
+      log_(parts.log),
+      metrics_(parts.metrics),
+      state_{.ledger = Ledger(options_.samples), .pushes = PushTracker(first_life(options_.term))},
+      servers_(options_.servers) {
+  for (std::uint32_t w = 0; options_.before && w < options_.before->workers.size(); ++w) {
+    if (options_.before->workers[w].state != WorkerStats::State::Out) awaited_.insert({w});
+  }
+}
+
+// ---- what the servers know ----
+
+void Recovery::take(std::uint32_t server, const protocol::Held& held) {
+  if (options_.term == 0) return;
+  state_.pushes.orphans().note(held.push);
+  state_.pushes.postpone(server, held);
+}
+
+const protocol::Register& Recovery::furthest_server() const {
+  return *std::ranges::max_element(servers_, {}, &protocol::Register::decided);
+}
+
+// All servers must have registered, and a worker must have said how long an epoch is.
+void Recovery::read_servers() {
+  if (std::exchange(has_read_servers_, true)) return;
+  restore(furthest_server().version, furthest_server().standing, true);
+}
+
+// with_policy: the run has the same policy as it had then.
+void Recovery::restore(Version version, const protocol::RunProgress& progress, bool with_policy) {
+  state_.version = version;
+  state_.ledger.restore(progress, options_.samples == 0 ? roster_.epochs() : Epochs{});
+  metrics_.set_progress(version, state_.ledger);
+  if (!with_policy) return;
+  state_.policy = progress.policy;
+  std::uint64_t& transfer = state_.policy->transfer_nanoseconds;
+  transfer = std::min(transfer, static_cast<std::uint64_t>(sync::kMaxInterval.count()));
+}
+
+// ---- what the workers know ----
+
+bool Recovery::defer(WorkerId worker, const protocol::Join& join) {
+  if (options_.term == 0 || roster_.all_registered()) return false;
+  protocol::Join& deferred = deferred_[worker];
+  if (join.life != deferred.life || join.attempt > deferred.attempt) deferred = join;
+  return true;
+}
+
+// False: another adopted worker has some of these samples, or they are settled.
+bool Recovery::lease_again(const std::vector<protocol::Range>& samples) {
+  const Batch batch{samples.front().begin, samples.front().count};
+  if (state_.superstep) return batch == *state_.superstep;
+  if (!state_.ledger.lease_these(samples)) return false;
+  if (plan_.code()) state_.superstep = batch;
+  return true;
+}
+
+bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
+  if (options_.term == 0 || !is_sound(in_flight) || tried_.contains(id)) return false;
+  const Incarnation incarnation = in_flight.steps.front().incarnation;
+  const protocol::Grant* const grant = last_grant(furthest_server(), id, incarnation);
+  if (grant == nullptr || in_flight.is_local != plan_.has_streams()) return false;
+  // If its last push is decided, the worker may have begun the next round without the merged model.
+  const Step step = grant->recipient.step + (grant->is_decided ? 1 : 0);
+  const auto open = std::ranges::find(in_flight.steps, step, &protocol::Lease::step);
+  if (open == in_flight.steps.end() || (grant->is_decided && open->merge_after == 0)) return false;
+  read_servers();
+  const bool is_late = grant->version < state_.version && plan_.policy().drops_late_pushes();
+  const std::vector<protocol::Range> samples =
+      slice(in_flight.samples, open->used - in_flight.steps.front().used);
+  if (is_late || grant->version > state_.version || samples.empty()) return false;
+  if (!lease_again(samples)) return false;
+
+  const PushId push{id, incarnation, step};
+  tried_.insert(id);
+  awaited_.erase(id);
+  roster_.adopt(id, incarnation);
+  state_.pushes.orphans().adopt(push);
+  WorkerRounds& worker = state_.workers[id] = {.next_step = step,
+                                               .current = *open,
+                                               .samples = LeasedSamples(open->used, samples),
+                                               .is_in_flight = !grant->is_decided};
+  worker.samples.note_used(in_flight.used);
+  const auto next = grant->is_decided ? open : open + 1;
+  if (next != in_flight.steps.end()) worker.next = *next;
+  if (worker.is_in_flight) {
+    state_.pushes.expect({.id = push,
+                          .version = grant->version,
+                          .samples_applied = state_.ledger.applied_count(),
+                          .holders = ServerSet(options_.servers)});
+  }
+  return true;
+}
+
+WorkerRounds* Recovery::adopted(WorkerId worker) {
+  const auto found = state_.workers.find(worker);
+  return found == state_.workers.end() ? nullptr : &found->second;
+}
+
+void Recovery::disown(WorkerId id) {
+  const auto worker = state_.workers.extract(id);
+  if (!worker) return;
+  for (const Batch& batch : worker.mapped().samples.batches()) {
+    if (!state_.superstep) state_.ledger.give_back(batch);
+  }
+  state_.pushes.remove({id, worker.mapped().current.incarnation, worker.mapped().current.step});
+  state_.pushes.orphans().disown(id);
+}
+
+// ---- the result ----
+
+// The first new decision drops the orphans. It also tells the servers that they are led again.
+bool Recovery::complete_decisions() {
+  std::vector<std::uint64_t> done;
+  for (const protocol::Register& server : servers_) done.push_back(server.decided);
+  const std::uint64_t last = furthest_server().decided;
+  std::vector<protocol::Decide> missing;
+  for (std::uint64_t number = std::ranges::min(done) + 1; number <= last; ++number) {
+    const auto found = decisions_.find(number);
+    if (found == decisions_.end()) return false;
+    missing.push_back(found->second);
+  }
+  // A server may have reported these pushes before it learned of their decision.
+  std::set<PushId> decided;
+  for (const auto& [number, decide] : decisions_) {
+    decided.insert(decide.drop.begin(), decide.drop.end());
+    for (const protocol::Update& update : decide.updates) {
+      decided.insert(update.pushes.begin(), update.pushes.end());
+    }
+  }
+  log_.take_over(last, done, std::move(missing), out_.now());
+  for (std::uint32_t s = 0; s < options_.servers; ++s) log_.send_missing(s, out_);
+  read_servers();
+  out_.log(Level::Info,
+           cat("took the run over after ", state_.ledger.applied_count(), " ", options_.unit()));
+  log_.publish({.drop = state_.pushes.orphans().name_all(decided), .standing = state_.progress()},
+               out_);
+  return true;
+}
+
+// Now it is known who takes part. The samples of the adopted workers begin a superstep of that
+// size.
+void Recovery::plan_superstep() {
+  if (state_.ledger.leased_count() == 0) return;
+  const Batch plan =
+      state_.ledger.plan_with_the_leased(plan_.local_steps() * plan_.superstep_size(roster_));
+  const auto put_in = [&](Batch& batch) {
+    batch.planned = plan.planned;
+    batch.superstep = plan.superstep;
+  };
+  if (state_.superstep) put_in(*state_.superstep);
+  for (auto& [id, worker] : state_.workers) {
+    std::ranges::for_each(worker.samples.batches(), put_in);
+    PendingPush* const push =
+        state_.pushes.find({id, worker.current.incarnation, worker.next_step});
+    if (push != nullptr) put_in(push->first);
+  }
+}
+
+void Recovery::count_lost_samples(bool are_servers_new) {
+  if (!options_.before) return;
+  const auto lost = [](std::uint64_t then, std::uint64_t now) {
+    return then - std::min(then, now);
+  };
+  TrainedAgain& again = metrics_.stats().again;
+  (are_servers_new ? again.server : again.coordinator) +=
+      lost(options_.before->samples_leased, state_.ledger.leased_count()) +
+      lost(options_.before->samples, state_.ledger.applied_count());
+  if (!are_servers_new) return;
+  out_.log(Level::Warning,
+           cat("the run goes on after ", state_.ledger.applied_count(), " ", options_.unit(), ". ",
+               again.server, " are trained again since the servers are new"));
+}
+
+std::optional<RunState> Recovery::finish() {
+  const protocol::Register& furthest = furthest_server();
+  const Checkpoint* const checkpoint = options_.resume.get();
+  const bool are_servers_new = furthest.decided == 0 && (checkpoint || furthest.version == 0);
+  if (!are_servers_new) {
+    if (!complete_decisions()) return std::nullopt;
+  } else {
+    state_.pushes.orphans().forget_known();  // Training drops each when it is reported.
+    if (checkpoint) {
+      const std::string& policy = checkpoint->policy;
+      restore(checkpoint->version, checkpoint->standing(),
+              policy.empty() || policy == plan_.policy().spec());
+      out_.log(Level::Info, cat("it goes on after ", checkpoint->samples, " ", options_.unit()));
+    } else {
+      restore(0, {}, false);
+    }
+  }
+  count_lost_samples(are_servers_new);
+  plan_superstep();
+  return std::move(state_);
+}
+
+}  // namespace paceline::core

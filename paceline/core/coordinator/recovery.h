@@ -1,0 +1,82 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <set>
+#include <vector>
+
+#include "paceline/core/coordinator/decision_log.h"
+#include "paceline/core/coordinator/metrics.h"
+#include "paceline/core/coordinator/run_state.h"
+
+namespace paceline::core {
+
+// Finds out where the run stands, before anything is trained. The best source is the servers, if an
+// earlier coordinator has led them. The next is the checkpoint options.resume. Without both the run
+// is new. Workers say what they were computing, and are adopted with those rounds unless a round
+// was decided or its samples went to another worker.
+//
+// Invariants:
+//   (1) a decision that one server has carried out reaches all servers before any new one;
+//   (2) each push of an earlier coordinator is decided, adopted or dropped;
+//   (3) no sample is in the rounds of two adopted workers, except under a code.
+class Recovery {
+ public:
+  struct Parts {
+    const CoordinatorOptions& options;
+    Outbox& out;
+    Roster& roster;
+    const Plan& plan;
+    DecisionLog& log;
+    Metrics& metrics;
+  };
+  explicit Recovery(Parts parts);
+
+  // ---- what the servers know
+  void take(std::uint32_t server, const protocol::Register& message) { servers_[server] = message; }
+  void take(const protocol::Decide& decide) { decisions_[decide.number] = decide; }
+  void take(std::uint32_t server, const protocol::Held& held);
+
+  // ---- what the workers know
+  // True: the Join must wait until all servers have registered. take_deferred() returns it then.
+  bool defer(WorkerId worker, const protocol::Join& join);
+  std::map<WorkerId, protocol::Join> take_deferred() { return std::exchange(deferred_, {}); }
+  void forget_deferred(WorkerId worker) { deferred_.erase(worker); }
+  // Call it for a worker that was just admitted. False: the worker begins its new incarnation.
+  bool adopt(WorkerId worker, const protocol::InFlight& in_flight);
+  WorkerRounds* adopted(WorkerId worker);  // null: the worker is not adopted
+  void disown(WorkerId worker);            // The worker has left again.
+  // Workers of the earlier coordinator may still come back with their rounds.
+  bool awaits_workers() const { return !awaited_.empty(); }
+  void stop_awaiting(WorkerId worker) { awaited_.erase(worker); }
+
+  // Call it when all servers have parameters. Null: a decision that only some servers have carried
+  // out has not arrived yet. After a result the object is spent.
+  std::optional<RunState> finish();
+
+ private:
+  const protocol::Register& furthest_server() const;
+  void read_servers();
+  void restore(Version version, const protocol::RunProgress& progress, bool with_policy);
+  bool lease_again(const std::vector<protocol::Range>& samples);
+  bool complete_decisions();
+  void plan_superstep();
+  void count_lost_samples(bool are_servers_new);
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  Roster& roster_;
+  const Plan& plan_;
+  DecisionLog& log_;
+  Metrics& metrics_;
+  RunState state_;
+  bool has_read_servers_ = false;
+  std::vector<protocol::Register> servers_;              // [servers]
+  std::map<std::uint64_t, protocol::Decide> decisions_;  // the last ones, by number
+  std::map<WorkerId, protocol::Join> deferred_;
+  std::set<WorkerId> awaited_;
+  std::set<WorkerId> tried_;  // A worker is adopted once at most.
+};
+
+}  // namespace paceline::core

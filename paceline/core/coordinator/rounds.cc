@@ -1,0 +1,224 @@
+#include "paceline/core/coordinator/rounds.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/core/coordinator/tuner.h"
+#include "paceline/core/coordinator/update_rule.h"
+
+namespace paceline::core {
+namespace {
+
+// In an open round a worker has samples for so long, and for so many steps at most.
+constexpr Duration kSupply = std::chrono::milliseconds(500);
+constexpr std::int64_t kMaxSuppliedSteps = 1000;
+
+}  // namespace
+
+Rounds::Rounds(Parts parts, std::map<WorkerId, WorkerRounds> workers)
+    : options_(parts.options),
+      out_(parts.out),
+      plan_(parts.plan),
+      roster_(parts.roster),
+      slots_(parts.slots),
+      ledger_(parts.ledger),
+      assignment_(parts.assignment),
+      stats_(parts.stats),
+      workers_(parts.roster.slots()) {
+  for (auto& [worker, rounds] : workers) workers_[worker.value] = std::move(rounds);
+}
+
+PushId Rounds::current_push(WorkerId id) const {
+  const protocol::Lease& current = (*this)[id].current;
+  return {id, current.incarnation, current.step};
+}
+
+bool Rounds::is_in_round(WorkerId id) const {
+  return slots_[id] == SlotState::Computing || (*this)[id].next;
+}
+
+bool Rounds::has_more_for(WorkerId id) const {
+  return ledger_.has_free_for(id, roster_.ready_count() > 1);
+}
+
+Duration Rounds::background_time(WorkerId id) const {
+  const auto& next = (*this)[id].next;
+  if (!next) return {};
+  if (next->local_steps == 0) return Duration::max();
+  return static_cast<std::int64_t>(next->merge_after) * stats_.workers[id.value].compute;
+}
+
+std::uint64_t Rounds::max_local_steps() const {
+  return core::max_local_steps({.budget = options_.samples,
+                                .epoch = roster_.dataset_size(),
+                                .superstep = assignment_.superstep_size(),
+                                .applied = ledger_.applied_count(),
+                                .merges = stats_.version});
+}
+
+// Leases until the worker has `count` samples that are not pushed, and those that it reads ahead.
+void Rounds::lease(WorkerId id, std::uint64_t count) {
+  LeasedSamples& samples = (*this)[id].samples;
+  while (samples.size() < count + roster_.reads_ahead(id)) {
+    const std::optional<Batch> batch = assignment_.lease(id);
+    if (!batch) return;
+    samples.append(*batch, assignment_.step_size(id));
+  }
+}
+
+// The length of a round that begins after so many steps of the worker's samples.
+std::uint64_t Rounds::round_length(WorkerId id, std::uint64_t after) const {
+  const std::uint64_t steps = (*this)[id].samples.steps(assignment_.step_size(id));
+  return std::min(plan_.local_steps(), steps - std::min(steps, after));
+}
+
+bool Rounds::supply(WorkerId id) {
+  const std::uint64_t steps = plan_.has_open_rounds() ? 1 : plan_.local_steps();
+  lease(id, plan_.has_streams() ? steps * assignment_.step_size(id) : 1);
+  return (*this)[id].samples.size() > 0;
+}
+
+void Rounds::begin(WorkerId id) {
+  WorkerRounds& worker = (*this)[id];
+  worker.current = std::exchange(worker.next, std::nullopt)
+                       .value_or(protocol::Lease{
+                           .incarnation = roster_.incarnation(id),
+                           .step = worker.next_step,
+                           .batch = options_.batch_size_of(id),
+                           .local_steps = plan_.has_open_rounds() ? 0 : round_length(id, 0),
+                           .lr = static_cast<float>(scheduled_lr(options_, ledger_))});
+  top_up(id);
+}
+
+void Rounds::offer_next(WorkerId id) {
+  WorkerRounds& worker = (*this)[id];
+  // Steps on top of a cancelled push could not be told apart from that push.
+  if (!options_.background || !plan_.has_local_steps() || plan_.policy().cancels()) return;
+  if (worker.next) return;
+  protocol::Lease next{.incarnation = worker.current.incarnation,
+                       .step = worker.current.step + 1,
+                       .batch = worker.current.batch,
+                       .local_steps = 0,
+                       .merge_after = 1};
+  if (!plan_.has_open_rounds()) {
+    lease(id, 2 * plan_.local_steps() * assignment_.step_size(id));
+    next.local_steps = round_length(id, worker.current.local_steps);
+    if (next.local_steps == 0) return;
+    // After half a round the merged model has arrived, unless the network is slower than the steps.
+    next.merge_after = std::max<std::uint64_t>(1, next.local_steps / 2);
+    // The rate does not depend on what is applied meanwhile, so a run repeats its bits.
+    next.lr = static_cast<float>(
+        scheduled_lr(options_, ledger_, plan_.local_steps() * assignment_.superstep_size()));
+  }
+  worker.next = next;
+  send_lease(id);
+}
+
+// "auto" promises a number of merges. When all workers together have the samples of a longer round
+// than that allows, they wait for the merged model. A run without a budget has no such promise.
+bool Rounds::is_far_ahead() const {
+  if (!plan_.is_auto() || options_.samples == 0) return false;
+  std::uint64_t steps = 0;
+  for (std::uint32_t w = 0; w < workers_.size(); ++w) {
+    steps += workers_[w].samples.size() / assignment_.step_size({w});
+  }
+  return steps >= std::max<std::uint64_t>(max_local_steps(), 1) * roster_.ready_count();
+}
+
+// A worker has samples for two steps at least. Near the end it gets fewer, so that nobody waits for
+// a slow worker. When the run has no more samples, the worker pushes what it has.
+bool Rounds::top_up(WorkerId id) {
+  WorkerRounds& worker = (*this)[id];
+  if (!plan_.has_open_rounds() || is_paused_ || !is_in_round(id)) return false;
+  if (worker.next.value_or(worker.current).local_steps != 0) return false;
+  if (worker.next && is_far_ahead()) return false;
+  const Duration step = stats_.workers[id.value].compute;
+  const std::int64_t steps = step > Duration{} ? std::min(kSupply / step, kMaxSuppliedSteps) : 0;
+  const std::uint64_t size = assignment_.step_size(id);
+  const std::uint64_t share = ledger_.free_count() / (2 * roster_.ready_count() * size);
+  const std::uint64_t wanted =
+      std::clamp<std::uint64_t>(share, 1, 2 + static_cast<std::uint64_t>(steps)) * size;
+  const LeasedSamples& samples = worker.samples;
+  const std::uint64_t before = samples.size();
+  const std::uint64_t unread = before - std::min(before, samples.used() + roster_.reads_ahead(id));
+  if (2 * unread <= wanted) lease(id, samples.used() + wanted);
+  if (samples.size() > samples.used() || worker.next) {
+    return samples.size() != before || worker.knows_of_more != has_more_for(id);
+  }
+  worker.current.local_steps = 1;
+  return true;
+}
+
+// A worker that reads ahead waits for samples as long as it hears that some are free.
+void Rounds::resume(WorkerId id) {
+  const WorkerRounds& worker = (*this)[id];
+  const std::uint64_t size = assignment_.step_size(id);
+  if (roster_.reads_ahead(id) > 0) {
+    lease(id, std::max(worker.samples.used() + size, worker.current.local_steps * size));
+  }
+  top_up(id);
+}
+
+void Rounds::flush(WorkerId id) {
+  (*this)[id].current.local_steps = 1;
+  send_lease(id);
+}
+
+void Rounds::flush_all(WorkerId id) {
+  WorkerRounds& worker = (*this)[id];
+  if (slots_[id] == SlotState::Computing) {
+    worker.current.local_steps = 1;
+    send_lease(id, worker.current);
+  }
+  if (worker.next) {
+    worker.next->local_steps = 1;
+    send_lease(id, *worker.next);
+  }
+}
+
+void Rounds::take_pushed(PendingPush& push, const protocol::Held& held) {
+  WorkerRounds& worker = (*this)[push.id.worker];
+  ++worker.next_step;
+  push.trained = worker.samples.take(held.samples);
+  push.failed = worker.samples.take(plan_.has_streams() ? held.failed : ~std::uint64_t{0});
+  const std::vector<Batch>& first = push.trained.empty() ? push.failed : push.trained;
+  if (!first.empty()) push.first = first.front();
+}
+
+bool Rounds::take_back(WorkerId id) {
+  WorkerRounds& worker = (*this)[id];
+  worker.next.reset();
+  const std::vector<Batch> batches = worker.samples.take(worker.samples.size());
+  assignment_.give_back(batches);
+  return !batches.empty();
+}
+
+void Rounds::send_lease(WorkerId id) {
+  const WorkerRounds& worker = (*this)[id];
+  send_lease(id, worker.next.value_or(worker.current));
+}
+
+void Rounds::repeat_current(WorkerId id) { send_lease(id, (*this)[id].current); }
+
+void Rounds::send_lease(WorkerId id, protocol::Lease lease) {
+  WorkerRounds& worker = (*this)[id];
+  if (!plan_.has_streams()) {
+    const Batch& batch = worker.samples.batches().front();
+    return out_.send(worker_node(id),
+                     protocol::Lease{lease.incarnation, lease.step, batch.begin, batch.count,
+                                     plan_.code() ? lease.batch : batch.count});
+  }
+  lease.more = worker.knows_of_more = has_more_for(id);
+  if (plan_.has_open_rounds()) lease.lr = static_cast<float>(scheduled_lr(options_, ledger_));
+  lease.used = worker.samples.first() + worker.samples.used();
+  lease.further = worker.samples.unused();
+  lease.begin = lease.count = 0;
+  if (!lease.further.empty()) {
+    lease.begin = lease.further.front().begin;
+    lease.count = lease.further.front().count;
+    lease.further.erase(lease.further.begin());
+  }
+  out_.send(worker_node(id), std::move(lease));
+}
+
+}  // namespace paceline::core

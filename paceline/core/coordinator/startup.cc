@@ -1,0 +1,138 @@
+#include "paceline/core/coordinator/startup.h"
+
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/coordinator/tuner.h"
+
+namespace paceline::core {
+namespace {
+
+// Workers that have lost their coordinator find the new one within this time.
+constexpr Duration kRejoin = std::chrono::milliseconds(1500);
+
+}  // namespace
+
+Startup::Startup(Parts parts)
+    : options_(parts.options),
+      out_(parts.out),
+      roster_(parts.roster),
+      plan_(parts.plan),
+      admission_(parts.admission),
+      metrics_(parts.metrics),
+      failures_(parts.failures),
+      recovery_(Recovery::Parts{options_, out_, roster_, plan_, parts.log, metrics_}),
+      calibration_(options_, out_, roster_, plan_, parts.log) {}
+
+void Startup::start() {
+  waits_since_ = out_.now();
+  reminder_ = Reminder(out_.now());
+  if (options_.term == 0) metrics_.stats().started = out_.now();
+}
+
+void Startup::take(std::uint32_t server, const protocol::Held& held) {
+  if (recovery_) return recovery_->take(server, held);
+  calibration_.take(server, held);
+}
+
+void Startup::take(WorkerId id, const protocol::Progress& progress, Duration took) {
+  if (is_calibrating()) {
+    calibration_.stepped(id, took);
+    return metrics_.stepped(id, took, std::nullopt);
+  }
+  WorkerRounds* const worker = recovery_ ? recovery_->adopted(id) : nullptr;
+  if (worker == nullptr) return;
+  worker->was_idle = false;
+  if (worker->note(progress.step, progress.local_steps, progress.samples)) {
+    metrics_.stepped(id, took, progress.loss);
+  }
+}
+
+void Startup::left(WorkerId worker) {
+  metrics_.left(worker, roster_.count() > 0);
+  if (recovery_) return recovery_->disown(worker);
+  calibration_.left(worker);
+  state_->workers.erase(worker);
+}
+
+Startup::Outcome Startup::advance() {
+  if (is_calibrating()) {
+    const std::optional<Timings> timings = calibration_.advance();
+    if (!is_calibrating()) metrics_.stats().phase = Phase::Starting;
+    if (!timings) return Waiting{};
+    choose(*timings);
+  }
+  if (!roster_.all_initialised()) return Waiting{};
+  if (recovery_ && recovery_->awaits_workers() && out_.now() - waits_since_ < kRejoin) {
+    return Waiting{};
+  }
+  const std::uint32_t ready = roster_.ready_count();
+  const bool are_enough = options_.start_workers != 0 && ready >= options_.start_workers;
+  if (are_enough || (roster_.awaited_count() == 0 && ready > 0)) return begin();
+  return Waiting{};
+}
+
+Startup::Outcome Startup::begin() {
+  if (recovery_) {
+    state_ = recovery_->finish();
+    if (!state_) return Waiting{};
+    recovery_.reset();
+  }
+  if (!plan_.needs_calibration()) return std::move(*state_);
+  metrics_.stats().phase = Phase::Calibrating;
+  calibration_.begin(*state_);
+  return Waiting{};
+}
+
+void Startup::choose(const Timings& timings) {
+  const std::uint64_t limit = max_local_steps({.budget = options_.samples,
+                                               .epoch = roster_.dataset_size(),
+                                               .superstep = plan_.superstep_size(roster_)});
+  LocalStepChoice choice =
+      choose_local_steps(timings, limit, options_.policy_for(2)->calls(), options_);
+  out_.log(choice.is_limited ? Level::Warning : Level::Info,
+           cat("local steps between two merges: ", choice.local_steps, "; ", choice.reason));
+  metrics_.stats().local_steps = choice.local_steps;
+  metrics_.stats().local_steps_reason = std::move(choice.reason);
+  plan_.choose(choice.local_steps);
+  if (!plan_.has_local_steps()) return;
+  admission_.apply_plan();
+  state_->workers.clear();
+  waits_since_ = out_.now();
+}
+
+Startup::Outcome Startup::tick(bool is_stopping) {
+  if (is_calibrating()) return advance();
+  admission_.configure_all();
+  admission_.welcome_initialiser();
+  if (Outcome outcome = advance(); !std::holds_alternative<Waiting>(outcome) || is_calibrating()) {
+    return outcome;
+  }
+  const Duration waited = out_.now() - waits_since_;
+  if (reminder_.is_due(out_.now())) {
+    out_.log(Level::Warning,
+             cat("still waiting for ", roster_.missing(), " after ", seconds_text(waited),
+                 " (up to ", seconds_text(options_.start_deadline), ")"));
+  }
+  // After another coordinator the workers are running already, or are being started again. With
+  // local steps the result does not depend on who is there, so the wait is short.
+  const bool is_first = options_.term == 0;
+  const Duration rejoin = plan_.has_local_steps() ? kRejoin : options_.silence;
+  if (waited < (is_first ? options_.start_deadline : rejoin)) return Waiting{};
+  if (!roster_.all_initialised() || (roster_.ready_count() == 0 && !is_stopping)) {
+    if (waited < options_.start_deadline) return Waiting{};
+    return Stop{ExitCode::Failed,
+                cat("not all were there after ", seconds_text(options_.start_deadline), ": ",
+                    roster_.missing(), " missing; see logs/ of the run")};
+  }
+  for (std::uint32_t w = 0; is_first && options_.start_workers == 0 && w < roster_.slots(); ++w) {
+    if (!roster_.is_awaited({w})) continue;
+    failures_.note(failure_of(worker_node({w}), FailureCause::Late,
+                              cat("was not there after ", seconds_text(waited))));
+  }
+  Outcome outcome = begin();
+  if (!recovery_) return outcome;
+  return Stop{ExitCode::Failed, "the servers do not agree on where the run stands"};
+}
+
+}  // namespace paceline::core

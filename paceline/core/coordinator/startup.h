@@ -1,0 +1,67 @@
+#pragma once
+
+#include <optional>
+#include <variant>
+
+#include "paceline/core/coordinator/admission.h"
+#include "paceline/core/coordinator/calibration.h"
+#include "paceline/core/coordinator/failure_log.h"
+#include "paceline/core/coordinator/recovery.h"
+
+namespace paceline::core {
+
+// The first stage of a coordinator. It waits for the servers and for enough workers, recovers the
+// run's state, and calibrates if the plan needs that. Then it hands the state over.
+//
+// Invariant: it gives a state or a reason to stop within options.start_deadline of each wait.
+class Startup {
+ public:
+  struct Parts {
+    const CoordinatorOptions& options;
+    Outbox& out;
+    Roster& roster;
+    Plan& plan;
+    DecisionLog& log;
+    Admission& admission;
+    Metrics& metrics;
+    FailureLog& failures;
+  };
+  struct Waiting {};
+  using Outcome = std::variant<Waiting, RunState, Stop>;
+
+  explicit Startup(Parts parts);
+  void start();
+
+  // Null: the recovery is over.
+  Recovery* recovery() { return recovery_ ? &*recovery_ : nullptr; }
+  bool is_calibrating() const { return calibration_.is_running(); }
+
+  void take(std::uint32_t server, const protocol::Held& held);
+  void take(WorkerId worker, const protocol::Ask& ask) { calibration_.take(worker, ask); }
+  void take(WorkerId worker, const protocol::Progress& progress, Duration took);
+  void left(WorkerId worker);
+
+  // Call it when a process has come or gone, and after each report during the calibration.
+  Outcome advance();
+  // is_stopping: the run only saves its model, and needs no worker for that.
+  Outcome tick(bool is_stopping);
+
+ private:
+  Outcome begin();
+  void choose(const Timings& timings);
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  Roster& roster_;
+  Plan& plan_;
+  Admission& admission_;
+  Metrics& metrics_;
+  FailureLog& failures_;
+  std::optional<Recovery> recovery_;
+  std::optional<RunState> state_;  // from the recovery
+  Calibration calibration_;
+  Time waits_since_{};
+  Reminder reminder_;
+};
+
+}  // namespace paceline::core

@@ -1,0 +1,51 @@
+#pragma once
+
+#include <chrono>
+#include <string>
+#include <utility>
+
+#include "paceline/core/io.h"
+
+namespace paceline::core {
+
+// The parts of a role share one outbox. It knows the time of the current step, and collects the
+// step's outputs in order.
+class Outbox {
+ public:
+  // The role calls this at the start of each step. `outputs` must outlive the step.
+  void begin(Time now, Outputs& outputs) {
+    now_ = now;
+    outputs_ = &outputs;
+  }
+  Time now() const { return now_; }
+
+  template <typename Effect>
+  void emit(Effect&& effect) {
+    outputs_->emplace_back(std::forward<Effect>(effect));
+  }
+  void send(NodeId to, protocol::Message message, Payload payload = nullptr) {
+    emit(Send{to, std::move(message), std::move(payload)});
+  }
+  void log(Level level, std::string text) { emit(Log{level, std::move(text)}); }
+
+ private:
+  Time now_{};
+  Outputs* outputs_ = nullptr;
+};
+
+// Limits a log line about a long wait to one in ten seconds.
+class Reminder {
+ public:
+  explicit Reminder(Time now = {}) : last_(now) {}
+
+  bool is_due(Time now) {
+    if (now - last_ < std::chrono::seconds(10)) return false;
+    last_ = now;
+    return true;
+  }
+
+ private:
+  Time last_;
+};
+
+}  // namespace paceline::core
