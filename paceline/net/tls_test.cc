@@ -43,7 +43,7 @@ TEST(Tls, OneSideWithoutTlsIsRefused) {
   plain.connect(kServer, server.listen("127.0.0.1:0"));
   ASSERT_TRUE(server.wait_for_unauthenticated(1));
   ASSERT_TRUE(server.wait_for_log("both sides need TLS"));
-  ASSERT_TRUE(plain.wait_for_log("TLS"));
+  ASSERT_TRUE(plain.wait_for_log("is this the right address?"));
 
   Node plain_server(options_of(server_node(1)));
   Node worker(with_tls(kWorker, "one"));

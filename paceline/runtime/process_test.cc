@@ -288,7 +288,7 @@ TEST(Job, MetricsArriveWhole) {
   stats.leases_lost = 4;
   stats.pushed_bytes = 1ULL << 40U;
   stats.pulled_bytes = 9;
-  stats.failures = {{worker_node({1}), "signal", 9, 0, "killed", Time{17}, 5}};
+  stats.failures = {{worker_node({1}), core::FailureCause::Signal, 9, 0, "killed", Time{17}, 5}};
   stats.evaluations = {{Time{19}, 10, 320, 0.5, 1.5}};
   stats.target_reached = Time{23};
   stats.param_sha256 = "ab";
