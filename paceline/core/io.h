@@ -211,7 +211,7 @@ struct Measure {
   std::vector<Payload> parameters;
 };
 // Worker that initialises: fill the shards with the model's first parameters, at once. Behind them
-// is room for what GradientSource::optimizer_start() has.
+// is room for what Trainer::optimizer_start() has.
 struct MakeInitial {
   std::vector<MutablePayload> parameters;
 };

@@ -20,8 +20,8 @@ std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uin
 std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t begin,
                                 std::uint64_t end);
 
-// The same for a packing (packing.h): each trained matrix. One that is cut leaves pieces of rows at
-// the ends. A convolution has a row for each output. All else is in single columns.
+// The same for a compressor (algo/compression): each trained matrix. One that is cut leaves pieces
+// of rows at the ends. A convolution has a row for each output. All else is in single columns.
 std::vector<TensorShape> matrices_in(std::span<const Tensor> tensors, std::uint64_t begin,
                                      std::uint64_t end);
 

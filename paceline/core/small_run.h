@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "paceline/base/random.h"
+#include "paceline/core/push/model_trainer.h"
 #include "paceline/core/server/server.h"
 #include "paceline/core/shards.h"
 #include "paceline/core/testing.h"
@@ -221,7 +222,7 @@ class SmallRun {
         ++messages;
         queue_.push_back({send->to, {node, send->message, send->payload}});
       } else if (const auto* compute = std::get_if<Compute>(&output)) {
-        feed(node, carry_out(*compute, source_, std::atomic<bool>(false)));
+        feed(node, carry_out(*compute, trainer_, std::atomic<bool>(false)));
       } else if (const auto* more = std::get_if<ComputeMore>(&output)) {
         feed(node, carry_out(*more));
       } else if (const auto* initial = std::get_if<MakeInitial>(&output)) {
@@ -277,6 +278,7 @@ class SmallRun {
   }
 
   PullSource& source_;
+  ModelTrainer trainer_{source_, 1000};  // Gradients leave no state in it, so all workers share it.
   Options options_;
   HeapPool pool_;
   Rng rng_{1};

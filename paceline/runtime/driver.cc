@@ -31,12 +31,12 @@ Driver::Driver(net::EventLoop& loop, net::TransportOptions options, BufferPool& 
     : loop_(loop),
       effects_(std::move(effects)),
       transport_(loop, std::move(options), pool, handlers()) {
-  if (effects_.source != nullptr) {
-    initial_.resize(effects_.source->parameter_count());
-    effects_.source->initial_parameters(initial_);
+  if (effects_.trainer != nullptr) {
+    initial_.resize(effects_.trainer->info().parameter_count());
+    effects_.trainer->initial_parameters(initial_);
     initial_state_ = std::exchange(effects_.optimizer, nullptr);
   }
-  if (effects_.source != nullptr || effects_.evaluation != nullptr) compute_.emplace();
+  if (effects_.trainer != nullptr || effects_.evaluation != nullptr) compute_.emplace();
   if (effects_.save) files_.emplace();
   if (effects_.recorder == nullptr) return;
   every(kFlushFiles, [this] { warn(effects_.recorder->flush()); });
@@ -151,7 +151,7 @@ void Driver::carry_out(core::Compute&& compute) {
   computing_ = compute.step;
   cancelled_ = std::make_shared<std::atomic<bool>>(false);
   compute_->submit([this, job = std::move(compute), cancelled = cancelled_] {
-    post(core::carry_out(job, *effects_.source, *cancelled));
+    post(core::carry_out(job, *effects_.trainer, *cancelled));
   });
 }
 
@@ -199,11 +199,12 @@ void Driver::carry_out(core::Record&& record) {
 }
 
 void Driver::carry_out(core::ReadOptimizer&& read) {
-  compute_->submit([this, job = std::move(read)] { post(core::carry_out(job, *effects_.source)); });
+  compute_->submit(
+      [this, job = std::move(read)] { post(core::carry_out(job, *effects_.trainer)); });
 }
 
 void Driver::carry_out(core::WriteOptimizer&& write) {
-  compute_->submit([this, job = std::move(write)] { core::carry_out(job, *effects_.source); });
+  compute_->submit([this, job = std::move(write)] { core::carry_out(job, *effects_.trainer); });
 }
 
 // Another thread writes the checkpoint, so that the run does not wait for a large model.

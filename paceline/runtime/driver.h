@@ -11,6 +11,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
+#include "paceline/core/push/trainer.h"
 #include "paceline/core/worker/gradient_source.h"
 #include "paceline/net/event_loop.h"
 #include "paceline/net/transport.h"
@@ -22,7 +23,7 @@ namespace paceline::runtime {
 // A role's outputs act on these objects, and on its links. Members that a role does not use are
 // null.
 struct Effects {
-  core::GradientSource* source = nullptr;  // Workers use it.
+  core::Trainer* trainer = nullptr;        // Workers use it.
   Payload optimizer;                       // This holds a worker's OptimizerStart::vectors.
   core::Evaluation* evaluation = nullptr;  // The evaluator uses it.
   Recorder* recorder = nullptr;            // The coordinator uses it.
@@ -39,7 +40,7 @@ struct Effects {
 // Invariants:
 //   (1) inputs are taken one at a time, outputs are carried out in order and all before the next
 //       input: nothing re-enters;
-//   (2) source and evaluation are used by the compute thread only, but for the first parameters,
+//   (2) trainer and evaluation are used by the compute thread only, but for the first parameters,
 //       which are fetched before anything else;
 //   (3) after Stop no input reaches the role; what it sent goes out within kFlush.
 // The thread that calls run() is the loop: it owns the role.

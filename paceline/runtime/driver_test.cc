@@ -22,6 +22,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/coordinator.h"
 #include "paceline/core/decision_json.h"
+#include "paceline/core/push/model_trainer.h"
 #include "paceline/core/push/sample_order.h"
 #include "paceline/core/server/server.h"
 #include "paceline/core/worker/evaluator.h"
@@ -102,6 +103,8 @@ class Fit final : public core::GradientSource {
     }
     return core::GradientResult{loss};
   }
+
+  core::ModelTrainer trainer{*this, kSamples};
 
  private:
   std::shared_future<void> latch_;
@@ -278,7 +281,7 @@ class Cluster {
   void start_worker(std::uint32_t w) {
     sources_.push_back(std::make_unique<Fit>(options_.latch));
     auto& live = workers_.emplace_back(
-        std::make_unique<Live>(worker_node({w}), Effects{.source = sources_.back().get()}));
+        std::make_unique<Live>(worker_node({w}), Effects{.trainer = &sources_.back()->trainer}));
     core::WorkerOptions options{.id = {w},
                                 .coordinator = address_,
                                 .life = w + 1,
@@ -438,7 +441,7 @@ core::Compute compute_of(Step step, BufferPool& pool) {
   return {.step = step,
           .count = 4,
           .batch = 4,
-          .maker = *core::make_push_maker({.dataset_size = kSamples, .pool = &pool}, nullptr)};
+          .maker = *core::make_push_maker({.pool = &pool}, nullptr)};
 }
 
 TEST(Driver, NothingReentersAndNothingFollowsAStop) {
@@ -450,7 +453,7 @@ TEST(Driver, NothingReentersAndNothingFollowsAStop) {
   int depth = 0;
   {
     Driver driver(loop, {.self = worker_node({0}), .job = "job", .secret = {}, .tls = {}}, pool,
-                  {.source = &source,
+                  {.trainer = &source.trainer,
                    .log = [&](core::Level, const std::string& text) { seen.push_back(text); }});
     const core::Stop stop = driver.run([&](Time, const core::Input& input) {
       EXPECT_EQ(depth++, 0);
@@ -477,7 +480,7 @@ TEST(Driver, AGradientThatFailsIsToldWithItsReason) {
   net::Pool pool;
   net::EventLoop loop;
   Driver driver(loop, {.self = worker_node({0}), .job = "job", .secret = {}, .tls = {}}, pool,
-                {.source = &source, .log = [](core::Level, const std::string&) {}});
+                {.trainer = &source.trainer, .log = [](core::Level, const std::string&) {}});
   const core::Stop stop = driver.run([&](Time, const core::Input& input) {
     core::Outputs outputs;
     if (const auto* computed = std::get_if<core::GradientComputed>(&input)) {

@@ -13,6 +13,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/coordinator.h"
 #include "paceline/core/push/coded/library.h"
+#include "paceline/core/push/model_trainer.h"
 #include "paceline/core/server/replica.h"
 #include "paceline/core/worker/evaluator.h"
 #include "paceline/core/worker/kept_model.h"
@@ -242,13 +243,14 @@ Result<int> serve(RunProcess& process) {
   return process.end(process.run(server));
 }
 
-Result<int> work(RunProcess& process, WorkerParts parts, const EmbeddedWorker* embedded = nullptr) {
-  core::GradientSource& source = *parts.source;
+Result<int> work(RunProcess& process, core::Trainer& trainer,
+                 const EmbeddedWorker* embedded = nullptr) {
+  const core::TrainerInfo& info = trainer.info();
   const bool keeps = embedded != nullptr && embedded->local == 0;
-  core::OptimizerStart start = source.optimizer_start();
+  core::OptimizerStart start = trainer.optimizer_start();
   const std::size_t state_vectors =
-      floats(start.vectors).size() / std::max<std::uint64_t>(source.parameter_count(), 1);
-  Effects effects{.source = &source, .optimizer = std::move(start.vectors)};
+      floats(start.vectors).size() / std::max<std::uint64_t>(info.parameter_count(), 1);
+  Effects effects{.trainer = &trainer, .optimizer = std::move(start.vectors)};
   if (keeps) {
     effects.save = [&](const core::Save& save) -> Status {
       const auto path =
@@ -265,18 +267,18 @@ Result<int> work(RunProcess& process, WorkerParts parts, const EmbeddedWorker* e
       {.id = id,
        .coordinator = process.job().coordinator,
        .life = draw_process_id(),
-       .parameter_count = source.parameter_count(),
-       .dataset_size = parts.dataset_size,
-       .tensors = source.tensors(),
-       .inputs = parts.inputs,
-       .reads_ahead = parts.reads_ahead,
-       .untrained = parts.untrained,
-       .rules = parts.rules,
-       .policy = parts.policy,
-       .local_steps = parts.local_steps,
-       .start = parts.start,
-       .max_steps = parts.max_steps,
-       .own_steps = source.own_steps() != nullptr,
+       .parameter_count = info.parameter_count(),
+       .dataset_size = info.dataset_size,
+       .tensors = info.tensors,
+       .inputs = info.inputs,
+       .reads_ahead = info.reads_ahead,
+       .untrained = info.untrained,
+       .rules = info.rules,
+       .policy = info.policy,
+       .local_steps = info.local_steps,
+       .start = info.start,
+       .max_steps = info.max_steps,
+       .own_steps = info.keeps_optimizer,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
        .codes = &core::coded::library(),
@@ -285,7 +287,7 @@ Result<int> work(RunProcess& process, WorkerParts parts, const EmbeddedWorker* e
       process.pool());
   if (embedded == nullptr) return process.end(process.run(worker));
   Watched watched{worker, *embedded, std::nullopt};
-  if (keeps) watched.kept.emplace(source.tensors(), parts.dataset_size, parts.inputs);
+  if (keeps) watched.kept.emplace(info.tensors, info.dataset_size, info.inputs);
   const core::Stop stop = process.run(watched);
   embedded->on_end(stop);
   return process.end(stop);
@@ -321,11 +323,12 @@ int run_worker(const std::string& folder, std::uint32_t index,
   return as_process(worker_node({index}), folder, [&](RunProcess& process) -> Result<int> {
     auto parts = make(process.config());
     if (!parts) return fail(parts.error());
-    return work(process, std::move(*parts));
+    core::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs);
+    return work(process, trainer);
   });
 }
 
-void run_embedded_worker(const EmbeddedWorker& embedded, WorkerParts parts) {
+void run_embedded_worker(const EmbeddedWorker& embedded, core::Trainer& trainer) {
   const NodeId self = worker_node({embedded.index});
   const std::string log = store::RunFolder{embedded.folder}.log(self).string();
   Channel channel{Fd(embedded.from_launcher), Fd(embedded.to_launcher),
@@ -337,8 +340,7 @@ void run_embedded_worker(const EmbeddedWorker& embedded, WorkerParts parts) {
     embedded.on_end(stop);
   };
   const int code = as_process(
-      self, embedded.folder,
-      [&](RunProcess& process) { return work(process, std::move(parts), &watched); },
+      self, embedded.folder, [&](RunProcess& process) { return work(process, trainer, &watched); },
       std::move(channel), &watched);
   if (!has_ended)
     embedded.on_end({static_cast<ExitCode>(code), cat("it could not join the run; see ", log)});

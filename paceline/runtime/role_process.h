@@ -8,6 +8,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
+#include "paceline/core/push/trainer.h"
 #include "paceline/core/worker/gradient_source.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_spec.h"
@@ -26,13 +27,6 @@ struct WorkerParts {
   std::shared_ptr<core::GradientSource> source;
   std::uint64_t dataset_size = 0;  // training samples
   std::string inputs = {};         // how the model's inputs are made, for whoever loads it later
-  std::uint64_t reads_ahead = 0;   // samples that are loaded before they are computed
-  std::string untrained = {};      // as protocol::Join
-  std::vector<protocol::OptimizerConfig> rules = {};
-  std::string policy = {};  // as protocol::Join
-  std::optional<std::uint64_t> local_steps = {};
-  std::string start = {};
-  std::uint64_t max_steps = 0;
 };
 int run_worker(const std::string& folder, std::uint32_t index,
                const std::function<Result<WorkerParts>(const store::RunSpec&)>& make);
@@ -62,7 +56,7 @@ struct EmbeddedWorker {
   std::function<void(const core::Stop&)> on_end;
 };
 // Returns when the worker has ended.
-void run_embedded_worker(const EmbeddedWorker& embedded, WorkerParts parts);
+void run_embedded_worker(const EmbeddedWorker& embedded, core::Trainer& trainer);
 
 int run_evaluator(
     const std::string& folder,

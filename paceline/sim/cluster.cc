@@ -271,9 +271,11 @@ void Cluster::carry_out(Pid pid, core::Output& output) {
   } else if (auto* save = std::get_if<core::Save>(&output)) {
     carry_out(pid, *save);
   } else if (auto* read = std::get_if<core::ReadOptimizer>(&output)) {
-    deliver(pid, core::carry_out(*read, source_));
+    deliver(pid, core::carry_out(*read, *processes_[pid].trainer));
   } else if (auto* write = std::get_if<core::WriteOptimizer>(&output)) {
-    core::carry_out(*write, source_);
+    Process& process = processes_[pid];
+    if (process.computes) process.then_write = *write;
+    if (!process.computes) core::carry_out(*write, *process.trainer);
   } else if (const auto* replicated = std::get_if<core::Replicated>(&output)) {
     const std::uint32_t server = processes_[pid].node.index;
     if (replicated->is_replicated) replicated_.insert(server);
@@ -354,9 +356,12 @@ void Cluster::finish_compute(Pid pid, std::uint64_t number) {
   process.computes = false;
   --computing_;
   moved_ = world_.now();
-  core::GradientComputed computed =
-      core::carry_out(*process.computing, source_, std::atomic<bool>(process.is_cancelled));
+  core::GradientComputed computed = core::carry_out(*process.computing, *process.trainer,
+                                                    std::atomic<bool>(process.is_cancelled));
   process.computing.reset();
+  if (const auto write = std::exchange(process.then_write, std::nullopt)) {
+    core::carry_out(*write, *process.trainer);
+  }
   if (options_.observer != nullptr) {
     options_.observer->computed({process.node.index}, since_release());
   }

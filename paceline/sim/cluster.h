@@ -51,10 +51,12 @@ class Cluster final : public Host {
     bool is_paused = false;
     bool computes = false;
     Part role;
+    std::unique_ptr<core::Trainer> trainer;             // Only a worker has one.
     std::array<std::uint64_t, core::kTimers> timers{};  // [TimerId]: which one is set; 0: none
     std::uint64_t life = 0;
     std::optional<core::Compute> computing;
-    core::GradientComputed made;     // the last push, if checked
+    std::optional<core::WriteOptimizer> then_write;  // It waits for that computation.
+    core::GradientComputed made;                     // the last push, if checked
     std::uint64_t compute = 0;       // its number; a plan to end another one is void
     Duration batch_takes{};          // of that one
     bool is_cancelled = false;       // that one

@@ -2,6 +2,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/push/model_trainer.h"
 #include "paceline/sim/cluster.h"
 
 // Processes of the simulated cluster: how they begin and end, and what befalls them.
@@ -89,6 +90,7 @@ void Cluster::start(NodeId node) {
           pool_, node.role == Role::Replica ? to_string(server_node(node.index)) : "");
       break;
     case Role::Worker:
+      process.trainer = std::make_unique<core::ModelTrainer>(source_, scenario_.dataset_size);
       process.role = std::make_unique<core::Worker>(
           core::WorkerOptions{.id = {node.index},
                               .coordinator = coordinator,

@@ -29,16 +29,16 @@ class BFloat16 final : public Compressor {
   explicit BFloat16(std::size_t count) : count_(count) {}
   std::size_t size() const override { return count_ * sizeof(std::uint16_t); }
 
-  void pack(std::span<const float> values, std::span<std::byte> packed) override {
-    PACELINE_CHECK(values.size() == count_ && packed.size() == size(), "room for the numbers");
-    to_bf16(values.data(), reinterpret_cast<std::uint16_t*>(packed.data()), count_);
+  void compress(std::span<const float> values, std::span<std::byte> compressed) override {
+    PACELINE_CHECK(values.size() == count_ && compressed.size() == size(), "room for the numbers");
+    to_bf16(values.data(), reinterpret_cast<std::uint16_t*>(compressed.data()), count_);
   }
 
-  void unpack(std::span<const std::byte> packed, std::size_t first,
-              std::span<float> values) const override {
-    PACELINE_CHECK(packed.size() == size() && first + values.size() <= count_,
+  void decompress(std::span<const std::byte> compressed, std::size_t first,
+                  std::span<float> values) const override {
+    PACELINE_CHECK(compressed.size() == size() && first + values.size() <= count_,
                    "the range lies in there");
-    from_bf16(reinterpret_cast<const std::uint16_t*>(packed.data()) + first, values.data(),
+    from_bf16(reinterpret_cast<const std::uint16_t*>(compressed.data()) + first, values.data(),
               values.size());
   }
 

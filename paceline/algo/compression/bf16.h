@@ -7,7 +7,7 @@
 
 namespace paceline::compression {
 
-// The upper half of each float, rounded to the nearest, or to the even one of two: 2 bytes.
+// Keeps the upper 2 bytes of each float. It rounds to the nearest value, and ties to even.
 std::unique_ptr<Compressor> make_bf16(std::size_t count);
 
 }  // namespace paceline::compression

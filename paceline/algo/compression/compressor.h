@@ -12,31 +12,33 @@
 
 namespace paceline::compression {
 
-// How a run of floats travels in fewer bytes. Both ends have one: one packs, the other unpacks.
+// A compressor encodes a fixed number of floats in fewer bytes. Sender and receiver each have one.
 class Compressor {
  public:
   virtual ~Compressor() = default;
-  virtual std::size_t size() const = 0;  // bytes
-  // values: finite, the whole run. packed: [size()], aligned as floats are.
-  virtual void pack(std::span<const float> values, std::span<std::byte> packed) = 0;
-  // Those from the `first` on.
-  virtual void unpack(std::span<const std::byte> packed, std::size_t first,
-                      std::span<float> values) const = 0;
+  // Returns the size of the compressed form in bytes.
+  virtual std::size_t size() const = 0;
+  // All values must be finite. `compressed` has size() bytes and is aligned for floats.
+  virtual void compress(std::span<const float> values, std::span<std::byte> compressed) = 0;
+  // Fills `values` with the floats from index `first` on.
+  virtual void decompress(std::span<const std::byte> compressed, std::size_t first,
+                          std::span<float> values) const = 0;
 };
 
-// "float32", "bf16", "int8", "lowrank".
+// The names are "float32", "bf16", "int8" and "lowrank".
 Result<Compression> parse_compression(std::string_view name);
 std::string_view to_string(Compression compression);
 
-// How parameters come back to workers whose pushes travel like that. The servers keep the exact
-// ones.
+// Returns how the servers compress parameters in a run whose pushes use `pushes`. The servers keep
+// the exact values.
 Compression parameters_beside(Compression pushes);
 
-// Int8 and LowRank send trained matrices in fewer bytes. All else travels as it is: a variance may
-// be a thousandth of the one beside it, and what is frozen must not change.
+// Int8 and LowRank compress only trained matrices. All other values stay exact, because a variance
+// may be a thousandth of its neighbour, and frozen values must not change.
 bool needs_matrices(Compression compression);
 
-// For one shard. matrices: what lies there (shards.h), if the numbers need it.
+// Makes the compressor of a shard of `count` floats. `matrices` lists the shard's matrices
+// (core/shards.h) if the compression needs them.
 std::unique_ptr<Compressor> make_compressor(Compression compression, std::uint64_t count,
                                             const std::vector<TensorShape>& matrices);
 

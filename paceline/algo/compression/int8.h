@@ -7,8 +7,8 @@
 
 namespace paceline::compression {
 
-// Whole numbers from -127 to 127, times a scale for each 256 of them: 1.016 bytes. So each is wrong
-// by half a scale at most, which is a 254th of the largest one beside it.
+// Sends integers from -127 to 127 and one scale for each block of 256, which makes 1.016 bytes for
+// each float. The error is at most 1/254 of the largest value in the block.
 std::unique_ptr<Compressor> make_int8(std::size_t count);
 
 }  // namespace paceline::compression

@@ -13,8 +13,8 @@
 namespace paceline::compression {
 namespace {
 
-// Of a matrix's numbers a quarter travels at most, each in a byte. A higher rank costs the worker
-// time: at 64 about as much as one step with a batch of 32.
+// The factors have at most a quarter of the matrix's values, each in a byte. A higher rank costs
+// the worker time: at 64 about as much as one step with a batch of 32.
 constexpr std::uint64_t kFewer = 4;
 constexpr std::uint64_t kMaxRank = 64;
 constexpr float kLargest = 127;
@@ -45,7 +45,7 @@ void multiply(const float* __restrict matrix, const float* __restrict basis,
 
 // Gram-Schmidt over the columns of matrix [p, r]. A column that depends on others becomes 0.
 void orthonormalise(std::span<float> matrix, std::size_t p, std::size_t r) {
-  constexpr double kNothing = 1e-5;  // of a column, after the others are taken out of it
+  constexpr double kNothing = 1e-5;  // A smaller share of a column counts as 0.
   std::vector<double> before(r);
   std::vector<double> dots(r);
   for (std::size_t i = 0; i < matrix.size(); ++i) before[i % r] += double{matrix[i]} * matrix[i];
@@ -67,7 +67,7 @@ void orthonormalise(std::span<float> matrix, std::size_t p, std::size_t r) {
   }
 }
 
-// Whole numbers from -127 to 127. Returns what one of them stands for.
+// Writes integers from -127 to 127, and returns their scale.
 float to_bytes(const float* values, std::size_t size, std::size_t stride, std::int8_t* out) {
   float largest = 0;
   for (std::size_t i = 0; i < size; ++i) largest = std::max(largest, std::abs(values[i * stride]));
@@ -78,7 +78,7 @@ float to_bytes(const float* values, std::size_t size, std::size_t stride, std::i
   return largest / kLargest;
 }
 
-// In a push: a scale for each rank, left [p, rank] and right [rank, q].
+// The compressed form has a scale for each rank, then left [p, rank] and right [rank, q].
 class LowRank final : public Compressor {
  public:
   LowRank(std::size_t rows, std::size_t columns, std::size_t rank)
@@ -86,11 +86,11 @@ class LowRank final : public Compressor {
 
   std::size_t size() const override { return r_ * (sizeof(float) + p_ + q_); }
 
-  void pack(std::span<const float> values, std::span<std::byte> packed) override {
-    PACELINE_CHECK(values.size() == p_ * q_ && packed.size() == size(), "room for the matrix");
+  void compress(std::span<const float> values, std::span<std::byte> compressed) override {
+    PACELINE_CHECK(values.size() == p_ * q_ && compressed.size() == size(), "room for the matrix");
     const float* const matrix = values.data();
     basis_.resize(q_ * r_);
-    for (std::size_t k = 0; k < r_; ++k) {  // at first, and where the last push had no direction
+    for (std::size_t k = 0; k < r_; ++k) {  // An empty direction starts at random.
       bool is_empty = true;
       for (std::size_t j = 0; j < q_; ++j) is_empty = is_empty && basis_[j * r_ + k] == 0;
       for (std::size_t j = 0; is_empty && j < q_; ++j) {
@@ -105,7 +105,7 @@ class LowRank final : public Compressor {
       for (std::size_t k = 0; k < r_; ++k)
         add(left[i * r_ + k], matrix + i * q_, &right[k * q_], q_);
     }
-    auto* const scales = reinterpret_cast<float*>(packed.data());
+    auto* const scales = reinterpret_cast<float*>(compressed.data());
     auto* const left_out = reinterpret_cast<std::int8_t*>(scales + r_);
     auto* const right_out = left_out + p_ * r_;
     for (std::size_t k = 0; k < r_; ++k) {
@@ -121,11 +121,11 @@ class LowRank final : public Compressor {
     }
   }
 
-  void unpack(std::span<const std::byte> packed, std::size_t first,
-              std::span<float> values) const override {
-    PACELINE_CHECK(packed.size() == size() && first + values.size() <= p_ * q_,
+  void decompress(std::span<const std::byte> compressed, std::size_t first,
+                  std::span<float> values) const override {
+    PACELINE_CHECK(compressed.size() == size() && first + values.size() <= p_ * q_,
                    "the range lies in there");
-    const auto* const scales = reinterpret_cast<const float*>(packed.data());
+    const auto* const scales = reinterpret_cast<const float*>(compressed.data());
     const auto* const left = reinterpret_cast<const std::int8_t*>(scales + r_);
     const auto* const right = left + p_ * r_;
     std::ranges::fill(values, 0.0F);
@@ -144,7 +144,7 @@ class LowRank final : public Compressor {
 
  private:
   std::size_t p_, q_, r_;
-  std::vector<float> basis_;  // [q, r]: the directions of the last push; empty before it
+  std::vector<float> basis_;  // The last push had these directions: [q, r].
   Rng rng_{1};
 };
 

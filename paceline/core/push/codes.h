@@ -15,25 +15,26 @@
 // roles compile without linear algebra.
 namespace paceline::core {
 
-// The coordinator's side of a code.
+// The coordinator knows a code through its plan.
 class CodePlan {
  public:
   virtual ~CodePlan() = default;
-  virtual std::string spec() const = 0;          // all options written out
-  virtual std::uint32_t partitions() const = 0;  // of a superstep
-  virtual std::uint32_t stragglers() const = 0;  // any so many workers may be missing
-  virtual bool needs_whole_tensors() const = 0;  // shards are cut between tensors
-  virtual Status check(std::span<const Tensor> tensors) const = 0;  // can it code that model?
-  // bsp whose superstep closes over a decodable set of workers.
+  virtual std::string spec() const = 0;          // It spells out every option.
+  virtual std::uint32_t partitions() const = 0;  // A superstep has this many.
+  virtual std::uint32_t stragglers() const = 0;  // This many workers may be missing.
+  virtual bool needs_whole_tensors() const = 0;  // Shards end between tensors.
+  virtual Status check(
+      std::span<const Tensor> tensors) const = 0;  // It fails for a model that does not fit.
+  // Makes a BSP policy whose superstep ends when its pushes can be decoded.
   virtual std::unique_ptr<sync::SyncPolicy> make_policy() const = 0;
 };
 
 class CodeLibrary {
  public:
   virtual ~CodeLibrary() = default;
-  // Code::InvalidArgument with what is allowed, if the spelling makes no code of so many workers.
+  // Fails, and says what is allowed, if no such code exists for this number of workers.
   virtual Result<std::unique_ptr<CodePlan>> plan(const protocol::Coding& coding) const = 0;
-  // The worker's and the server's side; the coding names a code.
+  // These two require that the coding names a code.
   virtual Result<std::shared_ptr<PushMaker>> maker(const MakerOptions& options) const = 0;
   virtual Result<std::unique_ptr<PushMerger>> merger(
       const protocol::Configure& configure) const = 0;

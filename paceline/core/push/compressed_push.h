@@ -6,9 +6,9 @@
 
 namespace paceline::core {
 
-// Sends another maker's pushes in fewer bytes (packing.h). What packing leaves out of one push is
-// added to the next (error feedback), so nothing is lost in the long run. The parameters come in
-// fewer bytes, too.
+// Compresses another maker's pushes, and decompresses the parameters for it. The maker adds the
+// compression error of one push to the next (error feedback), so nothing is lost in the long run.
+//
 //
 // Source: Seide et al., "1-Bit Stochastic Gradient Descent", Interspeech 2014, for error feedback.
 std::shared_ptr<PushMaker> make_compressed_maker(std::shared_ptr<PushMaker> maker,

@@ -29,16 +29,16 @@ double norm(const std::vector<float>& values) {
   return std::sqrt(squares);
 }
 
-std::vector<float> sent_by(compression::Compressor& packing, const std::vector<float>& values) {
-  std::vector<std::byte> packed(packing.size());
-  packing.pack(values, packed);
+std::vector<float> sent_by(compression::Compressor& compressor, const std::vector<float>& values) {
+  std::vector<std::byte> compressed(compressor.size());
+  compressor.compress(values, compressed);
   std::vector<float> whole(values.size());
-  packing.unpack(packed, 0, whole);
+  compressor.decompress(compressed, 0, whole);
   for (const std::size_t size : {100U, 4096U}) {  // in pieces, as servers do
     std::vector<float> pieces(values.size());
     for (std::size_t first = 0; first < values.size(); first += size) {
       const std::size_t some = std::min(size, values.size() - first);
-      packing.unpack(packed, first, std::span(pieces).subspan(first, some));
+      compressor.decompress(compressed, first, std::span(pieces).subspan(first, some));
     }
     EXPECT_EQ(pieces, whole);
   }
@@ -55,8 +55,8 @@ TEST(Compressor, RoundsToTheNearest) {
     }
     for (const Compression compression :
          {Compression::Float32, Compression::BFloat16, Compression::Int8}) {
-      const auto packing = compression::make_compressor(compression, count, {{1, count}});
-      const std::vector<float> again = sent_by(*packing, values);
+      const auto compressor = compression::make_compressor(compression, count, {{1, count}});
+      const std::vector<float> again = sent_by(*compressor, values);
       for (std::size_t i = 0; i < count; ++i) {
         float largest = 0;
         for (std::size_t k = i / 256 * 256; k < std::min(count, (i / 256 + 1) * 256); ++k) {
@@ -79,60 +79,63 @@ TEST(Compressor, LeavesAllButMatricesAsTheyAre) {
       {.name = "weight", .shape = {3, 3}},
       {.name = "running_var", .shape = {3}, .kind = TensorKind::Buffer},
       {.name = "proj", .shape = {2, 4}}};
-  const auto packing =
+  const auto compressor =
       compression::make_compressor(Compression::Int8, 20, matrices_in(tensors, 0, 20));
   std::vector<float> values(20, 1);
   values[9] = 1e-6F;
   values[10] = 1000;
-  EXPECT_EQ(sent_by(*packing, values), values);
-  EXPECT_EQ(sent_by(*packing, std::vector<float>(20)), std::vector<float>(20));
+  EXPECT_EQ(sent_by(*compressor, values), values);
+  EXPECT_EQ(sent_by(*compressor, std::vector<float>(20)), std::vector<float>(20));
 }
 
 // The same small change again and again: a single one may be rounded to nothing, but all of them
 // together arrive.
-TEST(PackedPush, WhatIsRoundedOffComesWithTheNextPush) {
+TEST(CompressedPush, WhatIsRoundedOffComesWithTheNextPush) {
   class Same final : public PushMaker {
    public:
-    GradientComputed make(GradientSource&, const Compute&, const std::atomic<bool>&) override {
+    GradientComputed make(Trainer&, const Compute&, const std::atomic<bool>&) override {
       return {.samples = 1, .parts = {{testing::payload_of({1, 0.001F})}}};
     }
   };
   HeapPool pool;
   const std::vector<Tensor> tensors{{.name = "w", .shape = {1, 2}}};
   testing::PullSource source(tensors);
+  ModelTrainer trainer(source, 1);
   const auto maker =
       make_compressed_maker(std::make_shared<Same>(), {.shards = {{0, "", 0, 2}},
                                                        .tensors = tensors,
                                                        .compression = Compression::Int8,
                                                        .pool = &pool});
-  const auto packing = compression::make_compressor(Compression::Int8, 2, {{1, 2}});
+  const auto compressor = compression::make_compressor(Compression::Int8, 2, {{1, 2}});
   float sum = 0;
   for (int i = 0; i < 1000; ++i) {
-    const GradientComputed made = maker->make(source, {}, std::atomic<bool>(false));
+    const GradientComputed made = maker->make(trainer, {}, std::atomic<bool>(false));
     float values[2];
-    packing->unpack(made.parts[0].payload->bytes(), 0, values);
+    compressor->decompress(made.parts[0].payload->bytes(), 0, values);
     sum += values[1];
   }
   EXPECT_NEAR(sum, 1, 0.01);
 }
 
-class LowRankPacking : public ::testing::Test {
+class LowRankCompression : public ::testing::Test {
  protected:
   static constexpr std::uint64_t kRows = 200;
   static constexpr std::uint64_t kColumns = 300;
 
-  std::vector<float> sent(const std::vector<float>& values) { return sent_by(*packing_, values); }
+  std::vector<float> sent(const std::vector<float>& values) {
+    return sent_by(*compressor_, values);
+  }
 
   Rng rng_{3};
-  std::unique_ptr<compression::Compressor> packing_ = compression::make_compressor(
+  std::unique_ptr<compression::Compressor> compressor_ = compression::make_compressor(
       Compression::LowRank, 7 + kRows * kColumns + 5, {{7, 1}, {kRows, kColumns}, {5, 1}});
 };
 
-TEST_F(LowRankPacking, ThinMatricesTravelInBytes) {
+TEST_F(LowRankCompression, ThinMatricesTravelInBytes) {
   EXPECT_LT(compression::make_compressor(Compression::LowRank, 4000, {{4, 1000}})->size(), 4100U);
 }
 
-TEST_F(LowRankPacking, AMatrixOfLowRankArrivesWhole) {
+TEST_F(LowRankCompression, AMatrixOfLowRankArrivesWhole) {
   const std::vector<float> left = normal(kRows * 3, rng_);
   const std::vector<float> right = normal(kColumns * 3, rng_);
   std::vector<float> values = normal(7 + kRows * kColumns + 5, rng_);
@@ -142,7 +145,7 @@ TEST_F(LowRankPacking, AMatrixOfLowRankArrivesWhole) {
       for (std::size_t k = 0; k < 3; ++k) value += left[i * 3 + k] * right[j * 3 + k];
     }
   }
-  EXPECT_LE(packing_->size(), sizeof(float) * (50 + kRows * kColumns / 16));
+  EXPECT_LE(compressor_->size(), sizeof(float) * (50 + kRows * kColumns / 16));
   for (int push = 0; push < 3; ++push) {  // the later ones begin where the first one ended
     std::vector<float> missing = sent(values);
     for (std::size_t i = 0; i < values.size(); ++i) missing[i] = values[i] - missing[i];
@@ -155,7 +158,7 @@ TEST_F(LowRankPacking, AMatrixOfLowRankArrivesWhole) {
 
 // Of a matrix without any structure a push takes its share, and what is left out never grows
 // beyond what a few pushes can carry.
-TEST_F(LowRankPacking, WhatIsLeftOutArrivesInTheEnd) {
+TEST_F(LowRankCompression, WhatIsLeftOutArrivesInTheEnd) {
   const std::vector<float> same = normal(7 + kRows * kColumns + 5, rng_);
   std::vector<float> left_out(same.size());
   double most = 0;
@@ -168,7 +171,7 @@ TEST_F(LowRankPacking, WhatIsLeftOutArrivesInTheEnd) {
   EXPECT_LT(most, 40);
 }
 
-TEST_F(LowRankPacking, ZerosStayZerosAndDoNotStopTheNextPush) {
+TEST_F(LowRankCompression, ZerosStayZerosAndDoNotStopTheNextPush) {
   std::vector<float> values(7 + kRows * kColumns + 5);
   EXPECT_EQ(sent(values), values);
   values[7 + 5 * kColumns + 9] = 2;

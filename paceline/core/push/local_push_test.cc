@@ -6,7 +6,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "paceline/core/push/gradient_work.h"
+#include "paceline/core/push/model_trainer.h"
 #include "paceline/core/push/sample_order.h"
 #include "paceline/core/small_run.h"
 
@@ -25,12 +25,11 @@ constexpr std::uint64_t kFloats = 10;
 class LocalPushTest : public ::testing::Test {
  protected:
   std::shared_ptr<PushMaker> maker(const optim::OptimizerConfig& rule) {
-    return *make_local_maker({.dataset_size = 1000,
-                              .seed = 3,
-                              .shards = {{0, "", 0, 4}, {1, "", 4, 6}},
-                              .tensors = kModel,
-                              .local = rule_of(rule),
-                              .pool = &pool_});
+    return make_local_maker({.seed = 3,
+                             .shards = {{0, "", 0, 4}, {1, "", 4, 6}},
+                             .tensors = kModel,
+                             .local = rule_of(rule),
+                             .pool = &pool_});
   }
   static std::vector<Payload> parameters(const std::vector<float>& all) {
     return {testing::payload_of({all.begin(), all.begin() + 4}),
@@ -44,7 +43,7 @@ class LocalPushTest : public ::testing::Test {
                           .is_last = is_last,
                           .lr = 0.25F,
                           .parameters = std::move(from)};
-    return maker.make(source_, compute, std::atomic<bool>(false));
+    return maker.make(trainer_, compute, std::atomic<bool>(false));
   }
   static std::vector<float> change(const GradientComputed& computed) {
     std::vector<float> all;
@@ -56,13 +55,14 @@ class LocalPushTest : public ::testing::Test {
 
   HeapPool pool_;
   PullSource source_{kModel};
+  ModelTrainer trainer_{source_, 1000};
 };
 
 // The same steps with a plain loop: a change is what they sum up to.
 TEST_F(LocalPushTest, PushesWhatItsStepsHaveChanged) {
   const auto local = maker({.momentum = 0.5});
   std::vector<float> model(kFloats, 1), velocity(kFloats), gradient(kFloats);
-  GradientWork work(3, 1000);
+  ModelTrainer reference(source_, 1000);
   for (int round = 0; round < 2; ++round) {
     const std::vector<float> before = model;
     GradientComputed pushed;
@@ -73,8 +73,8 @@ TEST_F(LocalPushTest, PushesWhatItsStepsHaveChanged) {
           step(*local, begin, count, i == 2, i == 0 ? parameters(before) : std::vector<Payload>());
       const std::span<float> into(gradient);
       const std::atomic<bool> cancelled = false;
-      ASSERT_TRUE(work(source_, begin, count, std::vector{testing::payload_of(model)}, {&into, 1},
-                       cancelled));
+      const std::span<const float> from(model);
+      ASSERT_TRUE(reference.compute_gradient({3, begin, count, cancelled}, {&from, 1}, {&into, 1}));
       for (std::size_t p = 0; p < kFloats; ++p) {
         if (p >= 8) {
           model[p] -= gradient[p];
@@ -113,9 +113,34 @@ TEST_F(LocalPushTest, WithoutAnyGoodBatchThePushIsEmpty) {
   for (const PushPart& part : pushed.parts) EXPECT_EQ(part.payload, nullptr);
 }
 
-TEST_F(LocalPushTest, AnUnknownRuleIsRefused) {
-  EXPECT_FALSE(
-      make_local_maker({.shards = {{0, "", 0, 4}}, .local = {.name = "sgdd"}, .pool = &pool_}));
+TEST_F(LocalPushTest, AnUnknownOptimizerEndsTheWorker) {
+  EXPECT_THAT(step(*maker({.name = "sgdd"}), 0, 8, true).error, ::testing::HasSubstr("sgdd"));
+}
+
+// The worker takes a declined batch back, so nothing of it may be pushed.
+TEST_F(LocalPushTest, EveryMakerPassesOnThatTheTrainerDeclines) {
+  class Ended final : public Trainer {
+    const TrainerInfo& info() const override { return info_; }
+    void initial_parameters(std::span<float>) override {}
+    Result<BatchResult> compute_gradient(const BatchRequest& batch, ConstShards, Shards) override {
+      return local_step(batch, 0);
+    }
+    Status reset_optimizer(const LocalOptimizer&) override { return {}; }
+    void load_model(Shards) override {}
+    Result<BatchResult> local_step(const BatchRequest&, float) override {
+      return BatchResult{.is_declined = true};
+    }
+    void read_model(Shards) override {}
+    Payload read_optimizer() override { return nullptr; }
+    void write_optimizer(const Payload&) override {}
+    TrainerInfo info_;
+  } ended;
+  const Compute compute{.count = 8, .parameters = parameters(std::vector<float>(kFloats))};
+  for (const auto& each : {maker({}), *make_push_maker({.pool = &pool_}, nullptr)}) {
+    const GradientComputed computed = each->make(ended, compute, std::atomic<bool>(false));
+    EXPECT_EQ(computed.declined, 8U);
+    EXPECT_THAT(computed.parts, ::testing::IsEmpty());
+  }
 }
 
 }  // namespace local_push_test

@@ -5,17 +5,15 @@
 #include "paceline/algo/compression/compressor.h"
 #include "paceline/algo/optim/mean.h"
 #include "paceline/base/text.h"
-#include "paceline/core/push/gradient_work.h"
 
 namespace paceline::core {
 namespace {
 
 class PlainMaker final : public PushMaker {
  public:
-  explicit PlainMaker(const MakerOptions& options)
-      : pool_(*options.pool), work_(options.seed, options.dataset_size) {}
+  explicit PlainMaker(const MakerOptions& options) : pool_(*options.pool), seed_(options.seed) {}
 
-  GradientComputed make(GradientSource& source, const Compute& compute,
+  GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
     GradientComputed computed{.step = compute.step};
     std::vector<std::span<float>> gradient;
@@ -24,51 +22,55 @@ class PlainMaker final : public PushMaker {
       gradient.push_back(floats(payload));
       computed.parts.push_back({payload});
     }
-    const auto result =
-        work_(source, compute.begin, compute.count, compute.parameters, gradient, cancelled);
-    if (result) {
-      computed.loss = result->loss;
-      computed.samples = compute.count;
-    } else {
+    auto result = trainer.compute_gradient({seed_, compute.begin, compute.count, cancelled},
+                                           views_of(compute.parameters), gradient);
+    if (!result) {
       computed.problem = to_string(result.error());
       for (PushPart& part : computed.parts) part = {};
+      return computed;
     }
+    if (result->is_declined) return declined(compute);
+    computed.loss = result->loss;
+    computed.samples = compute.count;
+    computed.took = result->took;
+    computed.waited = result->waited;
+    computed.rates = std::move(result->rates);
     return computed;
   }
 
  private:
   BufferPool& pool_;
-  GradientWork work_;
+  std::uint64_t seed_;
 };
 
 class PlainMerger final : public PushMerger {
  public:
   explicit PlainMerger(const protocol::Configure& configure)
       : size_(configure.count),
-        packing_(compression::make_compressor(configure.compression, configure.count,
-                                              configure.tensors)),
-        unpacks_(configure.compression != Compression::Float32) {}
+        compressor_(compression::make_compressor(configure.compression, configure.count,
+                                                 configure.tensors)),
+        is_compressed_(configure.compression != Compression::Float32) {}
 
   Status check(const protocol::Push& push, std::size_t bytes, Version) override {
-    const std::size_t wanted = push.samples > 0 ? packing_->size() : 0;
+    const std::size_t wanted = push.samples > 0 ? compressor_->size() : 0;
     if (bytes == wanted) return {};
     return fail(Code::InvalidArgument, cat("it has ", bytes, " bytes, this shard wants ", wanted));
   }
 
-  // In blocks that stay in the cache until the parameters have moved.
+  // A block stays in the cache until the parameters have moved.
   Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                const Take& take) override {
     constexpr std::size_t kBlock = 4096;
     std::vector<optim::Weighted> all;
-    std::vector<const Payload*> packed;
+    std::vector<const Payload*> compressed;
     std::uint64_t weight = 0;
     for (const HeldPush* push : pushes) {
       if (push->weight == 0) continue;
       all.push_back({floats(push->payload), optim::weight_of(push->weight, update.largest)});
       weight += push->weight;
-      packed.push_back(&push->payload);
+      compressed.push_back(&push->payload);
     }
-    if (unpacks_) unpacked_.resize(all.size() * kBlock);
+    if (is_compressed_) decompressed_.resize(all.size() * kBlock);
     if (weight != update.weight) {
       return fail(Code::InvalidArgument,
                   cat("told to apply a weight of ", update.weight, ", the pushes have ", weight));
@@ -80,9 +82,9 @@ class PlainMerger final : public PushMerger {
     for (std::size_t first = 0; first < size_; first += kBlock) {
       const std::size_t count = std::min(kBlock, size_ - first);
       for (std::size_t i = 0; i < all.size(); ++i) {
-        if (unpacks_) {
-          const std::span<float> values = std::span(unpacked_).subspan(i * kBlock, count);
-          packing_->unpack((*packed[i])->bytes(), first, values);
+        if (is_compressed_) {
+          const std::span<float> values = std::span(decompressed_).subspan(i * kBlock, count);
+          compressor_->decompress((*compressed[i])->bytes(), first, values);
           some[i].gradient = values;
         } else {
           some[i].gradient = all[i].gradient.subspan(first, count);
@@ -97,14 +99,14 @@ class PlainMerger final : public PushMerger {
 
  private:
   std::size_t size_;
-  std::unique_ptr<compression::Compressor> packing_;
-  bool unpacks_;
-  std::vector<float> unpacked_;  // a block of each push
+  std::unique_ptr<compression::Compressor> compressor_;
+  bool is_compressed_;
+  std::vector<float> decompressed_;  // It holds one block of each push.
 };
 
 }  // namespace
 
-Result<std::shared_ptr<PushMaker>> make_plain_maker(const MakerOptions& options) {
+std::shared_ptr<PushMaker> make_plain_maker(const MakerOptions& options) {
   return std::make_shared<PlainMaker>(options);
 }
 

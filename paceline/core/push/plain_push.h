@@ -7,10 +7,10 @@
 
 namespace paceline::core {
 
-// The simplest push: the gradient of a batch, as it is. If it cannot be computed, or is not finite,
-// the push has no samples.
-Result<std::shared_ptr<PushMaker>> make_plain_maker(const MakerOptions& options);
-// Of pushes without a code, however they travel. Error: the matrices of the shard do not fill it.
+// A plain push is the gradient of one batch. If the batch fails, the push has no samples.
+std::shared_ptr<PushMaker> make_plain_maker(const MakerOptions& options);
+// This merger takes the weighted mean of pushes without a code, compressed or not. It is an error
+// if the shard's matrices do not fill the shard.
 Result<std::unique_ptr<PushMerger>> make_plain_merger(const protocol::Configure& configure);
 
 }  // namespace paceline::core

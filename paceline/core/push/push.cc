@@ -8,7 +8,6 @@
 #include "paceline/core/push/compressed_push.h"
 #include "paceline/core/push/local_push.h"
 #include "paceline/core/push/plain_push.h"
-#include "paceline/core/push/script_push.h"
 
 namespace paceline::core {
 namespace {
@@ -38,10 +37,17 @@ std::uint32_t PushMaker::gradients(std::uint64_t, std::uint64_t) const { return 
 
 Result<Payload> PushMaker::more(std::uint32_t, const protocol::Extend&) { return Payload(); }
 
-GradientComputed carry_out(const Compute& compute, GradientSource& source,
+std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards) {
+  std::vector<std::span<const float>> views;
+  views.reserve(shards.size());
+  for (const Payload& shard : shards) views.push_back(floats(shard));
+  return views;
+}
+
+GradientComputed carry_out(const Compute& compute, Trainer& trainer,
                            const std::atomic<bool>& cancelled) {
   try {
-    return compute.maker->make(source, compute, cancelled);
+    return compute.maker->make(trainer, compute, cancelled);
   } catch (const std::bad_alloc&) {
     return {.step = compute.step, .error = kNoMemory};
   }
@@ -62,29 +68,27 @@ MoreComputed carry_out(const ComputeMore& more) {
   return computed;
 }
 
-OptimizerRead carry_out(const ReadOptimizer& read, GradientSource& source) {
+OptimizerRead carry_out(const ReadOptimizer& read, Trainer& trainer) {
   try {
-    return {read.number, read.maker->optimizer(source)};
+    return {read.number, read.maker->optimizer(trainer)};
   } catch (const std::bad_alloc&) {
-    return {read.number, nullptr};  // a run can go on without it
+    return {read.number, nullptr};  // The run can continue without the state.
   }
 }
 
-void carry_out(const WriteOptimizer& write, GradientSource& source) {
+void carry_out(const WriteOptimizer& write, Trainer& trainer) {
   try {
-    write.maker->set_optimizer(source, write.state);
-  } catch (const std::bad_alloc&) {  // it begins afresh, as without a state
+    write.maker->set_optimizer(trainer, write.state);
+  } catch (const std::bad_alloc&) {  // The optimizer then starts fresh.
   }
 }
 
 Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
                                                    const CodeLibrary* codes) {
   if (options.coding.spec.empty()) {
-    auto maker = !options.local.name.empty() ? make_local_maker(options)
-                 : options.own_steps         ? make_script_maker(options)
-                                             : make_plain_maker(options);
-    const bool packs = maker && options.compression != Compression::Float32;
-    return packs ? make_compressed_maker(std::move(*maker), options) : maker;
+    auto maker = options.local.name.empty() ? make_plain_maker(options) : make_local_maker(options);
+    if (options.compression == Compression::Float32) return maker;
+    return make_compressed_maker(std::move(maker), options);
   }
   if (codes == nullptr) return fail(no_codes(options.coding));
   return codes->maker(options);

@@ -15,68 +15,73 @@
 #include "paceline/base/tensor.h"
 #include "paceline/base/worker_table.h"
 #include "paceline/core/io.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/push/trainer.h"
 #include "paceline/protocol/messages.h"
 
-// What a worker sends to the servers for a step, and how the servers turn the pushes of one update
-// into one step. Each kind of push is one file with a PushMaker and a PushMerger. Whole gradients
-// are in plain_push.cc, code words and sketches in paceline/core/push/coded. The change that local
-// steps make (local_push.cc) has a maker only: for the servers it is a gradient.
+// A push is what a worker sends to the servers for one step. Every push is made in the same stages:
+//
+//   batches (Trainer) -> reduce -> compress (compressed_push.h) -> one payload for each shard
+//
+// The reduction gives one gradient (plain_push.h), a coded sum of gradients (coded/), or the
+// model's delta after local steps (local_push.h). Each kind has a PushMaker for the worker and a
+// PushMerger for the server. The servers merge deltas as they merge gradients.
 namespace paceline::core {
 
 class CodeLibrary;  // codes.h
 
 // ---- the worker's side ----
 
-// What a worker knows when it joins a run.
+// A worker knows this once the coordinator has welcomed it.
 struct MakerOptions {
   WorkerId worker;
-  std::uint64_t dataset_size = 0;       // training samples
-  std::uint64_t seed = 0;               // protocol::Welcome::seed
-  std::vector<protocol::Shard> shards;  // in order
-  std::vector<Tensor> tensors;          // of the flat vector, in order
+  std::uint64_t seed = 0;               // This is the run's seed.
+  std::vector<protocol::Shard> shards;  // They are in the order of the flat vector.
+  std::vector<Tensor> tensors;
   protocol::Coding coding;
-  protocol::OptimizerConfig local;  // no name: the worker makes no local steps
+  protocol::OptimizerConfig local;  // Without a name, the worker makes no local steps.
   Compression compression = Compression::Float32;
-  bool own_steps = false;      // GradientSource::own_steps() is not null
-  BufferPool* pool = nullptr;  // outlives the maker
+  BufferPool* pool = nullptr;  // It outlives the maker.
 };
 
 protocol::OptimizerConfig rule_of(const optim::OptimizerConfig& config);
 optim::OptimizerConfig config_of(const protocol::OptimizerConfig& rule);
 
-// Makes a worker's pushes, from its join until it has to join again.
+// A maker makes the pushes of one incarnation of a worker.
 class PushMaker {
  public:
   virtual ~PushMaker() = default;
 
-  // Any thread may call these two.
-  // How many samples of a lease one step uses: a batch.
+  // Any thread may call these three.
   virtual std::uint64_t samples_a_step(const protocol::Lease& lease) const { return lease.batch; }
   virtual bool makes_local_steps() const { return false; }
-  // How many gradients a step of `count` samples computes, one after the other.
+  // Counts the gradients that a step of `count` samples computes, one after the other.
   virtual std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const;
 
-  // Only the thread that computes calls these two.
+  // Only the compute thread calls the others.
   // If `cancelled` becomes true, make() stops after the gradient that it is computing, and nobody
   // uses its result.
-  virtual GradientComputed make(GradientSource& source, const Compute& compute,
+  virtual GradientComputed make(Trainer& trainer, const Compute& compute,
                                 const std::atomic<bool>& cancelled) = 0;
-  // A server asks for more of the push that make() made last. Null: the maker cannot answer that.
+  // Answers a server that asks for more of the last push. Returns null if it has no answer.
   virtual Result<Payload> more(std::uint32_t server, const protocol::Extend& question);
-  // With local steps: the state of the optimizer, in a format of its own. Null: it has none.
-  virtual Payload optimizer(GradientSource&) { return nullptr; }
-  // Goes on from such a state of another worker. One that does not fit changes nothing.
-  virtual void set_optimizer(GradientSource&, const Payload&) {}
+  // With local steps, these read and write the state of the trainer's optimizer.
+  virtual Payload optimizer(Trainer&) { return nullptr; }
+  virtual void set_optimizer(Trainer&, const Payload&) {}
 };
 
-// Drivers call these on the thread that computes, to carry out the worker's outputs of that name.
+// A maker returns this when the trainer declines a batch.
+inline GradientComputed declined(const Compute& compute) {
+  return {.step = compute.step, .declined = compute.count};
+}
+std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards);
+
+// Drivers call these on the compute thread, to carry out the worker's outputs of the same name.
 // If memory runs out, the result has an error.
-GradientComputed carry_out(const Compute& compute, GradientSource& source,
+GradientComputed carry_out(const Compute& compute, Trainer& trainer,
                            const std::atomic<bool>& cancelled);
 MoreComputed carry_out(const ComputeMore& more);
-OptimizerRead carry_out(const ReadOptimizer& read, GradientSource& source);
-void carry_out(const WriteOptimizer& write, GradientSource& source);
+OptimizerRead carry_out(const ReadOptimizer& read, Trainer& trainer);
+void carry_out(const WriteOptimizer& write, Trainer& trainer);
 
 // Makes pushes of the kind that the run's coding names. If codes is null, a run with a code is an
 // error.
@@ -85,32 +90,33 @@ Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
 
 // ---- the server's side ----
 
-// A push that waits for a decision.
+// A server holds a push until the coordinator has decided about it.
 struct HeldPush {
   PushId push;
   std::uint64_t samples = 0;
-  std::uint64_t weight = 0;  // 0: the push has no payload
+  std::uint64_t weight = 0;  // With 0, the push has no payload.
   Payload payload;
-  std::vector<float> rates;  // as protocol::Push
-  std::uint64_t failed = 0;  // as protocol::Push
-  Version version = 0;       // that its worker was released with
-  Time reported{};           // when the server last told the coordinator of it
-  Duration wait{};           // until the server tells it again; 0: it has not told it yet
+  std::vector<float> rates;
+  std::uint64_t failed = 0;
+  Version version = 0;  // Its worker started from this version.
+  Time reported{};      // The server last reported it to the coordinator then.
+  Duration wait{};      // The next report follows after this time. It is 0 before the first.
 };
 
-// The push that a worker makes from these parameters.
+// Names the push that a worker makes from these parameters.
 inline PushId push_of(const protocol::Recipient& worker) {
   return {{worker.node.index}, worker.incarnation, worker.step};
 }
 
-// What a server knows of one worker.
+// A server knows this about each worker.
 struct WorkerPushes {
   std::vector<HeldPush> held;
-  std::optional<PushId> last_decided;           // the newest one; older ones come too late
-  std::optional<PushId> last_come;              // the newest that arrived; it may arrive again
-  std::optional<protocol::Recipient> released;  // the step that the worker last got parameters for
-  Version version = 0;                          // of these parameters
-  bool is_over = false;                         // as protocol::Given
+  std::optional<PushId> last_decided;           // Older pushes arrive too late.
+  std::optional<PushId> last_come;              // It may arrive again.
+  std::optional<protocol::Recipient> released;  // The worker last got parameters for this step.
+  Version version = 0;                          // Those parameters had this version.
+  bool is_over = false;    // A later push was dropped, so this incarnation has ended.
+  bool is_served = false;  // It got parameters after its last Ping, on its present link.
 
   HeldPush* find(const PushId& push);
   const HeldPush* find(const PushId& push) const;
@@ -119,42 +125,42 @@ struct WorkerPushes {
   bool is_computing() const;
 };
 
-// What a merger sees of its server.
+// A merger sees this much of its server.
 struct ServerView {
   Time now{};
   Version version = 0;
   const WorkerTable<WorkerPushes>& workers;
-  Duration retry;    // ask again after that time without an answer
-  Duration give_up;  // fail after that time without any answer
+  Duration retry;    // The merger asks again after this time without an answer.
+  Duration give_up;  // It fails after this time without any answer.
 };
 
-// Turns pushes into the mean of their gradients, for one server.
+// A merger turns pushes into the mean of their gradients, for one server.
 class PushMerger {
  public:
   virtual ~PushMerger() = default;
 
-  // Checks a push that arrives. bytes: the size of its payload. The server tells an error to the
+  // Checks an arriving push whose payload has `bytes` bytes. The server sends an error to the
   // worker, which then ends.
   virtual Status check(const protocol::Push& push, std::size_t bytes, Version version) = 0;
 
   // Calls take() with the weighted mean of the update's gradients. It does so block by block, in
   // any order, and each number of the shard comes once. Blocks are small enough to stay in the
-  // cache. first: the index of the block's first number in the shard. pushes: those of the update,
-  // in its order. update.weight is above 0.
+  // cache. `first` is the block's offset in the shard. `pushes` are in the order of the update,
+  // whose weight is above 0.
   using Take = std::function<void(std::size_t first, std::span<const float> mean)>;
   virtual Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                        const Take& take) = 0;
 
   // ---- Some kinds may have to ask workers for more than their pushes (sketches) ----
 
-  // What workers are to push for the next version. The server sends it with the parameters.
+  // Workers sketch the next version with these ranks. The server sends them with the parameters.
   virtual std::vector<Ranks> ranks() const { return {}; }
-  // A worker's answer. The server logs an error.
+  // Takes a worker's answer. The server logs an error.
   virtual Status take(const ServerView&, const protocol::Extension&, const Payload&) { return {}; }
   // The server calls this after each push, answer and decision, and on each tick. The merger looks
   // at everything again and asks workers for what is missing. An error ends the server.
   virtual Status follow(const ServerView&, Outputs&) { return {}; }
-  // True: the server does not tell the coordinator of new pushes yet.
+  // While this is true, the server does not report new pushes to the coordinator.
   virtual bool holds_back() const { return false; }
 };
 

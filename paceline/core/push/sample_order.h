@@ -4,7 +4,7 @@
 
 namespace paceline::core {
 
-// The order in which a run trains on its samples: epoch after epoch, each a shuffle of the training
+// A run trains on its samples epoch after epoch. Each epoch is a shuffle of the training
 // set drawn from (seed, epoch). It is computed index by index, without a table, so that every
 // worker finds its samples itself, in a set of any size.
 //
@@ -13,10 +13,10 @@ namespace paceline::core {
 // 8 rounds a sample, below 100 ns.
 class SampleOrder {
  public:
-  // dataset_size: >= 1.
+  // The data set has at least one sample.
   SampleOrder(std::uint64_t seed, std::uint64_t dataset_size);
 
-  // The index into the training set of the sample at that position of the run's stream.
+  // Returns the index in the training set of the sample at that position of the run's stream.
   std::uint64_t sample_at(std::uint64_t position) const;
   std::uint64_t dataset_size() const { return dataset_size_; }
 
@@ -25,7 +25,7 @@ class SampleOrder {
 
   std::uint64_t seed_;
   std::uint64_t dataset_size_;
-  std::uint32_t half_bits_;  // of the network's domain
+  std::uint32_t half_bits_;  // The network's domain has twice this many bits.
 };
 
 }  // namespace paceline::core

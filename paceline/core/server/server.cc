@@ -104,8 +104,8 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   merger_ = std::move(*merger);
   optimizer_ = std::move(*optimizer);
   if (configure.compression != Compression::Float32) {
-    packing_ = compression::make_compressor(compression::parameters_beside(configure.compression),
-                                            configure.count, configure.tensors);
+    compressor_ = compression::make_compressor(
+        compression::parameters_beside(configure.compression), configure.count, configure.tensors);
   }
   parameters_.resize(configure.count);
   configure_ = configure;
@@ -346,7 +346,7 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
       return false;
     }
     snapshot_ = copy;
-    packed_ = nullptr;
+    compressed_ = nullptr;
   }
   note("applied", update.pushes);
   for (const PushId& push : update.pushes) forget(push);
@@ -361,7 +361,7 @@ void Server::serve(const protocol::Recipient& recipient) {
     snapshot_ = copy;
   }
   served_.insert(recipient.node);
-  const bool packs = packing_ && recipient.node.role == Role::Worker;
+  const bool packs = compressor_ && recipient.node.role == Role::Worker;
   send(recipient.node,
        protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
        packs ? packed_snapshot() : snapshot_);
@@ -425,7 +425,7 @@ void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payloa
   held_count_ = 0;
   unreported_.clear();
   recipients_.clear();
-  snapshot_ = packed_ = nullptr;
+  snapshot_ = compressed_ = nullptr;
   take(kCoordinator, copy.configure);
   take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.standing},
        payload);
@@ -449,11 +449,11 @@ void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payloa
 }
 
 const Payload& Server::packed_snapshot() {
-  if (packed_) return packed_;
-  const MutablePayload packed = pool_.take(packing_->size());
-  packing_->pack(parameters_, packed->bytes());
-  packed_ = packed;
-  return packed_;
+  if (compressed_) return compressed_;
+  const MutablePayload compressed = pool_.take(compressor_->size());
+  compressor_->compress(parameters_, compressed->bytes());
+  compressed_ = compressed;
+  return compressed_;
 }
 
 // Whoever asks lacked parameters when the last Pong came. If some were sent after that Pong, they

@@ -136,8 +136,8 @@ class Server {
   // Who was sent parameters after its last Ping, on its present link.
   std::set<NodeId> served_;
   Payload snapshot_;  // of the parameters; null: they have moved since
-  std::unique_ptr<compression::Compressor> packing_;  // for workers; null: they get floats
-  Payload packed_;                                    // the snapshot as it travels to them
+  std::unique_ptr<compression::Compressor> compressor_;  // for workers; null: they get floats
+  Payload compressed_;                                   // the snapshot as it travels to them
 };
 
 }  // namespace paceline::core

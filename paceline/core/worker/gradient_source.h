@@ -6,96 +6,60 @@
 #include <memory>
 #include <optional>
 #include <span>
-#include <string>
 #include <vector>
 
-#include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
-#include "paceline/base/time.h"
 
 namespace paceline::core {
 
-// One gradient that is asked for: which samples, with which parameters, and where it goes.
+// A task asks for one gradient. It names the samples and the parameters, and where the result goes.
 struct GradientTask {
-  // Indices into the training set, in order: [batch].
+  // These are indices into the training set, in order.
   std::vector<std::uint64_t> samples;
-  // The flat parameter vector in shards, float32, in the order of the model's parameter names.
+  // The flat float32 parameter vector comes in shards, in the order of the model's parameter names.
   std::vector<std::span<const float>> parameters;
-  // Where the gradient of the mean loss over the samples is written: shards of the same sizes.
-  // For a buffer (TensorKind) its old values minus the new ones; zeros for what is frozen.
+  // The source writes the gradient of the mean loss here, in shards of the same sizes. For a buffer
+  // (TensorKind) it writes the old values minus the new ones. For a frozen tensor it writes zeros.
   std::vector<std::span<float>> gradient;
-  // Of all chance in this batch (dropout): the same whoever computes it.
+  // All randomness of the batch, such as dropout, comes from this seed.
   std::uint64_t seed = 0;
-  // True once nobody wants the gradient any more. The source looks between two layers, and then
-  // gives an error that nobody reads. Null: it stays wanted.
+  // It becomes true when nobody needs the gradient. The source checks it between two layers, and
+  // then returns an error. It may be null.
   const std::atomic<bool>* cancelled = nullptr;
 
   bool is_cancelled() const { return cancelled != nullptr && *cancelled; }
 };
 
 struct GradientResult {
-  float loss = 0;  // mean over the samples, before the update
-  // Whether the gradient is finite, if the source looked when it copied it (base/finite.h). Null:
-  // the worker looks, in a pass over memory of its own.
+  float loss = 0;  // This is the mean over the samples, before the update.
+  // A source that checks the values while it copies them (base/finite.h) says so here. Otherwise
+  // the trainer checks them in a pass of its own.
   std::optional<bool> is_finite{};
-  // How long it took, if the source knows better than the worker, which sees when it asked.
-  Duration took{};
-  Duration waited{};         // before, for the run
-  bool is_declined = false;  // OwnSteps: the program has ended before this step
 };
 
-// A program that trains a model by itself: a user's script. It makes the local steps, and the
-// worker reads and writes the model between two of them. Each call waits for the program.
-class OwnSteps {
- public:
-  virtual ~OwnSteps() = default;
-  // One step, on the samples at these positions of the run's stream. cancelled: as GradientTask has
-  // it. Error: the run has ended, or has given the samples to another worker.
-  virtual Result<GradientResult> step(std::uint64_t begin, std::uint64_t count,
-                                      const std::atomic<bool>& cancelled) = 0;
-  // The flat parameter vector, in shards.
-  virtual void read(const std::vector<std::span<float>>& model) = 0;
-  virtual void write(const std::vector<std::span<const float>>& model) = 0;
-  // The gradient of the last step, in shards, which the servers apply. Returns the learning rate of
-  // each group of parameters; none, if the gradient is not finite.
-  virtual std::vector<float> gradient(const std::vector<std::span<float>>& gradient) = 0;
-  // The state of its optimizer, for other workers and for a checkpoint. Null: it has none.
-  virtual Payload optimizer() { return nullptr; }
-  virtual void set_optimizer(const Payload&) {}
-};
-
-// What the servers' optimizer begins with, as optim::ShardOptimizer has it: of the whole model.
-struct OptimizerStart {
-  Payload vectors;  // float32, one after the other, [parameter_count] each; null: it is fresh
-  std::vector<float> scalars;
-};
-
-// Parameters in, gradient out. train/ implements it with LibTorch; the simulator and tests with a
-// few lines, so that the roles train for real without LibTorch in sight.
+// A source is a model with its data: it turns parameters into a gradient. ModelTrainer makes a
+// Trainer of it. A source keeps no state of the training, so simulated workers can share one.
 class GradientSource {
  public:
   virtual ~GradientSource() = default;
-  // Floats in the flat parameter vector.
+  // Counts the floats in the flat parameter vector.
   virtual std::uint64_t parameter_count() const = 0;
-  // What the flat vector is made of, in order.
+  // Lists the tensors of the flat vector, in order.
   virtual std::vector<Tensor> tensors() const {
     return {{.name = "parameters", .shape = {parameter_count()}}};
   }
-  // The parameters that a run with this seed begins with: float32 [parameter_count].
+  // Writes the parameters that a run starts from.
   virtual void initial_parameters(std::span<float> parameters) = 0;
-  virtual OptimizerStart optimizer_start() { return {}; }  // once
   virtual Result<GradientResult> gradient(const GradientTask& task) = 0;
-  // Null: the run's optimizer makes the local steps, from gradients.
-  virtual OwnSteps* own_steps() { return nullptr; }
 };
 
 struct EvaluationResult {
-  double accuracy = 0;  // share of the test set that is right, 0..1
-  double loss = 0;      // mean
+  double accuracy = 0;  // The model gets this share of the test set right, from 0 to 1.
+  double loss = 0;      // This is the mean over the test set.
 };
 
-// Measures parameters on data that is never trained on.
+// An Evaluation measures parameters on data that is never trained on.
 class Evaluation {
  public:
   virtual ~Evaluation() = default;
@@ -103,12 +67,12 @@ class Evaluation {
   virtual Result<EvaluationResult> evaluate(std::span<const float> parameters) = 0;
 };
 
-// What one thread of the laboratory trains and measures with.
+// One thread of the laboratory trains and measures with these.
 struct Sources {
   std::unique_ptr<GradientSource> gradients;
-  std::unique_ptr<Evaluation> evaluation;  // null: nothing is measured
+  std::unique_ptr<Evaluation> evaluation;  // It is null if nothing is measured.
 };
-// seed: of the initial parameters. May be called from several threads.
+// The seed decides the initial parameters. Several threads may call a factory at once.
 using SourcesFactory = std::function<Result<Sources>(std::uint64_t seed)>;
 
 }  // namespace paceline::core

@@ -57,13 +57,13 @@ std::optional<Checkpoint> KeptModel::checkpoint() const {
                         .policy_state = standing.policy};
   for (std::size_t s = 0; s < kept_->parts.size(); ++s) {
     const protocol::Shard& shard = kept_->welcome.shards[s];
-    const auto packing = compression::make_compressor(
+    const auto compressor = compression::make_compressor(
         compression::parameters_beside(kept_->welcome.compression), shard.count,
         matrices_in(tensors_, shard.begin, shard.begin + shard.count));
-    const Payload& packed = kept_->parts[s].parameters;
-    if (size_of(packed) != packing->size()) return std::nullopt;
+    const Payload& compressed = kept_->parts[s].parameters;
+    if (size_of(compressed) != compressor->size()) return std::nullopt;
     const MutablePayload numbers = HeapPool().take(shard.count * sizeof(float));
-    packing->unpack(packed->bytes(), 0, floats(numbers));
+    compressor->decompress(compressed->bytes(), 0, floats(numbers));
     checkpoint.shards.push_back({shard.count, numbers});
   }
   return checkpoint;

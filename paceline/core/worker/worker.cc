@@ -83,7 +83,7 @@ void Worker::do_without_coordinator() {
 
 protocol::InFlight Worker::in_flight() const {
   if (begun_.empty()) return {};
-  if (!maker_->makes_local_steps()) return {{begun_.back()}, ranges_of(begun_.back())};
+  if (!uses_stream()) return {{begun_.back()}, ranges_of(begun_.back())};
   if (used_ < samples_.used) return {};  // the run has taken its samples back
   protocol::InFlight in_flight{begun_, stream_, std::max(computed_, samples_.used), true};
   for (protocol::Lease& step : in_flight.steps) {  // it may have been called since
@@ -136,14 +136,14 @@ void Worker::take(NodeId from, const protocol::Welcome& welcome) {
 // Where the shards are, and how pushes are made. False: the worker has failed.
 bool Worker::settle(const protocol::Welcome& welcome) {
   MakerOptions making{.worker = options_.id,
-                      .dataset_size = options_.dataset_size,
+
                       .seed = welcome.seed,
                       .shards = welcome.shards,
                       .tensors = options_.tensors,
                       .coding = welcome.coding,
                       .local = welcome.local,
                       .compression = welcome.compression,
-                      .own_steps = options_.own_steps,
+
                       .pool = &pool_};
   std::ranges::sort(making.shards, {}, &protocol::Shard::server);
   std::vector<Server> servers(making.shards.size());

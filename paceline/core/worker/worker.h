@@ -27,8 +27,8 @@ struct WorkerOptions {
   std::optional<std::uint64_t> local_steps = {};      // as protocol::Join
   std::string start = {};                             // as protocol::Join
   std::uint64_t max_steps = 0;                        // as protocol::Join
-  bool own_steps = false;                             // GradientSource::own_steps() is not null
-  std::size_t state_vectors = 0;                      // of GradientSource::optimizer_start()
+  bool own_steps = false;                             // TrainerInfo::keeps_optimizer
+  std::size_t state_vectors = 0;                      // of Trainer::optimizer_start()
   std::vector<float> state_scalars = {};              // the same
   const CodeLibrary* codes = nullptr;  // outlives the worker; null: a run with a code is refused
   Duration step_floor{};               // no gradient takes less: a slow machine on a fast one
@@ -113,6 +113,7 @@ class Worker {
   Server* server_of(NodeId node);
   Server* server_that_lacks(const PushId& push, NodeId node);
   bool is_idle() const;
+  bool uses_stream() const { return options_.own_steps || maker_->makes_local_steps(); }
   bool lacks_parameters(const Server& server) const {
     const bool waits = local_.is_open ? ready_ && !local_.is_merged : is_idle();
     return waits && !server.parameters;

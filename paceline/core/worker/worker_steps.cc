@@ -44,7 +44,7 @@ void Worker::take(NodeId from, const protocol::Lease& lease) {
 // Leases may overtake each other, so the longest knowledge of the stream stays.
 void Worker::note_samples(const protocol::Lease& lease) {
   samples_ = lease;
-  if (!maker_ || !maker_->makes_local_steps()) return;
+  if (!maker_ || !uses_stream()) return;
   const std::uint64_t known = before_stream_ + count_of(stream_);
   if (lease.used > known) {  // the run has taken samples back of which this worker never heard
     begun_.clear();
@@ -115,7 +115,7 @@ std::optional<Compute> Worker::next_compute() {
   for (auto it = leases_.rbegin(); it != leases_.rend(); ++it) {  // the newest first
     const protocol::Lease& lease = *it;
     if (lease.step > next_step_) continue;
-    const bool is_local = maker_->makes_local_steps();
+    const bool is_local = uses_stream();
     // A worker that knows its number of steps takes the parameters in at the same one in each run.
     const bool goes_on = is_local && lease.merge_after > 0 && has_model_;
     const bool is_merged = has_parameters() && !(goes_on && lease.local_steps > 0);

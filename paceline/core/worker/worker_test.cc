@@ -287,9 +287,7 @@ TEST_F(WorkerTest, ABatchThatFailsIsPushedWithoutSamplesAndAnErrorEndsIt) {
 
 class AskedMaker final : public PushMaker {
  public:
-  GradientComputed make(GradientSource&, const Compute&, const std::atomic<bool>&) override {
-    return {};
-  }
+  GradientComputed make(Trainer&, const Compute&, const std::atomic<bool>&) override { return {}; }
 };
 class AskedCodes final : public CodeLibrary {
  public:

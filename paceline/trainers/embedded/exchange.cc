@@ -10,10 +10,10 @@ constexpr auto kPatience = std::chrono::seconds(1);
 
 }  // namespace
 
-Exchange::Exchange(std::vector<Tensor> tensors, std::uint64_t batches, core::OptimizerStart start)
-    : tensors_(std::move(tensors)), batches_(batches), optimizer_start_(std::move(start)) {
-  for (const Tensor& tensor : tensors_) count_ += tensor.size();
-}
+Exchange::Exchange(core::TrainerInfo info, core::OptimizerStart start)
+    : info_(std::move(info)),
+      batches_(std::max<std::uint64_t>(info_.dataset_size, 1)),
+      optimizer_start_(std::move(start)) {}
 
 // ---- the script's thread ----
 
@@ -44,7 +44,7 @@ Exchange::Answer Exchange::go_on(Answer answer) {
   return answer;
 }
 
-// In the run's stream; index: of this life's samples.
+// `index` counts the batches of this incarnation. The result is a position in the run's stream.
 std::optional<std::uint64_t> Exchange::position_at(std::uint64_t index) const {
   if (!samples_ || index < samples_->used) return std::nullopt;
   std::uint64_t rest = index - samples_->used;
@@ -69,7 +69,7 @@ Exchange::Answer Exchange::next_batch(std::uint64_t epoch, bool restarts, std::u
       read_ = index;
       is_there = true;
     }
-    if (!is_there && task_ == Task::Step) {  // the coordinator died before that batch was read
+    if (!is_there && task_ == Task::Step) {  // The coordinator died before the batch was read.
       is_dropped_ = true;
       finish(Task::Step);
     }
@@ -84,7 +84,7 @@ Exchange::Answer Exchange::next_batch(std::uint64_t epoch, bool restarts, std::u
       return go_on(Answer::Yes);
     }
     if (samples_ && !samples_->more) return go_on(Answer::No);
-    // A batch that was read is to be trained before there are more: then the loader hands it out.
+    // More batches may come only after this step, so the loader must hand out what it has read.
     const bool is_late = changed_.wait_for(mutex_, kPatience) == std::cv_status::timeout;
     if (is_late && task_ == Task::Step) return go_on(Answer::Late);
   }
@@ -129,9 +129,9 @@ void Exchange::finish(Task task) {
   changed_.notify_all();
 }
 
-std::vector<std::span<float>> Exchange::places() {
+std::vector<std::span<float>> Exchange::views() {
   const MutexLock lock(mutex_);
-  return places_;
+  return views_;
 }
 
 void Exchange::copied(std::vector<float> rates) {
@@ -200,7 +200,7 @@ core::Stop Exchange::ending() {
 void Exchange::leased(const protocol::Lease& samples) {
   const MutexLock lock(mutex_);
   if (samples_ && samples_->incarnation != samples.incarnation) read_ = 0;
-  // Without a coordinator there is none, and there will be more.
+  // A worker without a coordinator has no lease, but more batches will come.
   samples_ = samples.incarnation > 0 ? std::optional(samples) : std::nullopt;
   changed_.notify_all();
 }
@@ -219,15 +219,11 @@ void Exchange::end(const core::Stop& stop) {
 
 void Exchange::initial_parameters(std::span<float> parameters) {
   const MutexLock lock(mutex_);
-  places_ = {parameters};
+  views_ = {parameters};
   is_initial_ = true;
   ask(Task::Read);
   is_initial_ = false;
   has_begun_ = true;
-}
-
-Result<core::GradientResult> Exchange::gradient(const core::GradientTask&) {
-  return fail(Code::InvalidArgument, "a script makes its own steps");
 }
 
 void Exchange::ask(Task task) {
@@ -236,12 +232,11 @@ void Exchange::ask(Task task) {
   while ((!over_ && task_ != Task::None) || is_copying_) changed_.wait(mutex_);
 }
 
-Result<core::GradientResult> Exchange::step(std::uint64_t begin, std::uint64_t,
-                                            const std::atomic<bool>& cancelled) {
+Result<core::BatchResult> Exchange::step(const core::BatchRequest& batch) {
   const MutexLock lock(mutex_);
-  if (declines_) return core::GradientResult{.is_declined = true};
-  position_ = begin;
-  cancelled_ = &cancelled;
+  if (declines_) return core::BatchResult{.is_declined = true};
+  position_ = batch.begin;
+  cancelled_ = &batch.cancelled;
   is_dropped_ = false;
   ask(Task::Step);
   cancelled_ = nullptr;
@@ -250,36 +245,41 @@ Result<core::GradientResult> Exchange::step(std::uint64_t begin, std::uint64_t,
   return last_;
 }
 
-void Exchange::copy(Task task, std::vector<std::span<float>> places) {
+void Exchange::copy(Task task, core::Shards views) {
   const MutexLock lock(mutex_);
-  places_ = std::move(places);
+  views_.assign(views.begin(), views.end());
   ask(task);
 }
 
-void Exchange::read(const std::vector<std::span<float>>& model) { copy(Task::Read, model); }
-
-void Exchange::write(const std::vector<std::span<const float>>& model) {
-  std::vector<std::span<float>> places;
-  for (const std::span<const float> shard : model) {
-    places.emplace_back(const_cast<float*>(shard.data()), shard.size());  // the script only reads
+// A step that the script skips has a gradient of zeros.
+Result<core::BatchResult> Exchange::compute_gradient(const core::BatchRequest& batch,
+                                                     core::ConstShards parameters,
+                                                     core::Shards gradient) {
+  std::vector<std::span<float>> model;
+  for (const std::span<const float> shard : parameters) {
+    model.emplace_back(const_cast<float*>(shard.data()), shard.size());  // The script only reads.
   }
-  copy(Task::Write, std::move(places));
-}
-
-std::vector<float> Exchange::gradient(const std::vector<std::span<float>>& gradient) {
+  copy(Task::Write, model);
+  auto result = step(batch);
+  if (!result || result->is_declined) return result;
+  // The script may have stopped in the middle of its backward pass.
+  if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
   copy(Task::Gradient, gradient);
   const MutexLock lock(mutex_);
-  return rates_;
+  result->rates = rates_;
+  if (!rates_.empty()) return result;
+  return fail(Code::InvalidArgument, "the gradient is not finite",
+              "a smaller learning rate may help");
 }
 
-Payload Exchange::optimizer() {
+Payload Exchange::read_optimizer() {
   const MutexLock lock(mutex_);
   state_ = nullptr;
   ask(Task::Keep);
   return std::exchange(state_, nullptr);
 }
 
-void Exchange::set_optimizer(const Payload& state) {
+void Exchange::write_optimizer(const Payload& state) {
   const MutexLock lock(mutex_);
   state_ = state;
   ask(Task::Restore);

@@ -11,65 +11,70 @@
 
 #include "paceline/base/mutex.h"
 #include "paceline/core/io.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/push/trainer.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::script {
 
-// Between a user's script and the worker in its process. The script has the model and trains it;
-// the worker knows which batches are to be trained, and brings the merged models. They meet between
-// two batches, when the script asks what comes next.
+// The Exchange is the Trainer of a user's script. The script's thread owns the model and trains it.
+// The worker's compute thread knows which batches to train, and brings the merged models. The two
+// threads meet between two batches, when the script asks what comes next.
 //
-// A batch of the script's loader is one sample of the run, whatever is in it.
+// Each position of the run's stream is one batch of the script's loader, whatever its size.
 //
 // Invariants:
-//   (1) the model is read and written only while the script's thread asks here;
-//   (2) nobody waits for a side that has ended;
-//   (3) the worker's memory stays while the script copies.
-class Exchange final : public core::GradientSource, public core::OwnSteps {
+//   (1) the model is read and written only while the script's thread is inside a call here;
+//   (2) neither thread waits for the other after that one has ended;
+//   (3) the worker's memory stays valid while the script copies.
+class Exchange final : public core::Trainer {
  public:
-  // batches: in an epoch. start: of the script's optimizer, if the servers are to apply it.
-  Exchange(std::vector<Tensor> tensors, std::uint64_t batches, core::OptimizerStart start = {});
+  // info.dataset_size counts the batches of an epoch. `start` is the state of the script's
+  // optimizer, if the servers apply that optimizer.
+  explicit Exchange(core::TrainerInfo info, core::OptimizerStart start = {});
 
   // ---- for the script's thread ----
 
-  // Read, Write, Gradient: copy the model, or the gradient, to places(), or the model from there.
-  // Keep, Restore: give() the state of the optimizer, or take it from state().
-  // Then call copied(), and ask again.
+  // After Read or Gradient, the script copies its model or gradient to views(). After Write, it
+  // copies the model from there. After Keep, it calls give() with its optimizer's state. After
+  // Restore, it takes that state from state(). Then it calls copied(), and asks again.
   enum class Answer : std::uint8_t { Yes, No, Read, Write, Over, Gradient, Late, Keep, Restore };
 
-  // The next batch that the loader is to read, counted from 0 in the whole run. It may be read long
-  // before it is trained. No: the epoch has no more for this worker. Late: none for now; a batch
-  // that was read may have to be trained before there are more. restarts: a new loop begins, and
-  // what was read but not trained is read again.
+  // Gives the position of the next batch for the loader, which may read far ahead of the training.
+  // No means that the epoch has no more batches for this worker. Late means that the script must
+  // first train a batch that it has read. With `restarts`, a new loop begins, and the loader gets
+  // the untrained batches again.
   Answer next_batch(std::uint64_t epoch, bool restarts, std::uint64_t& batch)
       PACELINE_EXCLUDES(mutex_);
-  // Waits until the next batch is to be trained. All that was merged before is in the model then.
-  // epoch: the batch's. Late: it goes on waiting, ask again.
+  // Waits until the script may train the next batch, and gives that batch's epoch. The model then
+  // contains all earlier merges. After Late, the script asks again.
   Answer next_step(std::uint64_t& epoch) PACELINE_EXCLUDES(mutex_);
-  // The script has ended: it declines the step that has begun, and all later ones.
+  // The script has ended. It declines the current step and all later ones.
   void decline_steps() PACELINE_EXCLUDES(mutex_);
-  // The script has ended with a model that must not be pushed: read() copies nothing any more.
+  // The script has ended with a model that must not be pushed, so read_model() copies nothing.
   void withhold_model() PACELINE_EXCLUDES(mutex_);
-  // The script makes no more steps. Late: the run goes on, ask again.
+  // The script makes no more steps and waits for the run's end. After Late, it asks again.
   Answer await_end() PACELINE_EXCLUDES(mutex_);
-  // The worker's own memory: the flat vector, float32, in shards. Valid until copied().
-  std::vector<std::span<float>> places() PACELINE_EXCLUDES(mutex_);
-  // rates: of a gradient, as OwnSteps::gradient() returns them.
+  // Returns the worker's memory for the flat float32 vector, in shards. It is valid until copied().
+  std::vector<std::span<float>> views() PACELINE_EXCLUDES(mutex_);
+  // A gradient comes with the learning rate of each parameter group, or with none if it is not
+  // finite.
   void copied(std::vector<float> rates = {}) PACELINE_EXCLUDES(mutex_);
-  // In the script's own format; nothing: it has none.
+  // The state has the script's own format. It is empty if the optimizer has none.
   void give(std::span<const std::byte> state) PACELINE_EXCLUDES(mutex_);
   Payload state() PACELINE_EXCLUDES(mutex_);
-  // The batch of next_step() is trained.
+  // The script has trained the batch of next_step().
   void stepped() PACELINE_EXCLUDES(mutex_);
-  // Nobody waits for the gradient of this batch any more.
+  // Returns true if nobody waits for the gradient of this batch any more.
   bool is_cancelled() PACELINE_EXCLUDES(mutex_);
-  // Batches that all workers have begun, about.
+  // Estimates how many batches all workers together have begun.
   std::uint64_t begun() PACELINE_EXCLUDES(mutex_);
-  Version version() PACELINE_EXCLUDES(mutex_);    // of the newest merged model that has come
-  std::string start() PACELINE_EXCLUDES(mutex_);  // as protocol::Welcome
-  core::Stop ending() PACELINE_EXCLUDES(mutex_);  // once an answer was Over
-  // The script asks no more, whatever it was told to do.
+  // Returns the version of the newest merged model that has arrived.
+  Version version() PACELINE_EXCLUDES(mutex_);
+  // Returns where the run's first script began (protocol::Welcome::start).
+  std::string start() PACELINE_EXCLUDES(mutex_);
+  // Returns why the run has ended, after the answer Over.
+  core::Stop ending() PACELINE_EXCLUDES(mutex_);
+  // The script will not call again, whatever the last answer asked of it.
   void leave() PACELINE_EXCLUDES(mutex_);
 
   // ---- for the worker's threads ----
@@ -78,65 +83,66 @@ class Exchange final : public core::GradientSource, public core::OwnSteps {
   void heard(const protocol::Message& message) PACELINE_EXCLUDES(mutex_);
   void end(const core::Stop& stop) PACELINE_EXCLUDES(mutex_);
 
-  std::uint64_t parameter_count() const override { return count_; }
-  std::vector<Tensor> tensors() const override { return tensors_; }
+  const core::TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> parameters) override;
   core::OptimizerStart optimizer_start() override { return std::exchange(optimizer_start_, {}); }
-  Result<core::GradientResult> gradient(const core::GradientTask& task) override;
-  core::OwnSteps* own_steps() override { return this; }
-  Result<core::GradientResult> step(std::uint64_t begin, std::uint64_t count,
-                                    const std::atomic<bool>& cancelled) override;
-  void read(const std::vector<std::span<float>>& model) override;
-  void write(const std::vector<std::span<const float>>& model) override;
-  std::vector<float> gradient(const std::vector<std::span<float>>& gradient) override;
-  Payload optimizer() override;
-  void set_optimizer(const Payload& state) override;
+  Result<core::BatchResult> compute_gradient(const core::BatchRequest& batch,
+                                             core::ConstShards parameters,
+                                             core::Shards gradient) override;
+  Status reset_optimizer(const core::LocalOptimizer&) override { return {}; }
+  void load_model(core::Shards model) override { copy(Task::Write, model); }
+  Result<core::BatchResult> local_step(const core::BatchRequest& batch, float) override {
+    return step(batch);
+  }
+  void read_model(core::Shards model) override { copy(Task::Read, model); }
+  Payload read_optimizer() override;
+  void write_optimizer(const Payload& state) override;
 
  private:
   using Clock = std::chrono::steady_clock;
   enum class Task : std::uint8_t { None, Step, Read, Write, Gradient, Keep, Restore };
 
-  // What the script has to do before anything else.
+  // Returns what the script must do before anything else.
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);
-  // The script waits from the first question to the answer that lets it go on.
+  // The script's waiting time runs from its first question to the answer that lets it continue.
   void begin_to_wait() PACELINE_REQUIRES(mutex_);
   Answer go_on(Answer answer) PACELINE_REQUIRES(mutex_);
-  // Waits until the script has done it.
+  // Waits until the script has done the task.
   void ask(Task task) PACELINE_REQUIRES(mutex_);
-  void copy(Task task, std::vector<std::span<float>> places) PACELINE_EXCLUDES(mutex_);
+  Result<core::BatchResult> step(const core::BatchRequest& batch) PACELINE_EXCLUDES(mutex_);
+  void copy(Task task, core::Shards views) PACELINE_EXCLUDES(mutex_);
   void finish(Task task) PACELINE_REQUIRES(mutex_);
   std::optional<std::uint64_t> position_at(std::uint64_t index) const PACELINE_REQUIRES(mutex_);
 
-  const std::vector<Tensor> tensors_;
-  const std::uint64_t batches_;
+  const core::TrainerInfo info_;
+  const std::uint64_t batches_;  // An epoch has this many, and at least 1.
   core::OptimizerStart optimizer_start_;
-  std::uint64_t count_ = 0;
 
   Mutex mutex_;
   Condition changed_;
   std::optional<core::Stop> over_ PACELINE_GUARDED_BY(mutex_);
   Task task_ PACELINE_GUARDED_BY(mutex_) = Task::None;
-  bool is_copying_ PACELINE_GUARDED_BY(mutex_) = false;  // the script, to or from places_
-  bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // the worker has the first parameters
-  bool is_dropped_ PACELINE_GUARDED_BY(mutex_) = false;  // the last step: the script cannot make it
+  bool is_copying_ PACELINE_GUARDED_BY(mutex_) = false;  // The script uses views_.
+  bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // The worker has the initial parameters.
+  bool is_dropped_ PACELINE_GUARDED_BY(mutex_) = false;  // The script cannot make the last step.
   bool withholds_ PACELINE_GUARDED_BY(mutex_) = false;
-  bool is_initial_ PACELINE_GUARDED_BY(mutex_) =
-      false;  // the Read: new servers need it in any case
+  bool is_initial_ PACELINE_GUARDED_BY(mutex_) = false;  // New servers need this Read in any case.
   bool declines_ PACELINE_GUARDED_BY(mutex_) = false;
-  std::vector<std::span<float>> places_ PACELINE_GUARDED_BY(mutex_);
+  std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
   std::vector<float> rates_ PACELINE_GUARDED_BY(mutex_);
-  Payload state_ PACELINE_GUARDED_BY(mutex_);               // of the optimizer, on its way
-  std::uint64_t position_ PACELINE_GUARDED_BY(mutex_) = 0;  // of the last step, in the run's stream
-  const std::atomic<bool>* cancelled_ PACELINE_GUARDED_BY(mutex_) = nullptr;  // during a step
+  Payload state_ PACELINE_GUARDED_BY(mutex_);  // The optimizer's state passes through here.
+  std::uint64_t position_ PACELINE_GUARDED_BY(mutex_) = 0;  // The last step has this batch.
+  const std::atomic<bool>* cancelled_ PACELINE_GUARDED_BY(mutex_) = nullptr;  // A step sets it.
   std::optional<protocol::Lease> samples_ PACELINE_GUARDED_BY(mutex_);
   Version version_ PACELINE_GUARDED_BY(mutex_) = 0;
   std::string start_ PACELINE_GUARDED_BY(mutex_);
-  std::uint64_t read_ PACELINE_GUARDED_BY(mutex_) = 0;  // by the loader, of this life's samples
-  // When the script began to work on the last step: it may have done something else before.
+  // The loader has read this many batches of the worker's incarnation.
+  std::uint64_t read_ PACELINE_GUARDED_BY(mutex_) = 0;
+  // The script began the last step at this time. It may have done other work before.
   std::optional<Clock::time_point> began_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Clock::time_point> waits_since_ PACELINE_GUARDED_BY(mutex_);
-  Duration waited_ PACELINE_GUARDED_BY(mutex_){};  // since it began
-  core::GradientResult last_ PACELINE_GUARDED_BY(mutex_);
+  Duration waited_ PACELINE_GUARDED_BY(mutex_){};  // The script waited this long since began_.
+  core::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
 };
 
 }  // namespace paceline::script

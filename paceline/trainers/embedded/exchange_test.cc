@@ -27,16 +27,16 @@ class ExchangeTest : public testing::Test {
       const Answer answer = ask();
       if (answer == Answer::Read) {
         auto from = model_.cbegin();
-        for (const std::span<float> place : exchange_.places()) {
+        for (const std::span<float> place : exchange_.views()) {
           for (float& value : place) value = *from++;
         }
       } else if (answer == Answer::Write) {
         auto to = model_.begin();
-        for (const std::span<float> place : exchange_.places()) {
+        for (const std::span<float> place : exchange_.views()) {
           to = std::ranges::copy(place, to).out;
         }
       } else if (answer == Answer::Gradient) {
-        for (const std::span<float> place : exchange_.places()) std::ranges::fill(place, 0.5F);
+        for (const std::span<float> place : exchange_.views()) std::ranges::fill(place, 0.5F);
       } else {
         return answer;
       }
@@ -44,18 +44,22 @@ class ExchangeTest : public testing::Test {
     }
   }
 
+  Result<core::BatchResult> step(std::uint64_t position) {
+    return exchange_.local_step({0, position, 1, cancelled_}, 0);
+  }
+
   std::vector<float> model_ = {1, 2, 3};
   std::atomic<bool> cancelled_ = false;
-  Exchange exchange_{{{.name = "w", .shape = {3}}}, kBatches};
+  Exchange exchange_{{.tensors = {{.name = "w", .shape = {3}}}, .dataset_size = kBatches}};
 };
 
 TEST_F(ExchangeTest, TheWorkerWaitsForTheScriptAndTheScriptForTheWorker) {
   std::vector<float> pushed(3);
   std::thread worker([&] {
-    const std::vector<float> merged = {10, 20, 30};
-    exchange_.write({std::span(merged).first(1), std::span(merged).last(2)});
-    EXPECT_TRUE(exchange_.step(13, 1, cancelled_));
-    exchange_.read({std::span(pushed).first(2), std::span(pushed).last(1)});
+    std::vector<float> merged = {10, 20, 30};
+    exchange_.load_model(std::vector{std::span(merged).first(1), std::span(merged).last(2)});
+    EXPECT_TRUE(step(13));
+    exchange_.read_model(std::vector{std::span(pushed).first(2), std::span(pushed).last(1)});
     exchange_.end({ExitCode::Ok, "enough"});
   });
   std::uint64_t epoch = 0;
@@ -75,8 +79,10 @@ TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
   std::vector<float> first(3), gradient(3);
   std::thread worker([&] {
     exchange_.initial_parameters(first);
-    EXPECT_TRUE(exchange_.step(0, 1, cancelled_));
-    EXPECT_THAT(exchange_.gradient({std::span(gradient)}), ElementsAre(0.25F));
+    const std::span<const float> from(first);
+    const std::span<float> into(gradient);
+    const auto result = exchange_.compute_gradient({0, 0, 1, cancelled_}, {&from, 1}, {&into, 1});
+    EXPECT_THAT(result.value().rates, ElementsAre(0.25F));
     exchange_.end({ExitCode::Ok, "enough"});
   });
   std::uint64_t epoch = 0;
@@ -90,7 +96,7 @@ TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
 }
 
 TEST_F(ExchangeTest, TheScriptHearsThatNobodyWantsItsGradient) {
-  std::thread worker([&] { EXPECT_TRUE(exchange_.step(0, 1, cancelled_)); });
+  std::thread worker([&] { EXPECT_TRUE(step(0)); });
   std::uint64_t epoch = 0;
   EXPECT_EQ(exchange_.next_step(epoch), Answer::Yes);
   EXPECT_FALSE(exchange_.is_cancelled());
@@ -120,7 +126,7 @@ TEST_F(ExchangeTest, AnEpochGoesOnWhileTheCoordinatorIsGone) {
   std::uint64_t batch = 0;
   std::uint64_t epoch = 0;
   exchange_.leased(lease(2, 5, 0, true));
-  std::thread worker([&] { EXPECT_FALSE(exchange_.step(2, 1, cancelled_)) << "nobody makes it"; });
+  std::thread worker([&] { EXPECT_FALSE(step(2)) << "nobody makes it"; });
   EXPECT_EQ(exchange_.next_step(epoch), Answer::Yes);
   EXPECT_EQ(exchange_.next_batch(0, false, batch), Answer::Yes);
   exchange_.leased({});
@@ -134,8 +140,8 @@ TEST_F(ExchangeTest, AnEpochGoesOnWhileTheCoordinatorIsGone) {
 
 TEST_F(ExchangeTest, AStepWhoseBatchTheScriptNeverReadsIsDropped) {
   std::thread worker([&] {
-    EXPECT_FALSE(exchange_.step(5, 1, cancelled_)) << "the coordinator dies before 5 is read";
-    EXPECT_TRUE(exchange_.step(7, 1, cancelled_));
+    EXPECT_FALSE(step(5)) << "the coordinator dies before 5 is read";
+    EXPECT_TRUE(step(7));
   });
   std::uint64_t epoch = 0;
   std::uint64_t batch = 0;
@@ -153,7 +159,7 @@ TEST_F(ExchangeTest, ANewLoopReadsAgainWhatWasNotTrained) {
   std::uint64_t batch = 0;
   std::uint64_t epoch = 0;
   exchange_.leased(lease(2, 5, 0, true));
-  std::thread worker([&] { EXPECT_FALSE(exchange_.step(3, 1, cancelled_)) << "nobody makes it"; });
+  std::thread worker([&] { EXPECT_FALSE(step(3)) << "nobody makes it"; });
   EXPECT_EQ(exchange_.next_step(epoch), Answer::Yes);
   for (int i = 0; i < 4; ++i) EXPECT_EQ(exchange_.next_batch(0, false, batch), Answer::Yes);
   EXPECT_EQ(batch, 5U);

@@ -59,8 +59,7 @@ std::vector<protocol::OptimizerConfig> rules_of(const nlohmann::json& list) {
 
 class Member {
  public:
-  Member(runtime::EmbeddedWorker guest, std::shared_ptr<script::Exchange> exchange,
-         runtime::WorkerParts parts)
+  Member(runtime::EmbeddedWorker guest, std::shared_ptr<script::Exchange> exchange)
       : exchange_(std::move(exchange)) {
     guest.leave = leave_.get();
     guest.drain = drain_.get();
@@ -69,9 +68,8 @@ class Member {
     guest.on_samples = [this](const protocol::Lease& samples) { exchange_->leased(samples); };
     guest.on_message = [this](const protocol::Message& message) { exchange_->heard(message); };
     guest.on_end = [this](const core::Stop& stop) { exchange_->end(stop); };
-    thread_ = std::thread([guest = std::move(guest), parts = std::move(parts)]() mutable {
-      runtime::run_embedded_worker(guest, std::move(parts));
-    });
+    thread_ = std::thread(
+        [this, guest = std::move(guest)] { runtime::run_embedded_worker(guest, *exchange_); });
   }
   ~Member() {
     signal(leave_);
@@ -134,19 +132,8 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
                   std::size_t scalar_count, char* error, std::size_t size) {
   try {
     const auto exchange = std::make_shared<script::Exchange>(
-        tensors_of(parse_json<nlohmann::json>(tensors, kLocalJson).value()),
-        std::max<std::uint64_t>(batches, 1),
-        core::OptimizerStart{payload_of({vectors, vector_count}),
-                             {scalars, scalars + scalar_count}});
-    member = std::make_unique<Member>(
-        runtime::EmbeddedWorker{.folder = folder,
-                                .index = index,
-                                .local = local,
-                                .from_launcher = from_launcher,
-                                .to_launcher = to_launcher},
-        exchange,
-        runtime::WorkerParts{
-            .source = exchange,
+        core::TrainerInfo{
+            .tensors = tensors_of(parse_json<nlohmann::json>(tensors, kLocalJson).value()),
             .dataset_size = batches,
             .reads_ahead = reads_ahead,
             .untrained = untrained,
@@ -155,7 +142,16 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
             .local_steps =
                 local_steps < 0 ? std::nullopt : std::optional<std::uint64_t>(local_steps),
             .start = start,
-            .max_steps = max_steps});
+            .max_steps = max_steps,
+            .keeps_optimizer = true},
+        core::OptimizerStart{payload_of({vectors, vector_count}),
+                             {scalars, scalars + scalar_count}});
+    member = std::make_unique<Member>(runtime::EmbeddedWorker{.folder = folder,
+                                                              .index = index,
+                                                              .local = local,
+                                                              .from_launcher = from_launcher,
+                                                              .to_launcher = to_launcher},
+                                      exchange);
     return 0;
   } catch (const std::exception& problem) {
     put(problem.what(), error, size);
@@ -172,7 +168,7 @@ int paceline_next_step(std::uint64_t* epoch) {
 }
 // The places of exchange.h: at most `most` of them, addresses and numbers of floats. How many.
 std::size_t paceline_places(float** at, std::uint64_t* counts, std::size_t most) {
-  const auto places = member->exchange().places();
+  const auto places = member->exchange().views();
   for (std::size_t i = 0; i < std::min(most, places.size()); ++i) {
     at[i] = places[i].data();
     counts[i] = places[i].size();
@@ -183,7 +179,7 @@ std::size_t paceline_places(float** at, std::uint64_t* counts, std::size_t most)
 int paceline_copy(const float* from, float* to, std::size_t count) {
   return copy_finite({from, count}, {to, count}) ? 1 : 0;
 }
-// rates: of a gradient, as core::OwnSteps has them.
+// A gradient comes with its learning rates (Exchange::copied).
 void paceline_copied(const float* rates, std::size_t count) {
   member->exchange().copied({rates, rates + count});
 }

@@ -20,13 +20,10 @@ class CodeWordMaker final : public PushMaker {
     return partitions_.with_samples(count, batch);
   }
 
-  GradientComputed make(GradientSource& source, const Compute& compute,
+  GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
-    GradientComputed computed{.step = compute.step, .samples = compute.count};
-    const auto loss = partitions_.compute(source, compute, cancelled);
-    if (!loss) computed.error = to_string(loss.error());
-    if (!loss || cancelled) return computed;
-    computed.loss = *loss;
+    GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    if (!computed.error.empty() || computed.declined > 0 || cancelled) return computed;
     for (std::size_t s = 0; s < compute.parameters.size(); ++s) {
       const std::size_t size = floats(compute.parameters[s]).size();
       const MutablePayload word =

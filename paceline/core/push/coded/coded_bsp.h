@@ -36,9 +36,9 @@ class CodedBSP final : public sync::PolicyBase {
   sync::Decision left(WorkerId worker, Time now) override;
 
   std::shared_ptr<const coding::GradientCode> code_;
-  std::map<WorkerId, bool> waits_;      // of who is in: has it pushed in this superstep?
-  std::map<WorkerId, PushId> pushes_;   // of this superstep; also of who has left since
-  std::vector<std::uint32_t> present_;  // its keys
+  std::map<WorkerId, bool> waits_;      // True means that the worker has pushed.
+  std::map<WorkerId, PushId> pushes_;   // A push stays when its worker leaves.
+  std::vector<std::uint32_t> present_;  // These are the keys of pushes_.
 };
 
 // The policy of a run: that spelling's; with a code (not empty), bsp under it. A code goes with bsp

@@ -4,7 +4,7 @@
 
 namespace paceline::core::coded {
 
-// All gradient codes that a run can train with. Lives for ever.
+// Returns all gradient codes that a run can train with. The library is never destroyed.
 const CodeLibrary& library();
 
 }  // namespace paceline::core::coded

@@ -13,7 +13,7 @@ Partitions::Partitions(const MakerOptions& options, const coding::GradientCode& 
       pool_(*options.pool),
       shards_(options.shards),
       components_(code.shape().components),
-      work_(options.seed, options.dataset_size) {
+      seed_(options.seed) {
   const auto partitions = code.partitions_of(worker_.value);
   const auto encoding = code.encoding_of(worker_.value);
   partitions_.assign(partitions.begin(), partitions.end());
@@ -32,12 +32,13 @@ std::uint32_t Partitions::with_samples(std::uint64_t count, std::uint64_t batch)
   return found;
 }
 
-Result<std::optional<float>> Partitions::compute(GradientSource& source, const Compute& compute,
-                                                 const std::atomic<bool>& cancelled) {
+GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
+                                     const std::atomic<bool>& cancelled) {
   std::uint64_t floats_of_all = 0;
   for (const protocol::Shard& shard : shards_) floats_of_all += shard.count;
   gradients_.assign(partitions_.size(), nullptr);
   weights_ = encoding_;
+  GradientComputed computed{.step = compute.step, .samples = compute.count};
   double loss = 0;
   std::uint64_t samples = 0;
   for (std::size_t h = 0; h < partitions_.size() && !cancelled; ++h) {
@@ -48,23 +49,27 @@ Result<std::optional<float>> Partitions::compute(GradientSource& source, const C
     for (const protocol::Shard& shard : shards_) {
       gradient.push_back(floats(gradients_[h]).subspan(shard.begin, shard.count));
     }
-    const auto result = work_(source, compute.begin + partitions_[h] * compute.batch, size,
-                              compute.parameters, gradient, cancelled);
+    const BatchRequest batch{seed_, compute.begin + partitions_[h] * compute.batch, size,
+                             cancelled};
+    const auto result = trainer.compute_gradient(batch, views_of(compute.parameters), gradient);
     if (cancelled) break;
     if (!result) {
       Error error = result.error();
       error.what = cat("partition ", partitions_[h], " of step ", compute.step, ": ", error.what,
                        "; under a gradient code every worker depends on it");
-      return fail(std::move(error));
+      computed.error = to_string(error);
+      return computed;
     }
+    if (result->is_declined) return declined(compute);
+    computed.rates = result->rates;
     const double weight =
         static_cast<double>(optim::weight_of(size, std::min(compute.batch, compute.count)));
     for (std::uint32_t c = 0; c < components_; ++c) weights_[h * components_ + c] *= weight;
     loss += static_cast<double>(result->loss) * static_cast<double>(size);
     samples += size;
   }
-  if (samples == 0) return std::nullopt;
-  return static_cast<float>(loss / static_cast<double>(samples));
+  if (samples > 0) computed.loss = static_cast<float>(loss / static_cast<double>(samples));
+  return computed;
 }
 
 std::vector<std::span<const float>> Partitions::of_shard(std::size_t shard) const {

@@ -6,7 +6,6 @@
 #include <vector>
 
 #include "paceline/algo/coding/code.h"
-#include "paceline/core/push/gradient_work.h"
 #include "paceline/core/push/push.h"
 
 namespace paceline::core::coded {
@@ -17,19 +16,19 @@ class Partitions {
  public:
   Partitions(const MakerOptions& options, const coding::GradientCode& code);
 
-  // How many partitions of this worker have samples. Any thread may call it.
+  // Counts this worker's partitions that have samples. Any thread may call it.
   std::uint32_t with_samples(std::uint64_t count, std::uint64_t batch) const;
 
-  // Returns the mean loss, or null if no partition has samples. Other workers encode the same
-  // partitions, so a gradient that fails is an error for the whole run.
-  Result<std::optional<float>> compute(GradientSource& source, const Compute& compute,
-                                       const std::atomic<bool>& cancelled);
-  // A shard's part of each gradient; empty where there are no samples.
+  // Computes the gradients, and returns all of the result but its parts. Other workers encode the
+  // same partitions, so a gradient that fails is an error for the whole run.
+  GradientComputed compute(Trainer& trainer, const Compute& compute,
+                           const std::atomic<bool>& cancelled);
+  // Returns one shard of each gradient. The span is empty for a partition without samples.
   std::vector<std::span<const float>> of_shard(std::size_t shard) const;
-  // coding::GradientCode::encoding_of(), times each partition's share of a full one.
+  // Returns the code's weights, each times its partition's share of a full partition.
   std::span<const double> weights() const { return weights_; }
   std::uint32_t components() const { return components_; }
-  // Gives the memory back: a gradient each.
+  // Frees the gradients.
   void forget() { gradients_.clear(); }
 
  private:
@@ -39,11 +38,11 @@ class Partitions {
   BufferPool& pool_;
   std::vector<protocol::Shard> shards_;
   std::uint32_t components_;
-  std::vector<std::uint32_t> partitions_;  // of this worker, ascending
+  std::vector<std::uint32_t> partitions_;  // This worker's partitions are in ascending order.
   std::vector<double> encoding_;
   std::vector<double> weights_;
-  GradientWork work_;
-  std::vector<MutablePayload> gradients_;  // of each; null: no samples
+  std::uint64_t seed_;
+  std::vector<MutablePayload> gradients_;  // A partition without samples has null.
 };
 
 // Finite gradients may still overflow when they are weighted and added up.

@@ -34,13 +34,10 @@ class SketchMaker final : public PushMaker {
     return partitions_.with_samples(count, batch);
   }
 
-  GradientComputed make(GradientSource& source, const Compute& compute,
+  GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
-    GradientComputed computed{.step = compute.step, .samples = compute.count};
-    const auto loss = partitions_.compute(source, compute, cancelled);
-    if (!loss) computed.error = to_string(loss.error());
-    if (!loss || cancelled) return computed;
-    computed.loss = *loss;
+    GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    if (!computed.error.empty() || computed.declined > 0 || cancelled) return computed;
     for (std::uint32_t s = 0; s < shards_.size(); ++s) {
       const protocol::Parameters& head = compute.heads[s];
       shards_[s].version = head.version;
@@ -55,7 +52,7 @@ class SketchMaker final : public PushMaker {
   }
 
   Result<Payload> more(std::uint32_t server, const protocol::Extend& question) override {
-    // One that got its parameters late has computed at another version.
+    // A worker that got its parameters late has computed at another version.
     if (shards_[server].version != question.version) return Payload();
     return sketch(server, {question.from, question.to, false});
   }
@@ -64,7 +61,7 @@ class SketchMaker final : public PushMaker {
   struct Shard {
     std::vector<TensorShape> tensors;
     coding::Sketcher sketcher;
-    Version version = 0;  // of the parameters that the gradients were computed at
+    Version version = 0;  // The gradients were computed at this version.
   };
 
   Result<Payload> sketch(std::uint32_t server, const coding::Round& round) {
@@ -144,7 +141,7 @@ class SketchMerger final : public PushMerger {
   }
 
   Status follow(const ServerView& view, Outputs& out) override {
-    // This process slept: answers are yet to be read.
+    // If this process was frozen, it has not read the answers yet.
     if (view.now - std::exchange(looked_, view.now) > kFrozen) heard_ = view.now;
     const auto pushes = first_sketches(view);
     is_decodable_ = code_->can_decode(pushes.workers);
@@ -165,7 +162,7 @@ class SketchMerger final : public PushMerger {
 
  private:
   struct Sketches {
-    std::vector<std::uint32_t> workers;  // ascending, each once
+    std::vector<std::uint32_t> workers;  // They are in ascending order.
     std::vector<std::span<const float>> payloads;
   };
 
@@ -173,8 +170,8 @@ class SketchMerger final : public PushMerger {
     return worker.released && worker.version == view.version;
   }
 
-  // Of a worker that was here before, in an earlier life, the first one: they are the same. A push
-  // of an older version may be held too, until a coordinator that has taken over hears of it.
+  // Two incarnations of a worker push the same sketch, so the first one is enough. The server may
+  // also hold a push of an older version, until a new coordinator hears of it.
   static Sketches first_sketches(const ServerView& view) {
     Sketches sketches;
     view.workers.for_each([&](const WorkerPushes& worker) {
@@ -203,7 +200,7 @@ class SketchMerger final : public PushMerger {
     wait_ = view.retry;
   }
 
-  // Whoever computes, or has computed, from this version can tell more of its gradients.
+  // Every worker that got this version can send more of its gradients.
   Status ask(const ServerView& view, Outputs& out) {
     if (view.now - asked_ >= wait_) {
       asked_ = view.now;
@@ -229,14 +226,14 @@ class SketchMerger final : public PushMerger {
 
   std::unique_ptr<coding::GradientCode> code_;
   coding::LayeredDecoder decoder_;
-  bool is_decodable_ = false;                 // the pushes that are held
-  std::uint32_t round_ = 0;                   // that is asked for; 0: none
-  std::map<std::uint32_t, Payload> answers_;  // of this round, by worker
-  std::set<PushId> told_;                     // what is asked for in this round
+  bool is_decodable_ = false;                 // The held pushes suffice for the code.
+  std::uint32_t round_ = 0;                   // The server asks for this round, or for none with 0.
+  std::map<std::uint32_t, Payload> answers_;  // These workers answered in this round.
+  std::set<PushId> told_;                     // The server asked about these in this round.
   Time looked_{};
-  Time heard_{};  // of anybody who answered, or has yet to compute what it is asked for
+  Time heard_{};  // A worker last answered, or was still computing, at this time.
   Time asked_{};
-  Duration wait_{};  // until all are asked again
+  Duration wait_{};  // After this time the server asks all workers again.
 };
 
 }  // namespace

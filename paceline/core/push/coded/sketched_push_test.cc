@@ -4,6 +4,7 @@
 #include "paceline/algo/coding/layered.h"
 #include "paceline/base/random.h"
 #include "paceline/core/push/coded/library.h"
+#include "paceline/core/push/model_trainer.h"
 #include "paceline/core/server/server.h"
 #include "paceline/core/testing.h"
 
@@ -50,7 +51,7 @@ class SketchedPushTest : public ::testing::Test {
     const auto begun = decide({.recipients = {{worker_node({0}), 1, 0}, {worker_node({1}), 2, 0}}});
     for (std::uint32_t w = 0; w < 2; ++w) {
       makers_.push_back(*library().maker({.worker = {w},
-                                          .dataset_size = 10,
+
                                           .shards = {{0, "s", 0, 323}},
                                           .tensors = source_.tensors(),
                                           .coding = kCoding,
@@ -63,7 +64,7 @@ class SketchedPushTest : public ::testing::Test {
                           .parameters = {payload_of(std::vector<float>(323))},
                           .heads = {head},
                           .maker = makers_[worker]};
-    return carry_out(compute, source_, std::atomic<bool>(false));
+    return carry_out(compute, trainer_, std::atomic<bool>(false));
   }
   Outputs step(const Input& input) { return server_.step(now_, input); }
   static PushId id(std::uint32_t worker) { return {{worker}, worker + 1, 0}; }
@@ -92,6 +93,7 @@ class SketchedPushTest : public ::testing::Test {
   Server server_;
   Time now_{};
   RandomSource source_;
+  ModelTrainer trainer_{source_, 10};
   std::vector<std::shared_ptr<PushMaker>> makers_;
   std::vector<GradientComputed> computed_;
 };
