@@ -7,7 +7,7 @@
 namespace paceline::core {
 namespace {
 
-// Who alone may send that to a server. Nothing: the replica need not know of it.
+// Returns the only node that may send this message, or nothing if the replica does not need it.
 std::optional<NodeId> origin_of(const protocol::Message& message) {
   if (const auto* push = std::get_if<protocol::Push>(&message))
     return worker_node(push->push.worker);
@@ -43,7 +43,7 @@ void ReplicatedServer::step(Time now, const Input& input, Outputs& outputs) {
 
 void ReplicatedServer::lead(Time now, const Input& input, Outputs& outputs) {
   if (const auto* up = std::get_if<PeerUp>(&input); up != nullptr && up->node == replica_) {
-    lose_replica(outputs);  // an earlier one
+    lose_replica(outputs);  // An earlier replica may still count.
     is_linked_ = true;
   } else if (const auto* down = std::get_if<PeerDown>(&input);
              down != nullptr && down->node == replica_) {
@@ -55,7 +55,7 @@ void ReplicatedServer::lead(Time now, const Input& input, Outputs& outputs) {
   } else if (!is_linked_) {
     return server_.step(now, input, outputs);
   } else {
-    if (up != nullptr) {  // what was said on an earlier link would mislead a new coordinator
+    if (up != nullptr) {  // Answers for an earlier link would mislead a new coordinator.
       std::erase_if(waiting_, [&](const Waiting& each) { return each.send.to == up->node; });
     }
     if (relay(input, outputs)) ask(outputs);
@@ -64,7 +64,7 @@ void ReplicatedServer::lead(Time now, const Input& input, Outputs& outputs) {
         of_server, [](const Output& output) { return std::holds_alternative<Stop>(output); });
     for (Output& output : of_server) {
       auto* const send = std::get_if<Send>(&output);
-      // Parameters may go: whoever is the server can make them again.
+      // Parameters need not wait, because the replica can make them again.
       const bool waits = send != nullptr && holds_since_ > 0 && answered_ < asked_ && !ends &&
                          !std::holds_alternative<protocol::Parameters>(send->message);
       if (waits) {
@@ -85,7 +85,7 @@ void ReplicatedServer::lead(Time now, const Input& input, Outputs& outputs) {
   copied_ = asked_;
 }
 
-// True: the replica gets it too. All else leaves a server as it was.
+// Returns true if the replica gets the input too. Other inputs do not change the shard.
 bool ReplicatedServer::relay(const Input& input, Outputs& outputs) {
   const auto* received = std::get_if<Received>(&input);
   if (received == nullptr || copied_ == 0) return false;
@@ -124,7 +124,7 @@ void ReplicatedServer::lose_replica(Outputs& outputs) {
 }
 
 void ReplicatedServer::look_at_the_replica(Time now, Outputs& outputs) {
-  if (now - std::exchange(looked_, now) > kFrozen) heard_ = now;  // this process slept
+  if (now - std::exchange(looked_, now) > kFrozen) heard_ = now;  // This process was frozen.
   if (waiting_.empty() || now - std::max(heard_, waiting_.front().since) <= kPatience) return;
   outputs.emplace_back(Log{Level::Warning, "its replica does not answer; going on without it"});
   lose_replica(outputs);
@@ -152,11 +152,11 @@ void ReplicatedServer::follow(Time now, const Input& input, Outputs& outputs) {
   if (const auto* finish = std::get_if<protocol::Finish>(&received->message)) {
     return outputs.emplace_back(Stop{ExitCode::Ok, finish->why}), void();
   }
-  Received original = *received;  // as it came to the server
+  Received original = *received;  // It looks as it did for the server.
   original.from = origin_of(received->message).value_or(self_);
   has_copy_ = has_copy_ || std::holds_alternative<protocol::Copy>(received->message);
   if (!has_copy_) return;
-  for (Output& output : server_.step(now, original)) {  // the server answers
+  for (Output& output : server_.step(now, original)) {  // Only the server sends answers.
     const bool is_its_own =
         std::holds_alternative<Stop>(output) || std::holds_alternative<Record>(output);
     if (is_its_own) outputs.push_back(std::move(output));

@@ -7,35 +7,34 @@
 
 namespace paceline::core {
 
-// A server, and the way to a second process that holds the same shard: its replica. The server
-// sends it each push and decision that it takes itself. What it has to say to others then waits
-// until the replica has them. So if the server dies, the replica goes on in its place, and for the
-// others a link was broken and is back.
+// A ReplicatedServer keeps a second process, the replica, in step with a Server. It forwards each
+// push and decision to the replica, and holds back the server's answers until the replica has them.
+// If the server dies, the replica takes its place. The others only see a link that broke and is
+// back.
 //
-// The replica is one of these too, which follows until it is told TakeOver. Then it stops, and its
-// process begins again with it as the server.
+// The replica runs this class too. It follows the server until it gets TakeOver. Then it stops, and
+// its process starts it again as the server.
 //
 // Invariants:
-//   (1) what others have heard from the server, the replica can answer for, as long as Replicated
-//       says so;
-//   (2) a replica that is lost, or does not answer for kPatience, holds nobody up.
+//   (1) while Replicated is true, the replica knows everything that the server has told others;
+//   (2) a replica that is lost, or silent for kPatience, delays nobody.
 // Source: primary-backup replication (Budhiraja et al., "The primary-backup approach", 1993).
 class ReplicatedServer {
  public:
   static constexpr Duration kPatience = std::chrono::seconds(3);
 
-  // follows: the address of the server; empty: this is the server.
+  // A replica gets its server's address as `follows`. A server gets an empty one.
   ReplicatedServer(ServerOptions options, BufferPool& pool, std::string follows = {});
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // adds to them
+  void step(Time now, const Input& input, Outputs& outputs);  // It appends to `outputs`.
 
   const Server& server() const { return server_; }
   bool follows() const { return !leader_.empty(); }
 
  private:
   struct Waiting {
-    std::uint64_t after = 0;  // the replica has answered this Ping
+    std::uint64_t after = 0;  // It goes out once the replica has answered this Ping.
     Time since{};
     Send send;
   };
@@ -53,19 +52,19 @@ class ReplicatedServer {
   Server server_;
 
   // ---- as the server ----
-  bool is_linked_ = false;         // to the replica
-  std::uint64_t asked_ = 0;        // the last Ping to it
-  std::uint64_t answered_ = 0;     // the last one that it has answered
-  std::uint64_t copied_ = 0;       // the Ping after its copy; 0: it has none
-  std::uint64_t holds_since_ = 0;  // from that Ping on others wait for it; 0: they do not
+  bool is_linked_ = false;         // The link to the replica is up.
+  std::uint64_t asked_ = 0;        // This is the number of the last Ping.
+  std::uint64_t answered_ = 0;     // The replica has answered up to this Ping.
+  std::uint64_t copied_ = 0;       // This Ping followed the copy. It is 0 without a copy.
+  std::uint64_t holds_since_ = 0;  // Answers wait from this Ping on, or never with 0.
   bool is_replicated_ = false;
   std::deque<Waiting> waiting_;
-  Time heard_{};  // the replica
+  Time heard_{};  // The replica last answered then.
   Time looked_{};
 
   // ---- as the replica ----
-  std::string leader_;     // the server's address
-  bool has_copy_ = false;  // and all that came since
+  std::string leader_;     // This is the server's address.
+  bool has_copy_ = false;  // It has the copy and all later messages.
 };
 
 }  // namespace paceline::core

@@ -11,24 +11,12 @@ namespace paceline::core {
 namespace {
 
 constexpr Duration kServerTick = std::chrono::milliseconds(500);
-constexpr Duration kReportMax = std::chrono::seconds(8);
-
-// All workers follow one schedule. The highest counts: one that skips its step pushes a rate of 0.
-std::vector<float> rates_of(const std::vector<const HeldPush*>& pushes) {
-  std::vector<float> rates;
-  for (const HeldPush* push : pushes) {
-    if (push->rates.size() > rates.size()) rates.resize(push->rates.size());
-    for (std::size_t g = 0; g < push->rates.size(); ++g) {
-      rates[g] = std::max(rates[g], push->rates[g]);
-    }
-  }
-  return rates;
-}
+constexpr Duration kMaxReportWait = std::chrono::seconds(8);
 
 }  // namespace
 
 Server::Server(ServerOptions options, BufferPool& pool)
-    : options_(std::move(options)), pool_(pool) {}
+    : options_(std::move(options)), pool_(pool), shard_(pool) {}
 
 Outputs Server::step(Time now, const Input& input) {
   Outputs outputs;
@@ -63,7 +51,7 @@ void Server::on(const Started&) {
 }
 
 void Server::on(const PeerUp& up) {
-  served_.erase(up.node);
+  if (bool* const is_served = served_flag(up.node)) *is_served = false;
   if (up.node != kCoordinator) return;
   coordinator_up_ = true;
   coordinator_heard_ = now_;
@@ -82,8 +70,9 @@ void Server::on(const PeerDown& down) {
 
 void Server::take(NodeId from, const protocol::Configure& configure) {
   if (from != kCoordinator) return;
-  // Before training the rule may change; the parameters stay.
-  const bool is_known = optimizer_ && (configure.rules == configure_.rules || version_ > 0);
+  // The optimizer may change before training begins. The parameters stay.
+  const bool is_known =
+      shard_.is_configured() && (configure.rules == configure_.rules || version_ > 0);
   if (is_known && initialised_) send(kCoordinator, protocol::Initialised{});
   if (is_known) return;
   std::uint64_t floats = 0;
@@ -97,17 +86,10 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   }
   auto merger = make_push_merger(configure, options_.codes);
   if (!merger) return fail(ExitCode::Usage, to_string(merger.error()));
-  std::vector<optim::OptimizerConfig> rules;
-  for (const protocol::OptimizerConfig& rule : configure.rules) rules.push_back(config_of(rule));
-  auto optimizer = optim::ShardOptimizer::make(rules, configure.count, configure.parts);
-  if (!optimizer) return fail(ExitCode::Usage, to_string(optimizer.error()));
-  merger_ = std::move(*merger);
-  optimizer_ = std::move(*optimizer);
-  if (configure.compression != Compression::Float32) {
-    compressor_ = compression::make_compressor(
-        compression::parameters_beside(configure.compression), configure.count, configure.tensors);
+  if (const Status configured = shard_.configure(configure); !configured) {
+    return fail(ExitCode::Usage, to_string(configured.error()));
   }
-  parameters_.resize(configure.count);
+  merger_ = std::move(*merger);
   configure_ = configure;
   if (initialised_) send(kCoordinator, protocol::Initialised{});
 }
@@ -115,13 +97,13 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
 void Server::take(NodeId from, const protocol::Initialise& initialise, const Payload& payload) {
   const bool is_checkpoint = from == kCoordinator;
   if (!is_checkpoint && from.role != Role::Worker) return;
-  if (!optimizer_) return;  // not configured yet: it is sent again
+  if (!shard_.is_configured()) return;  // The sender will repeat it.
   if (!initialised_) {
-    const std::size_t size = parameters_.size();
+    const std::size_t size = shard_.parameters().size();
     const auto values = floats(payload);
     const auto state = values.subspan(std::min(size, values.size()));
-    const bool fits = state.empty() || optimizer_->write_state(state, initialise.scalars);
-    if (!fits && !is_checkpoint) {  // its parameters are good all the same
+    const bool fits = state.empty() || shard_.set_state(state, initialise.scalars);
+    if (!fits && !is_checkpoint) {  // The parameters are still good.
       out_.emplace_back(
           Log{Level::Warning, cat(to_string(from), " sent another optimizer's state")});
     }
@@ -130,10 +112,10 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
                                                 size_of(payload), " bytes for ", size, " floats")});
       return;
     }
-    std::ranges::copy(values.first(size), parameters_.begin());
+    shard_.set_parameters(values);
     if (is_checkpoint) {
       version_ = initialise.version;
-      first_standing_ = initialise.standing;
+      first_progress_ = initialise.standing;
     }
     initialised_ = true;
   }
@@ -148,7 +130,7 @@ HeldPush* Server::find(const PushId& push) {
   return worker == nullptr ? nullptr : worker->find(push);
 }
 
-// It is decided: not held any more, and never again.
+// The push is decided, so the server will never hold it again.
 void Server::forget(const PushId& push) {
   WorkerPushes& worker = workers_[push.worker];
   held_count_ -= std::erase_if(worker.held, [&](const HeldPush& h) { return h.push == push; });
@@ -156,7 +138,7 @@ void Server::forget(const PushId& push) {
   worker.is_over = worker.is_over || (worker.released && push > push_of(*worker.released));
 }
 
-// In the journal, while they are held.
+// Writes pushes to the journal. The server must still hold them.
 void Server::note(std::string_view what, const std::vector<PushId>& pushes) {
   if (!options_.keeps_journal || pushes.empty()) return;
   std::uint64_t samples = 0;
@@ -188,10 +170,10 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
     ++repeated_;
     return;
   }
-  // Of another life, or a step that it was never given parameters for.
+  // The server ignores a push of another incarnation, or of a step that it never released.
   if (push != push_of(*worker->released)) return;
   worker->last_come = push;
-  if (worker->is_decided(push)) return;  // cancelled while it was under way
+  if (worker->is_decided(push)) return;  // It was cancelled while it travelled.
   if (const Status fits = merger_->check(message, size_of(payload), version_); !fits) {
     return send(from, protocol::PushRefused{push, to_string(fits.error())});
   }
@@ -204,7 +186,7 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   follow();
 }
 
-// Something has happened: may the coordinator hear of more pushes?
+// Lets the merger act, and reports the new pushes unless the merger holds them back.
 void Server::follow() {
   if (const Status going = merger_->follow(view(), out_); !going) {
     return fail(ExitCode::Failed, to_string(going.error()));
@@ -218,7 +200,8 @@ void Server::follow() {
 
 void Server::report(HeldPush& held) {
   held.reported = now_;
-  held.wait = held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kReportMax);
+  held.wait =
+      held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
   report_due_ = std::min(report_due_, now_ + held.wait);
   told_ = decided_;
   send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed});
@@ -259,17 +242,17 @@ void Server::take(NodeId from, const protocol::Extension& extension, const Paylo
 void Server::take(NodeId from, const protocol::Decide& decide) {
   if (from != kCoordinator || !initialised_ || decide.number > decided_ + 1) return;
   is_led_ = true;
-  if (decide.number <= decided_) return tell_decided();  // it came again: nobody has heard
+  if (decide.number <= decided_) return tell_decided();  // The answer was lost.
   if (carry_out(decide)) follow();
 }
 
-// A push that is reported says so too.
+// A Held message carries the same news.
 void Server::tell_decided() {
   told_ = decided_;
   send(kCoordinator, protocol::Decided{decided_, repeated_});
 }
 
-// False: the server has failed.
+// Returns false if the server has failed.
 bool Server::carry_out(const protocol::Decide& decide) {
   for (std::size_t i = 0; i < decide.updates.size(); ++i) {
     const bool is_sent = i + 1 == decide.updates.size() && !decide.recipients.empty();
@@ -284,7 +267,7 @@ bool Server::carry_out(const protocol::Decide& decide) {
       worker.version = version_;
       worker.is_over = false;
     } else {
-      recipients_[recipient.node] = recipient;
+      readers_[recipient.node].recipient = recipient;
     }
     serve(recipient);
   }
@@ -305,18 +288,17 @@ protocol::Register Server::registration() const {
                             .address = options_.address,
                             .decided = decided_,
                             .version = version_,
-                            .standing = last_.empty() ? first_standing_ : last_.back().standing};
+                            .standing = last_.empty() ? first_progress_ : last_.back().standing};
   workers_.for_each([&](const WorkerPushes& worker) {
     if (!worker.released) return;
     server.given.push_back({*worker.released, worker.version,
                             worker.is_decided(push_of(*worker.released)), worker.is_over});
   });
-  for (const auto& [node, recipient] : recipients_) server.given.push_back({recipient});
+  for (const auto& [node, reader] : readers_) server.given.push_back({reader.recipient});
   return server;
 }
 
-// Merges, moves and copies in one pass over memory, in blocks that stay in the cache. is_sent: the
-// copy will be wanted. False: the server has failed.
+// Returns false if the server has failed.
 bool Server::apply(const protocol::Update& update, bool is_sent) {
   std::vector<const HeldPush*> pushes;
   for (const PushId& push : update.pushes) {
@@ -327,26 +309,9 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
     }
   }
   ++version_;
-  if (update.weight > 0) {
-    std::optional<optim::Momentum> momentum;
-    if (const auto& told = update.momentum) {
-      momentum = {told->carried, told->displaced, told->kept, told->entered};
-    }
-    optimizer_->begin(update.lr, update.share, momentum ? &*momentum : nullptr, rates_of(pushes));
-    const MutablePayload copy =
-        is_sent ? pool_.take(parameters_.size() * sizeof(float)) : MutablePayload();
-    const Status merged =
-        merger_->merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
-          const auto moved = std::span(parameters_).subspan(first, mean.size());
-          optimizer_->move(first, moved, mean);
-          if (copy) std::ranges::copy(moved, floats(copy).subspan(first).begin());
-        });
-    if (!merged) {
-      fail(ExitCode::Bug, to_string(merged.error()));
-      return false;
-    }
-    snapshot_ = copy;
-    compressed_ = nullptr;
+  if (const Status applied = shard_.apply(update, pushes, *merger_, is_sent); !applied) {
+    fail(ExitCode::Bug, to_string(applied.error()));
+    return false;
   }
   note("applied", update.pushes);
   for (const PushId& push : update.pushes) forget(push);
@@ -355,37 +320,32 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
 
 void Server::serve(const protocol::Recipient& recipient) {
   if (recipient.node == kCoordinator) return give_checkpoint(recipient.step);
-  if (!snapshot_) {
-    const MutablePayload copy = pool_.take(parameters_.size() * sizeof(float));
-    std::ranges::copy(parameters_, floats(copy).begin());
-    snapshot_ = copy;
-  }
-  served_.insert(recipient.node);
-  const bool packs = compressor_ && recipient.node.role == Role::Worker;
+  *served_flag(recipient.node) = true;
   send(recipient.node,
        protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
-       packs ? packed_snapshot() : snapshot_);
+       recipient.node.role == Role::Worker ? shard_.snapshot_for_workers() : shard_.snapshot());
 }
 
-Payload Server::parameters_and_state() {
-  const std::size_t size = parameters_.size();
-  const std::size_t vectors = optimizer_->state_vectors();
-  const MutablePayload all = pool_.take((1 + vectors) * size * sizeof(float));
-  std::ranges::copy(parameters_, floats(all).begin());
-  optimizer_->read_state(floats(all).subspan(size));
-  return all;
+// Returns null for a node that never got parameters.
+bool* Server::served_flag(NodeId node) {
+  if (node.role == Role::Worker) {
+    WorkerPushes* const worker = workers_.find({node.index});
+    return worker == nullptr ? nullptr : &worker->is_served;
+  }
+  const auto reader = readers_.find(node);
+  return reader == readers_.end() ? nullptr : &reader->second.is_served;
 }
 
 void Server::give_checkpoint(Step number) {
   send(kCoordinator,
-       protocol::Parameters{.step = number, .version = version_, .scalars = optimizer_->scalars()},
-       parameters_and_state());
+       protocol::Parameters{.step = number, .version = version_, .scalars = shard_.scalars()},
+       shard_.parameters_and_state());
 }
 
 // ---- for a replica ----
 
 bool Server::can_be_copied() const {
-  bool is_possible = initialised_ && optimizer_;
+  bool is_possible = initialised_;
   workers_.for_each([&](const WorkerPushes& worker) {
     for (const HeldPush& held : worker.held) {
       is_possible = is_possible && worker.released && held.push == push_of(*worker.released);
@@ -410,22 +370,21 @@ std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
 std::pair<protocol::Copy, Payload> Server::copy() {
   protocol::Copy copy{.server = registration(),
                       .configure = configure_,
-                      .scalars = optimizer_->scalars(),
+                      .scalars = shard_.scalars(),
                       .last = {last_.begin(), last_.end()}};
-  return {std::move(copy), parameters_and_state()};
+  return {std::move(copy), shard_.parameters_and_state()};
 }
 
-// From the server that this process replicates.
+// The copy comes from the server that this process replicates.
 void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payload) {
   if (from != server_node(options_.index)) return;
-  optimizer_.reset();
+  shard_ = ParameterShard(pool_);
   initialised_ = false;
   version_ = 0;
   workers_ = {};
   held_count_ = 0;
   unreported_.clear();
-  recipients_.clear();
-  snapshot_ = compressed_ = nullptr;
+  readers_.clear();
   take(kCoordinator, copy.configure);
   take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.standing},
        payload);
@@ -437,7 +396,7 @@ void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payloa
   for (const protocol::Grant& given : copy.server.given) {
     const protocol::Recipient& recipient = given.recipient;
     if (recipient.node.role != Role::Worker) {
-      recipients_[recipient.node] = recipient;
+      readers_[recipient.node].recipient = recipient;
       continue;
     }
     WorkerPushes& worker = workers_[{recipient.node.index}];
@@ -448,29 +407,15 @@ void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payloa
   }
 }
 
-const Payload& Server::packed_snapshot() {
-  if (compressed_) return compressed_;
-  const MutablePayload compressed = pool_.take(compressor_->size());
-  compressor_->compress(parameters_, compressed->bytes());
-  compressed_ = compressed;
-  return compressed_;
-}
-
-// Whoever asks lacked parameters when the last Pong came. If some were sent after that Pong, they
-// are on their way.
+// The sender lacked parameters when it got the last Pong. Parameters that the server sent after
+// that Pong are still on their way.
 void Server::take(NodeId from, const protocol::Pull& pull) {
-  if (served_.contains(from)) return;
-  const protocol::Recipient* recipient = nullptr;
-  if (from.role == Role::Worker) {
-    const WorkerPushes* worker = workers_.find({from.index});
-    if (worker != nullptr && worker->released) recipient = &*worker->released;
-  } else if (const auto found = recipients_.find(from); found != recipients_.end()) {
-    recipient = &found->second;
-  }
-  if (recipient == nullptr || recipient->incarnation != pull.incarnation ||
-      recipient->step != pull.step) {
+  const bool* const is_served = served_flag(from);
+  if (is_served == nullptr || *is_served) return;
+  const std::optional<protocol::Recipient> recipient =
+      from.role == Role::Worker ? workers_[{from.index}].released : readers_.at(from).recipient;
+  if (!recipient || recipient->incarnation != pull.incarnation || recipient->step != pull.step)
     return;
-  }
   serve(*recipient);
 }
 
@@ -494,7 +439,7 @@ void Server::on(const TimerFired& fired) {
 }
 
 void Server::take(NodeId from, const protocol::Ping& ping) {
-  served_.erase(from);
+  if (bool* const is_served = served_flag(from)) *is_served = false;
   send(from, protocol::Pong{ping.number});
 }
 

@@ -5,62 +5,57 @@
 #include <map>
 #include <memory>
 #include <optional>
-#include <set>
 #include <span>
 #include <string>
 #include <string_view>
 #include <utility>
 #include <vector>
 
-#include "paceline/algo/compression/compressor.h"
-#include "paceline/algo/optim/shard_optimizer.h"
 #include "paceline/base/bytes.h"
 #include "paceline/base/worker_table.h"
 #include "paceline/core/push/push.h"
+#include "paceline/core/server/parameter_shard.h"
 
 namespace paceline::core {
 
 struct ServerOptions {
   std::uint32_t index = 0;
-  std::string coordinator;             // its address
-  std::string address;                 // where others reach this server
-  std::uint64_t life = 1;              // drawn once a process, not 0
-  const CodeLibrary* codes = nullptr;  // outlives the server; null: a run with a code is refused
+  std::string coordinator;             // This is the coordinator's address.
+  std::string address;                 // Others reach this server here.
+  std::uint64_t life = 1;              // Each process draws this id, which is not 0.
+  const CodeLibrary* codes = nullptr;  // With null, the server refuses a run with a code.
   Duration retry = std::chrono::seconds(1);
-  Duration give_up = std::chrono::seconds(30);  // without the coordinator
-  bool keeps_journal = false;  // a Record for each push that it holds, applies or drops
+  Duration give_up = std::chrono::seconds(30);  // It waits this long for the coordinator.
+  bool keeps_journal = false;  // It records each push that it holds, applies or drops.
 };
 
-// Owns a shard of the model and its optimizer state; keeps pushes until the coordinator has decided
-// about them.
+// A server owns a shard of the model and its optimizer state. It holds each push until the
+// coordinator has decided about it.
 //
 // Invariants:
-//   (1) decisions are carried out in the order of their numbers, each once;
-//   (2) a push is held, or decided, or unknown; a decided one is never held again;
-//   (3) the server holds a push only if it gave out the parameters of that step. So it holds at
-//   most
-//       one push for each step that the coordinator let begin and has not decided about. Under bsp
-//       these are the batches of a superstep. Under elastic_bsp these are one for each worker at
-//       the barrier, and one more each time that a worker has come back since;
+//   (1) the server carries out decisions in the order of their numbers, each once;
+//   (2) a push is held, decided or unknown, and a decided push is never held again;
+//   (3) the server holds a push only if it sent the parameters of that step. So it holds at most
+//       one push for each step that the coordinator has begun and not decided;
 //   (4) parameters that were sent never change.
-// Memory in shards (promise 9): 1 + the optimizer's state + 1 to send + the pushes held. While a
-// checkpoint travels: 1 + the optimizer's state more.
+// Memory (promise 9): the shard, the optimizer's state, one snapshot and the held pushes. While a
+// checkpoint travels, the shard and the state exist twice.
 class Server {
  public:
-  // pool: outlives the server.
+  // `pool` and options.codes outlive the server.
   Server(ServerOptions options, BufferPool& pool);
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // adds to them
+  void step(Time now, const Input& input, Outputs& outputs);  // It appends to `outputs`.
 
-  // For checkers and tests.
-  std::span<const float> parameters() const { return parameters_; }
+  // Checkers and tests read these.
+  std::span<const float> parameters() const { return shard_.parameters(); }
   Version version() const { return version_; }
   std::uint64_t decided() const { return decided_; }
   std::size_t held() const { return held_count_; }
 
-  // For a replica: all that the server knows, and then the pushes that it holds, in order. Possible
-  // while it holds at most the last push of each worker.
+  // A new replica gets copy(), and then held_pushes() in order. The server can be copied while it
+  // holds at most the last push of each worker.
   bool can_be_copied() const;
   std::pair<protocol::Copy, Payload> copy();
   std::vector<std::pair<protocol::Push, Payload>> held_pushes();
@@ -73,7 +68,7 @@ class Server {
   void on(const TimerFired& fired);
   void on(const StopRequested& stop);
   template <typename Other>
-  void on(const Other&) {}  // not for a server
+  void on(const Other&) {}  // A server ignores all other inputs.
 
   void take(NodeId from, const protocol::Configure& configure);
   void take(NodeId from, const protocol::Initialise& initialise, const Payload& payload);
@@ -94,8 +89,7 @@ class Server {
   void note(std::string_view what, const std::vector<PushId>& pushes);
   void serve(const protocol::Recipient& recipient);
   void give_checkpoint(Step number);
-  Payload parameters_and_state();
-  const Payload& packed_snapshot();
+  bool* served_flag(NodeId node);
   ServerView view() const { return {now_, version_, workers_, options_.retry, options_.give_up}; }
   void follow();
   void report(HeldPush& held);
@@ -112,32 +106,31 @@ class Server {
   Time now_{};
   bool stopped_ = false;
   bool coordinator_up_ = false;
-  bool is_led_ = false;  // the coordinator has sent a decision since its link is up
+  bool is_led_ = false;  // The coordinator has sent a decision on its present link.
   Time coordinator_heard_{};
   Time ticked_{};
 
-  std::vector<float> parameters_;  // empty: not configured yet
+  ParameterShard shard_;
   bool initialised_ = false;
-  std::optional<optim::ShardOptimizer> optimizer_;
-  protocol::Configure configure_;  // its own
+  protocol::Configure configure_;
   std::unique_ptr<PushMerger> merger_;
   Version version_ = 0;
   std::uint64_t decided_ = 0;
-  std::uint64_t told_ = 0;                // the coordinator, of decisions carried out
-  std::deque<protocol::Decide> last_;     // carried out here, and perhaps not yet by others
-  protocol::RunProgress first_standing_;  // before the first decision
+  std::uint64_t told_ = 0;             // The coordinator knows that this many decisions are done.
+  std::deque<protocol::Decide> last_;  // Other servers may not have these decisions yet.
+  protocol::RunProgress first_progress_;  // The run stood here before the first decision.
   std::uint64_t repeated_ = 0;
 
-  WorkerTable<WorkerPushes> workers_;  // those that got parameters
+  WorkerTable<WorkerPushes> workers_;
   std::size_t held_count_ = 0;
-  std::vector<PushId> unreported_;                    // held, and the coordinator has not heard
-  Time report_due_ = Time::max();                     // no push is to be reported again before
-  std::map<NodeId, protocol::Recipient> recipients_;  // the last question of each that is no worker
-  // Who was sent parameters after its last Ping, on its present link.
-  std::set<NodeId> served_;
-  Payload snapshot_;  // of the parameters; null: they have moved since
-  std::unique_ptr<compression::Compressor> compressor_;  // for workers; null: they get floats
-  Payload compressed_;                                   // the snapshot as it travels to them
+  std::vector<PushId> unreported_;  // The coordinator has not heard of these held pushes.
+  Time report_due_ = Time::max();   // No report is repeated before this time.
+  // A reader gets parameters and pushes nothing: the evaluator, or the coordinator.
+  struct Reader {
+    protocol::Recipient recipient;
+    bool is_served = false;  // It got parameters after its last Ping, on its present link.
+  };
+  std::map<NodeId, Reader> readers_;
 };
 
 }  // namespace paceline::core

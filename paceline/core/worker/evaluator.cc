@@ -53,7 +53,7 @@ void Evaluator::join() {
 
 void Evaluator::on(const PeerUp& up) {
   if (up.node.role == Role::Server && up.node.index < shards_.size()) {
-    for (const Task& task : tasks_) {  // what was sent before the link was there is lost
+    for (const Task& task : tasks_) {  // Parameters that were sent without a link are lost.
       if (!task.parameters[up.node.index]) send(up.node, protocol::Pull{0, task.what.number});
     }
   }
@@ -75,7 +75,7 @@ void Evaluator::take(NodeId from, const protocol::Welcome& welcome) {
   for (std::size_t s = shards.size(); s < shards_.size(); ++s) {
     out_.emplace_back(Disconnect{server_node(static_cast<std::uint32_t>(s))});
   }
-  shards_ = std::move(shards);  // if they are others than before, the servers are new
+  shards_ = std::move(shards);  // Other shards mean new servers.
   tasks_.clear();
   early_.clear();
   for (std::uint32_t s = 0; s < shards_.size(); ++s) {
@@ -119,7 +119,7 @@ void Evaluator::take(NodeId from, const protocol::Parameters& parameters, const 
     task->parameters[from.index] = payload;
     return measure_next();
   }
-  if (task != tasks_.end()) {  // the link was broken, and the model has gone on meanwhile
+  if (task != tasks_.end()) {  // The model has moved while the link was down.
     tasks_.erase(task);
     return send(kCoordinator, protocol::Evaluated{parameters.step, parameters.version});
   }

@@ -11,29 +11,30 @@
 namespace paceline::core {
 
 struct EvaluatorOptions {
-  std::string coordinator;  // its address
-  std::uint64_t life = 1;   // drawn once a process, not 0
+  std::string coordinator;  // This is the coordinator's address.
+  std::uint64_t life = 1;   // Each process draws this id, which is not 0.
   std::uint64_t parameter_count = 0;
   Duration retry = std::chrono::seconds(1);
-  Duration give_up = std::chrono::seconds(30);  // without the coordinator
+  Duration give_up = std::chrono::seconds(30);  // It waits this long for the coordinator.
 };
 
-// Measures versions on the test set while training goes on. It is sent the parameters that it is
-// to measure, and never gives any.
+// The evaluator measures versions of the model on the test set while training continues.
 //
-// Invariants: (1) versions are measured one at a time, in the order asked for; (2) at most
-// kMaxWaiting wait; (3) what a later question skips is never begun.
+// Invariants:
+//   (1) it measures one version at a time, in the order of the requests;
+//   (2) at most kMaxWaiting versions wait;
+//   (3) it never begins a version that a later request has skipped.
 class Evaluator {
  public:
   explicit Evaluator(EvaluatorOptions options);
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // adds to them
+  void step(Time now, const Input& input, Outputs& outputs);  // It appends to `outputs`.
 
  private:
   struct Task {
     protocol::Evaluate what;
-    std::vector<Payload> parameters;  // [servers]; null: missing
+    std::vector<Payload> parameters;  // A shard that has not arrived is null.
   };
   struct Early {
     NodeId from;
@@ -49,7 +50,7 @@ class Evaluator {
   void on(const Measured& measured);
   void on(const StopRequested& stop);
   template <typename Other>
-  void on(const Other&) {}  // not for an evaluator
+  void on(const Other&) {}  // An evaluator ignores all other inputs.
 
   void take(NodeId from, const protocol::Welcome& welcome);
   void take(NodeId from, const protocol::Expelled& expelled);
@@ -74,11 +75,11 @@ class Evaluator {
   Time asked_{};
   std::uint64_t attempt_ = 0;
   static constexpr std::size_t kMaxWaiting = 6;
-  std::uint64_t skipped_ = 0;                  // questions below that number
-  std::vector<protocol::Shard> shards_;        // empty: not welcomed yet
-  std::deque<Task> tasks_;                     // by number
-  std::vector<Early> early_;                   // before their Evaluate
-  std::optional<protocol::Evaluated> answer_;  // the last, repeated when asked again
+  std::uint64_t skipped_ = 0;                  // Requests below this number are skipped.
+  std::vector<protocol::Shard> shards_;        // It is empty before the Welcome.
+  std::deque<Task> tasks_;                     // They are sorted by number.
+  std::vector<Early> early_;                   // These arrived before their request.
+  std::optional<protocol::Evaluated> answer_;  // A repeated request gets it again.
   std::optional<protocol::Evaluate> measuring_;
 };
 
