@@ -378,7 +378,7 @@ Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& wher
       refuse(cat(where, ":1"), "this is no cluster", "give {\"workers\": [{\"step\": 1.0}, ...]}");
     }
     return cluster_of(Fields(*root, "", where), where);
-  } catch (const Json::exception& error) {
+  } catch (const FileJson::exception& error) {
     return fail(Code::InvalidArgument, cat("this is no cluster: ", error.what()), {}, where);
   } catch (const Refused& refused) {
     return fail(refused.error);

@@ -2,5 +2,13 @@ paceline_module(sim DEPS core coded EXCEPT swarm.cc LINK nlohmann_json::nlohmann
 # The arithmetic of the checkers must round as the servers' does.
 target_compile_options(paceline_sim PRIVATE -ffp-contract=off)
 
+if(TARGET sim_test)
+  target_compile_definitions(sim_test PRIVATE PACELINE_SCENARIOS="${PROJECT_SOURCE_DIR}/tests/scenarios")
+endif()
+
 add_executable(paceline-swarm swarm.cc)
 target_link_libraries(paceline-swarm PRIVATE paceline_sim)
+
+if(TARGET sim_test)
+  target_compile_definitions(sim_test PRIVATE PACELINE_SCENARIOS="${PROJECT_SOURCE_DIR}/tests/scenarios")
+endif()

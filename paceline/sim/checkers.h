@@ -16,15 +16,15 @@
 #include "paceline/core/worker/gradient_source.h"
 #include "paceline/sim/scenario.h"
 
-// What a run promises (ARCHITECTURE.md, Promises), recomputed from what can be seen of it:
-// messages, decisions, parameters. A checker shares no code with what it checks. Each gives the
-// empty text, or what is broken.
+// The checkers recompute a run's promises (ARCHITECTURE.md) from its messages, decisions and
+// parameters. A checker shares no code with what it checks. Each method returns the broken promise,
+// or an empty string.
 namespace paceline::sim {
 
-// Promise 1: who may go on, and what is applied, by the policy's definition.
+// This checks promise 1: the policy releases workers and applies pushes as its definition says.
 class SyncChecker {
  public:
-  // code: of the run, if it has one.
+  // `code` is null in a run without a gradient code.
   explicit SyncChecker(const std::string& spec,
                        std::unique_ptr<coding::GradientCode> code = nullptr,
                        std::uint64_t local_steps = 1);
@@ -34,12 +34,12 @@ class SyncChecker {
   struct Worker {
     Step clock = 0;
     bool released = false;
-    std::uint64_t pushes = 0;  // in this superstep
-    std::uint64_t quota = 0;   // 0: none
+    std::uint64_t pushes = 0;  // It counts this superstep only.
+    std::uint64_t quota = 0;   // It is 0 without a plan.
     bool waiting = false;
     std::optional<PushId> last;
-    std::uint64_t superstep = 0;  // that its step began in
-    bool called = false;          // since its release
+    std::uint64_t superstep = 0;  // Its step began in this superstep.
+    bool called = false;          // It was asked to push since its release.
   };
 
   std::string check_event(const core::DecisionLine& line);
@@ -60,40 +60,40 @@ class SyncChecker {
   Step high_ = 0;
   bool is_bounded_ = false;
   std::unique_ptr<coding::GradientCode> code_;
-  std::map<WorkerId, Worker> workers_;  // those that are in
-  std::set<WorkerId> away_;             // those that may come back
-  bool was_away_ = false;               // who leaves now
+  std::map<WorkerId, Worker> workers_;  // These workers are in the run.
+  std::set<WorkerId> away_;             // These workers may come back.
+  bool was_away_ = false;               // The worker that leaves now was away.
   std::map<WorkerId, PushId> newest_;
   std::set<PushId> buffer_;
   bool planned_ = false;
   std::uint64_t superstep_ = 0;
 };
 
-// Promises 2, 4, 6 and 7: an oracle that carries out the coordinator's decisions with its own
-// arithmetic, and knows of each sample where it is.
+// This oracle checks promises 2, 4, 6 and 7. It carries out the coordinator's decisions with its
+// own arithmetic, and it tracks every sample.
 class UpdateChecker {
  public:
-  // code: of the run, if it has one.
+  // `code` is null in a run without a gradient code.
   UpdateChecker(const Scenario& scenario, core::GradientSource& source,
                 std::unique_ptr<coding::GradientCode> code);
 
   std::string decide(const protocol::Decide& decide);
   std::string leased(WorkerId worker, const protocol::Lease& lease);
   std::string computes(WorkerId worker, const core::Compute& compute, bool may_be_torn);
-  // made: what that worker computed last.
+  // The worker computed `made` last.
   std::string pushed(std::uint32_t server, const protocol::Push& push, const Payload& payload,
                      const core::GradientComputed& made);
   void arrived(std::uint32_t server, const PushId& push);
-  std::string complete(const PushId& push) const;  // is it?
-  std::string told(const PushId& push);            // the policy, that it is complete
-  void lost_a_worker() { is_calm_ = false; }       // also one whose answers were lost on the way
+  std::string complete(const PushId& push) const;  // Checks that all servers hold the push.
+  std::string told(const PushId& push);            // The policy has heard of the push.
+  void lost_a_worker() { is_calm_ = false; }       // Lost answers count too.
   std::string served(std::uint32_t server, const protocol::Parameters& head,
                      const Payload& payload);
   std::string stepped(const core::Server& server, std::uint32_t index);
   // Its replica has taken its place, and may be a decision behind.
   void replaced(std::uint32_t server) { decided_[server] = 0; }
-  // Another coordinator leads the run. What the last one decided and no server has carried out
-  // never was, and who was computing begins again, unless it goes on.
+  // Another coordinator leads the run. A decision that no server has carried out is void. A worker
+  // begins its step again, unless goes_on() names it.
   void taken_over() {
     is_new_coordinator_ = had_takeover_ = true;
     going_on_.clear();
@@ -109,43 +109,49 @@ class UpdateChecker {
   const std::set<PushId>& dropped() const { return dropped_; }
 
  private:
-  struct Step {  // of one worker
+  struct Step {
     protocol::Lease lease;
-    std::optional<std::uint64_t> first;  // with local steps: of its samples, in Life::positions
-    Version version = 0;                 // the newest when it was leased
-    std::uint64_t samples = 0;           // as pushed
-    std::uint64_t taken = 0;             // with local steps: from `first` on
-    std::uint64_t weight = 0;            // in the update that it was applied with
-    std::vector<Payload> gradient;       // [servers] as pushed
-    std::vector<bool> arrived;           // [servers]
-    bool is_told = false;                // the policy, of its push
-    Version applied_in = 0;              // the version that it made; 0: it is not applied
+    std::optional<std::uint64_t> first;  // Its samples begin here in Stream::positions.
+    Version version = 0;                 // This was the newest version at its lease.
+    std::uint64_t samples = 0;           // The push named this many.
+    std::uint64_t taken = 0;             // It used this many, with those that failed.
+    std::uint64_t weight = 0;            // It had this weight in its update.
+    std::vector<Payload> gradient;       // Each server got one part.
+    std::vector<bool> arrived;
+    bool is_told = false;    // The policy has heard of its push.
+    Version applied_in = 0;  // It made this version, or none with 0.
     bool is_pushed = false;
-    bool is_void = false;  // the run has gone back to before it
+    bool is_void = false;  // The run has rolled back to before it.
     bool is_dropped = false;
   };
-  struct Moment {  // after a decision
+  struct Moment {  // The model had this state after a decision.
     Version version = 0;
     std::vector<float> parameters;
-    std::vector<float> state;  // of the optimizer
+    std::vector<float> state;  // This is the optimizer's state.
     std::uint64_t samples = 0;
   };
-  enum class Place : std::uint8_t { Free, Leased, Applied };
+  enum class SampleState : std::uint8_t { Free, Leased, Applied };
 
   std::string computes(WorkerId worker, const core::Compute& compute, const Step& step,
                        bool may_be_torn) const;
   std::string take(const PushId& push, const protocol::Lease& lease);
-  // With local steps: all that was leased to a worker in that life, in order.
-  struct Life {
+  // One incarnation of a worker has leased these samples, in order.
+  struct Stream {
     std::vector<std::uint64_t> positions;
     std::uint64_t pushed = 0;
   };
   std::string take_more(const PushId& push, const protocol::Lease& lease);
-  void put(const PushId& push, std::uint64_t begin, std::uint64_t end, Place place);
+  void put(const PushId& push, std::uint64_t begin, std::uint64_t end, SampleState state);
   void give_back(const PushId& push, const Step& step);
   bool has_local_steps() const { return scenario_.run.local_steps > 1; }
+  // A worker then uses its samples one after the other, whatever step it is in.
+  bool has_streams() const { return has_local_steps() || scenario_.script; }
+  std::string check_script_end() const;
+  const optim::OptimizerConfig& optimizer() const {
+    return scenario_.script ? scenario_.script->optimizer : scenario_.run.optimizer;
+  }
   std::uint64_t batch_of(WorkerId worker) const;
-  void put(std::uint64_t begin, std::uint64_t count, Place place);
+  void put(std::uint64_t begin, std::uint64_t count, SampleState state);
   std::string apply(const protocol::Update& update);
   Moment now() const;
   void go_back_to(std::uint64_t decisions);
@@ -157,36 +163,36 @@ class UpdateChecker {
   std::string adopt(const core::Server& server, std::uint32_t index, Moment& moment);
   void move(const std::vector<float>& mean, const protocol::Update& update);
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
-  // Samples of the first `workers` workers in a superstep.
+  // Counts the samples of the first `workers` workers in a superstep.
   std::uint64_t batches_of(std::uint32_t workers) const;
 
   const Scenario& scenario_;
   core::GradientSource& source_;
-  bool is_calm_;                                // so far
-  std::unique_ptr<coding::GradientCode> code_;  // null: none
-  // Sketches are put together by what a checker does not do again: then sums are looked at closely,
-  // not to the bit, and what a server has is gone on with.
+  bool is_calm_;  // No worker has been lost so far.
+  std::unique_ptr<coding::GradientCode> code_;
+  // The checker does not decode sketches. It compares the result within a tolerance, and then
+  // continues from the server's parameters.
   bool is_low_rank_ = false;
-  std::map<Version, float> moved_;   // by at most so much, under a low-rank code
-  std::vector<std::uint64_t> cuts_;  // [servers + 1]: first float of each shard
+  std::map<Version, float> moved_;   // Each version moved by at most this much.
+  std::vector<std::uint64_t> cuts_;  // Shard s covers [cuts_[s], cuts_[s + 1]).
   std::vector<float> parameters_;
   std::vector<float> velocity_;
   std::unique_ptr<optim::Optimizer> adam_;
   Version version_ = 0;
-  std::uint64_t samples_ = 0;    // applied
-  std::uint64_t set_aside_ = 0;  // samples, before the last decision
-  std::uint64_t pushes_ = 0;     // applied
+  std::uint64_t samples_ = 0;  // This many are applied.
+  std::uint64_t skipped_ = 0;  // The run skipped this many before the last decision.
+  std::uint64_t pushes_ = 0;   // This many are applied.
   std::map<Version, std::vector<float>> versions_;
-  std::vector<Moment> moments_;  // by decision number, from 0
+  std::vector<Moment> moments_;  // The index is the decision's number.
   std::map<Version, Moment> saved_;
   std::vector<protocol::Decide> decides_;
   std::map<WorkerId, protocol::InFlight> going_on_;
   std::map<PushId, Step> steps_;
-  std::map<std::pair<WorkerId, Incarnation>, Life> lives_;
-  std::vector<Place> places_;  // [samples of the run]
+  std::map<std::pair<WorkerId, Incarnation>, Stream> streams_;
+  std::vector<SampleState> sample_states_;  // The index is the position in the run's stream.
   std::set<PushId> dropped_;
-  std::vector<std::uint64_t> decided_;  // [servers]: as seen last
-  bool is_new_coordinator_ = false;     // it has decided nothing yet
+  std::vector<std::uint64_t> decided_;  // Each server has carried out this many decisions.
+  bool is_new_coordinator_ = false;     // It has decided nothing yet.
   bool had_takeover_ = false;
 };
 

@@ -2,13 +2,12 @@
 
 #include <algorithm>
 #include <atomic>
+#include <bit>
 #include <cmath>
 #include <utility>
 
-#include "paceline/algo/coding/registry.h"
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/core/decision_json.h"
 #include "paceline/core/push/coded/library.h"
 #include "paceline/core/push/push.h"
 #include "paceline/protocol/codec.h"
@@ -17,21 +16,14 @@
 namespace paceline::sim {
 namespace {
 
-constexpr std::uint64_t kEventsMax = 20'000'000;
-constexpr std::uint64_t kTellEvery = 256;  // events
-// Unchecked: if nobody computes for so long, nobody ever will.
+constexpr std::uint64_t kMaxEvents = 20'000'000;
+constexpr std::uint64_t kTellEvery = 256;  // It counts events.
+// An unchecked run is stuck if nobody computes for this long.
 constexpr Duration kStill = std::chrono::hours(1);
-// Nor does a run end whose policy drops so many pushes of each worker for one that it applies.
+// It is also stuck if its policy drops this many pushes of each worker for one that it applies.
 constexpr std::uint64_t kMaxDropped = 100;
 
 }  // namespace
-
-std::unique_ptr<coding::GradientCode> code_of(const Scenario& scenario) {
-  if (scenario.run.code.empty()) return nullptr;
-  auto code = coding::make_run_code(scenario.run.code, scenario.run.workers, scenario.run.seed);
-  PACELINE_CHECK(code.has_value(), "a scenario names a code that can be made");
-  return std::move(code->linear);
-}
 
 Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source)
     : scenario_(scenario),
@@ -42,23 +34,19 @@ Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::Grad
   const std::uint32_t workers = scenario_.run.workers;
   scenario_.run.codes = &core::coded::library();
   if (options_.policy) scenario_.policy.clear();
+  if (options_.observer != nullptr) watch_.emplace(*options_.observer, workers);
   if (options_.check) {
-    updates_ = std::make_unique<UpdateChecker>(scenario_, source, code_of(scenario_));
-    if (!options_.policy) {
-      sync_ = std::make_unique<SyncChecker>(make_policy()->spec(), code_of(scenario_),
-                                            scenario_.run.local_steps);
-    }
+    audit_.emplace(scenario_, source, world_, processes_);
+    expect_policy();
   } else {
-    scenario_.run.metrics_every = scenario_.limit;  // nobody reads them
+    scenario_.run.metrics_every = scenario_.limit;  // Nobody reads the metrics.
     scenario_.run.record_decisions = !!options_.decisions;
   }
   for (std::uint32_t w = 0; w < workers; ++w) {
     const Rng run(scenario_.seed);
-    step_clocks_.emplace_back(speed_of(w), run.stream("speed", w), run.stream("together"));
+    slots_.push_back({StepClock(speed_of(w), run.stream("speed", w), run.stream("together"))});
   }
-  computed_.resize(workers);
-  released_.resize(workers);
-  step_faults_.resize(workers);
+
   queues_.resize(scenario_.run.servers);
 }
 
@@ -69,53 +57,62 @@ std::unique_ptr<sync::SyncPolicy> Cluster::make_policy() const {
   return std::move(*policy);
 }
 
+// The audit cannot check a policy that the caller has brought.
+void Cluster::expect_policy() {
+  if (audit_ && !options_.policy) audit_->expect_policy(make_policy()->spec());
+}
+
 SimResult Cluster::run() {
   plan_starts();
   plan_faults();
   while (result_.failure.empty() && !world_.is_empty() && !is_over()) {
     if (is_cut_before(world_.next())) {
-      world_.wait_until(*cut_);
+      world_.stop_at(*cut_);
       sum_up();
       return std::move(result_);
     }
-    if (updates_ && events_ > kEventsMax) fail("promise 5: it runs, and does not end");
+    if (audit_ && result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
     if (world_.next() > scenario_.limit) {
       give_up(cat("the run has not ended after ", fixed(to_seconds(scenario_.limit), 0),
                   " s of virtual time"));
       break;
     }
     world_.run_next();
-    if (options_.check) check_progress();
-    if (options_.progress && events_ % kTellEvery == 0) options_.progress(share_done());
+    if (audit_ && result_.failure.empty()) {
+      fail(audit_->check_progress(coordinator(), coordinator_pid_, coordinator_ended_));
+    }
+    if (options_.progress && result_.events % kTellEvery == 0) options_.progress(share_done());
   }
   const bool was_cut = !result_.error.empty() || !result_.endless.empty();
-  if (result_.failure.empty() && (options_.check || !was_cut)) check_end();
+  if (!coordinator_ended_ && (audit_ || !was_cut))
+    fail("promise 5: nothing is left to happen, and no end");
+  if (audit_ && result_.failure.empty()) fail(audit_->check_end(coordinator(), result_));
   sum_up();
   return std::move(result_);
 }
 
 bool Cluster::is_over() const {
-  if (options_.check) return coordinator_ended_ && alive_ == 0;
-  // Who is paused until next year has no part in the run any more.
-  return (coordinator_ended_ && alive_ == paused_) || !result_.error.empty() ||
+  if (options_.check) return coordinator_ended_ && activity_.alive == 0;
+  // A process that is still paused has no part in the run any more.
+  return (coordinator_ended_ && activity_.alive == activity_.paused) || !result_.error.empty() ||
          !result_.endless.empty();
 }
 
 void Cluster::give_up(const std::string& why) {
   if (options_.check) return fail(cat("promise 5: ", why));
   result_.endless = cat(why, ": ", coordinator().stats().applied, " pushes are applied, ",
-                        computing_, " of ", scenario_.run.workers, " workers compute");
+                        activity_.computing, " of ", scenario_.run.workers, " workers compute");
 }
 
-void Cluster::look_for_life() {
+void Cluster::give_up_if_stuck() {
   if (options_.check || coordinator_ == nullptr || coordinator_ended_) return;
   const core::RunStats& stats = coordinator().stats();
   if (stats.dropped / (stats.applied + 1) > kMaxDropped * scenario_.run.workers &&
       !scenario_.stop_at) {
     return give_up(cat("the policy has dropped ", stats.dropped, " pushes"));
   }
-  if (computing_ > 0 || world_.now() - moved_ <= kStill) return;
-  give_up(cat("no worker has computed anything since ", fixed(to_seconds(moved_), 1),
+  if (activity_.computing > 0 || world_.now() - activity_.last <= kStill) return;
+  give_up(cat("no worker has computed anything since ", fixed(to_seconds(activity_.last), 1),
               " s of virtual time"));
 }
 
@@ -130,7 +127,7 @@ double Cluster::share_done() const {
          static_cast<double>(std::max<std::uint64_t>(stats.samples_budget, 1));
 }
 
-// Nothing more happens before the run is to be cut.
+// Returns true if Scenario::stop_at comes before the next event.
 bool Cluster::is_cut_before(Time next) {
   if (!scenario_.stop_at || coordinator_ended_) return false;
   if (!cut_ && coordinator().stats().training) {
@@ -141,7 +138,7 @@ bool Cluster::is_cut_before(Time next) {
 
 void Cluster::sum_up() {
   const Time now = world_.now();
-  result_.events = events_;
+
   result_.ended = now;
   result_.stats = coordinator_ended_ ? coordinator().stats() : coordinator().stats_at(now);
   const auto scaled = [&](std::uint64_t bytes) {
@@ -161,15 +158,14 @@ void Cluster::sum_up() {
     result_.server_busy_share.push_back(seconds > 0 ? to_seconds(busy) / seconds : 0);
   }
   if (pushes > 0) result_.server_queue_seconds = to_seconds(waited) / static_cast<double>(pushes);
-  fold(static_cast<std::uint64_t>(now.count()));
-  result_.hash = options_.check ? hash_ : 0;
+  if (audit_) result_.hash = audit_->final_hash();
   result_.lost_messages = network_.lost();
   result_.link_breaks = network_.breaks();
 }
 
 // ---- inputs ----
 
-// What happens at once to a process happens in an event of its own, after what it is doing now.
+// The input gets an event of its own, so the process first finishes its current step.
 void Cluster::deliver(Pid pid, core::Input input) {
   world_.plan(world_.now(),
               [this, pid, input = std::move(input)]() mutable { take_in(pid, input); });
@@ -214,13 +210,11 @@ void Cluster::perform(Pid pid, const core::Input& input) {
                         std::holds_alternative<core::GradientComputed>(input) ||
                         std::holds_alternative<core::MoreComputed>(input) ||
                         std::holds_alternative<core::Measured>(input);
-  if (is_event) ++events_;
-  if (options_.check) {
-    fold(static_cast<std::uint64_t>(world_.now().count()));
-    fold(pid * std::uint64_t{64} + input.index());
-  }
-  if (options_.check || options_.keep_log) see_input(pid, input);
-  const std::uint64_t steps = options_.observer != nullptr ? steps_of_held(pid, input) : 0;
+  if (is_event) ++result_.events;
+  if (audit_) audit_->see_input(pid, input);
+  if (options_.keep_log) log_input(pid, input);
+  const bool is_watched = watch_ && pid == coordinator_pid_;
+  if (is_watched) watch_->before(input, coordinator().stats());
   outputs_.clear();
   std::visit(
       [&](auto& role) {
@@ -229,18 +223,20 @@ void Cluster::perform(Pid pid, const core::Input& input) {
         }
       },
       process.role);
-  if (options_.observer != nullptr && pid == coordinator_pid_) observe_pushed(input, steps);
+  if (is_watched) watch_->after(input, coordinator().stats(), since_release());
   const bool is_tick = std::holds_alternative<core::TimerFired>(input);
-  if (is_tick && pid == coordinator_pid_ && !replicated_.empty()) end_frozen_servers();
-  if (updates_ && process.node.role == Role::Server) {
+  if (is_tick && pid == coordinator_pid_ && !launcher_.replicated.empty()) end_frozen_servers();
+  if (audit_ && process.node.role == Role::Server) {
     const auto& server = std::get<std::unique_ptr<core::ReplicatedServer>>(process.role);
-    fail(updates_->stepped(server->server(), process.node.index));
+    fail(audit_->updates().stepped(server->server(), process.node.index));
   }
   for (core::Output& output : outputs_) {
     if (!result_.failure.empty()) break;
     carry_out(pid, output);
   }
-  // The oracle learns of a decision when it is sent: only then are all of its messages looked at.
+  // The input may have brought the lease that a script waits for.
+  if (scenario_.script && is_alive(pid) && processes_[pid].thread.is_blocked && !script_blocks(pid))
+    begin_compute(pid);
 }
 
 // ---- outputs ----
@@ -271,105 +267,130 @@ void Cluster::carry_out(Pid pid, core::Output& output) {
   } else if (auto* save = std::get_if<core::Save>(&output)) {
     carry_out(pid, *save);
   } else if (auto* read = std::get_if<core::ReadOptimizer>(&output)) {
-    deliver(pid, core::carry_out(*read, *processes_[pid].trainer));
+    deliver(pid, core::carry_out(*read, *processes_[pid].thread.trainer));
   } else if (auto* write = std::get_if<core::WriteOptimizer>(&output)) {
-    Process& process = processes_[pid];
-    if (process.computes) process.then_write = *write;
-    if (!process.computes) core::carry_out(*write, *process.trainer);
+    ComputeThread& thread = processes_[pid].thread;
+    if (thread.job) thread.then_write = *write;
+    if (!thread.job) core::carry_out(*write, *thread.trainer);
   } else if (const auto* replicated = std::get_if<core::Replicated>(&output)) {
     const std::uint32_t server = processes_[pid].node.index;
-    if (replicated->is_replicated) replicated_.insert(server);
-    if (!replicated->is_replicated) replicated_.erase(server);
+    if (replicated->is_replicated) launcher_.replicated.insert(server);
+    if (!replicated->is_replicated) launcher_.replicated.erase(server);
   } else if (auto* stop = std::get_if<core::Stop>(&output)) {
     carry_out(pid, *stop);
   }
 }
 
 void Cluster::carry_out(Pid pid, core::Send& send) {
-  if (updates_) see_send(pid, send);
-  if (options_.observer != nullptr && pid == coordinator_pid_) observe(send);
+  if (audit_) fail(audit_->see_send(pid, send));
+  if (watch_ && pid == coordinator_pid_) watch_->sent(send, since_release());
   network_.send(pid, send);
 }
 
+// The event captures 16 bytes, which std::function stores without an allocation.
 void Cluster::carry_out(Pid pid, const core::SetTimer& timer) {
-  const std::uint64_t number = ++timers_set_;
-  processes_[pid].timers.at(static_cast<std::size_t>(timer.id)) = number;
-  world_.plan(std::max(timer.at, world_.now()), [this, pid, id = timer.id, number] {
-    std::uint64_t& set = processes_[pid].timers.at(static_cast<std::size_t>(id));
-    if (set != number) return;
-    set = 0;
-    look_for_life();
-    core::Input fired = core::TimerFired{id};
+  const auto id = static_cast<std::uint32_t>(timer.id);
+  constexpr std::uint32_t kIds = std::bit_ceil(core::kTimers);
+  const std::uint32_t ticket = (processes_[pid].timers.at(id) += kIds) + id;
+  world_.plan(std::max(timer.at, world_.now()), [this, pid, ticket] {
+    const std::uint32_t which = ticket % kIds;
+    if (processes_[pid].timers[which] + which != ticket) return;  // The timer was set again.
+    give_up_if_stuck();
+    core::Input fired = core::TimerFired{static_cast<core::TimerId>(which)};
     take_in(pid, fired);
   });
 }
 
 void Cluster::carry_out(Pid pid, core::Compute& compute) {
-  Process& process = processes_[pid];
-  const std::uint32_t worker = process.node.index;
-  if (std::exchange(process.computes, true)) return fail("a worker computes two gradients at once");
-  process.progressed = world_.now();
-  ++computing_;
-  const bool torn = may_be_torn_ || network_.lost() + network_.breaks() > 0;
-  if (updates_) fail(updates_->computes({worker}, compute, torn));
-  if (options_.observer != nullptr) options_.observer->computing({worker}, since_release());
-  process.computing = std::move(compute);
-  const bool is_batch = process.computing->gradients > 0;  // and not the push of local steps alone
-  const Step step = computed_[worker];
-  if (is_batch) ++computed_[worker];
-  // A partition takes what a batch takes; a slow step is slow for all of them.
-  process.batch_takes = is_batch ? step_clocks_[worker].next(world_.now()) : Duration{};
-  const Duration took = process.batch_takes * process.computing->gradients;
-  process.is_cancelled = false;
-  process.compute = ++computes_;
-  std::erase_if(step_faults_[worker], [&](const Fault* fault) {
+  ComputeThread& thread = processes_[pid].thread;
+  if (thread.job) return fail("a worker computes two gradients at once");
+  ++activity_.computing;
+  if (audit_) fail(audit_->see_compute(pid, compute, network_.lost() + network_.breaks() > 0));
+  if (options_.observer != nullptr)
+    options_.observer->computing({node_of(pid).index}, since_release());
+  thread.job = std::move(compute);
+  thread.is_cancelled = false;
+  ++thread.serial;
+  if (!script_blocks(pid)) return begin_compute(pid);
+  thread.is_blocked = true;
+  if (!scenario_.script->patience || thread.script->has_ended()) return;
+  world_.plan(world_.now() + *scenario_.script->patience, [this, pid, serial = thread.serial] {
+    const ComputeThread& later = processes_[pid].thread;
+    if (is_alive(pid) && later.is_blocked && later.serial == serial) begin_compute(pid);
+  });
+}
+
+// A script that pushes gradients never answers once it has ended. With local steps it declines.
+bool Cluster::script_blocks(Pid pid) {
+  const Process& process = processes_[pid];
+  Script* const script = process.thread.script;
+  const core::Compute& job = *process.thread.job;
+  if (script == nullptr || job.count == 0) return false;
+  if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
+  if (script->has_ended()) return scenario_.run.local_steps == 1;
+  return !script->can_begin(job.begin,
+                            std::get<std::unique_ptr<core::Worker>>(process.role)->samples());
+}
+
+void Cluster::begin_compute(Pid pid) {
+  constexpr Duration kDeclining = std::chrono::milliseconds(1);
+  ComputeThread& thread = processes_[pid].thread;
+  Slot& slot = slots_[node_of(pid).index];
+  thread.is_blocked = false;
+  const bool is_batch = thread.job->gradients > 0;  // The push after local steps is no batch.
+  const Step step = slot.computed;
+  if (is_batch) ++slot.computed;
+  // A partition takes as long as a batch. A slow step is slow for all its partitions.
+  thread.batch_takes = is_batch ? slot.clock.next(world_.now()) : Duration{};
+  if (is_batch && thread.script != nullptr && thread.script->has_ended())
+    thread.batch_takes = kDeclining;
+  const Duration took = thread.batch_takes * thread.job->gradients;
+  std::erase_if(slot.faults, [&](const Fault* fault) {
     if (fault->step != step) return false;
     world_.plan(world_.now() + took / 2, [this, fault] { carry_out(*fault); });
     return true;
   });
   world_.plan(world_.now() + took,
-              [this, pid, number = process.compute] { finish_compute(pid, number); });
+              [this, pid, serial = thread.serial] { finish_compute(pid, serial); });
 }
 
 void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
-  Process& process = processes_[pid];
-  if (process.computes) return fail("a worker is asked for more while it computes");
-  world_.plan(world_.now() + process.batch_takes / 16, [this, pid, made = core::carry_out(more)] {
-    if (!processes_[pid].is_alive) return;
+  const ComputeThread& thread = processes_[pid].thread;
+  if (thread.job) return fail("a worker is asked for more while it computes");
+  world_.plan(world_.now() + thread.batch_takes / 16, [this, pid, made = core::carry_out(more)] {
     core::Input input = made;
     take_in(pid, input);
   });
 }
 
-// It stops between two layers: at once, as far as virtual time can tell.
+// A real trainer stops between two layers, which takes no virtual time. A script that waits for its
+// loader notices nothing.
 void Cluster::carry_out(Pid pid, const core::Cancel& cancel) {
-  Process& process = processes_[pid];
-  if (!process.computes || process.computing->step != cancel.step) return;
-  process.is_cancelled = true;
-  process.compute = ++computes_;
-  world_.plan(world_.now(), [this, pid, number = process.compute] { finish_compute(pid, number); });
+  ComputeThread& thread = processes_[pid].thread;
+  if (!thread.job || thread.job->step != cancel.step) return;
+  thread.is_cancelled = true;
+  if (thread.is_blocked) return;
+  world_.plan(world_.now(), [this, pid, serial = ++thread.serial] { finish_compute(pid, serial); });
 }
 
-void Cluster::finish_compute(Pid pid, std::uint64_t number) {
+void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
   Process& process = processes_[pid];
-  if (!process.is_alive || process.compute != number) return;
-  process.computes = false;
-  --computing_;
-  moved_ = world_.now();
-  core::GradientComputed computed = core::carry_out(*process.computing, *process.trainer,
-                                                    std::atomic<bool>(process.is_cancelled));
-  process.computing.reset();
-  if (const auto write = std::exchange(process.then_write, std::nullopt)) {
-    core::carry_out(*write, *process.trainer);
-  }
-  if (options_.observer != nullptr) {
+  ComputeThread& thread = process.thread;
+  if (!process.is_alive || thread.serial != serial) return;
+  --activity_.computing;
+  activity_.last = world_.now();
+  core::GradientComputed computed =
+      core::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
+  thread.job.reset();
+  if (const auto write = std::exchange(thread.then_write, std::nullopt))
+    core::carry_out(*write, *thread.trainer);
+  if (options_.observer != nullptr)
     options_.observer->computed({process.node.index}, since_release());
-  }
   const std::string& problem = computed.error.empty() ? computed.problem : computed.error;
-  if (!problem.empty() && !process.is_cancelled) {
+  if (!problem.empty() && !thread.is_cancelled) {
     source_failed(pid, cat("no gradient: ", problem));
   }
-  if (updates_ && !computed.parts.empty()) process.made = computed;
+  if (audit_ && !computed.parts.empty()) process.made = computed;
   core::Input input = std::move(computed);
   take_in(pid, input);
 }
@@ -378,9 +399,10 @@ void Cluster::source_failed(Pid pid, const std::string& why) {
   if (!result_.error.empty()) return;
   const Process& process = processes_[pid];
   const bool computes = process.node.role == Role::Worker;
-  result_.error = cat(to_string(process.node),
-                      computes ? cat(", step ", computed_[process.node.index] - 1) : std::string(),
-                      ", at ", fixed(to_seconds(world_.now()), 1), " s of virtual time: ", why);
+  result_.error =
+      cat(to_string(process.node),
+          computes ? cat(", step ", slots_[process.node.index].computed - 1) : std::string(),
+          ", at ", fixed(to_seconds(world_.now()), 1), " s of virtual time: ", why);
 }
 
 const Speed& Cluster::speed_of(std::uint32_t worker) const {
@@ -421,22 +443,8 @@ void Cluster::carry_out(const core::Record& record) {
   if (record.file != core::Record::File::Decisions) return;
   if (options_.decisions) options_.decisions(record.line);
   if (!options_.check) return;
-  fold(record.line);
   result_.decisions.push_back(record.line);
-  const auto line = core::parse_decision(record.line);
-  if (!line) return fail(cat("decisions.jsonl: ", to_string(line.error())));
-  if (to_json(*line) != record.line) return fail("decisions.jsonl: not read as it was written");
-  if (const auto* pushed = std::get_if<sync::Pushed>(&line->event.what)) {
-    fail(updates_->told(pushed->push));
-  }
-  const auto* left = std::get_if<sync::Left>(&line->event.what);
-  if (left != nullptr && left->may_return) updates_->lost_a_worker();
-  if (sync_ && !std::holds_alternative<sync::Resumed>(line->event.what)) fail(sync_->check(*line));
-  const bool may_be_silent = std::holds_alternative<sync::Stepped>(line->event.what) ||
-                             std::holds_alternative<sync::Waited>(line->event.what) ||
-                             std::holds_alternative<sync::Planned>(line->event.what);
-  if (line->decision.reason.empty() && !may_be_silent)
-    fail("promise 1: a policy is told what makes no sense");
+  fail(audit_->see_decision(record.line));
   if (options_.keep_log) log(coordinator_pid_, record.line);
 }
 
@@ -453,17 +461,17 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
   const Duration takes = is_last && scenario_.faults.empty() ? Duration{} : scenario_.evaluation;
   const auto written =
       scenario_.rolls_back ? std::make_shared<const core::Checkpoint>(checkpoint) : nullptr;
-  if (written && updates_) updates_->saved(checkpoint.version);
+  if (written && audit_) audit_->updates().saved(checkpoint.version);
   world_.plan(world_.now() + takes, [this, pid, is_full, written] {
     if (written && !is_full) {
       const bool is_torn = !is_alive(pid) || rng_.chance(scenario_.torn.of, scenario_.torn.in);
-      if (!is_torn) on_disk_ = written;
+      if (!is_torn) launcher_.on_disk = written;
       result_.torn_checkpoints += is_torn;
     }
     deliver(pid, core::Saved{is_full ? "the disk is full" : ""});
   });
   if (!is_last) return;
-  result_.parameters.clear();  // of a coordinator that died after it had saved them
+  result_.parameters.clear();  // An earlier coordinator may have saved some.
   for (const core::Checkpoint::Shard& shard : checkpoint.shards) {
     const auto values = shard.parameters();
     result_.parameters.insert(result_.parameters.end(), values.begin(), values.end());
@@ -473,48 +481,32 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
 void Cluster::carry_out(Pid pid, const core::Stop& stop) {
   const auto* server = std::get_if<std::unique_ptr<core::ReplicatedServer>>(&processes_[pid].role);
   const bool is_replica = processes_[pid].node.role == Role::Replica;
-  if (is_replica && !(*server)->follows()) return take_place(pid);
+  if (is_replica && !(*server)->follows()) return promote(pid);
   end_process(pid, to_int(stop.exit_code), stop.why);
 }
 
-// ---- the observer ----
-
-std::uint64_t Cluster::steps_of_held(Pid pid, const core::Input& input) {
-  const auto* received = std::get_if<core::Received>(&input);
-  if (pid != coordinator_pid_ || received == nullptr) return 0;
-  const auto* held = std::get_if<protocol::Held>(&received->message);
-  return held == nullptr ? 0 : coordinator().stats().workers.at(held->push.worker.value).steps;
+void Cluster::fail(const std::string& what) {
+  if (what.empty() || !result_.failure.empty()) return;
+  result_.failure = cat(what, " (at ", fixed(to_seconds(world_.now()), 6), " s)");
 }
 
-void Cluster::observe_pushed(const core::Input& input, std::uint64_t steps_before) {
-  if (steps_of_held(coordinator_pid_, input) == steps_before) return;
-  const auto& held = std::get<protocol::Held>(std::get<core::Received>(input).message);
-  options_.observer->pushed(held.push, since_release());
-}
-
-void Cluster::observe(const core::Send& send) {
-  if (const auto* decide = std::get_if<protocol::Decide>(&send.message)) {
-    if (decide->number <= observed_) return;  // to another server, or again
-    observed_ = decide->number;
-    for (const protocol::Update& update : decide->updates) {
-      options_.observer->updated(update.pushes, since_release());
-    }
-  } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
-    const PushId push{{send.to.index}, lease->incarnation, lease->step};
-    const PushId last = std::exchange(released_[send.to.index], push);
-    if (last == push) return;  // again
-    if (last.incarnation != push.incarnation) {
-      options_.observer->came_back(push.worker, since_release());
-    }
-    options_.observer->released(push, since_release());
+void Cluster::log_input(Pid pid, const core::Input& input) {
+  static constexpr const char* kNames[] = {
+      "Started",  "Received",    "PeerUp",     "PeerDown",      "TimerFired",   "GradientComputed",
+      "Measured", "ProcessDied", "SlotsAdded", "StopRequested", "MoreComputed", "OptimizerRead",
+      "Saved",    "TakeOver",    "SaveNow",    "Minority"};
+  static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
+  if (const auto* received = std::get_if<core::Received>(&input)) {
+    log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));
+  } else if (!std::holds_alternative<core::TimerFired>(input)) {
+    log(pid, kNames[input.index()]);
   }
 }
 
 void Cluster::log(Pid pid, const std::string& text) {
   if (!options_.keep_log) return;
-  const Process& process = processes_[pid];
-  result_.log.push_back(cat(fixed(to_seconds(world_.now()), 6), " ", to_string(process.node), "/",
-                            process.life, ": ", text));
+  result_.log.push_back(cat(fixed(to_seconds(world_.now()), 6), " ", to_string(node_of(pid)), "/",
+                            pid + 1, ": ", text));
 }
 
 }  // namespace paceline::sim

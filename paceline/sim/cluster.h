@@ -1,31 +1,24 @@
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <map>
 #include <memory>
 #include <optional>
 #include <set>
 #include <string>
-#include <variant>
 #include <vector>
 
-#include "paceline/core/coordinator/coordinator.h"
-#include "paceline/core/server/replica.h"
-#include "paceline/core/worker/evaluator.h"
-#include "paceline/core/worker/worker.h"
-#include "paceline/sim/checkers.h"
+#include "paceline/sim/audit.h"
 #include "paceline/sim/network.h"
+#include "paceline/sim/process.h"
 #include "paceline/sim/simulate.h"
+#include "paceline/sim/step_watch.h"
 #include "paceline/sim/world.h"
 
 namespace paceline::sim {
 
-// Of the run, for a checker; null: it has none.
-std::unique_ptr<coding::GradientCode> code_of(const Scenario& scenario);
-
-// The processes of a run, driven on virtual time as node/ drives live ones, with the scenario's
-// faults, and, if asked for, the checkers after each event.
+// The Cluster drives the roles of a run on virtual time, as runtime/ drives live ones. It also
+// injects the scenario's faults, and plays the launcher.
 class Cluster final : public Host {
  public:
   Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source);
@@ -42,38 +35,39 @@ class Cluster final : public Host {
   void fail(const std::string& what) override;
 
  private:
-  using Part = std::variant<std::monostate, std::unique_ptr<core::Coordinator>,
-                            std::unique_ptr<core::ReplicatedServer>, std::unique_ptr<core::Worker>,
-                            std::unique_ptr<core::Evaluator>>;
-  struct alignas(64) Process {  // what each event needs comes first
-    NodeId node;
-    bool is_alive = true;
-    bool is_paused = false;
-    bool computes = false;
-    Part role;
-    std::unique_ptr<core::Trainer> trainer;             // Only a worker has one.
-    std::array<std::uint64_t, core::kTimers> timers{};  // [TimerId]: which one is set; 0: none
-    std::uint64_t life = 0;
-    std::optional<core::Compute> computing;
-    std::optional<core::WriteOptimizer> then_write;  // It waits for that computation.
-    core::GradientComputed made;                     // the last push, if checked
-    std::uint64_t compute = 0;       // its number; a plan to end another one is void
-    Duration batch_takes{};          // of that one
-    bool is_cancelled = false;       // that one
-    std::vector<core::Input> inbox;  // while it is paused
-    Time progressed{};
-    Incarnation incarnation = 0;  // as of its last Welcome
+  // A worker's slot outlives its processes.
+  struct Slot {
+    StepClock clock;
+    Step computed = 0;
+    std::vector<const Fault*> faults = {};  // These faults wait for a step of this worker.
   };
-  // A server's pushes, one after the other.
+  // A server takes its pushes one after the other.
   struct Queue {
     Time free{};
     std::uint64_t pushes = 0;
     Duration waited{};
     Duration busy{};
   };
+  // These counts tell whether a run is over or stuck, without a look at every process.
+  struct Activity {
+    std::size_t alive = 0;
+    std::size_t paused = 0;
+    std::size_t computing = 0;
+    Time last{};  // A computation or a process ended last at this time.
+  };
+  // The launcher knows this much.
+  struct Launcher {
+    std::map<std::string, std::vector<Pid>> at_address;  // Living processes are in order of start.
+    std::set<std::uint32_t> replicated;                  // These servers' replicas can take over.
+    std::map<NodeId, int> returning;                     // These nodes wait for their restart.
+    std::shared_ptr<const core::Checkpoint> on_disk;     // This is the newest whole checkpoint.
+    bool begins_anew = false;                            // The last coordinator got new servers.
+    bool is_stopping = false;                            // The main script has ended.
+  };
 
-  // cluster.cc: what goes into the roles and comes out
+  // cluster.cc feeds the roles and carries out their outputs.
   std::unique_ptr<sync::SyncPolicy> make_policy() const;
+  void expect_policy();
   void take_in(Pid pid, core::Input& input);
   void perform(Pid pid, const core::Input& input);
   void carry_out(Pid pid, core::Output& output);
@@ -87,27 +81,30 @@ class Cluster final : public Host {
   void carry_out(const core::Record& record);
   void carry_out(Pid pid, const core::Save& save);
   void carry_out(Pid pid, const core::Stop& stop);
-  void finish_compute(Pid pid, std::uint64_t number);
+  bool script_blocks(Pid pid);
+  void begin_compute(Pid pid);
+  void finish_compute(Pid pid, std::uint32_t serial);
   const Speed& speed_of(std::uint32_t worker) const;
 
   bool is_over() const;
   void give_up(const std::string& why);
-  void look_for_life();
+  void give_up_if_stuck();
   double share_done() const;
   bool is_cut_before(Time next);
   void sum_up();
   void source_failed(Pid pid, const std::string& why);
-
-  void observe_pushed(const core::Input& input, std::uint64_t steps_before);
-  void observe(const core::Send& send);
-  std::uint64_t steps_of_held(Pid pid, const core::Input& input);
+  void log(Pid pid, const std::string& text);
+  void log_input(Pid pid, const core::Input& input);
   Time since_release() { return world_.now() - coordinator().stats().started; }
+  core::Coordinator& coordinator() { return *coordinator_; }
 
-  // cluster_processes.cc: how they begin and end, and what befalls them
+  // cluster_processes.cc starts and ends the processes.
   void plan_starts();
   void start(NodeId node);
+  void start_worker(Pid pid);
   void tell_who_is_gone(Pid coordinator);
   void end_process(Pid pid, int exit_code, const std::string& why, bool returns = false);
+  void end_script(Pid pid);
   void plan_faults();
   void carry_out(const Fault& fault);
   void restart(const Fault& fault);
@@ -115,20 +112,9 @@ class Cluster final : public Host {
   bool rolls_back(NodeId lost);
   void begin_anew_if_needed();
   void end_frozen_servers();
-  void take_place(Pid replica);
-  void go_on(Pid pid);
+  void promote(Pid replica);
+  void resume(Pid pid);
   std::vector<Pid> processes_at(NodeId node) const;
-
-  // cluster_checks.cc: the promises
-  void see_input(Pid pid, const core::Input& input);
-  void see_send(Pid pid, const core::Send& send);
-  void told(const Process& process, Incarnation incarnation);
-  void check_progress();
-  void check_end();
-  void fold(std::uint64_t word) { hash_ = (hash_ ^ word) * 0x100000001b3U; }
-  void fold(std::string_view text);
-  void log(Pid pid, const std::string& text);
-  core::Coordinator& coordinator() { return *coordinator_; }
 
   Scenario scenario_;
   SimOptions options_;
@@ -136,41 +122,19 @@ class Cluster final : public Host {
   HeapPool pool_;
   World world_;
   Rng rng_;
-  std::vector<StepClock> step_clocks_;  // [workers]
   std::vector<Process> processes_;
-  std::map<std::string, std::vector<Pid>> at_address_;  // those that live, the last one last
-  core::Coordinator* coordinator_ = nullptr;            // the last one
+  core::Coordinator* coordinator_ = nullptr;  // This is the newest coordinator.
   Pid coordinator_pid_ = 0;
-  core::Outputs outputs_;  // of the role that has just stepped
-  std::uint64_t computes_ = 0;
-  Network network_;
-  std::unique_ptr<SyncChecker> sync_;                   // null: unchecked, or a policy of one's own
-  std::unique_ptr<UpdateChecker> updates_;              // null: unchecked
-  std::vector<Step> computed_;                          // [workers] over all lives
-  std::vector<std::vector<const Fault*>> step_faults_;  // [workers]: those still to come
-  std::vector<Queue> queues_;                           // [servers]
-  std::set<std::uint32_t> replicated_;                  // servers whose replica could take over
-  std::map<NodeId, int> returning_;                     // killed, and not started again yet
-  std::size_t alive_ = 0;                               // processes
-  std::size_t paused_ = 0;                              // of those
-  std::size_t computing_ = 0;                           // those that compute a gradient
-  Time moved_{};                   // a gradient was finished last, or a process ended
-  std::optional<Time> cut_;        // when the run is, once that is known
-  std::uint64_t observed_ = 0;     // decisions
-  std::vector<PushId> released_;   // [workers]: the last release observed
-  std::map<PushId, Time> untold_;  // dropped, and its worker does not know
-  std::map<std::pair<NodeId, std::uint64_t>, protocol::InFlight>
-      underway_;                                     // by worker and attempt
-  std::shared_ptr<const core::Checkpoint> on_disk_;  // the newest whole one
-  bool begins_anew_ = false;                         // the last coordinator, with new servers
-  bool may_be_torn_ = false;
-  std::uint64_t hash_ = 0xcbf29ce484222325U;
-  std::uint64_t lives_ = 0;
-  std::uint64_t timers_set_ = 0;
-  std::uint64_t events_ = 0;
-  Time progressed_{};
-  std::uint64_t seen_number_ = 0;
   std::optional<Time> coordinator_ended_;
+  core::Outputs outputs_;  // All steps reuse this memory.
+  Network network_;
+  std::vector<Slot> slots_;
+  std::vector<Queue> queues_;
+  Activity activity_;
+  Launcher launcher_;
+  std::optional<Audit> audit_;      // Only a checked run has one.
+  std::optional<StepWatch> watch_;  // Only a run with an observer has one.
+  std::optional<Time> cut_;         // Scenario::stop_at ends the run at this time.
   SimResult result_;
 };
 

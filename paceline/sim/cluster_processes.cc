@@ -5,12 +5,14 @@
 #include "paceline/core/push/model_trainer.h"
 #include "paceline/sim/cluster.h"
 
-// Processes of the simulated cluster: how they begin and end, and what befalls them.
+// This file starts and ends the simulated processes, and injects the faults.
 namespace paceline::sim {
 namespace {
 
-constexpr Duration kNotice = std::chrono::milliseconds(5);  // until the launcher sees a death
+constexpr Duration kNotice =
+    std::chrono::milliseconds(5);  // The launcher notices a death after this time.
 constexpr Duration kSpared = std::chrono::milliseconds(10);
+const core::StopRequested kScriptEnded{ExitCode::Ok, "the script has ended"};
 
 }  // namespace
 
@@ -49,29 +51,25 @@ void Cluster::start(NodeId node) {
   const Pid pid = static_cast<Pid>(processes_.size());
   Process& process = processes_.emplace_back();
   process.node = node;
-  process.life = ++lives_;
+  const std::uint64_t life = pid + 1;
   process.progressed = world_.now();
-  ++alive_;
+  ++activity_.alive;
   network_.process_started(pid);
-  at_address_[to_string(node)].push_back(pid);
+  launcher_.at_address[to_string(node)].push_back(pid);
   const std::string coordinator = to_string(kCoordinator);
   switch (node.role) {
     case Role::Coordinator:
       scenario_.run.policy_for = [this](std::uint64_t local_steps) {
         scenario_.run.local_steps = local_steps;
-        if (sync_)
-          sync_ = std::make_unique<SyncChecker>(make_policy()->spec(), nullptr, local_steps);
+        expect_policy();
         return make_policy();
       };
-      if (coordinator_ != nullptr) {  // it takes over
+      if (coordinator_ != nullptr) {  // The new one takes over.
         scenario_.run.before = coordinator_->stats();
         ++scenario_.run.term;
         if (scenario_.launcher) tell_who_is_gone(pid);
-        if (sync_) {
-          sync_ = std::make_unique<SyncChecker>(make_policy()->spec(), code_of(scenario_),
-                                                scenario_.run.local_steps);
-        }
-        if (updates_) updates_->taken_over();
+        expect_policy();
+        if (audit_) audit_->updates().taken_over();
       }
       coordinator_pid_ = pid;
       process.role = std::make_unique<core::Coordinator>(scenario_.run, make_policy());
@@ -83,46 +81,91 @@ void Cluster::start(NodeId node) {
           core::ServerOptions{.index = node.index,
                               .coordinator = coordinator,
                               .address = to_string(server_node(node.index)),
-                              .life = process.life,
+                              .life = life,
                               .codes = scenario_.run.codes,
                               .retry = scenario_.retry,
                               .give_up = scenario_.give_up},
           pool_, node.role == Role::Replica ? to_string(server_node(node.index)) : "");
       break;
     case Role::Worker:
-      process.trainer = std::make_unique<core::ModelTrainer>(source_, scenario_.dataset_size);
-      process.role = std::make_unique<core::Worker>(
-          core::WorkerOptions{.id = {node.index},
-                              .coordinator = coordinator,
-                              .life = process.life,
-                              .parameter_count = scenario_.parameter_count,
-                              .dataset_size = scenario_.dataset_size,
-                              .tensors = source_.tensors(),
-                              .codes = scenario_.run.codes,
-                              .step_floor = scenario_.step_floor,
-                              .retry = scenario_.retry,
-                              .give_up = scenario_.give_up},
-          pool_);
+      start_worker(pid);
       break;
     case Role::Evaluator:
       process.role = std::make_unique<core::Evaluator>(
           core::EvaluatorOptions{.coordinator = coordinator,
-                                 .life = process.life,
+                                 .life = life,
                                  .parameter_count = scenario_.parameter_count,
                                  .retry = scenario_.retry,
                                  .give_up = scenario_.give_up});
       break;
   }
   deliver(pid, core::Started{});
+  if (node != kCoordinator || !launcher_.is_stopping) return;
+  deliver(pid, kScriptEnded);
+  // A new coordinator needs a worker to learn what the model is, and none is restarted now.
+  const auto hits_main = [](const Fault& fault) {
+    return fault.kind == Fault::Kind::Kill && fault.node == worker_node({0});
+  };
+  if (std::ranges::any_of(scenario_.faults, hits_main)) scenario_.may_fail = true;
 }
 
-// A new coordinator would wait for them.
+void Cluster::start_worker(Pid pid) {
+  Process& process = processes_[pid];
+  ComputeThread& thread = process.thread;
+  if (scenario_.script) {
+    auto script = std::make_unique<Script>(scenario_, process.node.index, source_);
+    thread.script = script.get();
+    thread.trainer = std::move(script);
+  } else {
+    thread.trainer = std::make_unique<core::ModelTrainer>(source_, scenario_.dataset_size);
+  }
+  const core::TrainerInfo& info = thread.trainer->info();
+  process.role = std::make_unique<core::Worker>(
+      core::WorkerOptions{.id = {process.node.index},
+                          .coordinator = to_string(kCoordinator),
+                          .life = pid + 1,
+                          .parameter_count = scenario_.parameter_count,
+                          .dataset_size = info.dataset_size,
+                          .tensors = info.tensors,
+                          .reads_ahead = info.reads_ahead,
+                          .rules = info.rules,
+                          .start = info.start,
+                          .max_steps = info.max_steps,
+                          .own_steps = info.keeps_optimizer,
+                          .codes = scenario_.run.codes,
+                          .step_floor = scenario_.step_floor,
+                          .retry = scenario_.retry,
+                          .give_up = scenario_.give_up},
+      pool_);
+}
+
+// This follows Connection._end_script in the Python package. The worker and the launcher hear the
+// news on different ways, so either may be first. The main script's worker stays until the run
+// ends.
+void Cluster::end_script(Pid pid) {
+  processes_[pid].thread.script->end();
+  log(pid, "its script has ended");
+  const auto soon = [&] { return world_.now() + Duration{rng_.between(0, kNotice.count())}; };
+  const NodeId main = worker_node({0});
+  const bool is_main = node_of(pid) == main;
+  core::StopRequested stop = kScriptEnded;
+  stop.drains = scenario_.run.local_steps != 1;
+  stop.stays = is_main;
+  if (stop.drains || !is_main) world_.plan(soon(), [this, pid, stop] { deliver(pid, stop); });
+  const bool is_main_lost = processes_at(main).empty() && !launcher_.returning.contains(main);
+  if (!is_main && !is_main_lost) return;
+  world_.plan(soon(), [this] {
+    if (!std::exchange(launcher_.is_stopping, true)) deliver(coordinator_pid_, kScriptEnded);
+  });
+}
+
+// A new coordinator would otherwise wait for workers that never return.
 void Cluster::tell_who_is_gone(Pid coordinator) {
   for (std::uint32_t w = 0; w < scenario_.run.workers; ++w) {
     const NodeId worker = worker_node({w});
     const auto is_it = [&](const Process& each) { return each.node == worker; };
     if (!processes_at(worker).empty() || std::ranges::none_of(processes_, is_it)) continue;
-    if (returning_.contains(worker)) continue;
+    if (launcher_.returning.contains(worker)) continue;
     world_.plan(world_.now() + kNotice, [this, coordinator, worker] {
       if (!processes_at(worker).empty()) return;
       deliver(coordinator, core::ProcessDied{.node = worker, .cause = "it has ended before"});
@@ -131,28 +174,28 @@ void Cluster::tell_who_is_gone(Pid coordinator) {
 }
 
 std::optional<Pid> Cluster::at(const std::string& address) const {
-  const auto found = at_address_.find(address);
-  if (found == at_address_.end() || found->second.empty()) return std::nullopt;
+  const auto found = launcher_.at_address.find(address);
+  if (found == launcher_.at_address.end() || found->second.empty()) return std::nullopt;
   return found->second.back();
 }
 
 std::vector<Pid> Cluster::processes_at(NodeId node) const {
-  const auto found = at_address_.find(to_string(node));
-  return found == at_address_.end() ? std::vector<Pid>{} : found->second;
+  const auto found = launcher_.at_address.find(to_string(node));
+  return found == launcher_.at_address.end() ? std::vector<Pid>{} : found->second;
 }
 
 void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool returns) {
   Process& process = processes_[pid];
   process.is_alive = false;
-  --alive_;
-  if (process.is_paused) --paused_;
-  if (process.computes) --computing_;
-  moved_ = world_.now();
+  --activity_.alive;
+  if (process.is_paused) --activity_.paused;
+  if (process.thread.job) --activity_.computing;
+  activity_.last = world_.now();
   process.is_paused = false;
   process.inbox.clear();
-  std::erase(at_address_[to_string(process.node)], pid);
-  told(process, process.incarnation);
-  result_.ends.push_back({process.node, process.life, exit_code, why, world_.now()});
+  std::erase(launcher_.at_address[to_string(process.node)], pid);
+  if (audit_) audit_->see_end(pid);
+  result_.ends.push_back({process.node, pid + 1, exit_code, why, world_.now()});
   log(pid, cat("ends with ", exit_code, ": ", why));
   if (pid == coordinator_pid_ && returns) {
     return network_.process_ended(pid);
@@ -166,9 +209,9 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
       }
     }
   } else if (process.node.role == Role::Replica) {
-    replicated_.erase(process.node.index);
+    launcher_.replicated.erase(process.node.index);
   } else if (rolls_back(process.node)) {
-    // nobody is told
+    // The coordinator ends too, so it need not know.
   } else if (const bool is_replaced = exit_code < 0 && replace(process.node);
              is_replaced || scenario_.launcher) {
     core::ProcessDied died{.node = process.node,
@@ -181,9 +224,9 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
   network_.process_ended(pid);
 }
 
-// As the launcher does it. False: no replica has all that the server had.
+// Promotes the replica, as the launcher does. Returns false if no replica is up to date.
 bool Cluster::replace(NodeId server) {
-  if (server.role != Role::Server || replicated_.erase(server.index) == 0) return false;
+  if (server.role != Role::Server || launcher_.replicated.erase(server.index) == 0) return false;
   const std::vector<Pid> replicas = processes_at(replica_node(server.index));
   if (replicas.empty()) return false;
   world_.plan(world_.now() + kNotice,
@@ -191,39 +234,39 @@ bool Cluster::replace(NodeId server) {
   return true;
 }
 
-// True: the launcher ends the coordinator too, and starts another one.
+// Returns true if the launcher ends the coordinator too, and starts another one.
 bool Cluster::rolls_back(NodeId lost) {
   if (lost.role != Role::Server || !scenario_.rolls_back || coordinator_ended_) return false;
   if (is_alive(coordinator_pid_) && coordinator().stats().saved) return false;
   world_.plan(world_.now() + kNotice, [this, pid = coordinator_pid_] {
-    if (!is_alive(pid)) return;  // another one comes anyway, or the run has ended
+    if (!is_alive(pid)) return;  // Another one comes anyway, or the run has ended.
     end_process(pid, -9, "a server is lost", true);
     restart({.node = kCoordinator, .restart_after = kNotice});
   });
   return true;
 }
 
-// Before another coordinator starts. New servers have nothing until training goes on.
+// This runs before another coordinator starts. New servers have nothing until training goes on.
 void Cluster::begin_anew_if_needed() {
   if (!scenario_.rolls_back) return;
-  begins_anew_ = begins_anew_ && !coordinator().stats().training;
+  launcher_.begins_anew = launcher_.begins_anew && !coordinator().stats().training;
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
-    begins_anew_ = begins_anew_ || processes_at(server_node(s)).empty();
+    launcher_.begins_anew = launcher_.begins_anew || processes_at(server_node(s)).empty();
   }
-  scenario_.run.resume = begins_anew_ ? on_disk_ : nullptr;
-  if (!begins_anew_) return;
+  scenario_.run.resume = launcher_.begins_anew ? launcher_.on_disk : nullptr;
+  if (!launcher_.begins_anew) return;
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
     for (const Pid pid : processes_at(server_node(s))) end_process(pid, 0, "all begin anew");
     start(server_node(s));
   }
-  if (updates_) updates_->rolled_back(on_disk_ ? on_disk_->version : 0);
+  if (audit_) audit_->updates().rolled_back(launcher_.on_disk ? launcher_.on_disk->version : 0);
 }
 
-// As the launcher does it.
+// The launcher kills a frozen server whose replica can take over.
 void Cluster::end_frozen_servers() {
   const std::vector<Duration> silence = coordinator().stats().server_silence;
   for (std::uint32_t s = 0; s < silence.size(); ++s) {
-    if (silence[s] <= scenario_.run.silence || !replicated_.contains(s)) continue;
+    if (silence[s] <= scenario_.run.silence || !launcher_.replicated.contains(s)) continue;
     world_.plan(world_.now() + kNotice, [this, s] {
       const std::vector<Pid> found = processes_at(server_node(s));
       if (found.empty() || !processes_[found.back()].is_paused) return;
@@ -233,12 +276,12 @@ void Cluster::end_frozen_servers() {
 }
 
 // A replica has stopped, and its process begins again as the server.
-void Cluster::take_place(Pid replica) {
+void Cluster::promote(Pid replica) {
   constexpr Duration kAnother = std::chrono::milliseconds(100);
   auto role = std::move(processes_[replica].role);
   const NodeId node = processes_[replica].node;
   end_process(replica, 0, "it goes on in its server's place");
-  if (updates_) updates_->replaced(node.index);
+  if (audit_) audit_->updates().replaced(node.index);
   start(server_node(node.index));
   processes_.back().role = std::move(role);
   world_.plan(world_.now() + kAnother, [this, node] {
@@ -249,12 +292,11 @@ void Cluster::take_place(Pid replica) {
 // ---- faults ----
 
 void Cluster::plan_faults() {
-  may_be_torn_ = scenario_.network.reordering.of > 0 || !scenario_.cuts.empty();
   for (const Fault& fault : scenario_.faults) {
     if (!fault.step) {
       world_.plan(fault.at, [this, &fault] { carry_out(fault); });
-    } else if (fault.node.role == Role::Worker && fault.node.index < step_faults_.size()) {
-      step_faults_[fault.node.index].push_back(&fault);
+    } else if (fault.node.role == Role::Worker && fault.node.index < slots_.size()) {
+      slots_[fault.node.index].faults.push_back(&fault);
     }
   }
 }
@@ -266,7 +308,7 @@ void Cluster::carry_out(const Fault& fault) {
   const std::uint32_t shard = fault.node.index;
   const std::vector<Pid> replicas = processes_at(replica_node(shard));
   const bool is_replicated =
-      replicated_.contains(shard) && !replicas.empty() && answers(replicas.back());
+      launcher_.replicated.contains(shard) && !replicas.empty() && answers(replicas.back());
   const bool is_last_copy =
       (fault.kind == Fault::Kind::Kill && fault.node.role == Role::Server &&
        scenario_.replicas > 0 && !is_replicated) ||
@@ -277,16 +319,17 @@ void Cluster::carry_out(const Fault& fault) {
   for (const Pid pid : processes_at(fault.node)) {
     Process& process = processes_[pid];
     if (fault.kind == Fault::Kind::Kill) {
-      end_process(pid, -9, "killed by signal 9 (SIGKILL)", fault.restart_after.has_value());
+      end_process(pid, -9, "killed by signal 9 (SIGKILL)",
+                  fault.restart_after && (!launcher_.is_stopping || fault.node == kCoordinator));
       restart(fault);
     } else if (fault.kind == Fault::Kind::Stop) {
       deliver(pid, core::StopRequested{ExitCode::Interrupted, "Ctrl+C"});
       restart(fault);
     } else if (!process.is_paused) {
       process.is_paused = true;
-      ++paused_;
+      ++activity_.paused;
       log(pid, "is paused");
-      world_.plan(world_.now() + fault.length, [this, pid] { go_on(pid); });
+      world_.plan(world_.now() + fault.length, [this, pid] { resume(pid); });
     }
   }
 }
@@ -295,18 +338,19 @@ void Cluster::restart(const Fault& fault) {
   const bool is_replaced =
       fault.node.role == Role::Server && (scenario_.replicas > 0 || scenario_.rolls_back);
   if (!fault.restart_after || is_replaced) return;
-  ++returning_[fault.node];
+  ++launcher_.returning[fault.node];
   world_.plan(world_.now() + kNotice + *fault.restart_after, [this, node = fault.node] {
-    if (--returning_[node] == 0) returning_.erase(node);
-    if (!coordinator_ended_) start(node);
+    if (--launcher_.returning[node] == 0) launcher_.returning.erase(node);
+    if (coordinator_ended_) return;
+    if (!launcher_.is_stopping || node == kCoordinator) start(node);
   });
 }
 
-void Cluster::go_on(Pid pid) {
+void Cluster::resume(Pid pid) {
   Process& process = processes_[pid];
   if (!process.is_alive) return;
   process.is_paused = false;
-  --paused_;
+  --activity_.paused;
   log(pid, "goes on");
   for (core::Input& input : std::exchange(process.inbox, {})) {
     if (std::holds_alternative<core::Received>(input)) {

@@ -368,21 +368,16 @@ class Drawer {
 
 Scenario draw_scenario(std::uint64_t seed) { return Drawer(seed).draw(); }
 
-Scenario scenario_of(const core::CoordinatorOptions& options, std::string policy,
-                     std::uint64_t parameter_count, std::uint64_t dataset_size) {
-  Scenario scenario;
-  scenario.policy = std::move(policy);
-  scenario.run = options;
-  scenario.parameter_count = parameter_count;
-  scenario.dataset_size = dataset_size;
-  return scenario;
-}
-
 std::string describe(const Scenario& scenario) {
   const core::CoordinatorOptions& run = scenario.run;
-  return cat(scenario.policy, run.code.empty() ? "" : cat(" under ", run.code), ", ", run.workers,
-             " workers, ", run.servers, " servers, ", run.samples, " samples by ", run.batch_size,
-             ", loss ", scenario.network.loss.of, " %, duplication ",
+  const std::string script =
+      !scenario.script ? ""
+                       : cat("scripts that read ", scenario.script->reads_ahead,
+                             " ahead and end at ", scenario.script->end(scenario.dataset_size),
+                             ", local steps ", run.local_steps, ", ");
+  return cat(script, scenario.policy, run.code.empty() ? "" : cat(" under ", run.code), ", ",
+             run.workers, " workers, ", run.servers, " servers, ", run.samples, " samples by ",
+             run.batch_size, ", loss ", scenario.network.loss.of, " %, duplication ",
              scenario.network.duplication.of, " %, reordering ", scenario.network.reordering.of,
              " %, ", scenario.cuts.size(), " cuts, ", scenario.faults.size(), " faults",
              scenario.may_fail ? ", may fail" : "");

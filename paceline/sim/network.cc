@@ -78,15 +78,39 @@ void Network::process_started(Pid pid) {
   links_.emplace_back();
 }
 
-Network::LinkPointer Network::link_of(Pid pid, NodeId node) const {
-  const auto found = links_[pid].find(node);
-  return found == links_[pid].end() ? nullptr : found->second;
+Network::LinkPointer Network::Peers::find(NodeId node) const {
+  if (node.role == Role::Worker)
+    return node.index < workers_.size() ? workers_[node.index] : nullptr;
+  for (const auto& [peer, link] : others_) {
+    if (peer == node) return link;
+  }
+  return nullptr;
+}
+
+void Network::Peers::set(NodeId node, LinkPointer link) {
+  if (node.role == Role::Worker) {
+    if (node.index >= workers_.size()) workers_.resize(node.index + std::size_t{1});
+    workers_[node.index] = std::move(link);
+    return;
+  }
+  std::erase_if(others_, [&](const auto& each) { return each.first == node; });
+  if (link) others_.emplace_back(node, std::move(link));
+}
+
+std::vector<Network::LinkPointer> Network::Peers::all() const {
+  std::map<NodeId, LinkPointer> sorted(others_.begin(), others_.end());
+  for (std::uint32_t w = 0; w < workers_.size(); ++w) {
+    if (workers_[w]) sorted[worker_node({w})] = workers_[w];
+  }
+  std::vector<LinkPointer> links;
+  for (auto& [peer, link] : sorted) links.push_back(std::move(link));
+  return links;
 }
 
 std::vector<Network::LinkPointer> Network::links_up() const {
   std::vector<LinkPointer> links;
-  for (const auto& of_process : links_) {
-    for (const auto& [node, link] : of_process) {
+  for (const Peers& peers : links_) {
+    for (const LinkPointer& link : peers.all()) {
       if (std::ranges::find(links, link) == links.end()) links.push_back(link);
     }
   }
@@ -138,7 +162,7 @@ void Network::try_again(Pid pid, NodeId node) {
 void Network::establish(Pid pid, NodeId node, Pid target) {
   const NodeId own = host_.node_of(pid);
   if (const LinkPointer old = link_of(target, own)) {
-    links_[target].erase(own);
+    links_[target].set(own, nullptr);
     host_.deliver(target, core::PeerDown{own, "a newer connection of it came"});
     put_end(old, target);  // after what was sent before
   }
@@ -149,8 +173,8 @@ void Network::establish(Pid pid, NodeId node, Pid target) {
   link->ways[1] = {.from = target, .to = pid, .last = now};
   link->options = options_between(own, node);
   link->is_sure = own.role == Role::Replica || node.role == Role::Replica;
-  links_[pid][node] = link;
-  links_[target][own] = std::move(link);
+  links_[pid].set(node, link);
+  links_[target].set(own, std::move(link));
   host_.deliver(target, core::PeerUp{own});
   host_.deliver(pid, core::PeerUp{node});
 }
@@ -160,13 +184,13 @@ void Network::disconnect(Pid pid, NodeId node) {
   dials_.erase({pid, node});
   const LinkPointer link = link_of(pid, node);
   if (!link) return;
-  links_[pid].erase(node);
+  links_[pid].set(node, nullptr);
   put_end(link, pid);
 }
 
 void Network::put_end(const LinkPointer& link, Pid from) {
   const int way = link->ways[0].from == from ? 0 : 1;
-  if (!link->is_up || std::exchange(link->ways[way].has_ended, true)) return;
+  if (!link->is_up || std::exchange(link->has_ended[way], true)) return;
   put(link, way, std::make_shared<Packet>(Packet{.is_end = true}));
 }
 
@@ -182,15 +206,16 @@ void Network::break_link(NodeId a, NodeId b) {
 void Network::take_down(const LinkPointer& link, const std::string& why) {
   if (!std::exchange(link->is_up, false)) return;
   ++breaks_;
-  for (Direction& direction : link->ways) {
-    direction.waiting.clear();
-    direction.behind.clear();
-    if (direction.transfer != 0) transfers_.cancel(direction.transfer);
+  for (const int way : {0, 1}) {
+    const Direction& direction = link->ways[way];
+    const Transfers::Id transfer = std::exchange(link->backlogs[way], {}).transfer;
+    if (transfer != 0) transfers_.cancel(transfer);
     const NodeId peer = host_.node_of(direction.to);
-    if (link_of(direction.from, peer) == link) links_[direction.from].erase(peer);
+    if (link_of(direction.from, peer) == link) links_[direction.from].set(peer, nullptr);
   }
-  for (const Direction& direction : link->ways) {
-    if (!host_.is_alive(direction.from) || direction.has_ended) continue;
+  for (const int way : {0, 1}) {
+    const Direction& direction = link->ways[way];
+    if (!host_.is_alive(direction.from) || link->has_ended[way]) continue;
     const NodeId peer = host_.node_of(direction.to);
     try_again(direction.from, peer);
     host_.deliver(direction.from, core::PeerDown{peer, why});
@@ -199,7 +224,7 @@ void Network::take_down(const LinkPointer& link, const std::string& why) {
 
 void Network::process_ended(Pid pid) {
   dials_.erase(dials_.lower_bound({pid, NodeId{}}), dials_.lower_bound({pid + 1, NodeId{}}));
-  for (const auto& [node, link] : links_[pid]) put_end(link, pid);
+  for (const LinkPointer& link : links_[pid].all()) put_end(link, pid);
 }
 
 // ---- carrying ----
@@ -255,8 +280,8 @@ void Network::put(const LinkPointer& link, int way, PacketPointer packet) {
     link->stuck_since = world_.now();
     world_.plan(world_.now() + core::kLinkTimeout, [this, link] { watch(link); });
   }
-  if (there && direction.waiting.empty()) return launch(link, way, std::move(packet));
-  direction.waiting.push_back(std::move(packet));
+  if (there && link->backlogs[way].waiting.empty()) return launch(link, way, std::move(packet));
+  link->backlogs[way].waiting.push_back(std::move(packet));
 }
 
 double Network::bytes_of(const Packet& packet) const {
@@ -283,7 +308,8 @@ Transfers::End Network::end_of(const Link& link, Pid pid, bool is_receiver) cons
 void Network::launch(const LinkPointer& link, int way, PacketPointer packet) {
   if (!has_bandwidth_) return depart(link, way, std::move(packet), {});
   Direction& direction = link->ways[way];
-  if (direction.transfer != 0) return direction.behind.push_back(std::move(packet));
+  if (link->backlogs[way].transfer != 0)
+    return link->backlogs[way].behind.push_back(std::move(packet));
   const Transfers::End from = end_of(*link, direction.from, false);
   const Transfers::End to = end_of(*link, direction.to, true);
   const double bytes = bytes_of(*packet);
@@ -296,16 +322,17 @@ void Network::launch(const LinkPointer& link, int way, PacketPointer packet) {
     return depart(link, way, std::move(packet), from_seconds(seconds));
   }
   const double weight = std::exp(options_[link->options].uneven * (2 * shares_.unit() - 1));
-  direction.transfer = transfers_.begin(from, to, bytes, weight, [this, link, way, packet] {
-    Direction& free = link->ways[way];
-    free.transfer = 0;
-    depart(link, way, packet, {});
-    while (free.transfer == 0 && !free.behind.empty()) {
-      PacketPointer next = std::move(free.behind.front());
-      free.behind.pop_front();
-      launch(link, way, std::move(next));
-    }
-  });
+  link->backlogs[way].transfer =
+      transfers_.begin(from, to, bytes, weight, [this, link, way, packet] {
+        Backlog& free = link->backlogs[way];
+        free.transfer = 0;
+        depart(link, way, packet, {});
+        while (free.transfer == 0 && !free.behind.empty()) {
+          PacketPointer next = std::move(free.behind.front());
+          free.behind.pop_front();
+          launch(link, way, std::move(next));
+        }
+      });
 }
 
 // takes: until its last byte has left.
@@ -333,7 +360,7 @@ void Network::arrive(const LinkPointer& link, int way, Packet& packet) {
   const Pid to = link->ways[way].to;
   if (packet.is_end) {
     take_down(link, "the other side closed it");
-  } else if (host_.is_alive(to) && !link->ways[1 - way].has_ended) {
+  } else if (host_.is_alive(to) && !link->has_ended[1 - way]) {
     host_.receive(to, packet.received);
   }
 }
@@ -356,7 +383,7 @@ void Network::heal() {
         all_open = false;
         continue;
       }
-      for (PacketPointer& packet : std::exchange(direction.waiting, {})) {
+      for (PacketPointer& packet : std::exchange(link->backlogs[way].waiting, {})) {
         launch(link, way, std::move(packet));
       }
     }

@@ -1,7 +1,7 @@
 #pragma once
 
 #include <cstdint>
-#include <deque>
+#include <list>
 #include <map>
 #include <memory>
 #include <optional>
@@ -16,36 +16,34 @@
 
 namespace paceline::sim {
 
-// A process of the simulated cluster; a restarted one is another.
+// A Pid names a simulated process. A restart gives a new one.
 using Pid = std::uint32_t;
 
-// What the network needs to know of the processes, and what it tells them.
+// The network reaches the processes through this interface.
 class Host {
  public:
   virtual ~Host() = default;
   virtual NodeId node_of(Pid pid) const = 0;
   virtual bool is_alive(Pid pid) const = 0;
-  virtual bool answers(Pid pid) const = 0;  // alive and not paused
+  virtual bool answers(Pid pid) const = 0;  // It is alive and not paused.
   virtual std::optional<Pid> at(const std::string& address) const = 0;
   virtual void deliver(Pid pid, core::Input input) = 0;
-  virtual void receive(Pid pid, core::Input& received) = 0;  // what a link carried
+  virtual void receive(Pid pid, core::Input& received) = 0;  // A link has carried this.
   virtual void fail(const std::string& what) = 0;
 };
 
-// Links as net/ makes them (core/io.h): in order, broken when they cannot carry what there is for
-// core::kLinkTimeout, made again by the side that gave Connect.
-//
-// Cost of a message: O(log peers), and its place in the World.
+// The Network gives links as net/ does (core/io.h). A link keeps its order. It breaks when it has
+// carried nothing for core::kLinkTimeout, and the side that gave Connect then makes it again.
 class Network {
  public:
-  // All outlive the network. encodes: every message goes through its wire encoding.
+  // The arguments outlive the network. With `encodes`, every message is encoded and decoded.
   Network(World& world, Host& host, const Scenario& scenario, bool encodes);
 
-  void process_started(Pid pid);  // in the order of their pids
+  void process_started(Pid pid);  // Processes start in the order of their pids.
   void connect(Pid pid, NodeId node, const std::string& address);
   void disconnect(Pid pid, NodeId node);
-  void send(Pid pid, core::Send& send);  // leaves it empty
-  void process_ended(Pid pid);           // what it sent before still arrives
+  void send(Pid pid, core::Send& send);  // It moves from `send`.
+  void process_ended(Pid pid);           // Its earlier messages still arrive.
   void break_link(NodeId a, NodeId b);
 
   std::uint64_t lost() const { return lost_; }
@@ -53,27 +51,43 @@ class Network {
 
  private:
   struct Packet {
-    bool is_end = false;   // the sender's process is gone
-    core::Input received;  // a core::Received
+    bool is_end = false;   // The sender has closed the link.
+    core::Input received;  // This holds a core::Received.
   };
   using PacketPointer = std::shared_ptr<Packet>;
   struct Direction {
     Pid from = 0;
     Pid to = 0;
-    Time last{};                         // when the last packet in order arrives
-    bool has_ended = false;              // whoever sends on it has closed it
-    std::vector<PacketPointer> waiting;  // for a cut to heal
-    Transfers::Id transfer = 0;          // of the payload on its way; 0: none
-    std::deque<PacketPointer> behind;    // that one, in order
+    Time last{};  // The last packet that keeps its order arrives then.
   };
+  // Packets wait here only on a network with cuts or a bandwidth.
+  struct Backlog {
+    std::vector<PacketPointer> waiting;  // They wait for a cut to heal.
+    Transfers::Id transfer = 0;          // This payload is on its way, or none with 0.
+    std::list<PacketPointer> behind;     // They wait for that payload, in order.
+  };
+  // The fields that every message needs come first. Way 0 starts at the side that dialled.
   struct Link {
-    Direction ways[2];  // the first from whoever dialled
-    std::optional<Time> stuck_since;
-    std::uint32_t options = 0;  // its place in options_
-    bool is_sure = false;       // on one host: nothing is lost or late
+    Direction ways[2];
+    std::uint32_t options = 0;  // This is an index into options_.
     bool is_up = true;
+    bool is_sure = false;    // A link within one host loses and delays nothing.
+    bool has_ended[2] = {};  // The sender of this way has closed it.
+    std::optional<Time> stuck_since;
+    Backlog backlogs[2];
   };
   using LinkPointer = std::shared_ptr<Link>;
+  // A process finds each of its links in O(1), although a server has one for every worker.
+  class Peers {
+   public:
+    LinkPointer find(NodeId node) const;
+    void set(NodeId node, LinkPointer link);  // Null removes the link.
+    std::vector<LinkPointer> all() const;     // The links are in the order of their peers.
+
+   private:
+    std::vector<std::pair<NodeId, LinkPointer>> others_;
+    std::vector<LinkPointer> workers_;
+  };
   struct Dial {
     std::string address;
     Duration pause{};
@@ -85,7 +99,7 @@ class Network {
   bool is_at_first(NodeId node) const;
   std::uint32_t options_between(NodeId a, NodeId b) const;
 
-  LinkPointer link_of(Pid pid, NodeId node) const;  // null: none is up
+  LinkPointer link_of(Pid pid, NodeId node) const { return links_[pid].find(node); }
   std::vector<LinkPointer> links_up() const;
 
   void try_soon(Pid pid, NodeId node, Duration delay);
@@ -109,12 +123,12 @@ class Network {
   Host& host_;
   const Scenario& scenario_;
   bool encodes_;
-  bool is_plain_;  // nothing is lost, sent twice, late or cut
+  bool is_plain_;  // No message is lost, repeated, late or cut off.
   Rng rng_;
-  Rng shares_;                                        // of the bandwidth
-  std::vector<std::map<NodeId, LinkPointer>> links_;  // [pid], by who is at the other end
-  std::vector<LinkOptions> options_;  // the network's, then [workers], then within a machine
-  bool has_bandwidth_;                // any of them
+  Rng shares_;                        // It draws the weights of transfers.
+  std::vector<Peers> links_;          // Each process has one entry.
+  std::vector<LinkOptions> options_;  // These are the network's, each worker's, and one machine's.
+  bool has_bandwidth_;                // Some link has a bound.
   Transfers transfers_;
   std::map<std::pair<Pid, NodeId>, Dial> dials_;
   std::map<std::uint32_t, std::uint64_t> sent_of_type_;

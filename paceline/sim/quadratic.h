@@ -9,9 +9,9 @@
 
 namespace paceline::sim {
 
-// Something to train without a model: each sample has a target drawn from its index, the loss is
-// half the squared distance of the parameters to it. Cheap, the same bits on every machine, and
-// different for every sample, so that one gradient in a wrong place shows in the parameters.
+// This objective stands in for a model. Each sample has a target drawn from its index, and the loss
+// is half the squared distance of the parameters from it. It is cheap and gives the same bits on
+// every machine. Every sample differs, so a misplaced gradient shows in the parameters.
 class Quadratic final : public core::GradientSource {
  public:
   explicit Quadratic(std::uint64_t parameter_count) : parameter_count_(parameter_count) {}
@@ -19,16 +19,15 @@ class Quadratic final : public core::GradientSource {
   void initial_parameters(std::span<float> parameters) override;
   Result<core::GradientResult> gradient(const core::GradientTask& task) override;
 
-  // In (0, 1], 1 at the bottom of the bowl.
+  // Returns a value in (0, 1], which is 1 at the origin.
   static double accuracy(std::span<const float> parameters);
 
  private:
   std::uint64_t parameter_count_;
 };
 
-// The same with layers: the gradient of a matrix is a sum of few products of a column and a row,
-// times how far its first number is from its target; that of one sample of twenty-nine has every
-// rank. So a low-rank code has something to find, and now and then finds that it was not enough.
+// This objective has layers. The gradient of a matrix has a low rank, except for one sample in 29.
+// So a low-rank code usually succeeds, and sometimes must ask for more.
 class LayeredBowl final : public core::GradientSource {
  public:
   explicit LayeredBowl(std::vector<TensorShape> tensors);

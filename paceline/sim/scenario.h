@@ -14,37 +14,37 @@
 
 namespace paceline::sim {
 
-// `of` times in `in`. Chance is integers only, so that a seed means the same run everywhere.
+// Something happens `of` times in `in`. Integers make a seed mean the same run on every machine.
 struct Ratio {
   std::uint64_t of = 0;
   std::uint64_t in = 1;
 };
 
 struct NetworkOptions {
-  Duration latency = std::chrono::microseconds(200);  // one way
-  Duration jitter{};                                  // uniformly up to that much more
-  std::uint64_t bytes_per_second = 0;                 // of each direction of a link; 0: no bound
-  std::uint64_t upload = 0;                           // as LinkOptions
-  double uneven = 0;                                  // the same
-  // Of single messages. A live link (TCP) does none of this while it is up, but what it loses when
-  // it breaks looks the same; the roles are to survive all of it.
+  Duration latency = std::chrono::microseconds(200);  // A message takes this long one way.
+  Duration jitter{};                                  // It takes up to this much more, uniformly.
+  std::uint64_t bytes_per_second = 0;  // These three mean what they do in LinkOptions.
+  std::uint64_t upload = 0;
+  double uneven = 0;
+  // These faults hit single messages. A TCP link has none of them while it is up, but a link that
+  // breaks has the same effects.
   Ratio loss;
   Ratio duplication;
-  Ratio reordering;  // overtaken by later ones for up to `reordering_delay`
+  Ratio reordering;  // The message is up to `reordering_delay` late.
   Duration reordering_delay = std::chrono::milliseconds(50);
 };
 
-// A worker's links, whoever is at the other end, where they are not as NetworkOptions say.
+// These options replace the NetworkOptions for all links of one worker.
 struct LinkOptions {
-  Duration latency{};                  // one way
-  std::uint64_t bytes_per_second = 0;  // of each direction; 0: no bound
-  std::uint64_t upload = 0;            // instead, of what is sent; 0: the same
+  Duration latency{};                  // A message takes this long one way.
+  std::uint64_t bytes_per_second = 0;  // This bounds each direction. 0 sets no bound.
+  std::uint64_t upload = 0;            // Unless it is 0, this bounds what the worker sends.
   // Transfers that share a link have weights between exp(-uneven) and exp(uneven).
   double uneven = 0;
 };
 
-// For a time nothing gets from `from` to `to`: it waits, and if it waits for core::kLinkTimeout,
-// the link breaks.
+// A cut holds back all messages from `from` to `to`. The link breaks if they wait for
+// core::kLinkTimeout.
 struct Cut {
   NodeId from;
   NodeId to;
@@ -55,21 +55,21 @@ struct Cut {
 
 struct Fault {
   enum class Kind : std::uint8_t {
-    Kill,       // as kill -9. With replicas, the last complete copy of a shard is spared
-    Pause,      // as SIGSTOP, for `length`: links stay up, nothing is done
-    BreakLink,  // to `peer`, once; whoever made it tries again at once
-    Twin,       // a second process is started for the same place
-    Stop,       // asked to stop, as by Ctrl+C; a worker says goodbye
+    Kill,       // This acts as SIGKILL, but it spares the last copy of a replicated shard.
+    Pause,      // This acts as SIGSTOP for `length`. The links stay up.
+    BreakLink,  // The link to `peer` breaks once, and is dialled again.
+    Twin,       // A second process starts for the same node.
+    Stop,       // This acts as Ctrl+C. A worker says goodbye.
   };
   Kind kind = Kind::Kill;
   NodeId node;
-  // When: in the middle of this worker's `step`th gradient, counted from 0 over all its lives. Or
-  // else at that time.
+  // The fault hits in the middle of the worker's gradient number `step`, counted from 0 over all
+  // its processes. Without a step, it hits at the time `at`.
   std::optional<Step> step;
   Time at{};
-  std::optional<Duration> restart_after;  // Kill, Stop: it is started again
-  Duration length{};                      // Pause
-  NodeId peer;                            // BreakLink
+  std::optional<Duration> restart_after;  // This applies to Kill and Stop.
+  Duration length{};                      // This applies to Pause.
+  NodeId peer;                            // This applies to BreakLink.
 };
 
 // The nth message of that type (protocol::type_of), counted from 0, is lost on its way.
@@ -78,68 +78,83 @@ struct Lose {
   std::uint64_t nth = 0;
 };
 
-// All that a simulated run depends on.
+// The workers are scripts (script.h) that behave like this.
+struct ScriptOptions {
+  std::uint64_t reads_ahead = 0;  // The loader reads this many batches before they are trained.
+  // A script with a `for` loop stops waiting for its loader after this time. One that calls next()
+  // waits for ever.
+  std::optional<Duration> patience = {};
+  std::uint64_t epochs = 1;
+  std::uint64_t max_steps = 0;  // All scripts together make this many steps. 0 sets no limit.
+  // A worker's script leaves its loop after this many batches of its own, and tells nobody before.
+  std::vector<std::optional<std::uint64_t>> breaks_after = {};
+  optim::OptimizerConfig optimizer = {};
+  float lr = 0.1F;
+
+  // Returns the first position that no script trains.
+  std::uint64_t end(std::uint64_t epoch_size) const {
+    return max_steps > 0 ? std::min(max_steps, epochs * epoch_size) : epochs * epoch_size;
+  }
+};
+
+// A simulated run depends on its scenario alone.
 struct Scenario {
-  std::uint64_t seed = 1;  // of the network's and the workers' chance
+  std::uint64_t seed = 1;  // The network and the workers' speeds draw from it.
   std::string policy = "bsp";
   core::CoordinatorOptions run;
-  std::uint32_t replicas = 0;  // of each server
+  std::uint32_t replicas = 0;  // Each server has this many.
   std::uint64_t parameter_count = 24;
-  std::vector<TensorShape> tensors;  // of the built-in gradients; empty: one vector
+  std::vector<TensorShape> tensors;  // Without tensors, the model is one vector.
   std::uint64_t dataset_size = 1000;
+  std::optional<ScriptOptions> script;  // run_as_script() sets it.
 
-  std::vector<Speed> speeds;  // [workers]; the last counts for all further ones
+  std::vector<Speed> speeds;  // The last speed counts for all further workers.
   Duration step_floor{};
   Duration evaluation = std::chrono::milliseconds(100);
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);
-  Duration start_within{};  // processes start at random times up to that
-  // [workers], or shorter: when a worker starts. Training does not wait for those who come later
-  // than the first ones, unless run.start_workers says how many it waits for.
+  Duration start_within{};  // Processes start at random times up to this one.
+  // Workers start at these times, or at 0. Training waits only for the earliest ones, unless
+  // run.start_workers is set.
   std::vector<Duration> start_at;
 
   NetworkOptions network;
-  std::vector<std::optional<LinkOptions>> links;  // [workers], or shorter; null: as `network`
-  // All but the further workers are on one machine: they share its link, and reach each other
-  // without it.
+  std::vector<std::optional<LinkOptions>> links;  // A worker without an entry uses `network`.
+  // The coordinator, the servers and worker 0 share one machine and its link.
   bool servers_at_first = false;
-  Duration service_time{};  // a server's, for a push, one after the other
-  // Times its size counts each payload, on the wire and in the stats: as if the model were larger.
+  Duration service_time{};  // A server takes this long for each push.
+  // Each payload counts this many times its size, as if the model were larger.
   double payload_scale = 1;
   std::vector<Cut> cuts;
   std::vector<Fault> faults;
   std::vector<Lose> losses;
-  Time calm_from = std::chrono::hours(24);  // no loss, duplication or reordering from here on
-  bool launcher = true;                     // that tells the coordinator when a process dies
-  // A server that is lost without a replica: coordinator and servers begin anew from the newest
-  // whole checkpoint, as the launcher has it. Not with replicas.
+  Time calm_from = std::chrono::hours(24);  // Message faults end then.
+  bool launcher = true;                     // A launcher reports each death to the coordinator.
+  // When a server is lost, the coordinator and all servers restart from the newest whole
+  // checkpoint. This excludes replicas.
   bool rolls_back = false;
-  Ratio torn;  // of checkpoints: their writer takes them for whole, and they are not
+  Ratio torn;  // This share of the checkpoints is damaged, unknown to their writer.
 
   // The faults may be such that no run survives them. Otherwise one that ends with a code other
   // than 0 breaks promise 5.
   bool may_fail = false;
   Time limit = std::chrono::hours(24);
-  std::optional<Time> stop_at;  // since the first release: the run is cut there
+  std::optional<Time> stop_at;  // The run is cut this long after its first release.
 
-  // The same workers from begin to end: what is trained depends on the seed alone under bsp
-  // (promise 4). A run can do without replicas and evaluator.
+  // A calm run has the same workers from beginning to end. Under bsp its result depends on the seed
+  // alone (promise 4).
   bool is_calm() const {
     const auto matters = [](const Cut& cut) {
       return cut.from != kEvaluator && cut.to.role != Role::Replica;
     };
-    return faults.empty() && start_at.empty() && std::ranges::none_of(cuts, matters);
+    return !script && faults.empty() && start_at.empty() && std::ranges::none_of(cuts, matters);
   }
 };
 
-// The run of a configuration without faults, so that simulated and live can be compared.
-Scenario scenario_of(const core::CoordinatorOptions& options, std::string policy,
-                     std::uint64_t parameter_count, std::uint64_t dataset_size);
-
-// Everything from a seed: sizes, policy, speeds, network, faults, timeouts; which faults are on at
-// all is drawn too (swarm testing).
+// Draws the sizes, policy, speeds, network, faults and timeouts from a seed. It also draws which
+// kinds of faults are on (swarm testing).
 Scenario draw_scenario(std::uint64_t seed);
-// The same, but for what the file says (tests/scenarios). file: its content. Code::InvalidArgument.
+// Draws all that a scenario file (tests/scenarios) leaves open. `file` is the file's content.
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file);
 
 std::string describe(const Scenario& scenario);

@@ -7,6 +7,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/sim/scenario.h"
+#include "paceline/sim/script.h"
 
 // Scenarios as files (tests/scenarios): all is drawn from the seed but what the file says.
 namespace paceline::sim {
@@ -89,6 +90,24 @@ void add_faults(const Json& of, Rng& rng, Scenario& scenario) {
   }
 }
 
+// One script in five ends early. One run in three with local steps leaves their number to "auto".
+void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
+  Rng rng = Rng(seed).stream("script");
+  ScriptOptions script{.reads_ahead = rng.below(1 + of.value("reads_ahead", std::uint64_t{0})),
+                       .epochs = 1 + rng.below(3)};
+  scenario.dataset_size =
+      1 + rng.below(std::max(of.value("batches", std::uint64_t{50}), std::uint64_t{1}));
+  const std::uint64_t all = script.end(scenario.dataset_size);
+  if (rng.chance(1, 2)) script.patience = std::chrono::seconds(1);
+  if (rng.chance(1, 3)) script.max_steps = 1 + rng.below(all);
+  for (std::uint32_t w = 0; w < scenario.run.workers; ++w) {
+    const std::uint64_t batches = rng.below(1 + all / scenario.run.workers);
+    script.breaks_after.push_back(rng.chance(1, 5) ? std::optional(batches) : std::nullopt);
+  }
+  if (scenario.run.local_steps > 1 && rng.chance(1, 3)) scenario.run.local_steps = 0;
+  run_as_script(scenario, std::move(script));
+}
+
 }  // namespace
 
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
@@ -103,8 +122,9 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     const Json& all = *parsed;
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
     while (scenario.run.workers < least) scenario = draw_scenario(rng.next());
-    if (auto ok = known(all, {"about", "least_workers", "policies", "local_steps", "samples",
-                              "replicas", "is_calm", "may_fail", "torn_percent", "faults"});
+    if (auto ok =
+            known(all, {"about", "least_workers", "policies", "local_steps", "samples", "replicas",
+                        "is_calm", "may_fail", "torn_percent", "script", "faults"});
         !ok) {
       return fail(ok.error());
     }
@@ -131,6 +151,10 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
       scenario.replicas = 0;
       scenario.may_fail = scenario.may_fail || is_low_rank;  // its rank may not fit the model
       scenario.run.checkpoint_every_samples = 1 + rng.below(1 + scenario.run.samples / 5);
+    }
+    if (all.contains("script")) {
+      if (auto ok = known(all["script"], {"reads_ahead", "batches"}); !ok) return fail(ok.error());
+      add_script(all["script"], seed, scenario);
     }
     for (const Json& faults : all.value("faults", Json::array())) {
       if (auto ok = known(faults, {"kind", "roles", "times", "within", "length", "restart_after"});

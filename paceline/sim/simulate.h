@@ -19,35 +19,34 @@ namespace paceline::sim {
 struct ProcessEnd {
   NodeId node;
   std::uint64_t life = 0;
-  int exit_code = 0;  // -9: killed
+  int exit_code = 0;  // A killed process has -9.
   std::string why;
   Time at{};
   bool operator==(const ProcessEnd&) const = default;
 };
 
 struct SimResult {
-  std::string failure;  // empty: every promise was kept. Else the promise by number, and what broke
-  // What the gradient source or the evaluation said when it failed first, and for whom. Unchecked,
-  // the run is cut there; checked, it goes on as a live one does.
+  std::string failure;  // This names the first broken promise, if there is one.
+  // This is the first error of the gradient source or the evaluation. An unchecked run stops there.
+  // A checked run continues, as a live one does.
   std::string error;
-  // Unchecked: why it was given up, as it would never have ended, or not before Scenario::limit.
+  // This says why an unchecked run was given up: it was stuck, or reached Scenario::limit.
   std::string endless;
-  std::uint64_t hash = 0;    // of all events: the same scenario gives the same hash
-  std::uint64_t events = 0;  // messages delivered, timers fired, computations ended
-  Time ended{};              // virtual
+  std::uint64_t hash = 0;    // The same scenario gives the same hash of all events.
+  std::uint64_t events = 0;  // It counts messages, timers and computations.
+  Time ended{};              // This is virtual time.
 
-  int exit_code = -1;  // of the coordinator; -1: it did not end
+  int exit_code = -1;  // The coordinator ended with it. It is -1 in a run that was cut.
   std::string why;
-  // Bytes are times Scenario::payload_scale. Of a run that was cut: as of then, with the waits that
-  // are still open.
+  // Bytes are multiplied by Scenario::payload_scale. A run that was cut includes its open waits.
   core::RunStats stats;
-  std::vector<std::string> decisions;  // the lines of decisions.jsonl; none if unchecked
+  std::vector<std::string> decisions;  // A checked run keeps the lines of decisions.jsonl.
   std::vector<std::string> log;        // "   1.234567 worker 2: ..."
-  std::vector<ProcessEnd> ends;        // in the order in which they ended
-  std::vector<float> parameters;       // at the end, if it ended with 0
+  std::vector<ProcessEnd> ends;        // They are in order of time.
+  std::vector<float> parameters;       // The run saved these at its end.
 
-  double server_queue_seconds = 0;        // mean wait of a push until its server begins with it
-  std::vector<double> server_busy_share;  // [servers]; of the time since the first release
+  double server_queue_seconds = 0;        // A push waits this long for its server, on average.
+  std::vector<double> server_busy_share;  // Each server was busy for this share of the run.
 
   std::uint64_t lost_messages = 0;
   std::uint64_t link_breaks = 0;
@@ -55,33 +54,33 @@ struct SimResult {
   bool operator==(const SimResult&) const = default;
 };
 
-// Is told of each step of a worker as it happens. Times are since the first release.
+// An observer hears of each step of a worker as it happens. Times count from the first release.
 class Observer {
  public:
   virtual ~Observer() = default;
-  virtual void came_back(WorkerId, Time) {}      // another process of it; released() follows
-  virtual void released(const PushId&, Time) {}  // to make that push
-  virtual void computing(WorkerId, Time) {}      // it has its parameters
+  virtual void came_back(WorkerId, Time) {}      // The worker has joined again. released() follows.
+  virtual void released(const PushId&, Time) {}  // The worker may make this push.
+  virtual void computing(WorkerId, Time) {}      // The worker has its parameters.
   virtual void computed(WorkerId, Time) {}
-  // Complete: the coordinator knows that every server has it.
+  // The coordinator knows that every server has the push.
   virtual void pushed(const PushId&, Time) {}
-  virtual void updated(std::span<const PushId>, Time) {}  // the next version, made of these
+  virtual void updated(std::span<const PushId>, Time) {}  // These pushes make the next version.
 };
 
 // Pointers outlive the run.
 struct SimOptions {
-  core::GradientSource* source = nullptr;  // null: a Quadratic
-  core::Evaluation* evaluation = nullptr;  // null: a Quadratic's accuracy
-  bool keep_log = false;                   // also every message
-  // False: no checkers, no hash, messages are not encoded, and nothing is kept that grows with the
-  // length of the run.
+  core::GradientSource* source = nullptr;  // The default is a Quadratic.
+  core::Evaluation* evaluation = nullptr;  // The default is Quadratic::accuracy().
+  bool keep_log = false;                   // The log then has every message too.
+  // An unchecked run has no checkers and no hash, and encodes no messages. Its memory does not grow
+  // with its length.
   bool check = true;
-  // One's own policy, instead of Scenario::policy; the checker of policies knows nothing of it.
+  // This policy replaces Scenario::policy. The SyncChecker does not check it.
   std::function<std::unique_ptr<sync::SyncPolicy>()> policy;
-  std::function<void(std::string_view)> decisions;  // each line of decisions.jsonl, without its end
+  std::function<void(std::string_view)> decisions;  // It gets each line of decisions.jsonl.
   Observer* observer = nullptr;
-  std::function<void(const core::Save&)> saved;  // each checkpoint
-  std::function<void(double share)> progress;    // now and then: how much of the run is done
+  std::function<void(const core::Save&)> saved;  // It gets each checkpoint.
+  std::function<void(double share)> progress;    // It hears how much of the run is done.
 };
 
 // Runs the roles on virtual time; with the checkers (checkers.h) after every event, it stops at the

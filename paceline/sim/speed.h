@@ -13,43 +13,42 @@
 #include "paceline/base/random.h"
 #include "paceline/base/time.h"
 
-// How long a worker's steps take, on virtual time. One class for the swarm and the laboratory.
+// This file draws how long a worker's steps take, for the swarm and for the laboratory.
 namespace paceline::sim {
 
 struct Constant {
   Duration value{};
   bool operator==(const Constant&) const = default;
 };
-struct Uniform {  // in [low, high]
+struct Uniform {  // It draws from [low, high].
   Duration low{};
   Duration high{};
   bool operator==(const Uniform&) const = default;
 };
-// Truncated: drawn again until it is above 0, so that its mean lies above `mean` where sigma is not
-// small against it.
+// A Normal is drawn again until it is above 0. So a large sigma raises its mean above `mean`.
 struct Normal {
   Duration mean{};
   Duration sigma{};
   bool operator==(const Normal&) const = default;
 };
 struct Lognormal {
-  Duration mean{};   // of the step, not of its logarithm
-  double sigma = 0;  // of its logarithm
+  Duration mean{};   // This is the mean of the step itself.
+  double sigma = 0;  // This is the standard deviation of the step's logarithm.
   bool operator==(const Lognormal&) const = default;
 };
-struct Exponential {  // a constant part, and an exponential tail on top
-  Duration mean{};    // of both together
-  Duration min{};     // the constant part; at most `mean`
+struct Exponential {  // It adds an exponential tail to a constant.
+  Duration mean{};    // The mean includes the constant.
+  Duration min{};     // This constant is at most `mean`.
   bool operator==(const Exponential&) const = default;
 };
 struct Pareto {
-  Duration scale{};  // the shortest step
-  double alpha = 2;  // above 1: the mean is scale * alpha / (alpha - 1)
+  Duration scale{};  // No step is shorter.
+  double alpha = 2;  // It is above 1. The mean is scale * alpha / (alpha - 1).
   bool operator==(const Pareto&) const = default;
 };
-struct Trace {                                         // these, one after the other, over and over
-  std::shared_ptr<const std::vector<Duration>> steps;  // not empty
-  std::size_t once = 0;  // the first so many only once; fewer than there are
+struct Trace {                                         // It repeats recorded steps in order.
+  std::shared_ptr<const std::vector<Duration>> steps;  // There is at least one.
+  std::size_t once = 0;  // The repetitions skip this many first steps, but never all.
   bool operator==(const Trace& other) const { return *steps == *other.steps && once == other.once; }
 };
 Trace trace_of(std::vector<Duration> steps, std::size_t once = 0);
@@ -67,7 +66,7 @@ struct Distribution {
   bool operator==(const Distribution&) const = default;
 };
 
-// Of what is drawn; a Normal's without its truncation.
+// Returns the mean. For a Normal it ignores the truncation.
 Duration mean_of(const Distribution& distribution);
 
 // Steps that begin in [from, until) take `factor` times as long.
@@ -78,8 +77,7 @@ struct SlowPhase {
   bool operator==(const SlowPhase&) const = default;
 };
 
-// Comes and goes: with that probability a step begins an episode, in which so many steps take
-// `factor` times as long.
+// With this probability a step begins an episode, in which some steps take `factor` times as long.
 struct Straggler {
   double probability = 0;
   double factor = 1;
@@ -95,9 +93,8 @@ struct Drift {
   bool operator==(const Drift&) const = default;
 };
 
-// Slow phases at random times that hit all workers of the group at once, as a busy switch or file
-// server does: one begins `every` seconds after the last one on average, and lasts as long as
-// `lasts` says, both exponential.
+// These slow phases hit all workers of a group at once, as a busy switch does. On average a phase
+// begins `every` after the last one and takes `lasts`. Both times are exponential.
 struct Together {
   std::string group;
   double factor = 1;
@@ -108,8 +105,8 @@ struct Together {
 
 struct Speed {
   Distribution step = std::chrono::milliseconds(60);
-  double jitter = 0;  // each step is uniformly up to that share of itself more or less; below 1
-  std::vector<SlowPhase> slow;  // all that are in effect count
+  double jitter = 0;            // A step varies uniformly by up to this share, which is below 1.
+  std::vector<SlowPhase> slow;  // The factors of overlapping phases multiply.
   Straggler straggler;
   Drift drift;
   std::vector<Together> together;
@@ -119,14 +116,14 @@ struct Speed {
 // No step is longer, whatever is drawn: 116 days.
 inline constexpr Duration kLongestStep{10'000'000'000'000'000};
 
-// One worker's steps, one after the other. The speed outlives the clock.
+// A clock draws one worker's steps in order. The speed outlives the clock.
 class StepClock {
  public:
-  // rng: this worker's; run: the same for all of its run.
+  // `rng` belongs to this worker. All workers of a run get the same `run`.
   StepClock(const Speed& speed, Rng rng, const Rng& run = Rng(0));
 
-  // Of the step that begins now, at that time since the run began. Within [1 ns, kLongestStep], and
-  // `now` plus it is a Time. Cost: the phases of `together` since the last one.
+  // Draws the length of the step that begins now. It lies in [1 ns, kLongestStep], and adding it to
+  // `now` cannot overflow.
   Duration next(Time now);
 
  private:
@@ -151,10 +148,10 @@ class StepClock {
   const Speed* speed_;
   Rng rng_;
   std::uint64_t steps_ = 0;
-  std::uint64_t episode_ = 0;      // steps of it to come
-  double drift_ = 0;               // the logarithm of its factor
-  std::optional<Time> drifted_;    // up to then
-  std::vector<Episode> together_;  // as Speed::together
+  std::uint64_t episode_ = 0;      // The episode has this many steps left.
+  double drift_ = 0;               // This is the logarithm of the drift's factor.
+  std::optional<Time> drifted_;    // The drift is drawn up to this time.
+  std::vector<Episode> together_;  // Each Speed::together has one.
 };
 
 }  // namespace paceline::sim

@@ -8,7 +8,7 @@
 #include "paceline/sim/scenario.h"
 #include "paceline/sim/simulate.h"
 
-// For tests only: a cluster to change one thing of.
+// Tests start from this scenario, and change one thing.
 namespace paceline::sim::testing {
 
 using std::chrono::milliseconds;
@@ -17,7 +17,7 @@ using std::chrono::seconds;
 inline const char* const kPolicies[] = {
     "bsp", "asp", "ssp:2", "dssp:1-4", "dssp_literal:1-4", "elastic_bsp:6"};
 
-// Four workers, the last one three times slower, two servers, 60 batches of 4.
+// Four workers and two servers train 60 batches of 4. The last worker is three times slower.
 inline Scenario plain(const std::string& policy) {
   Scenario scenario;
   scenario.policy = policy;
@@ -33,7 +33,7 @@ inline Scenario plain(const std::string& policy) {
   return scenario;
 }
 
-// Every promise kept, and the end with 0.
+// Expects that the run keeps every promise and exits with 0.
 inline SimResult run_well(const Scenario& scenario) {
   SimResult result = run(scenario);
   EXPECT_EQ(result.failure, "");

@@ -33,15 +33,16 @@ UpdateChecker::UpdateChecker(const Scenario& scenario, core::GradientSource& sou
       is_calm_(scenario.is_calm()),
       code_(std::move(code)),
       parameters_(scenario.parameter_count),
-      places_(scenario.run.samples) {
+      sample_states_(scenario.run.samples) {
   const std::uint32_t servers = scenario.run.servers;
   is_low_rank_ = coding::is_low_rank(scenario.run.code);
   cuts_ = is_low_rank_ ? core::cut_between(source.tensors(), servers)
                        : core::cut_anywhere(scenario.parameter_count, servers);
   source.initial_parameters(parameters_);
   velocity_.resize(parameters_.size());
-  if (scenario.run.optimizer.name != "sgd" && !has_local_steps()) {
-    adam_ = std::move(*optim::make_optimizer(scenario.run.optimizer, parameters_.size()));
+  const bool takes_gradients = scenario.script ? scenario.run.local_steps == 1 : !has_local_steps();
+  if (optimizer().name != "sgd" && takes_gradients) {
+    adam_ = std::move(*optim::make_optimizer(optimizer(), parameters_.size()));
   }
   versions_[0] = parameters_;
   saved_[0] = now();
@@ -56,8 +57,8 @@ std::span<const float> UpdateChecker::shard_of(const std::vector<float>& paramet
 
 // ---- leases ----
 
-void UpdateChecker::put(std::uint64_t begin, std::uint64_t count, Place place) {
-  for (std::uint64_t i = begin; i < begin + count; ++i) places_[i] = place;
+void UpdateChecker::put(std::uint64_t begin, std::uint64_t count, SampleState state) {
+  for (std::uint64_t i = begin; i < begin + count; ++i) sample_states_[i] = state;
 }
 
 std::uint64_t UpdateChecker::batches_of(std::uint32_t workers) const {
@@ -74,7 +75,7 @@ std::uint64_t UpdateChecker::batch_of(WorkerId worker) const {
 std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease) {
   const PushId push{worker, lease.incarnation, lease.step};
   const auto [step, is_new] = steps_.try_emplace(push);
-  if (!is_new && has_local_steps()) return take_more(push, lease);
+  if (!is_new && has_streams()) return take_more(push, lease);
   if (!is_new) {
     return step->second.lease == lease ? std::string()
                                        : cat("promise 6: two leases for ", to_string(push));
@@ -83,12 +84,12 @@ std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease)
                   .version = version_,
                   .gradient = std::vector<Payload>(scenario_.run.servers),
                   .arrived = std::vector<bool>(scenario_.run.servers)};
-  return has_local_steps() ? take_more(push, lease) : take(push, lease);
+  return has_streams() ? take_more(push, lease) : take(push, lease);
 }
 
 // With local steps a lease names all that the worker has not used.
 std::string UpdateChecker::take_more(const PushId& push, const protocol::Lease& lease) {
-  std::vector<std::uint64_t>& positions = lives_[{push.worker, push.incarnation}].positions;
+  std::vector<std::uint64_t>& positions = streams_[{push.worker, push.incarnation}].positions;
   std::uint64_t at = lease.used;
   if (at > positions.size()) return cat("promise 6: a gap in the lease of ", to_string(push));
   std::vector<protocol::Range> ranges = lease.further;
@@ -96,30 +97,33 @@ std::string UpdateChecker::take_more(const PushId& push, const protocol::Lease& 
   for (const protocol::Range& range : ranges) {
     for (std::uint64_t i = range.begin; i < range.begin + range.count; ++i, ++at) {
       if (at < positions.size() && positions[at] == i) continue;
-      if (at < positions.size() || i >= places_.size() || places_[i] != Place::Free) {
+      if (scenario_.run.samples == 0 && i >= sample_states_.size()) sample_states_.resize(i + 1);
+      if (at < positions.size() || i >= sample_states_.size() ||
+          sample_states_[i] != SampleState::Free) {
         return cat("promise 6: sample ", i, " is leased to ", to_string(push), " and is not free");
       }
-      places_[i] = Place::Leased;
+      sample_states_[i] = SampleState::Leased;
       positions.push_back(i);
     }
   }
   return {};
 }
 
-void UpdateChecker::put(const PushId& push, std::uint64_t begin, std::uint64_t end, Place place) {
-  const std::vector<std::uint64_t>& positions = lives_[{push.worker, push.incarnation}].positions;
-  for (std::uint64_t i = begin; i < end; ++i) places_[positions[i]] = place;
+void UpdateChecker::put(const PushId& push, std::uint64_t begin, std::uint64_t end,
+                        SampleState state) {
+  const std::vector<std::uint64_t>& positions = streams_[{push.worker, push.incarnation}].positions;
+  for (std::uint64_t i = begin; i < end; ++i) sample_states_[positions[i]] = state;
 }
 
 // It is dropped. If the policy has decided so, the worker goes on; else everything that it has goes
 // to others.
 void UpdateChecker::give_back(const PushId& push, const Step& step) {
-  Life& life = lives_[{push.worker, push.incarnation}];
+  Stream& stream = streams_[{push.worker, push.incarnation}];
   if (step.first && step.is_told) {
-    return put(push, *step.first, *step.first + step.taken, Place::Free);
+    return put(push, *step.first, *step.first + step.taken, SampleState::Free);
   }
-  put(push, step.first.value_or(life.pushed), life.positions.size(), Place::Free);
-  life.pushed = life.positions.size();
+  put(push, step.first.value_or(stream.pushed), stream.positions.size(), SampleState::Free);
+  stream.pushed = stream.positions.size();
 }
 
 std::string UpdateChecker::take(const PushId& push, const protocol::Lease& lease) {
@@ -141,24 +145,24 @@ std::string UpdateChecker::take(const PushId& push, const protocol::Lease& lease
                ", not where its rank in the superstep says");
   }
   for (std::uint64_t i = lease.begin; i < lease.begin + lease.count; ++i) {
-    if (places_[i] == Place::Free) continue;
+    if (sample_states_[i] == SampleState::Free) continue;
     return cat("promise 6: sample ", i, " is leased to ", to_string(push), " and is ",
-               places_[i] == Place::Leased ? "with another" : "applied");
+               sample_states_[i] == SampleState::Leased ? "with another" : "applied");
   }
-  put(lease.begin, lease.count, Place::Leased);
+  put(lease.begin, lease.count, SampleState::Leased);
   return {};
 }
 
 std::string UpdateChecker::computes(WorkerId worker, const core::Compute& compute,
                                     bool may_be_torn) {
-  // Of a lease of that step: the newest, or, if its process has slept, one of an earlier life.
+  // Of a lease of that step: the newest, or, if its process has slept, one of an earlier stream.
   std::string wrong =
       cat("promise 1: worker ", worker, " computes step ", compute.step, " without a lease");
   for (auto it = steps_.lower_bound(PushId{worker, 0, 0});
        it != steps_.end() && it->first.worker == worker; ++it) {
     const protocol::Lease& lease = it->second.lease;
-    if (has_local_steps() && lease.step == compute.step) {
-      const auto& all = lives_[{worker, it->first.incarnation}].positions;
+    if (has_streams() && lease.step == compute.step) {
+      const auto& all = streams_[{worker, it->first.incarnation}].positions;
       const auto first = std::ranges::find(all, compute.begin);
       const auto count = static_cast<std::ptrdiff_t>(compute.count);
       const bool has_them = all.end() - first >= count &&
@@ -210,11 +214,12 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
   step.samples = message.samples;
   step.taken = message.samples + message.failed;
   step.is_pushed = true;
-  if (has_local_steps() && !step.first && !step.is_dropped) {
-    Life& life = lives_[{push.worker, push.incarnation}];
-    step.first = life.pushed;
-    life.pushed += step.taken;
-    if (life.pushed > life.positions.size()) return "promise 6: a push of samples without a lease";
+  if (has_streams() && !step.first && !step.is_dropped) {
+    Stream& stream = streams_[{push.worker, push.incarnation}];
+    step.first = stream.pushed;
+    stream.pushed += step.taken;
+    if (stream.pushed > stream.positions.size())
+      return "promise 6: a push of samples without a lease";
   }
   return {};
 }
@@ -259,7 +264,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
   if (decide.number <= decides_.size()) {
     return cat("promise 2: decision ", decide.number, " is not what it was");
   }
-  if (!decides_.empty()) set_aside_ = decides_.back().standing.samples_skipped;
+  if (!decides_.empty()) skipped_ = decides_.back().standing.samples_skipped;
   decides_.push_back(decide);
   for (const protocol::Update& update : decide.updates) {
     if (std::string wrong = apply(update); !wrong.empty()) return wrong;
@@ -276,10 +281,10 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
       return cat("promise 2: dropped after it was applied: ", to_string(push));
     dropped_.insert(push);
     if (std::exchange(step.is_dropped, true)) continue;  // by a new coordinator, at once
-    if (has_local_steps() && lives_.contains({push.worker, push.incarnation})) {
+    if (has_streams() && streams_.contains({push.worker, push.incarnation})) {
       give_back(push, step);
     } else if (!code_) {
-      put(step.lease.begin, step.lease.count, Place::Free);
+      put(step.lease.begin, step.lease.count, SampleState::Free);
     }
   }
   moments_.push_back(now());
@@ -342,20 +347,22 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
   }
   Step& step = steps_.at(open);
   if (code_) return {};
-  if (!has_local_steps()) return take(open, step.lease);
-  Life& life = lives_.at({worker, incarnation});
+  if (!has_streams()) return take(open, step.lease);
+  Stream& stream = streams_.at({worker, incarnation});
   std::uint64_t end = underway.steps.front().used;
   for (const protocol::Range& range : underway.samples) end += range.count;
-  if (end > life.positions.size())
+  if (end > stream.positions.size())
     return cat("promise 6: worker ", worker, " has samples of nobody");
-  life.positions.resize(end);
+  stream.positions.resize(end);
   for (std::uint64_t i = first->used; i < end; ++i) {
-    if (std::exchange(places_[life.positions[i]], Place::Leased) == Place::Free) continue;
-    return cat("promise 6: worker ", worker, " goes on with sample ", life.positions[i],
+    if (std::exchange(sample_states_[stream.positions[i]], SampleState::Leased) ==
+        SampleState::Free)
+      continue;
+    return cat("promise 6: worker ", worker, " goes on with sample ", stream.positions[i],
                ", which is not free");
   }
   step.first = step.is_pushed ? std::optional(first->used) : std::nullopt;
-  life.pushed = first->used + step.taken;
+  stream.pushed = first->used + step.taken;
   return {};
 }
 
@@ -376,15 +383,15 @@ void UpdateChecker::go_back_to(const Moment& then) {
   } else {
     velocity_ = then.state;
   }
-  std::ranges::fill(places_, Place::Free);
+  std::ranges::fill(sample_states_, SampleState::Free);
   for (auto& [push, step] : steps_) {
     if (step.applied_in > version_) step.applied_in = 0;
     if (step.applied_in == 0) {
       step.is_dropped = true;
-    } else if (has_local_steps()) {
-      put(push, *step.first, *step.first + step.samples, Place::Applied);
+    } else if (has_streams()) {
+      put(push, *step.first, *step.first + step.samples, SampleState::Applied);
     } else {
-      put(step.lease.begin, code_ ? step.lease.count : step.samples, Place::Applied);
+      put(step.lease.begin, code_ ? step.lease.count : step.samples, SampleState::Applied);
     }
   }
 }
@@ -403,28 +410,29 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     }
     step.applied_in = version_ + 1;
     ++pushes_;
-    const std::uint64_t begin = has_local_steps()
-                                    ? lives_[{push.worker, push.incarnation}].positions[*step.first]
-                                    : step.lease.begin;
+    const std::uint64_t begin =
+        has_streams() ? streams_[{push.worker, push.incarnation}].positions[*step.first]
+                      : step.lease.begin;
     if (!code_ && begin < last) return "promise 4: an update not in the order of batches";
     last = begin;
     samples += step.samples;
     step.weight = has_local_steps() && step.samples > 0 ? batch_of(push.worker) : step.samples;
     weight += step.weight;
     largest = std::max(largest, step.weight);
-    if (has_local_steps()) {
-      put(push, *step.first, *step.first + step.taken, Place::Free);  // others get what failed
-      put(push, *step.first, *step.first + step.samples, Place::Applied);
+    if (has_streams()) {
+      put(push, *step.first, *step.first + step.taken,
+          SampleState::Free);  // others get what failed
+      put(push, *step.first, *step.first + step.samples, SampleState::Applied);
     }
-    if (code_ || has_local_steps()) continue;
-    put(step.lease.begin, step.lease.count, Place::Free);
-    put(step.lease.begin, step.samples, Place::Applied);
+    if (code_ || has_streams()) continue;
+    put(step.lease.begin, step.lease.count, SampleState::Free);
+    put(step.lease.begin, step.samples, SampleState::Applied);
   }
   if (code_) {
     const protocol::Lease& lease = steps_.at(update.pushes.front()).lease;
     samples = weight = lease.count;
     largest = std::min(lease.batch, lease.count);
-    put(lease.begin, lease.count, Place::Applied);
+    put(lease.begin, lease.count, SampleState::Applied);
   }
   if (update.weight != weight || update.largest != largest) {
     return cat("promise 6: an update that weighs ", weight, " says that it weighs ", update.weight);
@@ -470,11 +478,14 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
 // An update of m samples moves by m/M of a step: M is what its superstep was planned to have, so at
 // most a batch of each worker. Under bsp and codes an undisturbed superstep is a whole step.
 std::string UpdateChecker::check_rate(const protocol::Update& update) const {
-  const double done =
-      static_cast<double>(samples_ + set_aside_) / static_cast<double>(scenario_.run.samples);
-  const double base = has_local_steps()
-                          ? scenario_.run.outer_lr
-                          : optim::lr_at(scenario_.run.schedule, scenario_.run.lr, done);
+  // A script that is alone gets its own model back, without the outer optimizer.
+  if (scenario_.script && has_local_steps() && update.pushes.size() == 1 && update.lr == 1)
+    return {};
+  const double done = static_cast<double>(samples_ + skipped_) /
+                      static_cast<double>(std::max<std::uint64_t>(scenario_.run.samples, 1));
+  const double base = has_local_steps() ? scenario_.run.outer_lr
+                                        : optim::lr_at(scenario_.run.schedule, scenario_.run.lr,
+                                                       std::min(done, 1.0));
   const auto share = static_cast<double>(update.share);
   const bool is_whole =
       code_ || (scenario_.policy == "bsp" && is_calm_ && update.weight > 0 && !has_local_steps());
@@ -558,10 +569,10 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
 }
 
 void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update& update) {
-  if (adam_ && !has_local_steps()) return adam_->step(parameters_, mean, update.lr);
-  const optim::OptimizerConfig& rule =
-      has_local_steps() ? scenario_.run.outer : scenario_.run.optimizer;
-  const float lr = update.lr;
+  const bool has_own_rate = scenario_.script && !has_local_steps();
+  const float lr = has_own_rate ? update.lr * scenario_.script->lr : update.lr;
+  if (adam_ && !has_local_steps()) return adam_->step(parameters_, mean, lr);
+  const optim::OptimizerConfig& rule = has_local_steps() ? scenario_.run.outer : optimizer();
   const auto momentum = static_cast<float>(rule.momentum);
   const auto decay = static_cast<float>(rule.weight_decay);
   for (std::size_t i = 0; i < parameters_.size(); ++i) {
@@ -638,13 +649,28 @@ std::string UpdateChecker::adopt(const core::Server& server, std::uint32_t index
 
 // ---- the end ----
 
+// The scripts train every batch before their end and none after it. Only an early end of the main
+// script, or the loss of it, leaves batches untrained.
+std::string UpdateChecker::check_script_end() const {
+  const std::uint64_t end = scenario_.script->end(scenario_.dataset_size);
+  const auto& breaks = scenario_.script->breaks_after;
+  const bool may_end_early = scenario_.may_fail || (!breaks.empty() && breaks.front());
+  for (std::uint64_t i = end; i < sample_states_.size(); ++i) {
+    if (sample_states_[i] == SampleState::Applied)
+      return cat("promise 6: batch ", i, " is trained after the end");
+  }
+  if (samples_ == end || may_end_early) return {};
+  return cat("promise 6: ", samples_, " of the scripts' ", end, " batches are applied");
+}
+
 std::string UpdateChecker::at_end(const core::RunStats& stats,
                                   const std::vector<float>& parameters) const {
   if (!same_bits(parameters, parameters_)) {
     return "promise 2: the parameters at the end are not those of the oracle";
   }
   if (stats.version != version_) return "promise 2: the version at the end is another";
-  const auto applied = static_cast<std::uint64_t>(std::ranges::count(places_, Place::Applied));
+  const auto applied =
+      static_cast<std::uint64_t>(std::ranges::count(sample_states_, SampleState::Applied));
   if (stats.samples != samples_ || applied != samples_) {
     return "promise 6: the samples are miscounted";
   }
@@ -652,6 +678,7 @@ std::string UpdateChecker::at_end(const core::RunStats& stats,
   for (const auto& [staleness, count] : stats.staleness) stale += count;
   const bool is_counted = had_takeover_ || (stats.applied == pushes_ && stale == pushes_);
   if (!is_counted) return "promise 6: the pushes are miscounted";
+  if (scenario_.script) return check_script_end();
   if (stats.target_reached && scenario_.run.stop_at_target) return {};
   if (samples_ + stats.samples_skipped == scenario_.run.samples) return {};
   return cat("promise 6: ", samples_, " of ", scenario_.run.samples, " samples are applied");

@@ -1,0 +1,223 @@
+#include "paceline/sim/audit.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/algo/coding/registry.h"
+#include "paceline/base/text.h"
+#include "paceline/protocol/codec.h"
+
+namespace paceline::sim {
+namespace {
+
+// Once the faults are over, every process makes progress within this time. It covers a link that
+// breaks, a give-up, a silence and a repeated message.
+constexpr Duration kCalm = std::chrono::seconds(90);
+
+std::unique_ptr<coding::GradientCode> code_of(const Scenario& scenario) {
+  if (scenario.run.code.empty()) return nullptr;
+  auto code = coding::make_run_code(scenario.run.code, scenario.run.workers, scenario.run.seed);
+  PACELINE_CHECK(code.has_value(), "a scenario names a code that can be made");
+  return std::move(code->linear);
+}
+
+}  // namespace
+
+Audit::Audit(const Scenario& scenario, core::GradientSource& source, const World& world,
+             std::vector<Process>& processes)
+    : scenario_(scenario),
+      world_(world),
+      processes_(processes),
+      updates_(scenario, source, code_of(scenario)) {}
+
+void Audit::expect_policy(const std::string& spec) {
+  sync_.emplace(spec, code_of(scenario_), scenario_.run.local_steps);
+}
+
+void Audit::see_input(Pid pid, const core::Input& input) {
+  Process& process = processes_[pid];
+  fold(static_cast<std::uint64_t>(world_.now().count()));
+  fold(pid * std::uint64_t{64} + input.index());
+  if (const auto* received = std::get_if<core::Received>(&input)) {
+    fold(protocol::encode(received->message));
+    if (const auto* push = std::get_if<protocol::Push>(&received->message)) {
+      if (process.node.role == Role::Server) updates_.arrived(process.node.index, push->push);
+    }
+    if (const auto* join = std::get_if<protocol::Join>(&received->message)) {
+      if (!join->in_flight.steps.empty())
+        in_flight_[{received->from, join->attempt}] = join->in_flight;
+    }
+    if (const auto* welcome = std::get_if<protocol::Welcome>(&received->message)) {
+      process.incarnation = std::max(process.incarnation, welcome->incarnation);
+    }
+    if (const auto* dropped = std::get_if<protocol::Dropped>(&received->message)) {
+      untold_.erase(dropped->push);
+    }
+    const auto* head = std::get_if<protocol::Parameters>(&received->message);
+    if (head != nullptr &&
+        process.node.role == Role::Worker) {  // The worker continues without that push.
+      std::erase_if(untold_, [&](const auto& each) {
+        const PushId& push = each.first;
+        return push.worker.value == process.node.index && push.incarnation == head->incarnation &&
+               push.step < head->step;
+      });
+    }
+    if (const auto* expelled = std::get_if<protocol::Expelled>(&received->message)) {
+      told(process, expelled->incarnation);
+    }
+    return;
+  }
+  const auto* down = std::get_if<core::PeerDown>(&input);
+  if (down != nullptr && down->node == kCoordinator) {
+    told(process, std::exchange(process.incarnation, 0));
+  }
+}
+
+// This incarnation knows that it is over, and so it knows that its open pushes are dropped.
+void Audit::told(const Process& process, Incarnation incarnation) {
+  if (process.node.role != Role::Worker) return;
+  std::erase_if(untold_, [&](const auto& each) {
+    return each.first.worker.value == process.node.index && each.first.incarnation <= incarnation;
+  });
+}
+
+std::string Audit::see_send(Pid pid, const core::Send& send) {
+  Process& process = processes_[pid];
+  const NodeId node = process.node;
+  if (node.role == Role::Replica || send.to.role == Role::Replica) return {};
+  if (const auto* decide = std::get_if<protocol::Decide>(&send.message)) {
+    for (const PushId& push : decide->drop) {
+      const bool lives = std::ranges::any_of(processes_, [&](const auto& each) {
+        return each.is_alive && each.node == worker_node(push.worker) &&
+               each.incarnation == push.incarnation;
+      });
+      if (lives && !updates_.dropped().contains(push)) untold_.try_emplace(push, world_.now());
+    }
+    return updates_.decide(*decide);
+  } else if (const auto* welcome = std::get_if<protocol::Welcome>(&send.message)) {
+    if (welcome->incarnation == 0 || welcome->incarnation > core::first_life(scenario_.run.term))
+      return {};
+    const auto said = in_flight_.find({send.to, welcome->attempt});
+    if (said == in_flight_.end()) return "promise 2: a worker is given a life that is over";
+    updates_.goes_on({send.to.index}, said->second);
+  } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
+    return updates_.leased({send.to.index}, *lease);
+  } else if (const auto* push = std::get_if<protocol::Push>(&send.message)) {
+    return updates_.pushed(send.to.index, *push, send.payload, process.made);
+  } else if (const auto* head = std::get_if<protocol::Parameters>(&send.message)) {
+    return updates_.served(node.index, *head, send.payload);
+  }
+  return {};
+}
+
+std::string Audit::see_compute(Pid pid, const core::Compute& compute, bool had_losses) {
+  processes_[pid].progressed = world_.now();
+  const bool may_be_torn =
+      had_losses || scenario_.network.reordering.of > 0 || !scenario_.cuts.empty();
+  return updates_.computes({processes_[pid].node.index}, compute, may_be_torn);
+}
+
+std::string Audit::see_decision(const std::string& text) {
+  fold(text);
+  const auto line = core::parse_decision(text);
+  if (!line) return cat("decisions.jsonl: ", to_string(line.error()));
+  if (to_json(*line) != text) return "decisions.jsonl: not read as it was written";
+  const auto& event = line->event.what;
+  std::string wrong;
+  if (const auto* pushed = std::get_if<sync::Pushed>(&event)) wrong = updates_.told(pushed->push);
+  const auto* left = std::get_if<sync::Left>(&event);
+  if (left != nullptr && left->may_return) updates_.lost_a_worker();
+  if (wrong.empty() && sync_ && !std::holds_alternative<sync::Resumed>(event))
+    wrong = sync_->check(*line);
+  const bool may_be_silent = std::holds_alternative<sync::Stepped>(event) ||
+                             std::holds_alternative<sync::Waited>(event) ||
+                             std::holds_alternative<sync::Planned>(event);
+  if (!wrong.empty() || !line->decision.reason.empty() || may_be_silent) return wrong;
+  return "promise 1: a policy is told what makes no sense";
+}
+
+std::string Audit::check_progress(const core::Coordinator& coordinator, Pid coordinator_pid,
+                                  std::optional<Time> ended) {
+  const Time now = world_.now();
+  if (ended) {
+    if (now - *ended > scenario_.give_up + kCalm) {
+      for (const Process& process : processes_) {
+        if (process.is_alive && !process.is_paused) {
+          return cat("promise 5: the run has ended, ", to_string(process.node), " has not");
+        }
+      }
+    }
+    return {};
+  }
+  if (std::exchange(seen_decisions_, coordinator.decisions()) != coordinator.decisions()) {
+    progressed_ = now;
+  }
+  Time calm = scenario_.calm_from == std::chrono::hours(24) ? Time{} : scenario_.calm_from;
+  for (const Cut& cut : scenario_.cuts) {
+    if (cut.end < scenario_.limit) calm = std::max(calm, cut.end);
+  }
+  for (const Process& process : processes_) {
+    if (process.is_alive && process.is_paused) return {};
+  }
+  // A coordinator waits for workers for a while before it gives them up.
+  const Time led = processes_[coordinator_pid].progressed;  // It started then.
+  if (now - std::max({progressed_, calm, led}) > kCalm) {
+    return cat("promise 5: nothing is decided since ", to_seconds(progressed_), " s, phase ",
+               to_string(coordinator.stats().phase));
+  }
+  for (const auto& [push, since] : untold_) {
+    if (now - std::max(since, calm) > kCalm) {
+      return cat("promise 2: nobody told ", to_string(push), " that it is dropped");
+    }
+  }
+  // As published, DSSP lets a worker run ahead without bound; then it waits until the slowest has
+  // made as many steps. And ElasticBSP plans so many steps that one who becomes slower keeps the
+  // others waiting.
+  const bool is_literal = scenario_.policy.starts_with("dssp_literal") ||
+                          scenario_.policy.find("points=paper") != std::string::npos;
+  // A round has this many steps.
+  const auto steps =
+      static_cast<std::int64_t>(std::max<std::uint64_t>(scenario_.run.local_steps, 1));
+  const Duration wait = (is_literal ? 10 : 1) * steps * kCalm;
+
+  if (coordinator.stats().phase != core::Phase::Training) return {};
+  if (!coordinator.training()->ledger().has_free()) return {};
+  for (const Process& process : processes_) {
+    if (!process.is_alive || process.node.role != Role::Worker) continue;
+    if (now - std::max(process.progressed, calm) > wait) {
+      return cat("promise 5: ", to_string(process.node), " computes nothing since ",
+                 to_seconds(process.progressed), " s");
+    }
+  }
+  return {};
+}
+
+std::string Audit::check_end(const core::Coordinator& coordinator, const SimResult& result) const {
+  if (result.exit_code != 0) {
+    if (!scenario_.may_fail) {
+      return cat("promise 5: the run ends with ", result.exit_code, ": ", result.why);
+    }
+    if (result.why.size() < 5) {
+      return "promise 5: the run fails and does not say why";
+    }
+    return {};
+  }
+  if (std::string wrong = updates_.at_end(coordinator.stats(), result.parameters); !wrong.empty())
+    return wrong;
+  const bool all_applied = coordinator.training()->ledger().is_done();
+  if (all_applied && coordinator.training()->undecided() != 0) {
+    return cat("promise 9: ", coordinator.training()->undecided(), " pushes are kept for ever");
+  }
+  return {};
+}
+
+std::uint64_t Audit::final_hash() {
+  fold(static_cast<std::uint64_t>(world_.now().count()));
+  return hash_;
+}
+
+void Audit::fold(std::string_view text) {
+  for (const char c : text) fold(static_cast<unsigned char>(c));
+}
+
+}  // namespace paceline::sim

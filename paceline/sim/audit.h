@@ -1,0 +1,64 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "paceline/sim/checkers.h"
+#include "paceline/sim/network.h"
+#include "paceline/sim/process.h"
+#include "paceline/sim/simulate.h"
+#include "paceline/sim/world.h"
+
+namespace paceline::sim {
+
+// The Audit watches a checked run. It feeds the checkers, checks that the run makes progress
+// (promise 5), and hashes all events. A method that returns text returns the broken promise, or
+// nothing.
+class Audit {
+ public:
+  // All arguments outlive the audit.
+  Audit(const Scenario& scenario, core::GradientSource& source, const World& world,
+        std::vector<Process>& processes);
+
+  // A new policy of this spelling begins. Without this call, decisions are not checked against one.
+  void expect_policy(const std::string& spec);
+  UpdateChecker& updates() { return updates_; }
+
+  void see_input(Pid pid, const core::Input& input);
+  std::string see_send(Pid pid, const core::Send& send);
+  // `had_losses` says whether the network has lost a message or broken a link so far.
+  std::string see_compute(Pid pid, const core::Compute& compute, bool had_losses);
+  std::string see_decision(const std::string& line);
+  void see_end(Pid pid) { told(processes_[pid], processes_[pid].incarnation); }
+
+  // `ended` is the time at which the run's last coordinator ended, if it has.
+  std::string check_progress(const core::Coordinator& coordinator, Pid coordinator_pid,
+                             std::optional<Time> ended);
+  std::string check_end(const core::Coordinator& coordinator, const SimResult& result) const;
+  std::uint64_t final_hash();
+
+ private:
+  void told(const Process& process, Incarnation incarnation);
+  void fold(std::uint64_t word) { hash_ = (hash_ ^ word) * 0x100000001b3U; }
+  void fold(std::string_view text);
+
+  const Scenario& scenario_;
+  const World& world_;
+  std::vector<Process>& processes_;
+  std::optional<SyncChecker> sync_;
+  UpdateChecker updates_;
+  std::map<PushId, Time> untold_;  // These pushes are dropped, and their workers do not know yet.
+  // Each Join names its in-flight steps. The key is the worker and the attempt.
+  std::map<std::pair<NodeId, std::uint64_t>, protocol::InFlight> in_flight_;
+  std::uint64_t hash_ = 0xcbf29ce484222325U;
+  std::uint64_t seen_decisions_ = 0;
+  Time progressed_{};  // The coordinator made its last decision then.
+};
+
+}  // namespace paceline::sim

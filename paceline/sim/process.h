@@ -1,0 +1,49 @@
+#pragma once
+
+#include <array>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <variant>
+#include <vector>
+
+#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/server/replica.h"
+#include "paceline/core/worker/evaluator.h"
+#include "paceline/core/worker/worker.h"
+#include "paceline/sim/script.h"
+
+namespace paceline::sim {
+
+// This stands for a worker's compute thread.
+struct ComputeThread {
+  std::uint32_t serial = 0;  // The end of an earlier computation is ignored.
+  bool is_cancelled = false;
+  bool is_blocked = false;  // The script does not begin the batch yet.
+  Duration batch_takes{};
+  std::unique_ptr<core::Trainer> trainer;
+  Script* script = nullptr;  // It points to the trainer if that is a script.
+  std::optional<core::Compute> job;
+  std::optional<core::WriteOptimizer> then_write;  // It waits for the job, as on a real thread.
+};
+
+// A simulated process runs one role. The fields that every event needs share one cache line.
+struct alignas(64) Process {
+  NodeId node;
+  bool is_alive = true;
+  bool is_paused = false;
+  std::variant<std::monostate, std::unique_ptr<core::Coordinator>,
+               std::unique_ptr<core::ReplicatedServer>, std::unique_ptr<core::Worker>,
+               std::unique_ptr<core::Evaluator>>
+      role;
+  std::array<std::uint32_t, core::kTimers> timers{};  // Each counts how often it was set.
+  ComputeThread thread;
+  std::vector<core::Input> inbox;  // Inputs wait here while the process is paused.
+
+  // Only the Audit uses these.
+  Time progressed{};            // The process started, or began its last computation, then.
+  Incarnation incarnation = 0;  // Its last Welcome had this one.
+  core::GradientComputed made;  // It computed this push last.
+};
+
+}  // namespace paceline::sim

@@ -1,0 +1,104 @@
+#include "paceline/sim/script.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/check.h"
+#include "paceline/core/push/push.h"
+
+namespace paceline::sim {
+
+void run_as_script(Scenario& scenario, ScriptOptions script) {
+  core::CoordinatorOptions& run = scenario.run;
+  script.lr = static_cast<float>(run.lr);
+  script.optimizer = std::exchange(run.optimizer, {});
+  scenario.script = std::move(script);
+  scenario.launcher = true;
+  run.own_steps = true;
+  run.samples = 0;
+  run.batch_size = 1;
+  run.batch_sizes.clear();
+  run.lr = 1;
+  run.schedule = {};
+  run.outer.momentum = 0.5;
+  run.code.clear();
+  run.evaluator = run.stop_at_target = false;
+  run.eval_every_samples = 0;
+  run.target_accuracy.reset();
+}
+
+Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSource& source)
+    : options_(*scenario.script),
+      trainer_(source, scenario.dataset_size),
+      info_(trainer_.info()),
+      model_(source.parameter_count()) {
+  if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
+  const protocol::OptimizerConfig optimizer = core::rule_of(options_.optimizer);
+  info_.reads_ahead = options_.reads_ahead;
+  if (scenario.run.local_steps == 1) info_.rules = {optimizer};
+  info_.start = R"({"epoch": 0, "step": 0, "schedules": [], "batch_size": null})";
+  info_.max_steps = options_.max_steps;
+  info_.keeps_optimizer = true;
+  const std::span<float> whole(model_);
+  const Status made = trainer_.reset_optimizer({optimizer, {{.count = model_.size()}}});
+  PACELINE_CHECK(made.has_value(), "a scenario names a known optimizer");
+  trainer_.load_model({&whole, 1});
+}
+
+// The loader stops at the end of the epoch. It waits for more batches as long as some are free.
+bool Script::can_begin(std::uint64_t position, const protocol::Lease& lease) const {
+  std::vector<protocol::Range> ranges = lease.further;
+  ranges.insert(ranges.begin(), {lease.begin, lease.count});
+  std::optional<std::uint64_t> ahead;
+  for (const protocol::Range& range : ranges) {
+    for (std::uint64_t each = range.begin; each < range.begin + range.count; ++each) {
+      if (each == position) ahead = 0;
+      if (!ahead) continue;
+      const bool is_next_epoch = each / info_.dataset_size > position / info_.dataset_size;
+      if (is_next_epoch || (*ahead)++ == options_.reads_ahead) return true;
+    }
+  }
+  // A batch that is not in the lease any more went to another worker. Its result is not used.
+  return !ahead || !lease.more;
+}
+
+bool Script::ends_before(std::uint64_t position) const {
+  return position >= options_.end(info_.dataset_size) || trained_ == breaks_after_;
+}
+
+void Script::initial_parameters(std::span<float> parameters) {
+  trainer_.initial_parameters(parameters);
+}
+
+Result<core::BatchResult> Script::compute_gradient(const core::BatchRequest& batch,
+                                                   core::ConstShards parameters,
+                                                   core::Shards gradient) {
+  PACELINE_CHECK(batch.count == 1, "a script trains one batch at a time");
+  if (has_ended_) return core::BatchResult{.is_declined = true};
+  ++trained_;
+  auto result = trainer_.compute_gradient(batch, parameters, gradient);
+  if (result) result->rates = {options_.lr};
+  return result;
+}
+
+void Script::load_model(core::Shards model) {
+  auto to = model_.begin();
+  for (const std::span<float> shard : model) to = std::ranges::copy(shard, to).out;
+}
+
+Result<core::BatchResult> Script::local_step(const core::BatchRequest& batch, float) {
+  PACELINE_CHECK(batch.count == 1, "a script trains one batch at a time");
+  if (has_ended_) return core::BatchResult{.is_declined = true};
+  ++trained_;
+  return trainer_.local_step(batch, options_.lr);
+}
+
+void Script::read_model(core::Shards model) {
+  std::span<const float> rest = model_;
+  for (const std::span<float> shard : model) {
+    std::ranges::copy(rest.first(shard.size()), shard.begin());
+    rest = rest.subspan(shard.size());
+  }
+}
+
+}  // namespace paceline::sim

@@ -1,0 +1,56 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/core/push/model_trainer.h"
+#include "paceline/sim/scenario.h"
+
+namespace paceline::sim {
+
+// This Trainer behaves as a PyTorch script behind trainers/embedded does:
+//   (1) a position of the run's stream is a whole batch;
+//   (2) it has its own copy of the model, its own optimizer and its own learning rate;
+//   (3) it begins a batch only when its loader has read ahead, or has nothing more to wait for;
+//   (4) it ends by itself, and declines every batch from then on.
+// A real script blocks inside the Trainer's calls. Virtual time cannot block, so the cluster asks
+// can_begin() and ends_before() first.
+class Script final : public core::Trainer {
+ public:
+  // The scenario has a script. The scenario and the source outlive this object.
+  Script(const Scenario& scenario, std::uint32_t rank, core::GradientSource& source);
+
+  // `lease` is the newest one that the worker has.
+  bool can_begin(std::uint64_t position, const protocol::Lease& lease) const;
+  bool ends_before(std::uint64_t position) const;
+  void end() { has_ended_ = true; }
+  bool has_ended() const { return has_ended_; }
+
+  const core::TrainerInfo& info() const override { return info_; }
+  void initial_parameters(std::span<float> parameters) override;
+  Result<core::BatchResult> compute_gradient(const core::BatchRequest& batch,
+                                             core::ConstShards parameters,
+                                             core::Shards gradient) override;
+  Status reset_optimizer(const core::LocalOptimizer&) override { return {}; }
+  void load_model(core::Shards model) override;
+  Result<core::BatchResult> local_step(const core::BatchRequest& batch, float lr) override;
+  void read_model(core::Shards model) override;
+  Payload read_optimizer() override { return trainer_.read_optimizer(); }
+  void write_optimizer(const Payload& state) override { trainer_.write_optimizer(state); }
+
+ private:
+  const ScriptOptions& options_;
+  std::optional<std::uint64_t> breaks_after_;
+  core::ModelTrainer trainer_;
+  core::TrainerInfo info_;
+  std::vector<float> model_;
+  std::uint64_t trained_ = 0;  // This counts batches.
+  bool has_ended_ = false;
+};
+
+// Configures the run as `paceline run` does, with the scenario's optimizer as the script's own.
+void run_as_script(Scenario& scenario, ScriptOptions script);
+
+}  // namespace paceline::sim
