@@ -87,15 +87,15 @@ using Named = std::tuple<std::string, std::optional<nb::callable>>;
 
 // What compare() and advise() have in common.
 struct Question {
-  sim::Experiment experiment;
+  lab::Experiment experiment;
   bool is_python = false;  // a policy is
 };
 
-Question question_of(const sim::ClusterSpec& cluster, const std::vector<Named>& candidates,
+Question question_of(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
                      std::uint64_t seeds, std::uint64_t seed) {
   Question question{.experiment = {.cluster = cluster, .first_seed = seed, .seeds = seeds}};
   for (const auto& [name, make] : candidates) {
-    sim::Candidate& candidate = question.experiment.candidates.emplace_back();
+    lab::Candidate& candidate = question.experiment.candidates.emplace_back();
     candidate.policy = name;
     if (!make) continue;
     question.is_python = true;
@@ -112,7 +112,7 @@ cli::ConfigArgs args_of(const Config& train) {
   return {.config = std::get<0>(*train), .set = std::get<1>(*train)};
 }
 
-sim::Training training_of(const cli::ConfigArgs& args) {
+lab::Training training_of(const cli::ConfigArgs& args) {
   const auto loaded = args.config.empty() ? lab::example_config(args) : cli::load_config(args);
   if (!loaded) {
     Error error = loaded.error();
@@ -136,12 +136,12 @@ template <typename Ask>
 auto answer(Question& question, std::optional<std::size_t> runs, Ask ask) {
   Watch watch(runs);
   question.experiment.progress = [&watch](double share) { watch.progress(share); };
-  const sim::Machine machine = lab::machine_of(0);
+  const lab::Machine machine = lab::machine_of(0);
   const auto answers = [&] { return ask(machine); };
   return question.is_python ? watch.here(answers) : watch.aside(answers);
 }
 
-sim::Comparison compare(const sim::ClusterSpec& cluster, const std::vector<Named>& candidates,
+lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
                         const Config& train, std::optional<std::uint64_t> steps,
                         std::optional<double> seconds, std::uint64_t seeds, std::uint64_t seed) {
   Question question = question_of(cluster, candidates, seeds, seed);
@@ -154,12 +154,12 @@ sim::Comparison compare(const sim::ClusterSpec& cluster, const std::vector<Named
   }
   const auto compared = answer(
       question, candidates.size() * seeds,
-      [&](const sim::Machine& machine) { return sim::compare(question.experiment, machine); });
+      [&](const lab::Machine& machine) { return lab::compare(question.experiment, machine); });
   if (compared && compared->policies.empty()) raise(compared->failed.front().error);
   return value_of(compared);
 }
 
-std::string advise(const sim::ClusterSpec& cluster, const std::vector<Named>& candidates,
+std::string advise(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
                    const Config& train, std::optional<double> target, std::uint64_t seeds,
                    std::uint64_t seed, double within) {
   Question question = question_of(cluster, candidates, seeds, seed);
@@ -167,8 +167,8 @@ std::string advise(const sim::ClusterSpec& cluster, const std::vector<Named>& ca
   if (target) question.experiment.training->run.target_accuracy = target;
   lab::complete_for_advice(question.experiment, args_of(train));
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::duration<double>(within);
-  const auto advice = answer(question, std::nullopt, [&](const sim::Machine& machine) {
-    return sim::advise(question.experiment, machine,
+  const auto advice = answer(question, std::nullopt, [&](const lab::Machine& machine) {
+    return lab::advise(question.experiment, machine,
                        [deadline] { return std::chrono::steady_clock::now() >= deadline; });
   });
   if (!advice) {
@@ -176,9 +176,9 @@ std::string advise(const sim::ClusterSpec& cluster, const std::vector<Named>& ca
     if (error.where == "--compare") error.where = "policies";
     raise(error);
   }
-  nlohmann::ordered_json json = sim::to_json(*advice);
+  nlohmann::ordered_json json = lab::to_json(*advice);
   json["failed"] = nlohmann::ordered_json::object();
-  for (const sim::FailedPolicy& each : advice->failed) {
+  for (const lab::FailedPolicy& each : advice->failed) {
     json["failed"][each.policy] = to_string(each.error);
   }
   return json.dump();
@@ -186,66 +186,66 @@ std::string advise(const sim::ClusterSpec& cluster, const std::vector<Named>& ca
 
 // A column of all pushes of a policy, as bytes that NumPy reads.
 template <typename T>
-nb::bytes column(const std::vector<sim::PushRecord>& pushes, T sim::PushRecord::*field) {
+nb::bytes column(const std::vector<lab::PushRecord>& pushes, T lab::PushRecord::*field) {
   std::vector<T> values;
   values.reserve(pushes.size());
-  for (const sim::PushRecord& push : pushes) values.push_back(push.*field);
+  for (const lab::PushRecord& push : pushes) values.push_back(push.*field);
   return nb::bytes(values.data(), values.size() * sizeof(T));
 }
 
 // Place and error of each policy that has no figures.
-std::vector<std::tuple<std::size_t, std::string>> failed_of(const sim::Comparison& comparison) {
+std::vector<std::tuple<std::size_t, std::string>> failed_of(const lab::Comparison& comparison) {
   std::vector<std::tuple<std::size_t, std::string>> failed;
-  for (const sim::FailedPolicy& each : comparison.failed) {
+  for (const lab::FailedPolicy& each : comparison.failed) {
     failed.emplace_back(each.candidate, to_string(each.error));
   }
   return failed;
 }
 
-std::string json_of(const sim::Comparison& comparison) {
-  nlohmann::ordered_json json = sim::to_json(comparison);
+std::string json_of(const lab::Comparison& comparison) {
+  nlohmann::ordered_json json = lab::to_json(comparison);
   json["failed"] = lab::failed_json(comparison.failed);
   return json.dump();
 }
 
-nb::dict pushes_of(const sim::Comparison& comparison, std::size_t policy) {
-  const std::vector<sim::PushRecord>& pushes = comparison.policies.at(policy).pushes;
+nb::dict pushes_of(const lab::Comparison& comparison, std::size_t policy) {
+  const std::vector<lab::PushRecord>& pushes = comparison.policies.at(policy).pushes;
   nb::dict columns;
-  columns["worker"] = column(pushes, &sim::PushRecord::worker);
-  columns["step"] = column(pushes, &sim::PushRecord::step);
-  columns["start"] = column(pushes, &sim::PushRecord::start);
-  columns["end"] = column(pushes, &sim::PushRecord::end);
-  columns["applied"] = column(pushes, &sim::PushRecord::applied);
-  columns["version"] = column(pushes, &sim::PushRecord::version);
-  columns["staleness"] = column(pushes, &sim::PushRecord::staleness);
+  columns["worker"] = column(pushes, &lab::PushRecord::worker);
+  columns["step"] = column(pushes, &lab::PushRecord::step);
+  columns["start"] = column(pushes, &lab::PushRecord::start);
+  columns["end"] = column(pushes, &lab::PushRecord::end);
+  columns["applied"] = column(pushes, &lab::PushRecord::applied);
+  columns["version"] = column(pushes, &lab::PushRecord::version);
+  columns["staleness"] = column(pushes, &lab::PushRecord::staleness);
   return columns;
 }
 
 }  // namespace
 
 void bind_sim(nb::module_& module) {
-  nb::class_<sim::ClusterSpec>(
+  nb::class_<lab::ClusterSpec>(
       module, "Cluster", "Who computes how fast, over which links, and when who comes and goes.")
-      .def_ro("name", &sim::ClusterSpec::name)
-      .def_ro("doc", &sim::ClusterSpec::doc)
-      .def_ro("servers", &sim::ClusterSpec::servers)
-      .def_prop_ro("workers", [](const sim::ClusterSpec& self) { return self.workers.size(); })
-      .def("__repr__", [](const sim::ClusterSpec& self) {
+      .def_ro("name", &lab::ClusterSpec::name)
+      .def_ro("doc", &lab::ClusterSpec::doc)
+      .def_ro("servers", &lab::ClusterSpec::servers)
+      .def_prop_ro("workers", [](const lab::ClusterSpec& self) { return self.workers.size(); })
+      .def("__repr__", [](const lab::ClusterSpec& self) {
         return cat("<cluster ", self.name, ": ", self.workers.size(), " workers>");
       });
   module.def("profiles", [] {
-    const auto profiles = sim::profiles();
-    return std::vector<sim::ClusterSpec>(profiles.begin(), profiles.end());
+    const auto profiles = lab::profiles();
+    return std::vector<lab::ClusterSpec>(profiles.begin(), profiles.end());
   });
-  module.def("equal_cluster", [](std::uint32_t workers) { return sim::equal_cluster(workers); });
+  module.def("equal_cluster", [](std::uint32_t workers) { return lab::equal_cluster(workers); });
   module.def("parse_cluster", [](const std::string& text, const std::string& where) {
-    return value_of(sim::parse_cluster(text, where));
+    return value_of(lab::parse_cluster(text, where));
   });
   module.def("cluster_of_run", [](const std::string& text, const std::string& where) {
     std::istringstream lines(text);
-    return value_of(sim::cluster_of_run(lines, where));
+    return value_of(lab::cluster_of_run(lines, where));
   });
-  nb::class_<sim::Comparison>(module, "Result")
+  nb::class_<lab::Comparison>(module, "Result")
       .def_prop_ro("json", &json_of)
       .def_prop_ro("failed", &failed_of)
       .def("pushes", &pushes_of);

@@ -12,18 +12,18 @@ using namespace paceline;
 namespace {
 
 // This program's thread does everything.
-const sim::Machine kMachine{
+const lab::Machine kMachine{
     .run_all =
         [](std::size_t count, const std::function<void(std::size_t)>& work) {
           for (std::size_t i = 0; i < count; ++i) work(i);
         },
     .processor_seconds = [] { return static_cast<double>(std::clock()) / CLOCKS_PER_SEC; }};
 
-sim::ClusterSpec profile(std::string_view name) {
-  for (const sim::ClusterSpec& cluster : sim::profiles()) {
+lab::ClusterSpec profile(std::string_view name) {
+  for (const lab::ClusterSpec& cluster : lab::profiles()) {
     if (cluster.name == name) return cluster;
   }
-  return sim::equal_cluster(8);
+  return lab::equal_cluster(8);
 }
 
 int fail_with(const Error& error) {
@@ -38,16 +38,16 @@ int main() {
   if (const Status kept = sync::check_contract(make); !kept) return fail_with(kept.error());
   std::puts("the contract is kept");
 
-  const sim::Experiment experiment{.cluster = profile("one_slow_of_eight"),
+  const lab::Experiment experiment{.cluster = profile("one_slow_of_eight"),
                                    .candidates = {{"bsp", {}}, {"quorum:1", make}, {"asp", {}}},
                                    .steps = 200};
-  const auto comparison = sim::compare(experiment, kMachine);
+  const auto comparison = lab::compare(experiment, kMachine);
   if (!comparison) return fail_with(comparison.error());
-  for (const sim::PolicyOutcome& policy : comparison->policies) {
-    const sim::Outcome& outcome = policy.outcomes.front();
-    const double rate = outcome.samples_per_second;
+  for (const lab::PolicyOutcome& policy : comparison->policies) {
+    const lab::Outcome& outcome = policy.outcomes.front();
+    const double rate = outcome.batches_per_second;
     const std::string bar(static_cast<std::size_t>(2.5 * rate), '#');
-    std::printf("%-10s %5.2f samples/s  %s\n", policy.policy.c_str(), rate, bar.c_str());
+    std::printf("%-10s %5.2f batches/s  %s\n", policy.policy.c_str(), rate, bar.c_str());
   }
   std::printf("decisions of quorum:1: %.16s\n",
               comparison->policies[1].outcomes.front().decisions_sha256.c_str());

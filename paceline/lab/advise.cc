@@ -10,7 +10,7 @@
 #include "paceline/base/text.h"
 #include "paceline/lab/compare_json.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace {
 
 constexpr double kBelowBsp = 0.01;
@@ -366,7 +366,7 @@ bool has_slow_transfers(const ClusterSpec& cluster) {
     const double down = link.bandwidth.value_or(infinity());
     const double up = link.upload.value_or(down);
     const double transfer = std::max(all, 4 * link.latency + bytes / down + bytes / up);
-    return transfer > kSlowTransfer * to_seconds(mean_of(worker.speed.step));
+    return transfer > kSlowTransfer * to_seconds(sim::mean_of(worker.speed.step));
   });
 }
 
@@ -517,4 +517,4 @@ nlohmann::ordered_json to_json(const Advice& advice) {
           {"compute_seconds", advice.compute_seconds}};
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

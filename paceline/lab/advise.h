@@ -18,7 +18,7 @@
 //
 // Seeds differ more than policies do. So policies are compared seed by seed: `relative` is the
 // geometric mean of the ratios, with a 95 % interval (Student's t on their logarithms).
-namespace paceline::sim {
+namespace paceline::lab {
 
 struct Ranked {
   std::string policy;
@@ -79,4 +79,4 @@ Result<Advice> advise(
 // Without what is for people at a terminal (docs/reference/json.md).
 nlohmann::ordered_json to_json(const Advice& advice);
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

@@ -11,7 +11,7 @@
 #include "paceline/base/text.h"
 #include "paceline/lab/cluster_spec.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace {
 
 using FileJson = nlohmann::json;
@@ -164,30 +164,31 @@ LinkSpec link_of(Fields fields, LinkSpec link) {
   return link;
 }
 
-Distribution distribution_of(Fields fields) {
+sim::Distribution distribution_of(Fields fields) {
   const std::string kind = fields.text("distribution", "");
-  Distribution made = Constant{};
+  sim::Distribution made = sim::Constant{};
   if (kind == "constant") {
-    made = Constant{fields.duration("value", kStep)};
+    made = sim::Constant{fields.duration("value", kStep)};
   } else if (kind == "uniform") {
-    const Uniform uniform{fields.duration("low", kStep), fields.duration("high", kStep)};
+    const sim::Uniform uniform{fields.duration("low", kStep), fields.duration("high", kStep)};
     if (uniform.high < uniform.low) fields.wrong("high", "is below low", "give low <= high");
     made = uniform;
   } else if (kind == "normal") {
-    made = Normal{fields.duration("mean", kStep), fields.duration("sigma", kSpread)};
+    made = sim::Normal{fields.duration("mean", kStep), fields.duration("sigma", kSpread)};
   } else if (kind == "lognormal") {
-    made = Lognormal{fields.duration("mean", kStep),
-                     fields.needed("sigma", {0, 5, "0 to 5, of the step's logarithm"})};
+    made = sim::Lognormal{fields.duration("mean", kStep),
+                          fields.needed("sigma", {0, 5, "0 to 5, of the step's logarithm"})};
   } else if (kind == "exponential") {
-    const Exponential tail{fields.duration("mean", kStep),
-                           from_seconds(fields.number("min", kSpread, 0))};
+    const sim::Exponential tail{fields.duration("mean", kStep),
+                                from_seconds(fields.number("min", kSpread, 0))};
     if (tail.min > tail.mean) fields.wrong("min", "is above mean", "give min <= mean");
     made = tail;
   } else if (kind == "pareto") {
-    made = Pareto{fields.duration("scale", kStep),
-                  fields.needed("alpha", {1.01, 1000, "1.01 to 1000, for there to be a mean"})};
+    made =
+        sim::Pareto{fields.duration("scale", kStep),
+                    fields.needed("alpha", {1.01, 1000, "1.01 to 1000, for there to be a mean"})};
   } else if (kind == "trace") {
-    made = trace_of(fields.durations("steps", kStep));
+    made = sim::trace_of(fields.durations("steps", kStep));
   } else {
     fields.wrong("distribution", kind.empty() ? "is missing" : cat("is '", kind, "'"),
                  "take constant, uniform, normal, lognormal, exponential, pareto or trace");
@@ -196,12 +197,12 @@ Distribution distribution_of(Fields fields) {
   return made;
 }
 
-std::vector<SlowPhase> slow_of(Fields& worker) {
-  std::vector<SlowPhase> phases;
+std::vector<sim::SlowPhase> slow_of(Fields& worker) {
+  std::vector<sim::SlowPhase> phases;
   for (Fields& fields : worker.objects("slow")) {
-    const SlowPhase phase{.factor = fields.needed("factor", kFactor),
-                          .from = from_seconds(fields.number("from", kSeconds, 0)),
-                          .until = from_seconds(fields.number("until", kSeconds, kLongest))};
+    const sim::SlowPhase phase{.factor = fields.needed("factor", kFactor),
+                               .from = from_seconds(fields.number("from", kSeconds, 0)),
+                               .until = from_seconds(fields.number("until", kSeconds, kLongest))};
     if (phase.until <= phase.from) fields.wrong("until", "is not above from", "give from < until");
     fields.finish();
     phases.push_back(phase);
@@ -209,27 +210,28 @@ std::vector<SlowPhase> slow_of(Fields& worker) {
   return phases;
 }
 
-Straggler straggler_of(Fields fields) {
-  const Straggler straggler{.probability = fields.needed("probability", {0, 1, "0 to 1"}),
-                            .factor = fields.needed("factor", kFactor),
-                            .steps = static_cast<std::uint64_t>(fields.number(
-                                "steps", {1, 1e9, "a whole number, 1 to 1e9", true}, 1))};
+sim::Straggler straggler_of(Fields fields) {
+  const sim::Straggler straggler{.probability = fields.needed("probability", {0, 1, "0 to 1"}),
+                                 .factor = fields.needed("factor", kFactor),
+                                 .steps = static_cast<std::uint64_t>(fields.number(
+                                     "steps", {1, 1e9, "a whole number, 1 to 1e9", true}, 1))};
   fields.finish();
   return straggler;
 }
 
-Drift drift_of(Fields fields) {
-  const Drift drift{.sigma = fields.needed("sigma", {0, 5, "0 to 5, of the speed's logarithm"}),
-                    .over = fields.duration("over", kStep)};
+sim::Drift drift_of(Fields fields) {
+  const sim::Drift drift{
+      .sigma = fields.needed("sigma", {0, 5, "0 to 5, of the speed's logarithm"}),
+      .over = fields.duration("over", kStep)};
   fields.finish();
   return drift;
 }
 
-Together together_of(Fields fields) {
-  const Together together{.group = fields.text("group", "all"),
-                          .factor = fields.needed("factor", kFactor),
-                          .every = fields.duration("every", kPhase),
-                          .lasts = fields.duration("lasts", kPhase)};
+sim::Together together_of(Fields fields) {
+  const sim::Together together{.group = fields.text("group", "all"),
+                               .factor = fields.needed("factor", kFactor),
+                               .every = fields.duration("every", kPhase),
+                               .lasts = fields.duration("lasts", kPhase)};
   fields.finish();
   return together;
 }
@@ -294,13 +296,13 @@ WorkerSpec worker_of(Fields& fields, const LinkSpec& network, Groups& groups) {
   const FileJson* step = fields.find("step");
   worker.speed.step = step != nullptr && step->is_object()
                           ? distribution_of(*fields.object("step"))
-                          : Constant{fields.duration("step", kStep)};
+                          : sim::Constant{fields.duration("step", kStep)};
   worker.speed.jitter = fields.number("jitter", {0, 0.999, "0 to 0.999"}, 0);
   worker.speed.slow = slow_of(fields);
   if (const auto given = fields.object("straggler")) worker.speed.straggler = straggler_of(*given);
   if (const auto given = fields.object("drift")) worker.speed.drift = drift_of(*given);
   for (const Fields& given : fields.objects("together")) {
-    const Together& made = worker.speed.together.emplace_back(together_of(given));
+    const sim::Together& made = worker.speed.together.emplace_back(together_of(given));
     groups.add(given, cat("together ", made.group), to_seconds(made.every), to_seconds(made.lasts));
   }
   if (const auto given = fields.object("network")) worker.link = link_of(*given, network);
@@ -385,4 +387,4 @@ Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& wher
   }
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

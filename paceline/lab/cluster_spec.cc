@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace {
 
 std::uint64_t bytes_per_second(const std::optional<double>& bandwidth) {
@@ -30,13 +30,13 @@ std::vector<PresenceSpec> draw_presence(const PreemptionSpec& preempted, std::si
   return presence;
 }
 
-void put_presence(const std::vector<PresenceSpec>& presence, NodeId node, Scenario& scenario) {
+void put_presence(const std::vector<PresenceSpec>& presence, NodeId node, sim::Scenario& scenario) {
   for (std::size_t i = 0; i < presence.size(); ++i) {
     const PresenceSpec& stay = presence[i];
     if (!stay.leaves) return;
-    Fault fault{.kind = stay.dies ? Fault::Kind::Kill : Fault::Kind::Stop,
-                .node = node,
-                .at = from_seconds(*stay.leaves)};
+    sim::Fault fault{.kind = stay.dies ? sim::Fault::Kind::Kill : sim::Fault::Kind::Stop,
+                     .node = node,
+                     .at = from_seconds(*stay.leaves)};
     if (i + 1 < presence.size()) {
       fault.restart_after = from_seconds(presence[i + 1].joins - *stay.leaves);
     }
@@ -53,7 +53,7 @@ ClusterSpec equal_cluster(std::uint32_t workers) {
               workers, {.speed = {.step = std::chrono::seconds(1), .jitter = 0.05}})};
 }
 
-Time put(const ClusterSpec& cluster, Scenario& scenario) {
+Time put(const ClusterSpec& cluster, sim::Scenario& scenario) {
   scenario.run.workers = static_cast<std::uint32_t>(cluster.workers.size());
   scenario.run.servers = cluster.servers;
   scenario.network = {.latency = from_seconds(cluster.network.latency),
@@ -76,10 +76,11 @@ Time put(const ClusterSpec& cluster, Scenario& scenario) {
     is_late = is_late || worker.presence.front().joins > 0;
     if (worker.link) {
       scenario.links.resize(cluster.workers.size());
-      scenario.links[w] = LinkOptions{.latency = from_seconds(worker.link->latency),
-                                      .bytes_per_second = bytes_per_second(worker.link->bandwidth),
-                                      .upload = bytes_per_second(worker.link->upload),
-                                      .uneven = worker.link->uneven};
+      scenario.links[w] =
+          sim::LinkOptions{.latency = from_seconds(worker.link->latency),
+                           .bytes_per_second = bytes_per_second(worker.link->bandwidth),
+                           .upload = bytes_per_second(worker.link->upload),
+                           .uneven = worker.link->uneven};
     }
     if (!worker.preempted) {
       put_presence(worker.presence, node, scenario);
@@ -101,4 +102,4 @@ Time put(const ClusterSpec& cluster, Scenario& scenario) {
   return known_until;
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

@@ -12,7 +12,7 @@
 #include "paceline/sim/scenario.h"
 
 // Clusters as data: who computes how fast, over which links, and when who comes and goes.
-namespace paceline::sim {
+namespace paceline::lab {
 
 // A link's figures; those of a worker are of its links to every server and the coordinator.
 struct LinkSpec {
@@ -38,7 +38,7 @@ struct PreemptionSpec {
 };
 
 struct WorkerSpec {
-  Speed speed;
+  sim::Speed speed;
   std::optional<LinkSpec> link;               // null: the network's
   std::vector<PresenceSpec> presence = {{}};  // in order, not overlapping; at least one
   std::optional<PreemptionSpec> preempted;    // drawn by seed, in place of `presence`
@@ -79,6 +79,6 @@ Result<ClusterSpec> cluster_of_run(std::istream& decisions, const std::string& w
 // Speeds, links, servers, comings and goings of the scenario become those of the cluster. Its seed
 // and stop_at must be there: preemptions follow from them. Only so many preemptions are drawn, so
 // it returns the time up to which the scenario is right.
-Time put(const ClusterSpec& cluster, Scenario& scenario);
+Time put(const ClusterSpec& cluster, sim::Scenario& scenario);
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

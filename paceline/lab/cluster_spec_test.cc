@@ -14,7 +14,7 @@
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size);
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace cluster_spec_test {
 
 using std::chrono::milliseconds;
@@ -28,7 +28,7 @@ ClusterSpec parsed(std::string_view json) {
   return cluster ? std::move(*cluster) : ClusterSpec{};
 }
 
-Distribution step_of(const std::string& step) {
+sim::Distribution step_of(const std::string& step) {
   return parsed(cat(R"({"workers": [{"step": )", step, "}]}")).workers.at(0).speed.step;
 }
 
@@ -42,9 +42,9 @@ TEST(ClusterFile, TheExampleOfTheInterface) {
   EXPECT_EQ(cluster.name, "uneven4");
   EXPECT_EQ(cluster.servers, 2U);
   ASSERT_EQ(cluster.workers.size(), 4U);
-  EXPECT_EQ(cluster.workers[0].speed, (Speed{.step = seconds(1), .jitter = 0.05}));
-  const Speed slow{.step = Lognormal{.mean = milliseconds(1100), .sigma = 0.3},
-                   .slow = {{.factor = 4, .from = seconds(100), .until = seconds(200)}}};
+  EXPECT_EQ(cluster.workers[0].speed, (sim::Speed{.step = seconds(1), .jitter = 0.05}));
+  const sim::Speed slow{.step = sim::Lognormal{.mean = milliseconds(1100), .sigma = 0.3},
+                        .slow = {{.factor = 4, .from = seconds(100), .until = seconds(200)}}};
   EXPECT_EQ(cluster.workers[1].speed, slow);
   EXPECT_EQ(cluster.workers[3].speed, slow);
   EXPECT_EQ(cluster.network.latency, 0);
@@ -56,22 +56,22 @@ TEST(ClusterFile, SlownessAsItComes) {
   const ClusterSpec cluster = parsed(R"({"workers": [{"step": 1, "count": 2,
       "drift": {"sigma": 0.2, "over": 600}, "preempted": {"every": 1000, "lasts": 100, "dies": 1, "group": "zone"},
       "together": {"group": "rack 1", "factor": 3, "every": 600, "lasts": 60}}]})");
-  const Speed speed{
+  const sim::Speed speed{
       .step = seconds(1),
       .drift = {.sigma = 0.2, .over = seconds(600)},
       .together = {{.group = "rack 1", .factor = 3, .every = seconds(600), .lasts = seconds(60)}}};
   EXPECT_EQ(cluster.workers[1].speed, speed);
-  Scenario one;
-  Scenario other;
+  sim::Scenario one;
+  sim::Scenario other;
   other.seed = one.seed + 1;
   put(cluster, one);
   put(cluster, other);
   EXPECT_NE(one.faults[0].at, other.faults[0].at);
-  EXPECT_EQ(one.faults[0].kind, Fault::Kind::Kill);
+  EXPECT_EQ(one.faults[0].kind, sim::Fault::Kind::Kill);
   ASSERT_EQ(one.faults.size() % 2, 0U);
   EXPECT_EQ(one.faults[0].at, one.faults[one.faults.size() / 2].at) << "they go together";
   double away = 0;
-  for (const Fault& fault : one.faults) away += to_seconds(fault.restart_after.value());
+  for (const sim::Fault& fault : one.faults) away += to_seconds(fault.restart_after.value());
   EXPECT_NEAR(away / static_cast<double>(one.faults.size()), 100, 10);
 }
 
@@ -88,7 +88,7 @@ TEST(ClusterFile, ServersMayShareTheFirstWorkersLink) {
                                 for (std::size_t i = 0; i < count; ++i) work(i);
                               },
                           .processor_seconds = [] { return 0.0; }};
-    return 3 / compare(experiment, machine)->policies[0].outcomes[0].samples_per_second;
+    return 3 / compare(experiment, machine)->policies[0].outcomes[0].batches_per_second;
   };
   EXPECT_NEAR(seconds_of("first"), 1 + 8 + 8, 0.5);
   EXPECT_NEAR(seconds_of("own"), 1 + 6 + 6, 0.5);
@@ -101,22 +101,22 @@ TEST(ClusterFile, WhatIsNotSaidIsFree) {
   EXPECT_EQ(cluster.service_time, 0);
   EXPECT_EQ(cluster.parameters, 1'000'000U);
   EXPECT_EQ(cluster.network.latency, 0);
-  EXPECT_EQ(cluster.workers.at(0).speed, Speed{.step = seconds(2)});
+  EXPECT_EQ(cluster.workers.at(0).speed, sim::Speed{.step = seconds(2)});
 }
 
 TEST(ClusterFile, EveryDistribution) {
-  EXPECT_EQ(step_of("0.5"), Constant{milliseconds(500)});
-  EXPECT_EQ(step_of(R"({"distribution": "constant", "value": 3})"), Constant{seconds(3)});
+  EXPECT_EQ(step_of("0.5"), sim::Constant{milliseconds(500)});
+  EXPECT_EQ(step_of(R"({"distribution": "constant", "value": 3})"), sim::Constant{seconds(3)});
   EXPECT_EQ(step_of(R"({"distribution": "uniform", "low": 1, "high": 2})"),
-            (Uniform{.low = seconds(1), .high = seconds(2)}));
+            (sim::Uniform{.low = seconds(1), .high = seconds(2)}));
   EXPECT_EQ(step_of(R"({"distribution": "normal", "mean": 1, "sigma": 0.1})"),
-            (Normal{.mean = seconds(1), .sigma = milliseconds(100)}));
+            (sim::Normal{.mean = seconds(1), .sigma = milliseconds(100)}));
   EXPECT_EQ(step_of(R"({"distribution": "exponential", "mean": 1, "min": 0.25})"),
-            (Exponential{.mean = seconds(1), .min = milliseconds(250)}));
+            (sim::Exponential{.mean = seconds(1), .min = milliseconds(250)}));
   EXPECT_EQ(step_of(R"({"distribution": "pareto", "scale": 1, "alpha": 2.5})"),
-            (Pareto{.scale = seconds(1), .alpha = 2.5}));
+            (sim::Pareto{.scale = seconds(1), .alpha = 2.5}));
   EXPECT_EQ(step_of(R"({"distribution": "trace", "steps": [1, 0.5, 2]})"),
-            trace_of({seconds(1), milliseconds(500), seconds(2)}));
+            sim::trace_of({seconds(1), milliseconds(500), seconds(2)}));
 }
 
 TEST(ClusterFile, EverythingAWorkerCanHave) {
@@ -132,11 +132,11 @@ TEST(ClusterFile, EverythingAWorkerCanHave) {
   EXPECT_EQ(cluster.service_time, 0.001);
   EXPECT_EQ(cluster.parameters, 61706U);
   const WorkerSpec& first = cluster.workers.at(0);
-  EXPECT_EQ(first.speed.straggler, (Straggler{.probability = 0.01, .factor = 5, .steps = 10}));
-  EXPECT_THAT(
-      first.speed.slow,
-      ElementsAre(SlowPhase{.factor = 2, .until = seconds(10)},
-                  SlowPhase{.factor = 0.5, .from = seconds(30), .until = seconds(100'000'000)}));
+  EXPECT_EQ(first.speed.straggler, (sim::Straggler{.probability = 0.01, .factor = 5, .steps = 10}));
+  EXPECT_THAT(first.speed.slow,
+              ElementsAre(sim::SlowPhase{.factor = 2, .until = seconds(10)},
+                          sim::SlowPhase{
+                              .factor = 0.5, .from = seconds(30), .until = seconds(100'000'000)}));
   EXPECT_EQ(first.link->latency, 0.04);
   EXPECT_EQ(first.link->bandwidth, 1e9);
   ASSERT_EQ(first.presence.size(), 3U);
@@ -305,8 +305,8 @@ TEST(Run, AStepIsFromAReleaseToItsPush) {
       {pushed(18, 1, 1, 1), {}},
   });
   ASSERT_EQ(cluster.workers.size(), 2U);
-  EXPECT_EQ(cluster.workers[0].speed.step, trace_of({seconds(2), seconds(3)}, 1));
-  EXPECT_EQ(cluster.workers[1].speed.step, trace_of({seconds(13), seconds(4)}, 1));
+  EXPECT_EQ(cluster.workers[0].speed.step, sim::trace_of({seconds(2), seconds(3)}, 1));
+  EXPECT_EQ(cluster.workers[1].speed.step, sim::trace_of({seconds(13), seconds(4)}, 1));
 }
 
 TEST(Run, WhoWasAlwaysCancelledIsNamed) {
@@ -366,7 +366,7 @@ TEST(Run, ALineThatIsNoneIsNamed) {
 // ---- the simulator's side ----
 
 TEST(Put, EverythingReachesTheScenario) {
-  Scenario scenario;
+  sim::Scenario scenario;
   scenario.speeds.resize(7);
   put(parsed(
           R"({"servers": 3, "service_time": 0.25, "network": {"latency": 0.5, "bandwidth": 1000, "upload": 50, "uneven": 1.5},
@@ -380,7 +380,7 @@ TEST(Put, EverythingReachesTheScenario) {
   EXPECT_EQ(scenario.network.jitter, Duration{});
   EXPECT_EQ(scenario.network.bytes_per_second, 1000U);
   EXPECT_EQ(scenario.speeds.size(), 2U);
-  EXPECT_EQ(scenario.speeds.at(1).step, Constant{seconds(2)});
+  EXPECT_EQ(scenario.speeds.at(1).step, sim::Constant{seconds(2)});
   EXPECT_FALSE(scenario.links.at(0).has_value());
   EXPECT_EQ(scenario.links.at(1)->latency, milliseconds(125));
   EXPECT_EQ(scenario.links.at(1)->bytes_per_second, 1000U);
@@ -388,16 +388,16 @@ TEST(Put, EverythingReachesTheScenario) {
   EXPECT_EQ(scenario.links.at(1)->uneven, 1.5);
   EXPECT_THAT(scenario.start_at, ElementsAre(Duration{}, seconds(1)));
   ASSERT_EQ(scenario.faults.size(), 2U);
-  EXPECT_EQ(scenario.faults[0].kind, Fault::Kind::Stop);
+  EXPECT_EQ(scenario.faults[0].kind, sim::Fault::Kind::Stop);
   EXPECT_EQ(scenario.faults[0].at, seconds(5));
   EXPECT_EQ(scenario.faults[0].restart_after, seconds(3));
-  EXPECT_EQ(scenario.faults[1].kind, Fault::Kind::Kill);
+  EXPECT_EQ(scenario.faults[1].kind, sim::Fault::Kind::Kill);
   EXPECT_EQ(scenario.faults[1].restart_after, std::nullopt);
   EXPECT_EQ(scenario.faults[1].node, (NodeId{Role::Worker, 1}));
 }
 
 TEST(Put, AClusterWithoutWaysToLoseIsCalm) {
-  Scenario scenario;
+  sim::Scenario scenario;
   put(equal_cluster(3), scenario);
   EXPECT_TRUE(scenario.is_calm());
   EXPECT_EQ(scenario.network.latency, Duration{});
@@ -419,7 +419,7 @@ TEST(Profiles, EachRunsUnderEachPolicy) {
 TEST(Profiles, HaveTheRatiosTheyAreNamedFor) {
   const auto step = [](const char* name, std::size_t worker) {
     const auto found = std::ranges::find(profiles(), name, &ClusterSpec::name);
-    return to_seconds(mean_of(found->workers.at(worker).speed.step));
+    return to_seconds(sim::mean_of(found->workers.at(worker).speed.step));
   };
   EXPECT_NEAR(step("gpu_generations", 3) / step("gpu_generations", 0), 1.9, 1e-9);
   EXPECT_NEAR(step("one_slow_of_eight", 7) / step("one_slow_of_eight", 0), 4, 1e-9);
@@ -440,4 +440,4 @@ TEST(Corpus, IsReadOrRefused) {
 }
 
 }  // namespace cluster_spec_test
-}  // namespace paceline::sim
+}  // namespace paceline::lab

@@ -24,8 +24,6 @@ namespace {
 
 using Json = nlohmann::ordered_json;
 using report::Table;
-using sim::Advice;
-using sim::Ranked;
 
 constexpr double kLongest = 1e6;  // seconds
 
@@ -36,7 +34,7 @@ struct Advised : Advice {
 Result<Advised> advised(const AdviseArgs& args, const Laboratory& laboratory) {
   std::vector<std::string> policies;
   if (!args.compare.empty()) {
-    auto given = sim::split_candidates(args.compare);
+    auto given = split_candidates(args.compare);
     if (!given) {
       Error error = given.error();
       error.where = "--compare";
@@ -65,8 +63,8 @@ Result<Advised> advised(const AdviseArgs& args, const Laboratory& laboratory) {
   RunCounter counter(std::nullopt);
   experiment->progress = [&](double runs) { counter.add(runs); };
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::duration<double>(within);
-  auto advice = sim::advise(*experiment, machine_of(args.jobs),
-                            [deadline] { return std::chrono::steady_clock::now() >= deadline; });
+  auto advice = advise(*experiment, machine_of(args.jobs),
+                       [deadline] { return std::chrono::steady_clock::now() >= deadline; });
   if (!advice) return fail(advice.error());
   if (!args.report.empty()) {
     const std::string html = comparison_html(advice->comparison);
@@ -79,7 +77,7 @@ constexpr std::string_view kLocal = "local_steps=";
 
 // What makes a run use it.
 std::string options_of(const std::string& policy) {
-  if (sim::is_code(policy)) return cat("--sync bsp --code '", policy, "'");
+  if (is_code(policy)) return cat("--sync bsp --code '", policy, "'");
   const std::size_t local = policy.find(kLocal);
   if (local == std::string::npos) return cat("--sync ", policy);
   return cat("--sync ", policy.substr(0, local - 1), " --local-steps ",
@@ -109,7 +107,7 @@ std::string command_of(const AdviseArgs& args, const Advised& advice) {
   }
   const std::string config = args.train.config.empty() ? "CONFIG.toml" : args.train.config;
   const std::string& policy = advice.ranking.front().policy;
-  if (!advice.has_several_machines || sim::is_code(policy)) {
+  if (!advice.has_several_machines || is_code(policy)) {
     return cat("paceline train ", cli::quoted(config), " ", options_of(policy),
                settings_of(args, advice));
   }
@@ -161,7 +159,7 @@ int cmd_advise(const AdviseArgs& args, const Laboratory& laboratory) {
     print_json(json);
     return 0;
   }
-  const bool is_advice = advice->certainty != sim::Certainty::None;
+  const bool is_advice = advice->certainty != Certainty::None;
   if (is_advice) print(cat("Type: ", command, "\n"));
   print(cat(advice->gain, "\n", advice->why, "\n", advice->how_sure, "\n"));
   print(cat("\n", table_of(*advice)));

@@ -44,7 +44,7 @@ Result<Json> replayed(const ReplayArgs& args) {
   const auto policy =
       core::coded::make_run_policy(spec, options.code, options.workers, options.seed, local_steps);
   if (!policy) return fail(policy.error());
-  const auto result = sim::replay(file, **policy, folder->decisions().string());
+  const auto result = replay(file, **policy, folder->decisions().string());
   if (!result) return fail(result.error());
   return Json{{"run", folder->name()},
               {"policy", spec},

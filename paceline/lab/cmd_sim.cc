@@ -25,9 +25,6 @@ namespace {
 
 namespace fs = std::filesystem;
 using report::Table;
-using sim::Outcome;
-using sim::PolicyOutcome;
-using sim::Spread;
 
 Error in_compare(Error error) {
   error.where = "--compare";
@@ -82,10 +79,10 @@ std::string target_text(const PolicyOutcome& policy) {
   return text;
 }
 
-std::string table_of(const sim::Comparison& comparison) {
+std::string table_of(const Comparison& comparison) {
   using Align = Table::Align;
   std::vector<Table::Column> columns{{"policy"},
-                                     {"samples/s", Align::Right},
+                                     {comparison.trained ? "samples/s" : "batches/s", Align::Right},
                                      {"seconds", Align::Right},
                                      {"waiting", Align::Right},
                                      {"staleness p50/p95/max", Align::Right},
@@ -110,7 +107,11 @@ std::string table_of(const sim::Comparison& comparison) {
     const auto mean = [&](const auto& figure) { return spread_of(policy, figure).mean; };
     std::vector<std::string> cells{
         policy.policy,
-        with_spread(spread_of(policy, [](const Outcome& o) { return o.samples_per_second; }), 3),
+        with_spread(spread_of(policy,
+                              [](const Outcome& o) {
+                                return o.samples_per_second.value_or(o.batches_per_second);
+                              }),
+                    3),
         fixed(mean([](const Outcome& o) { return o.seconds; }), 1),
         cat(with_spread(spread_of(policy, [](const Outcome& o) { return 100 * o.wait_share_mean; }),
                         1),
@@ -130,7 +131,7 @@ std::string table_of(const sim::Comparison& comparison) {
   return table.text();
 }
 
-std::string heading(const sim::Comparison& comparison) {
+std::string heading(const Comparison& comparison) {
   const std::string seeds =
       comparison.seeds == 1
           ? cat("seed ", comparison.first_seed)
@@ -140,15 +141,15 @@ std::string heading(const sim::Comparison& comparison) {
              " servers, ", seeds, "\n\n");
 }
 
-Result<sim::Comparison> simulate(const SimArgs& args, const Laboratory& laboratory,
-                                 std::vector<std::string>& names) {
-  const auto policies = sim::split_candidates(args.compare);
+Result<Comparison> simulate(const SimArgs& args, const Laboratory& laboratory,
+                            std::vector<std::string>& names) {
+  const auto policies = split_candidates(args.compare);
   if (!policies) return fail(in_compare(policies.error()));
   auto experiment = make_experiment(args, laboratory);
   if (!experiment) return fail(experiment.error());
   for (const std::string& policy : *policies) experiment->candidates.push_back({.policy = policy});
   const auto workers = static_cast<std::uint32_t>(experiment->cluster.workers.size());
-  const auto spellings = sim::spellings_of(experiment->candidates, workers);
+  const auto spellings = spellings_of(experiment->candidates, workers);
   if (!spellings) return fail(in_compare(spellings.error()));
   experiment->timeline = !args.report.empty();
   if (!args.report.empty()) {
@@ -172,7 +173,7 @@ Result<sim::Comparison> simulate(const SimArgs& args, const Laboratory& laborato
   }
   RunCounter counter(policies->size() * args.seeds);
   experiment->progress = [&](double runs) { counter.add(runs); };
-  auto comparison = sim::compare(*experiment, machine_of(args.jobs));
+  auto comparison = compare(*experiment, machine_of(args.jobs));
   if (!comparison) return comparison;
   if (comparison->policies.empty()) return fail(comparison->failed.front().error);
   if (auto ok = check_files(); !ok) return fail(ok.error());

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <map>
+#include <numeric>
 #include <utility>
 
 #include "paceline/algo/coding/registry.h"
@@ -12,11 +13,11 @@
 #include "paceline/core/push/coded/library.h"
 #include "paceline/sim/simulate.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace {
 
-// Without training the roles run with one float a server, or one a component of the code; each
-// batch is one sample.
+// Without training, the model has one float for each server and component of the code. Each
+// position of the stream then stands for a whole batch.
 constexpr std::uint64_t kDataset = 4096;
 constexpr std::uint64_t kUnbounded = std::uint64_t{1} << 62U;
 constexpr std::size_t kLongestList = 200;  // characters that name who is out
@@ -54,7 +55,7 @@ Result<Spelling> read_spelling(std::string_view text) {
 }
 
 // Writes down what the workers of a run did.
-class Recorder final : public Observer {
+class Recorder final : public sim::Observer {
  public:
   // Null: not wanted.
   Recorder(std::uint32_t workers, Timeline* timeline, std::vector<PushRecord>* pushes)
@@ -124,21 +125,22 @@ class Recorder final : public Observer {
   Version version_ = 0;
 };
 
-// The sum of the workers' speeds while there was work for all, so the wait for the last slow step
-// does not count. A worker's time ends with its last push: the samples of a push under way are not
-// counted either. A silence that is longer than a usual push counts.
-// cut: the run was stopped after so many seconds.
-double samples_per_second(const core::RunStats& stats, std::optional<double> cut) {
+// Returns the stream positions that each worker trained per second while there was work for all. So
+// the wait for the last slow step does not count. A worker's time ends with its last push, unless
+// it was then silent for longer than a usual push takes. `cut` is the time at which the run was
+// stopped.
+std::vector<double> throughputs(const core::RunStats& stats, std::optional<double> cut) {
   const bool ran_out = stats.supplied_until < stats.last_applied;
   const double end = cut && !ran_out ? *cut : to_seconds(stats.supplied_until - stats.started);
-  double sum = 0;
+  std::vector<double> rates;
   for (const core::WorkerStats& worker : stats.workers) {
+    double& rate = rates.emplace_back();
     const auto& [pushes, samples, until] = worker.supplied;
     const double span = to_seconds(until - stats.started);
     if (pushes == 0 || span <= 0) continue;
-    sum += static_cast<double>(samples) / std::max(span, end - span / static_cast<double>(pushes));
+    rate = static_cast<double>(samples) / std::max(span, end - span / static_cast<double>(pushes));
   }
-  return sum;
+  return rates;
 }
 
 // One run of the experiment.
@@ -163,20 +165,20 @@ class Job {
         if (auto ok = (*plan)->check(sources.gradients->tensors()); !ok) return fail(ok.error());
       }
     }
-    const Scenario scenario = scenario_with(sources);
+    const sim::Scenario scenario = scenario_with(sources);
     std::optional<Recorder> observer;
     if (timeline != nullptr || pushes != nullptr) {
       observer.emplace(scenario.run.workers, timeline, pushes);
     }
     Sha256 hash;
-    const SimOptions options = options_with(sources, observer ? &*observer : nullptr, hash);
+    const sim::SimOptions options = options_with(sources, observer ? &*observer : nullptr, hash);
 
     const double began = machine_.processor_seconds();
-    const SimResult result = sim::run(scenario, options);
+    const sim::SimResult result = sim::run(scenario, options);
     const double took = machine_.processor_seconds() - began;
     if (auto failed = failure_of(result); !failed) return fail(failed.error());
     if (observer) observer->finish();
-    Outcome outcome = outcome_of(result);
+    Outcome outcome = outcome_of(result, scenario.run);
     outcome.compute_seconds = took;
     if (is_first()) outcome.decisions_sha256 = hash.hex();
     return outcome;
@@ -187,8 +189,8 @@ class Job {
  private:
   bool is_first() const { return seed_ == experiment_.first_seed; }
 
-  Scenario scenario_with(const Sources& sources) {
-    Scenario scenario;
+  sim::Scenario scenario_with(const Sources& sources) {
+    sim::Scenario scenario;
     scenario.seed = seed_;
     const Candidate& candidate = experiment_.candidates[candidate_];
     const bool coded = !candidate.make && is_code(candidate.policy);
@@ -245,12 +247,12 @@ class Job {
     return scenario;
   }
 
-  SimOptions options_with(const Sources& sources, Observer* observer, Sha256& hash) {
-    SimOptions options{.source = sources.gradients.get(),
-                       .evaluation = sources.evaluation.get(),
-                       .check = false,
-                       .policy = experiment_.candidates[candidate_].make,
-                       .observer = observer};
+  sim::SimOptions options_with(const Sources& sources, sim::Observer* observer, Sha256& hash) {
+    sim::SimOptions options{.source = sources.gradients.get(),
+                            .evaluation = sources.evaluation.get(),
+                            .check = false,
+                            .policy = experiment_.candidates[candidate_].make,
+                            .observer = observer};
     if (experiment_.progress) {
       options.progress = [this](double share) {
         experiment_.progress(share - std::exchange(told_, share));
@@ -266,7 +268,7 @@ class Job {
     return options;
   }
 
-  Status failure_of(const SimResult& result) const {
+  Status failure_of(const sim::SimResult& result) const {
     const std::string where = cat(experiment_.cluster.name, ", ",
                                   experiment_.candidates[candidate_].policy, ", seed ", seed_);
     if (!result.error.empty()) {
@@ -310,7 +312,7 @@ class Job {
         where);
   }
 
-  Outcome outcome_of(const SimResult& result) const {
+  Outcome outcome_of(const sim::SimResult& result, const core::CoordinatorOptions& run) const {
     const core::RunStats& stats = result.stats;
     Outcome outcome{.seed = seed_,
                     .seconds = to_seconds(stats.last_applied - stats.started),
@@ -329,7 +331,13 @@ class Job {
                     .evaluations = stats.evaluations};
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;
     outcome.seconds = cut.value_or(outcome.seconds);
-    outcome.samples_per_second = samples_per_second(stats, cut);
+    const std::vector<double> rates = throughputs(stats, cut);
+    for (std::size_t w = 0; w < rates.size(); ++w) {
+      const std::uint64_t batch = w < run.batch_sizes.size() ? run.batch_sizes[w] : run.batch_size;
+      outcome.batches_per_second += rates[w] / static_cast<double>(batch);
+    }
+    if (experiment_.training)
+      outcome.samples_per_second = std::accumulate(rates.begin(), rates.end(), 0.0);
     for (const core::WorkerStats& worker : stats.workers) {
       outcome.steps.push_back(worker.steps);
       outcome.wait_share.push_back(outcome.seconds > 0 ? to_seconds(worker.waited) / outcome.seconds
@@ -471,4 +479,4 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
   return comparison;
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

@@ -20,7 +20,7 @@
 
 // The laboratory: the same cluster under several policies, each over several seeds. Roles and
 // policies are those of a live run, on virtual time.
-namespace paceline::sim {
+namespace paceline::lab {
 
 // What a worker did, in virtual seconds since the first release.
 struct Segment {
@@ -61,9 +61,9 @@ struct Outcome {
   std::uint64_t seed = 0;
   double seconds = 0;  // virtual, first release to last applied push, or all that was asked for
   std::uint64_t pushes = 0;  // applied
-  // Trained, as long as there was work for all: nobody's last slow step counts. Without training a
-  // batch is one sample.
-  double samples_per_second = 0;
+  // The workers train this fast while there is work for all, so nobody's last slow step counts.
+  double batches_per_second = 0;
+  std::optional<double> samples_per_second;  // A run without training has no samples.
   std::vector<std::uint64_t> steps;
   std::vector<double> wait_share;
   double wait_share_mean = 0;
@@ -176,4 +176,4 @@ struct Machine {
 // experiment alone, but for compute_seconds.
 Result<Comparison> compare(const Experiment& experiment, const Machine& machine);
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

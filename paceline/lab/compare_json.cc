@@ -7,11 +7,11 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using Figure = std::function<std::optional<double>(const Outcome&)>;
+using Metric = std::function<std::optional<double>(const Outcome&)>;
 
 // Whole numbers are printed as such.
 Json number(double value) {
@@ -22,17 +22,17 @@ Json number(double value) {
   return value;
 }
 
-Json mean_of(const PolicyOutcome& policy, const Figure& figure) {
-  const Spread spread = spread_of(policy, figure);
+Json mean_of(const PolicyOutcome& policy, const Metric& metric) {
+  const Spread spread = spread_of(policy, metric);
   return spread.count == 0 ? Json(nullptr) : number(spread.mean);
 }
 
-Json range_of(const PolicyOutcome& policy, const Figure& figure) {
-  const Spread spread = spread_of(policy, figure);
+Json range_of(const PolicyOutcome& policy, const Metric& metric) {
+  const Spread spread = spread_of(policy, metric);
   return spread.count == 0 ? Json(nullptr) : Json::array({number(spread.low), number(spread.high)});
 }
 
-Figure quantile(double share) {
+Metric quantile(double share) {
   return [share](const Outcome& outcome) {
     return static_cast<double>(core::quantile(outcome.staleness, share));
   };
@@ -47,12 +47,12 @@ Json seconds_to_target(const PolicyOutcome& policy) {
 }
 
 template <typename Value>
-Json by_worker(const PolicyOutcome& policy, std::vector<Value> Outcome::*figure) {
+Json by_worker(const PolicyOutcome& policy, std::vector<Value> Outcome::*metric) {
   Json list = Json::array();
-  const std::size_t workers = (policy.outcomes.front().*figure).size();
+  const std::size_t workers = (policy.outcomes.front().*metric).size();
   for (std::size_t w = 0; w < workers; ++w) {
     list.push_back(mean_of(
-        policy, [&](const Outcome& outcome) { return static_cast<double>((outcome.*figure)[w]); }));
+        policy, [&](const Outcome& outcome) { return static_cast<double>((outcome.*metric)[w]); }));
   }
   return list;
 }
@@ -71,7 +71,9 @@ Json by_seed(const PolicyOutcome& policy) {
         {{"seed", outcome.seed},
          {"seconds", outcome.seconds},
          {"pushes", outcome.pushes},
-         {"samples_per_second", outcome.samples_per_second},
+         {"batches_per_second", outcome.batches_per_second},
+         {"samples_per_second",
+          outcome.samples_per_second ? Json(*outcome.samples_per_second) : Json(nullptr)},
          {"wait_share_mean", outcome.wait_share_mean},
          {"seconds_to_target",
           outcome.seconds_to_target ? Json(*outcome.seconds_to_target) : Json(nullptr)},
@@ -85,18 +87,19 @@ Json by_seed(const PolicyOutcome& policy) {
 
 struct Named {
   const char* name;
-  Figure figure;
+  Metric metric;
 };
 
-Figure bytes(std::uint64_t Outcome::*which) {
+Metric bytes(std::uint64_t Outcome::*which) {
   return [which](const Outcome& o) { return static_cast<double>(o.*which); };
 }
 
-// The figures of which the spread is told too.
-std::vector<Named> figures() {
+// The metrics of which the spread is told too.
+std::vector<Named> metrics() {
   return {
       {"seconds", [](const Outcome& o) { return o.seconds; }},
       {"pushes", [](const Outcome& o) { return static_cast<double>(o.pushes); }},
+      {"batches_per_second", [](const Outcome& o) { return o.batches_per_second; }},
       {"samples_per_second", [](const Outcome& o) { return o.samples_per_second; }},
       {"wait_share_mean", [](const Outcome& o) { return o.wait_share_mean; }},
       {"clock_gap_max", [](const Outcome& o) { return static_cast<double>(o.clock_gap_max); }},
@@ -122,9 +125,9 @@ Json to_json(const PolicyOutcome& policy) {
   Json json;
   Json spread;
   json["policy"] = policy.policy;
-  for (const Named& each : figures()) {
-    json[each.name] = mean_of(policy, each.figure);
-    spread[each.name] = range_of(policy, each.figure);
+  for (const Named& each : metrics()) {
+    json[each.name] = mean_of(policy, each.metric);
+    spread[each.name] = range_of(policy, each.metric);
   }
   json["seconds_to_target"] = seconds_to_target(policy);
   spread["seconds_to_target"] =
@@ -135,9 +138,9 @@ Json to_json(const PolicyOutcome& policy) {
   json["local_steps_reason"] = reason.empty() ? Json(nullptr) : Json(reason);
   json["steps"] = by_worker(policy, &Outcome::steps);
   json["wait_share"] = by_worker(policy, &Outcome::wait_share);
-  const auto tell = [&](const char* group, const char* name, const Figure& figure) {
-    json[group][name] = mean_of(policy, figure);
-    spread[cat(group, "_", name)] = range_of(policy, figure);
+  const auto tell = [&](const char* group, const char* name, const Metric& metric) {
+    json[group][name] = mean_of(policy, metric);
+    spread[cat(group, "_", name)] = range_of(policy, metric);
   };
   tell("staleness", "p50", quantile(0.5));
   tell("staleness", "p95", quantile(0.95));
@@ -156,11 +159,11 @@ Json to_json(const PolicyOutcome& policy) {
   return json;
 }
 
-Spread spread_of(const PolicyOutcome& policy, const Figure& figure) {
+Spread spread_of(const PolicyOutcome& policy, const Metric& metric) {
   Spread spread;
   double sum = 0;
   for (const Outcome& outcome : policy.outcomes) {
-    const std::optional<double> value = figure(outcome);
+    const std::optional<double> value = metric(outcome);
     if (!value) continue;
     spread.low = spread.count == 0 ? *value : std::min(spread.low, *value);
     spread.high = spread.count == 0 ? *value : std::max(spread.high, *value);
@@ -195,4 +198,4 @@ Json to_json(const Comparison& comparison) {
           {"policies", std::move(policies)}};
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

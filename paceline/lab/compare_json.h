@@ -4,7 +4,7 @@
 
 #include "paceline/lab/compare.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 
 // What `paceline sim --json` prints (docs/reference/json.md): means over the seeds, their spread,
 // and the figures that a run of its own has, seed by seed.
@@ -24,4 +24,4 @@ Spread spread_of(const PolicyOutcome& policy,
 // An accuracy, with some seed: else a target was neither reached nor missed.
 bool was_measured(const PolicyOutcome& policy);
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

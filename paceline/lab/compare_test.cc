@@ -10,7 +10,7 @@
 #include "paceline/lab/compare_json.h"
 #include "paceline/sim/quadratic.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace compare_test {
 
 using ::testing::AnyOf;
@@ -228,7 +228,7 @@ class QuadraticEvaluation final : public core::Evaluation {
  public:
   std::uint64_t parameter_count() const override { return 24; }
   Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
-    return core::EvaluationResult{.accuracy = Quadratic::accuracy(parameters)};
+    return core::EvaluationResult{.accuracy = sim::Quadratic::accuracy(parameters)};
   }
 };
 
@@ -250,7 +250,7 @@ Experiment trained(std::initializer_list<const char*> policies) {
       Training{.run = {.samples = 2400, .batch_size = 4, .lr = 0.02, .eval_every_samples = 40},
                .dataset_size = 500,
                .make = [](std::uint64_t) {
-                 return Result<Sources>(Sources{std::make_unique<Quadratic>(24),
+                 return Result<Sources>(Sources{std::make_unique<sim::Quadratic>(24),
                                                 std::make_unique<QuadraticEvaluation>()});
                }};
   return experiment;
@@ -299,7 +299,8 @@ TEST(Json, HasEveryFieldAndNullForWhatDoesNotApply) {
   for (const char* field :
        {"policy", "seconds", "pushes", "steps", "wait_share", "wait_share_mean", "events",
         "events_per_second", "staleness", "clock_gap_max", "barriers", "bytes", "seconds_to_target",
-        "test_accuracy", "spread", "decisions_sha256", "samples_per_second", "server_queue"}) {
+        "test_accuracy", "spread", "decisions_sha256", "batches_per_second", "samples_per_second",
+        "server_queue"}) {
     EXPECT_TRUE(policy.contains(field)) << field;
   }
   EXPECT_TRUE(policy["seconds_to_target"].is_null());
@@ -478,4 +479,4 @@ TEST(Spelling, BackupMustWaitForSomebody) {
 }
 
 }  // namespace compare_test
-}  // namespace paceline::sim
+}  // namespace paceline::lab

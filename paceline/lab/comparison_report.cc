@@ -14,8 +14,6 @@ namespace {
 
 using report::escape_html;
 using report::Json;
-using sim::Comparison;
-using sim::PolicyOutcome;
 
 // As a run has it: means over the seeds, and the curve of the first one.
 Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
@@ -34,7 +32,7 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
                                    {"loss", each.loss}});
   }
   std::map<std::uint64_t, std::uint64_t> staleness;
-  for (const sim::Outcome& outcome : policy.outcomes) {
+  for (const Outcome& outcome : policy.outcomes) {
     for (const auto& [versions, pushes] : outcome.staleness) staleness[versions] += pushes;
   }
   summary["staleness_histogram"] = staleness;
@@ -50,14 +48,14 @@ std::string timeline_of(const PolicyOutcome& policy, std::uint32_t workers, doub
   const auto x_at = [&](double seconds) {
     return fixed(kLeft + seconds / until * (kWidth - kLeft), 2);
   };
-  const double bottom = 34 + kRow * std::min(workers, sim::kTimelineWorkers);
+  const double bottom = 34 + kRow * std::min(workers, kTimelineWorkers);
   std::string out = cat("<svg viewBox=\"0 0 ", kWidth, " ", bottom + 8, "\"><text x=\"", kLeft,
                         "\" y=\"18\" class=\"title\">", escape_html(policy.policy), "</text>");
-  for (std::uint32_t w = 0; w < std::min(workers, sim::kTimelineWorkers); ++w) {
+  for (std::uint32_t w = 0; w < std::min(workers, kTimelineWorkers); ++w) {
     out += cat("<text x=\"", kLeft - 8, "\" y=\"", 46 + kRow * w, "\" class=\"axis end\">worker ",
                w, "</text>");
   }
-  for (const sim::Segment& segment : policy.timeline.segments) {
+  for (const Segment& segment : policy.timeline.segments) {
     if (segment.begin >= until) continue;
     const double share = (std::min(segment.end, until) - segment.begin) / until;
     out += cat("<rect class=\"", kKinds[static_cast<std::size_t>(segment.kind)], "\" x=\"",
@@ -99,7 +97,7 @@ std::string comparison_html(const Comparison& comparison) {
     runs.push_back({summary_of(comparison, policy), {}});
   }
   std::string more = timelines_of(comparison);
-  for (const sim::FailedPolicy& each : comparison.failed) {
+  for (const FailedPolicy& each : comparison.failed) {
     more += cat("<p>No figures of ", escape_html(each.policy), ": ",
                 escape_html(to_string(each.error)), "</p>\n");
   }

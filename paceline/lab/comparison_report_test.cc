@@ -8,25 +8,24 @@
 namespace paceline::lab {
 namespace comparison_report_test {
 
-using sim::Segment;
 using testing::HasSubstr;
 using testing::Not;
 
 // Of that many workers, with as much of a timeline as is ever recorded.
-sim::Comparison comparison_of(std::uint32_t workers) {
-  sim::Comparison made{.cluster = "<c>", .workers = workers, .servers = 1, .trained = true};
+Comparison comparison_of(std::uint32_t workers) {
+  Comparison made{.cluster = "<c>", .workers = workers, .servers = 1, .trained = true};
   made.target_accuracy = 0.88;
   for (const char* policy : {"bsp", "ssp:3"}) {
-    sim::Outcome outcome{.seconds = 10, .pushes = 20, .staleness = {{0, 10}, {3, 10}}};
+    Outcome outcome{.seconds = 10, .pushes = 20, .staleness = {{0, 10}, {3, 10}}};
     outcome.steps.assign(workers, 5);
     outcome.wait_share.assign(workers, 0.25);
     outcome.evaluations = {{.at = from_seconds(5), .samples = 10, .accuracy = 0.5}};
-    sim::PolicyOutcome& one = made.policies.emplace_back();
+    PolicyOutcome& one = made.policies.emplace_back();
     one.policy = policy;
     one.outcomes = {outcome};
-    for (std::uint32_t i = 0; i < sim::kTimelineSegments * sim::kTimelineWorkers; ++i) {
+    for (std::uint32_t i = 0; i < kTimelineSegments * kTimelineWorkers; ++i) {
       one.timeline.segments.push_back(
-          {i % sim::kTimelineWorkers, Segment::Kind::Wait, i * 0.5, i * 0.5 + 1});
+          {i % kTimelineWorkers, Segment::Kind::Wait, i * 0.5, i * 0.5 + 1});
     }
     one.timeline.barriers = {1, 2};
   }

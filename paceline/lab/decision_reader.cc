@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 
 Result<std::optional<core::DecisionLine>> DecisionReader::next() {
   while (std::getline(file_, text_)) {
@@ -25,4 +25,4 @@ Result<std::optional<core::DecisionLine>> DecisionReader::next() {
   return std::nullopt;
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

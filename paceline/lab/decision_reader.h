@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/decision_json.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 
 // Reads a decisions.jsonl of a live or simulated run. It skips empty lines.
 class DecisionReader {
@@ -32,4 +32,4 @@ class DecisionReader {
   std::uint64_t number_ = 0;
 };
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

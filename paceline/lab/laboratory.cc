@@ -34,7 +34,7 @@ constexpr double kMaxSeconds = 1e8;
 
 // ---- the cluster ----
 
-Result<sim::ClusterSpec> cluster_of_folder(const fs::path& path) {
+Result<ClusterSpec> cluster_of_folder(const fs::path& path) {
   std::error_code error;
   const fs::path there = fs::canonical(path, error);  // `latest` is a link; a run has a name
   const store::RunFolder folder{error ? path : there};
@@ -43,7 +43,7 @@ Result<sim::ClusterSpec> cluster_of_folder(const fs::path& path) {
     return fail(Code::NotFound, "this folder has no decisions.jsonl",
                 "give the folder of a run that `paceline train` made", path.string());
   }
-  auto cluster = sim::cluster_of_run(decisions, folder.decisions().string());
+  auto cluster = cluster_of_run(decisions, folder.decisions().string());
   const auto config = store::read_run_spec(folder.config().string());
   if (!cluster || !config) return cluster;
   cluster->servers = config->cluster.servers;
@@ -55,20 +55,20 @@ Result<sim::ClusterSpec> cluster_of_folder(const fs::path& path) {
   return cluster;
 }
 
-Result<sim::ClusterSpec> cluster_of_file(const std::string& name) {
+Result<ClusterSpec> cluster_of_file(const std::string& name) {
   std::error_code error;
   if (fs::is_directory(name, error)) return cluster_of_folder(name);
   const auto text = store::read_file(name);
   if (!text) return fail(text.error());
   if (fs::path(name).extension() == ".jsonl") {
     std::ifstream decisions(name);
-    return sim::cluster_of_run(decisions, name);
+    return cluster_of_run(decisions, name);
   }
-  return sim::parse_cluster(*text, name);
+  return parse_cluster(*text, name);
 }
 
-Result<sim::ClusterSpec> named_cluster(const std::string& name) {
-  for (const sim::ClusterSpec& profile : sim::profiles()) {
+Result<ClusterSpec> named_cluster(const std::string& name) {
+  for (const ClusterSpec& profile : profiles()) {
     if (profile.name == name) return profile;
   }
   std::error_code error;
@@ -84,8 +84,8 @@ Result<sim::ClusterSpec> named_cluster(const std::string& name) {
 }
 
 // As a run of that configuration would have them on machines that are fast enough.
-sim::ClusterSpec cluster_of_config(const store::RunSpec& config) {
-  sim::ClusterSpec cluster = sim::equal_cluster(config.cluster.workers);
+ClusterSpec cluster_of_config(const store::RunSpec& config) {
+  ClusterSpec cluster = equal_cluster(config.cluster.workers);
   cluster.servers = config.cluster.servers;
   if (config.cluster.step_floor_ms.empty()) return cluster;
   cluster.name = "of the configuration";
@@ -95,18 +95,18 @@ sim::ClusterSpec cluster_of_config(const store::RunSpec& config) {
   return cluster;
 }
 
-Result<sim::ClusterSpec> load_cluster(const LabArgs& args, const store::RunSpec* config) {
+Result<ClusterSpec> load_cluster(const LabArgs& args, const store::RunSpec* config) {
   if (!args.cluster.empty() && args.workers) {
     return fail(Code::InvalidArgument, "--cluster and --workers exclude each other",
                 "a cluster says how many workers it has", "--workers");
   }
-  if (args.workers && (*args.workers == 0 || *args.workers > sim::kMaxWorkers)) {
-    return fail(Code::InvalidArgument, cat(*args.workers, " workers"),
-                cat("1 to ", sim::kMaxWorkers), "--workers");
+  if (args.workers && (*args.workers == 0 || *args.workers > kMaxWorkers)) {
+    return fail(Code::InvalidArgument, cat(*args.workers, " workers"), cat("1 to ", kMaxWorkers),
+                "--workers");
   }
   if (!args.cluster.empty()) return named_cluster(args.cluster);
-  if (args.workers) return sim::equal_cluster(*args.workers);
-  return config != nullptr ? cluster_of_config(*config) : sim::equal_cluster(kDefaultWorkers);
+  if (args.workers) return equal_cluster(*args.workers);
+  return config != nullptr ? cluster_of_config(*config) : equal_cluster(kDefaultWorkers);
 }
 
 // ---- training ----
@@ -183,20 +183,20 @@ Status check(const LabArgs& args, bool trains) {
 
 std::vector<std::string> cluster_names() {
   std::vector<std::string> names;
-  for (const sim::ClusterSpec& profile : sim::profiles()) names.push_back(profile.name);
+  for (const ClusterSpec& profile : profiles()) names.push_back(profile.name);
   return names;
 }
 
-std::string failed_text(const std::vector<sim::FailedPolicy>& failed) {
+std::string failed_text(const std::vector<FailedPolicy>& failed) {
   std::string text;
-  for (const sim::FailedPolicy& each : failed) {
+  for (const FailedPolicy& each : failed) {
     text += cat("\nno figures of ", each.policy, ": ", to_string(each.error), "\n");
   }
   return text;
 }
 
-Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& laboratory,
-                                        bool always_trains) {
+Result<Experiment> make_experiment(const LabArgs& args, const Laboratory& laboratory,
+                                   bool always_trains) {
   const bool is_told = !args.train.config.empty();
   if (auto ok = check(args, is_told || always_trains); !ok) return fail(ok.error());
   std::optional<store::RunSpec> config;
@@ -207,11 +207,11 @@ Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& l
   }
   auto cluster = load_cluster(args, is_told ? &*config : nullptr);
   if (!cluster) return fail(cluster.error());
-  sim::Experiment experiment{.cluster = std::move(*cluster),
-                             .steps = args.steps,
-                             .seconds = args.seconds,
-                             .first_seed = args.seed.value_or(config ? config->run.seed : 1),
-                             .seeds = args.seeds};
+  Experiment experiment{.cluster = std::move(*cluster),
+                        .steps = args.steps,
+                        .seconds = args.seconds,
+                        .first_seed = args.seed.value_or(config ? config->run.seed : 1),
+                        .seeds = args.seeds};
   if (config) {
     auto training = training_of(*config, args.train, [&](const store::RunSpec& its) {
       return laboratory.torch_sources ? laboratory.torch_sources(its) : fail(hand_over(laboratory));

@@ -32,11 +32,11 @@ int run_laboratory(int argc, char** argv, Laboratory laboratory);
 // What is to be simulated, but for the candidates. Models that need LibTorch are handed over to
 // paceline-lab-torch, and this process becomes that one.
 // always_trains: example_config() if no --train is given.
-Result<sim::Experiment> make_experiment(const LabArgs& args, const Laboratory& laboratory,
-                                        bool always_trains = false);
+Result<Experiment> make_experiment(const LabArgs& args, const Laboratory& laboratory,
+                                   bool always_trains = false);
 
 std::vector<std::string> cluster_names();
 
-std::string failed_text(const std::vector<sim::FailedPolicy>& failed);  // a line each
+std::string failed_text(const std::vector<FailedPolicy>& failed);  // a line each
 
 }  // namespace paceline::lab

@@ -2,7 +2,7 @@
 #include "paceline/base/text.h"
 #include "paceline/lab/cluster_spec.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace {
 
 constexpr const char* kFiles[] = {
@@ -85,4 +85,4 @@ std::span<const ClusterSpec> profiles() {
   return all;
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

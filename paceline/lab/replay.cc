@@ -3,7 +3,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/lab/decision_reader.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 
 Result<Replayed> replay(std::istream& decisions, const std::string& spec,
                         const std::string& where) {
@@ -33,4 +33,4 @@ Result<Replayed> replay(std::istream& decisions, sync::SyncPolicy& policy,
   }
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

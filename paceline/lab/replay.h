@@ -7,7 +7,7 @@
 #include "paceline/algo/sync/policy.h"
 #include "paceline/base/result.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 
 struct Replayed {
   std::uint64_t decisions = 0;   // lines that were read
@@ -25,4 +25,4 @@ Result<Replayed> replay(std::istream& decisions, const std::string& policy,
 Result<Replayed> replay(std::istream& decisions, sync::SyncPolicy& policy,
                         const std::string& where = "decisions.jsonl");
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

@@ -5,10 +5,11 @@
 #include "paceline/lab/replay.h"
 #include "paceline/sim/testing.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace simulate_test {
 
-using namespace testing;
+using namespace sim;
+using namespace sim::testing;
 using ::testing::HasSubstr;
 
 class EveryPolicy : public ::testing::TestWithParam<const char*> {};
@@ -249,4 +250,4 @@ TEST(Evaluation, ASlowEvaluatorIsAskedForNoMoreThanItCanHold) {
 }
 
 }  // namespace simulate_test
-}  // namespace paceline::sim
+}  // namespace paceline::lab

@@ -9,7 +9,7 @@
 #include "paceline/lab/cluster_spec.h"
 #include "paceline/lab/decision_reader.h"
 
-namespace paceline::sim {
+namespace paceline::lab {
 namespace {
 
 std::string name_of(const std::string& file) {
@@ -61,13 +61,13 @@ Status Recording::add(const core::DecisionLine& line) {
     Recorded& worker = workers_[stepped->worker.value];
     worker.told_its_steps = true;
     last_begun_ = std::max(last_begun_, event.now - stepped->took);
-    worker.steps.push_back(std::clamp(stepped->took, Duration{1}, kLongestStep));
+    worker.steps.push_back(std::clamp(stepped->took, Duration{1}, sim::kLongestStep));
   } else if (const auto* pushed = std::get_if<sync::Pushed>(&event.what)) {
     Recorded& worker = workers_[pushed->push.worker.value];
     const bool is_step = !std::exchange(worker.told_its_steps, false);
     if (is_step && worker.released && event.now > *worker.released) {
       last_begun_ = std::max(last_begun_, *worker.released);
-      worker.steps.push_back(std::min(event.now - *worker.released, kLongestStep));
+      worker.steps.push_back(std::min(event.now - *worker.released, sim::kLongestStep));
     }
     worker.released.reset();
   }
@@ -114,7 +114,7 @@ Result<ClusterSpec> Recording::cluster(const std::string& where) && {
     if (worker.steps.empty()) continue;
     // A process's first step takes long (memory is fetched, caches are empty), once.
     const std::size_t cold = worker.steps.size() > 1 ? 1 : 0;
-    cluster.workers.push_back({.speed = {.step = trace_of(std::move(worker.steps), cold)},
+    cluster.workers.push_back({.speed = {.step = sim::trace_of(std::move(worker.steps), cold)},
                                .presence = tidy(worker.presence, since_start(last_begun_))});
   }
   if (!cluster.workers.empty()) return cluster;
@@ -139,4 +139,4 @@ Result<ClusterSpec> cluster_of_run(std::istream& decisions, const std::string& w
   }
 }
 
-}  // namespace paceline::sim
+}  // namespace paceline::lab

@@ -87,8 +87,8 @@ double thread_seconds() {
 
 }  // namespace
 
-Result<sim::Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
-                                  const TorchSources& others) {
+Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
+                             const TorchSources& others) {
   if (!config.model.program.empty()) {
     return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
                 "name one of `paceline models`", "model.program");
@@ -96,38 +96,38 @@ Result<sim::Training> training_of(const store::RunSpec& config, const cli::Confi
   if (const Status data = cli::check_data(config); !data) return fail(data.error());
   auto make = sources_of(config, others);
   if (!make) return fail(make.error());
-  return sim::Training{.run = store::coordinator_options(config),
-                       .dataset_size = (*train::find_data(config.data.name))->train_samples,
-                       .make = std::move(*make),
-                       // Whoever names a model means its size, too.
-                       .is_example = args.config.empty() && !sets(args, "model"),
-                       .is_rate_ours = args.config.empty() && !sets(args, "optimizer.lr")};
+  return Training{.run = store::coordinator_options(config),
+                  .dataset_size = (*train::find_data(config.data.name))->train_samples,
+                  .make = std::move(*make),
+                  // Whoever names a model means its size, too.
+                  .is_example = args.config.empty() && !sets(args, "model"),
+                  .is_rate_ours = args.config.empty() && !sets(args, "optimizer.lr")};
 }
 
 Result<store::RunSpec> example_config(const cli::ConfigArgs& args) {
   return cli::load_config_text(kExample, args);
 }
 
-sim::Machine machine_of(std::uint32_t threads) {
+Machine machine_of(std::uint32_t threads) {
   if (threads == 0) threads = std::thread::hardware_concurrency();
   return {.run_all = std::bind_front(side_by_side, threads), .processor_seconds = thread_seconds};
 }
 
-void complete_for_advice(sim::Experiment& experiment, const cli::ConfigArgs& args) {
+void complete_for_advice(Experiment& experiment, const cli::ConfigArgs& args) {
   grow_budget(experiment, args);
   if (!experiment.candidates.empty()) return;
-  sim::ClusterSpec cluster = experiment.cluster;
+  ClusterSpec cluster = experiment.cluster;
   if (!experiment.training->is_example) {
     // If the model cannot be made, the first run says why.
     const auto model = experiment.training->make(experiment.first_seed);
     if (model) cluster.parameters = model->gradients->parameter_count();
   }
-  for (const std::string& policy : sim::usual_candidates(cluster)) {
+  for (const std::string& policy : usual_candidates(cluster)) {
     experiment.candidates.push_back({.policy = policy});
   }
 }
 
-void grow_budget(sim::Experiment& experiment, const cli::ConfigArgs& args) {
+void grow_budget(Experiment& experiment, const cli::ConfigArgs& args) {
   const bool has_budget = sets(args, "train.samples") || sets(args, "train.epochs") ||
                           sets(args, "train.eval_every_samples");
   if (!args.config.empty() || has_budget) return;
@@ -137,9 +137,9 @@ void grow_budget(sim::Experiment& experiment, const cli::ConfigArgs& args) {
   experiment.training->run.eval_every_samples *= times;
 }
 
-nlohmann::ordered_json failed_json(const std::vector<sim::FailedPolicy>& failed) {
+nlohmann::ordered_json failed_json(const std::vector<FailedPolicy>& failed) {
   nlohmann::ordered_json json = nlohmann::ordered_json::array();
-  for (const sim::FailedPolicy& each : failed) {
+  for (const FailedPolicy& each : failed) {
     json.push_back({{"policy", each.policy}, {"error", report::error_json(each.error)["error"]}});
   }
   return json;

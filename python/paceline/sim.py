@@ -1,7 +1,7 @@
 """The laboratory: which policy suits my cluster? Compared in virtual time, on real roles.
 
 >>> result = compare(cluster("one_slow_of_eight"), ["bsp", "asp"], steps=20)
->>> result["asp"].samples_per_second > result["bsp"].samples_per_second
+>>> result["asp"].batches_per_second > result["bsp"].batches_per_second
 True
 """
 
@@ -106,7 +106,8 @@ class PolicyOutcome:
     policy: str
     seconds: float
     pushes: float
-    samples_per_second: float
+    batches_per_second: float
+    samples_per_second: float | None
     wait_share_mean: float
     clock_gap_max: float
     barriers: float
@@ -263,14 +264,14 @@ class Comparison:
         return ax
 
     def __str__(self) -> str:
-        """A line a policy: samples a second, share waiting, staleness."""
+        """Returns a line for each policy: batches a second, the share of waiting, and staleness."""
         width = max(len("policy"), *(len(outcome.policy) for outcome in self.policies))
-        lines = [f"{'policy':{width}}  samples/s  waiting  staleness p50/p95/max"]
+        lines = [f"{'policy':{width}}  batches/s  waiting  staleness p50/p95/max"]
         for outcome in self.policies:
             late = "/".join(f"{outcome.staleness[q]:.0f}" for q in ("p50", "p95", "max"))
             accuracy = "" if outcome.test_accuracy is None else f"  accuracy {outcome.test_accuracy:.4f}"
             lines.append(
-                f"{outcome.policy:{width}}  {outcome.samples_per_second:9.2f}  "
+                f"{outcome.policy:{width}}  {outcome.batches_per_second:9.2f}  "
                 f"{outcome.wait_share_mean:7.1%}  {late}{accuracy}"
             )
         return "\n".join([*lines, *(f"{policy}: {why}" for policy, why in self.failed.items())])

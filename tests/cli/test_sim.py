@@ -356,7 +356,7 @@ def test_a_slow_network_is_seen_by_sim_and_by_advise(paceline, tmp_path):
     (tmp_path / "office.json").write_text(json.dumps(OFFICE))
     words = ["--cluster", "office.json", "--json"]
     out = paceline("sim", *words, "--steps", 8000, "--compare", "bsp,elastic_bsp,local_steps=auto").json
-    bsp, local = (policy["samples_per_second"] for policy in out["policies"])
+    bsp, local = (policy["batches_per_second"] for policy in out["policies"])
     joint = 3 / 0.3 + 1 / 0.9
     assert bsp < 0.1 * joint and local > 0.9 * joint
     advice = paceline("advise", *words, "--seeds", 1, "--compare", "bsp,elastic_bsp,local_steps=64").json
@@ -389,7 +389,7 @@ def test_k_sync_makes_the_pushes_that_its_formula_says(paceline, tmp_path):
     out = paceline("sim", "--cluster", "c.json", "--steps", 5000, "--compare", "k_sync:4", "--json").json
     wanted = 4 / sum(1 / left for left in (8, 7, 6, 5))
     assert wanted == pytest.approx(6.30, abs=0.005)
-    assert out["policies"][0]["samples_per_second"] == pytest.approx(wanted, rel=0.02)
+    assert out["policies"][0]["batches_per_second"] == pytest.approx(wanted, rel=0.02)
 
 
 def test_nobodys_last_slow_step_counts(paceline, tmp_path):
@@ -397,12 +397,12 @@ def test_nobodys_last_slow_step_counts(paceline, tmp_path):
     (tmp_path / "c.json").write_text(json.dumps({"workers": [{"step": 1, "count": 3}, {"step": 50}]}))
     words = ["sim", "--cluster", "c.json", "--json", "--compare"]
     asp = paceline(*words, "asp", "--steps", 40).json["policies"][0]
-    assert asp["samples_per_second"] == pytest.approx(3 + 1 / 50, rel=0.03)
+    assert asp["batches_per_second"] == pytest.approx(3 + 1 / 50, rel=0.03)
     # A push of a code stands for a whole superstep: two steps for all eight partitions.
     (tmp_path / "c.json").write_text(json.dumps({"workers": [{"step": 1, "count": 8}]}))
     bsp, code = paceline(*words, "bsp,frc:s=1", "--steps", 40).json["policies"]
-    assert bsp["samples_per_second"] == pytest.approx(8, rel=0.01)
-    assert code["samples_per_second"] == pytest.approx(4, rel=0.01)
+    assert bsp["batches_per_second"] == pytest.approx(8, rel=0.01)
+    assert code["batches_per_second"] == pytest.approx(4, rel=0.01)
 
 
 @pytest.mark.parametrize("length", [["--steps", 100], ["--steps", 200], ["--seconds", 250]])
@@ -411,7 +411,7 @@ def test_local_steps_under_way_are_no_loss(paceline, tmp_path, steps, length):
     """Under asp nobody waits, so the speeds add up, wherever the run ends between two pushes."""
     (tmp_path / "c.json").write_text(json.dumps({"workers": [{"step": step} for step in steps]}))
     told = paceline("sim", "--cluster", "c.json", "--compare", "asp,local_steps=64", *length, "--json").json
-    assert told["policies"][0]["samples_per_second"] == pytest.approx(sum(1 / step for step in steps), rel=0.01)
+    assert told["policies"][0]["batches_per_second"] == pytest.approx(sum(1 / step for step in steps), rel=0.01)
 
 
 def test_one_seed_does_not_talk_equal_workers_out_of_bsp(paceline):
@@ -424,7 +424,7 @@ def test_a_stall_counts_until_the_run_is_cut(paceline, tmp_path):
     workers = [{"step": 1, "count": 3}, {"step": 1, "slow": {"factor": 1000, "from": 100}}]
     (tmp_path / "c.json").write_text(json.dumps({"workers": workers}))
     told = paceline("sim", "--cluster", "c.json", "--compare", "bsp,asp", "--seconds", 1000, "--json").json
-    assert [each["samples_per_second"] for each in told["policies"]] == pytest.approx([0.4, 3.1], rel=0.02)
+    assert [each["batches_per_second"] for each in told["policies"]] == pytest.approx([0.4, 3.1], rel=0.02)
 
 
 def test_preemptions_go_on_or_the_run_is_refused(paceline, tmp_path):

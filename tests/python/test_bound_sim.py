@@ -43,7 +43,7 @@ def test_a_comparison():
     assert (result.cluster, result.workers, result.seeds) == ("one_slow_of_eight", 8, 2)
     bsp, asp = result["bsp"], result["asp"]
     assert bsp.pushes == asp.pushes == 40 * 8
-    assert asp.samples_per_second > 2 * bsp.samples_per_second
+    assert asp.batches_per_second > 2 * bsp.batches_per_second
     assert asp.wait_share_mean == 0 < bsp.wait_share_mean
     assert bsp.staleness["max"] == 0 < asp.staleness["max"]
     assert len(bsp.by_seed) == 2 and len(bsp.wait_share) == 8
@@ -61,14 +61,14 @@ def test_it_is_the_json_of_the_command_line(tmp_path):
     words = "sim --compare bsp,ssp:3 --cluster one_slow_of_eight --steps 30 --seeds 2 --seed 4 --json"
     told = json.loads(command(words, tmp_path).stdout)
     ours = sim.compare(CLUSTER, ["bsp", "ssp:3"], steps=30, seeds=2, seed=4)
-    fields = {"policy", "pushes", "seconds", "samples_per_second", "wait_share", "staleness", "decisions_sha256"}
+    fields = {"policy", "pushes", "seconds", "batches_per_second", "wait_share", "staleness", "decisions_sha256"}
     for theirs, mine in zip(told["policies"], ours.to_dict()["policies"], strict=True):
         assert {key: theirs[key] for key in fields} == {key: mine[key] for key in fields}
 
 
 def test_its_table():
     head, bsp, asp = str(sim.compare(CLUSTER, ["bsp", own.ASP], steps=40)).splitlines()
-    assert head.split() == ["policy", "samples/s", "waiting", "staleness", "p50/p95/max"]
+    assert head.split() == ["policy", "batches/s", "waiting", "staleness", "p50/p95/max"]
     assert bsp.startswith("bsp") and asp.startswith("asp") and asp.split()[2] == "0.0%"
 
 
