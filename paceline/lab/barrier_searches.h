@@ -7,8 +7,8 @@
 
 #include "paceline/algo/sync/zipline.h"
 
-// The ways to choose a barrier that ElasticBSP's papers print, as printed, beside sync::zipline(),
-// which runs use.
+// These are the barrier searches exactly as the ElasticBSP papers print them. Runs use
+// sync::zipline() instead.
 //
 // Sources: Zhao et al., "Elastic Bulk Synchronous Parallel Model for Distributed Deep Learning",
 // ICDM 2019 (ZipLine, GridScan, FullGridScan); "ZipLine: an optimized algorithm for the elastic
@@ -17,12 +17,12 @@
 // authors' container is not published; ours is a vector.
 namespace paceline::lab {
 
-using Ends = std::span<const std::vector<double>>;  // as sync::check_ends() wants them
+using Ends = std::span<const std::vector<double>>;  // They must pass sync::check_ends().
 
 struct BarrierSearch {
   std::string name;  // "zipline_opt"
-  std::string cost;  // for n workers with R ends each
-  bool is_exact;     // finds the least wait, and of equals the earliest barrier
+  std::string cost;  // It assumes n workers with R end times each.
+  bool is_exact;     // It finds the earliest barrier with the least wait.
   std::function<sync::Superstep<double>(Ends)> find;
 };
 std::span<const BarrierSearch> barrier_searches();

@@ -15,15 +15,15 @@ namespace paceline::lab {
 struct CodeQuestion {
   std::unique_ptr<coding::GradientCode> code;
   std::string name;                   // "ye_abbe", "lowrank"
-  std::string spec;                   // all written out
-  std::uint64_t size = 0;             // numbers of the gradient
-  std::optional<TensorShape> layer;   // with --shape
-  coding::LowRankOptions low_rank;    // with a rank: what it is tried with
-  std::optional<std::uint32_t> rank;  // of the layer's gradient
-  std::optional<Ranks> ranks;         // of its sketch. null: it goes in full
+  std::string spec;                   // It spells out every option.
+  std::uint64_t size = 0;             // The gradient has this many numbers.
+  std::optional<TensorShape> layer;   // --shape sets it.
+  coding::LowRankOptions low_rank;    // These options apply if there is a rank.
+  std::optional<std::uint32_t> rank;  // The layer's gradient has this rank.
+  std::optional<Ranks> ranks;         // Without ranks, the layer travels in full.
 };
 
-// Code::InvalidArgument with the option that is wrong.
+// An error names the option that is wrong.
 Result<CodeQuestion> read_question(const CodeArgs& args);
 
 }  // namespace paceline::lab

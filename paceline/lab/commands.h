@@ -7,8 +7,8 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
 
-// The commands of the program paceline-lab, each a function in cmd_NAME.cc from its options to the
-// exit code. program.cc declares the options.
+// Each command of paceline-lab is a function in cmd_NAME.cc that turns its options into an exit
+// code. program.cc declares the options.
 namespace paceline::lab {
 
 // These commands speak as all others do.
@@ -20,28 +20,28 @@ using cli::wrapped;
 
 struct Laboratory;  // laboratory.h
 
-// A cluster, and what is simulated on it.
+// These options name a cluster and what is simulated on it.
 struct LabArgs {
-  std::string cluster;                   // a profile, a file, a run; empty: `workers` equal ones
-  std::optional<std::uint32_t> workers;  // null: the configuration's, or kDefaultWorkers
-  cli::ConfigArgs train;                 // config empty: nothing is trained
+  std::string cluster;  // It names a profile, a file or a run. Empty means equal workers.
+  std::optional<std::uint32_t> workers;  // The default is the configuration's, or kDefaultWorkers.
+  cli::ConfigArgs train;                 // Without a configuration, nothing is trained.
   std::optional<std::uint64_t> steps;
   std::optional<double> seconds;
-  std::optional<std::uint64_t> seed;  // null: the configuration's, or 1
+  std::optional<std::uint64_t> seed;  // The default is the configuration's, or 1.
   std::uint64_t seeds = 1;
-  std::uint32_t jobs = 0;  // threads; 0: as many as processors
+  std::uint32_t jobs = 0;  // With 0, there is one thread for each processor.
   bool json = false;
 };
 struct SimArgs : LabArgs {
   std::string compare = "bsp,asp,ssp:3,dssp:3-15,elastic_bsp:15";
-  std::string decisions;  // FILE.jsonl; empty: none
-  std::string report;     // FILE.html; empty: none
+  std::string decisions;  // The decisions go to this file, if it is named.
+  std::string report;     // The report goes to this file, if it is named.
 };
 struct AdviseArgs : LabArgs {
-  std::string compare;           // empty: those that are worth a try
-  std::optional<double> target;  // accuracy
-  std::optional<double> within;  // real seconds, after which no further seeds are tried; null: 120
-  std::string report;            // FILE.html; empty: none
+  std::string compare;           // The default is usual_candidates().
+  std::optional<double> target;  // This is a test accuracy.
+  std::optional<double> within;  // No seed starts after this many real seconds (default 120).
+  std::string report;            // The report goes to this file, if it is named.
 };
 struct ReplayArgs {
   std::string run = "latest";
@@ -50,7 +50,7 @@ struct ReplayArgs {
 };
 struct ZiplineArgs {
   std::string file;
-  std::string algorithm = "zipline";  // or "all"
+  std::string algorithm = "zipline";  // "all" runs every algorithm.
   bool json = false;
 };
 struct CodeArgs {
@@ -59,10 +59,10 @@ struct CodeArgs {
   std::optional<std::uint32_t> stragglers;
   std::optional<std::uint32_t> load;
   std::optional<std::uint32_t> rank;
-  std::string shape;                  // "p,q"; empty: none
-  std::optional<std::uint64_t> size;  // numbers of a gradient; null: a million
+  std::string shape;                  // The format is "p,q".
+  std::optional<std::uint64_t> size;  // A gradient has this many numbers (default one million).
   std::uint64_t seed = 1;
-  std::string dump;  // a folder; empty: none
+  std::string dump;  // The dump goes to this folder, if it is named.
   bool json = false;
 };
 

@@ -18,17 +18,17 @@
 #include "paceline/core/worker/gradient_source.h"
 #include "paceline/lab/cluster_spec.h"
 
-// The laboratory: the same cluster under several policies, each over several seeds. Roles and
-// policies are those of a live run, on virtual time.
+// The laboratory runs one cluster under several policies, each with several seeds. It uses the
+// roles and policies of a live run, on virtual time.
 namespace paceline::lab {
 
-// What a worker did, in virtual seconds since the first release.
+// A segment says what a worker did, in virtual seconds since the first release.
 struct Segment {
   enum class Kind : std::uint8_t {
-    Pull,     // released, parameters on their way
-    Compute,  // a gradient
-    Push,     // until every server holds it
-    Wait,     // until it is released
+    Pull,     // The parameters are on their way.
+    Compute,  // The worker computes a gradient.
+    Push,     // The push is on its way to the servers.
+    Wait,     // The worker waits for its release.
   };
   std::uint32_t worker = 0;
   Kind kind = Kind::Compute;
@@ -36,68 +36,69 @@ struct Segment {
   double end = 0;
 };
 
-// The beginning of a run, for pictures.
+// A timeline keeps the beginning of a run for pictures.
 struct Timeline {
-  std::vector<Segment> segments;  // by end; about kTimelineSegments a worker
-  std::vector<double> barriers;   // updates of more than one push, as long as segments are kept
+  std::vector<Segment> segments;  // They are sorted by their ends.
+  std::vector<double> barriers;   // A barrier is an update of more than one push.
 };
-inline constexpr std::uint32_t kTimelineWorkers = 16;  // the first ones are shown
+inline constexpr std::uint32_t kTimelineWorkers = 16;  // A timeline shows only the first workers.
 inline constexpr std::size_t kTimelineSegments = 100;
 
-// A push. Times are virtual seconds since the first release.
+// The times of a push are virtual seconds since the first release.
 struct PushRecord {
   std::uint32_t worker = 0;
   Step step = 0;
-  double start = 0;  // the worker is released
-  double end = 0;    // every server has the push
+  double start = 0;  // The worker was released.
+  double end = 0;    // Every server had the push.
   double applied =
-      std::numeric_limits<double>::quiet_NaN();  // it is in the model; NaN: it never was
-  Version version = 0;                           // of the parameters that it was computed from
-  std::uint64_t staleness = 0;  // versions between these and its own update, or its arrival
+      std::numeric_limits<double>::quiet_NaN();  // It stays NaN if the push was never applied.
+  Version version = 0;                           // The worker computed from this version.
+  std::uint64_t staleness = 0;                   // This many updates came in between.
 };
 
-// One run: a policy with a seed.
+// An Outcome describes one run: one policy with one seed.
 struct Outcome {
   std::uint64_t seed = 0;
-  double seconds = 0;  // virtual, first release to last applied push, or all that was asked for
-  std::uint64_t pushes = 0;  // applied
+  double seconds =
+      0;  // Virtual time runs from the first release to the last update, or to the cut.
+  std::uint64_t pushes = 0;  // This many were applied.
   // The workers train this fast while there is work for all, so nobody's last slow step counts.
   double batches_per_second = 0;
   std::optional<double> samples_per_second;  // A run without training has no samples.
   std::vector<std::uint64_t> steps;
   std::vector<double> wait_share;
   double wait_share_mean = 0;
-  std::map<std::uint64_t, std::uint64_t> staleness;  // versions -> pushes
+  std::map<std::uint64_t, std::uint64_t> staleness;  // It counts the pushes of each staleness.
   std::uint64_t clock_gap_max = 0;
   std::uint64_t barriers = 0;
   std::uint64_t pushed_bytes = 0;
   std::uint64_t pulled_bytes = 0;
-  double server_queue_seconds = 0;  // mean wait of a push for its server
-  double server_busy_share = 0;     // of the busiest server
-  std::uint64_t failures = 0;       // processes lost on the way
-  std::uint64_t events = 0;         // messages and timers
-  double compute_seconds = 0;       // on this machine's processor
+  double server_queue_seconds = 0;  // A push waits this long for its server, on average.
+  double server_busy_share = 0;     // The busiest server counts.
+  std::uint64_t failures = 0;       // This many processes were lost.
+  std::uint64_t events = 0;         // It counts messages and timers.
+  double compute_seconds = 0;       // The simulation took this much processor time.
   std::optional<double> seconds_to_target;
-  std::optional<double> test_accuracy;  // of the last evaluation; null: there was none
-  std::uint64_t local_steps = 1;        // between two merges, on average
-  std::string local_steps_reason;       // if "auto" chose them
-  std::string param_sha256;             // as a live run's summary has it
+  std::optional<double> test_accuracy;  // The last evaluation measured it.
+  std::uint64_t local_steps = 1;        // A worker makes this many between two merges, on average.
+  std::string local_steps_reason;       // It explains the choice of "auto".
+  std::string param_sha256;             // A live run's summary has the same hash.
   std::vector<core::EvaluationStats> evaluations;
-  std::string decisions_sha256;  // of the first seed; empty for the others
+  std::string decisions_sha256;  // Only the first seed has it.
 };
 
 struct PolicyOutcome {
-  std::string policy;              // its full spelling
-  std::vector<Outcome> outcomes;   // [seeds]
-  Timeline timeline;               // of the first seed
-  std::vector<PushRecord> pushes;  // of the first seed, as they were applied; then the others
+  std::string policy;              // It spells out every option.
+  std::vector<Outcome> outcomes;   // Each seed has one.
+  Timeline timeline;               // It shows the first seed.
+  std::vector<PushRecord> pushes;  // The first seed's applied pushes come first, in order.
 };
 
-// One of whose runs could not go on: a live one would end like it.
+// A run of this policy could not continue. A live run would fail in the same way.
 struct FailedPolicy {
-  std::size_t candidate = 0;  // its place among them
+  std::size_t candidate = 0;  // This is an index into Experiment::candidates.
   std::string policy;
-  Error error;  // of the first such seed
+  Error error;  // The first seed that failed gave it.
 };
 
 struct Comparison {
@@ -106,74 +107,72 @@ struct Comparison {
   std::uint32_t servers = 0;
   std::uint64_t first_seed = 1;
   std::uint64_t seeds = 1;
-  bool trained = false;  // with real gradients
+  bool trained = false;  // The runs computed real gradients.
   std::optional<double> target_accuracy;
-  std::vector<PolicyOutcome> policies;  // as they were asked for, without those that failed
+  std::vector<PolicyOutcome> policies;  // They keep their order, without the failed ones.
   std::vector<FailedPolicy> failed;
 };
 
 using core::Sources;
-// Real gradients.
+// With Training, the simulated workers compute real gradients.
 struct Training {
-  // Budget, batch, rule, schedule, evaluation and target; workers, servers and seed are the
-  // experiment's.
+  // The experiment replaces the workers, the servers and the seed of these options.
   core::CoordinatorOptions run;
   std::uint64_t dataset_size = 0;
-  core::SourcesFactory make;  // called once for each thread that simulates
-  // The model stands for one of ClusterSpec::parameters: so many bytes travel.
+  core::SourcesFactory make;  // Each simulating thread calls it once.
+  // The model stands in for a larger one, so ClusterSpec::parameters decides how many bytes travel.
   bool is_example = false;
-  bool is_rate_ours = false;  // nobody has named the learning rate: see has_half_rate()
+  bool is_rate_ours = false;  // The user has not set the learning rate.
 };
 
 struct Candidate {
-  // Spelling, with local_steps=H as a last option; that of a gradient code stands for bsp under it;
-  // or the name of one's own policy.
+  // This is a policy, which may end with local_steps=H, or a gradient code under bsp, or the name
+  // of the user's own policy.
   std::string policy;
-  // One's own; null: the registry's.
+  // This makes the user's own policy. It is null for a registered one.
   std::function<std::unique_ptr<sync::SyncPolicy>()> make;
 };
 
-// In full: "elastic_bsp:15" of "elastic_bsp". workers: of the cluster, that a code must fit.
+// Spells out every option, as "elastic_bsp:15" for "elastic_bsp". A code must fit the workers.
 Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t workers);
-// Of all of them; no two may be alike.
+// Does the same for all candidates. Two equal ones are an error.
 Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& candidates,
                                               std::uint32_t workers);
 bool is_code(std::string_view spelling);
 // The example's learning rate is too high for local steps. So a policy whose spelling names a
 // number of them trains with half of it.
 bool has_half_rate(std::string_view spelling, const Training& training);
-// "bsp,ssp:3,grouped:s=1,d=3": as sync::split_policies, codes too.
+// Splits a list of policies and codes, such as "bsp,ssp:3,grouped:s=1,d=3".
 Result<std::vector<std::string>> split_candidates(std::string_view list);
 
 struct Experiment {
   ClusterSpec cluster;
   std::vector<Candidate> candidates;
-  // One of the two; with `training` neither is needed: its budget counts.
-  std::optional<std::uint64_t> steps;  // a worker: `steps` times workers pushes are made
-  std::optional<double> seconds;       // virtual
+  // A run needs `steps` or `seconds`, unless the budget of `training` ends it.
+  std::optional<std::uint64_t> steps;  // Each worker makes this many pushes, on average.
+  std::optional<double> seconds;       // These are virtual seconds.
   std::uint64_t first_seed = 1;
   std::uint64_t seeds = 1;
   std::optional<Training> training;
-  bool timeline = false;  // PolicyOutcome::timeline is wanted
-  bool pushes = false;    // and PolicyOutcome::pushes
-  // Lines of decisions.jsonl of each candidate's first seed, without their ends. null: nobody asks.
+  bool timeline = false;  // It asks for PolicyOutcome::timeline.
+  bool pushes = false;    // It asks for PolicyOutcome::pushes.
+  // If it is set, it gets each line of decisions.jsonl of each candidate's first seed.
   std::function<void(std::size_t candidate, std::string_view line)> decisions;
-  // Called now and then, on the thread of a run: what is done of it since the last call, 0 to 1.
-  // Over all calls, the number of runs. null: nobody asks.
+  // If it is set, each run's thread reports the share of its run that it did since the last call.
   std::function<void(double runs)> progress;
 };
 
-// What the simulator, which is pure, cannot do itself.
+// The simulator is pure, so its caller brings the threads and the clock.
 struct Machine {
   // Calls work(0) to work(count - 1), in any order, on any threads; comes back when all are done.
   // Policies of one's own run on the calling thread.
   std::function<void(std::size_t count, const std::function<void(std::size_t)>& work)> run_all;
-  // Processor seconds of the calling thread.
+  // Returns the processor seconds of the calling thread.
   std::function<double()> processor_seconds;
 };
 
-// Every candidate with every seed. Errors: a policy's spelling. What comes out depends on the
-// experiment alone, but for compute_seconds.
+// Runs every candidate with every seed. A misspelt policy is an error. Except for compute_seconds,
+// the result depends on the experiment alone.
 Result<Comparison> compare(const Experiment& experiment, const Machine& machine);
 
 }  // namespace paceline::lab

@@ -222,7 +222,7 @@ TEST(Compare, NamesThePolicyThatIsNone) {
   EXPECT_THAT(to_string(none.error()), HasSubstr("bps"));
 }
 
-// ---- real gradients: a bowl ----
+// ---- real gradients: a quadratic objective ----
 
 class QuadraticEvaluation final : public core::Evaluation {
  public:

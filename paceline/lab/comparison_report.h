@@ -6,8 +6,8 @@
 
 namespace paceline::lab {
 
-// A comparison as one HTML file that needs nothing else: the page of `paceline report`, with a
-// timeline for each policy. Its size is bounded, whatever was compared.
+// Renders a comparison as one self-contained HTML page, with a timeline for each policy. The page's
+// size is bounded.
 std::string comparison_html(const Comparison& comparison);
 
 }  // namespace paceline::lab

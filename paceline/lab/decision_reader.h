@@ -14,16 +14,16 @@ namespace paceline::lab {
 // Reads a decisions.jsonl of a live or simulated run. It skips empty lines.
 class DecisionReader {
  public:
-  // where: the file's name in errors.
+  // Errors call the file `where`.
   DecisionReader(std::istream& file, std::string where) : file_(file), where_(std::move(where)) {}
 
-  // The next line; null at the end. Error: Code::Corruption, with the line's number.
+  // Returns the next line, or null at the end. An error names the line's number.
   Result<std::optional<core::DecisionLine>> next();
 
-  // Of the last line that was read.
+  // These describe the last line that was read.
   const std::string& text() const { return text_; }
   std::string place() const { return cat(where_, ":", number_); }
-  std::uint64_t number() const { return number_; }  // from 1
+  std::uint64_t number() const { return number_; }  // Lines count from 1.
 
  private:
   std::istream& file_;

@@ -14,29 +14,26 @@
 #include "paceline/lab/training.h"
 #include "paceline/store/run_spec.h"
 
-// What `sim` and `advise` have in common: the cluster and the training of a command line, the
-// machine that simulates, and the way to LibTorch.
+// `sim` and `advise` share this code, which turns a command line into an experiment.
 namespace paceline::lab {
 
-// How this program trains what needs LibTorch. paceline-lab cannot: it hands over to
-// paceline-lab-torch.
+// paceline-lab has no LibTorch. For a model that needs it, it hands over to paceline-lab-torch.
 struct Laboratory {
-  std::vector<std::string> words;  // the command line, for handing over
-  // Gradients of a run's model and data by LibTorch. Empty: not here.
+  std::vector<std::string> words;  // The handover repeats this command line.
+  // It computes gradients with LibTorch. It is empty in paceline-lab.
   TorchSources torch_sources;
 };
 
-// The program: reads the words and carries out their command. Returns the exit code.
+// Parses the command line, runs the command and returns the exit code.
 int run_laboratory(int argc, char** argv, Laboratory laboratory);
 
-// What is to be simulated, but for the candidates. Models that need LibTorch are handed over to
-// paceline-lab-torch, and this process becomes that one.
-// always_trains: example_config() if no --train is given.
+// Makes the experiment without its candidates. For a model that needs LibTorch, this process
+// becomes paceline-lab-torch. With `always_trains`, example_config() is the default of --train.
 Result<Experiment> make_experiment(const LabArgs& args, const Laboratory& laboratory,
                                    bool always_trains = false);
 
 std::vector<std::string> cluster_names();
 
-std::string failed_text(const std::vector<FailedPolicy>& failed);  // a line each
+std::string failed_text(const std::vector<FailedPolicy>& failed);  // It has a line for each policy.
 
 }  // namespace paceline::lab

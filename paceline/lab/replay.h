@@ -10,18 +10,17 @@
 namespace paceline::lab {
 
 struct Replayed {
-  std::uint64_t decisions = 0;   // lines that were read
-  std::uint64_t difference = 0;  // the first line that differs, from 1; 0: none
-  std::string recorded;          // that line, and what the policy decides now
+  std::uint64_t decisions = 0;   // This many lines were read.
+  std::uint64_t difference = 0;  // This line differs first, counted from 1. It is 0 if none does.
+  std::string recorded;          // These are the recorded line and the new one.
   std::string decided;
 };
 
-// Feeds the events of a decisions.jsonl, recorded live or simulated, to a fresh policy and compares
-// what it decides with what was decided. Errors: the spec, or a line that is none.
-// where: what they call the file.
+// Feeds the events of a decisions.jsonl to a fresh policy, and compares its decisions with the
+// recorded ones. A misspelt policy or a damaged line is an error. Errors call the file `where`.
 Result<Replayed> replay(std::istream& decisions, const std::string& policy,
                         const std::string& where = "decisions.jsonl");
-// The same with a policy that is made already: bsp under a code.
+// Does the same with a given policy, such as bsp under a code.
 Result<Replayed> replay(std::istream& decisions, sync::SyncPolicy& policy,
                         const std::string& where = "decisions.jsonl");
 

@@ -10,18 +10,18 @@ namespace paceline::lab {
 // Says on standard error how many runs are done, if they take more than some seconds.
 class RunCounter {
  public:
-  explicit RunCounter(std::optional<std::size_t> all);  // null: nobody knows how many
+  explicit RunCounter(std::optional<std::size_t> all);  // The total may be unknown.
   ~RunCounter();
   RunCounter(const RunCounter&) = delete;
   RunCounter& operator=(const RunCounter&) = delete;
-  void add(double runs);  // so many more, or a part of one; on any thread
+  void add(double runs);  // Any thread may add whole runs or a part of one.
 
  private:
   std::mutex mutex_;
   double done_ = 0;
   std::optional<std::size_t> all_;
   bool is_terminal_;
-  std::chrono::steady_clock::time_point next_;  // when it says so
+  std::chrono::steady_clock::time_point next_;  // It prints next at this time.
   bool has_told_ = false;
 };
 

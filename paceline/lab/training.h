@@ -11,30 +11,30 @@
 #include "paceline/lab/compare.h"
 #include "paceline/store/run_spec.h"
 
-// What is trained in the simulator, for the commands and for Python.
+// The commands and the Python package train in the simulator through these functions.
 namespace paceline::lab {
 
-// Gradients of a model that is not of dense layers alone, by LibTorch.
+// This computes gradients with LibTorch, for a model that has more than dense layers.
 using TorchSources = std::function<Result<core::SourcesFactory>(const store::RunSpec&)>;
 
-// The model, data and budget of a configuration. args: what it was loaded from.
+// Takes the model, data and budget from a configuration that was loaded from `args`.
 Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
                              const TorchSources& others);
 
-// Ten blurred classes that a small network learns in a few hundred steps: what advise() trains if
-// nobody names a configuration. args: its overrides.
+// Returns what advise() trains by default: ten blurred classes that a small network learns in a few
+// hundred steps. `args` may override it.
 Result<store::RunSpec> example_config(const cli::ConfigArgs& args);
 
 // If the example is trained, its budget grows with the workers. A budget that args set stays.
 void grow_budget(Experiment& experiment, const cli::ConfigArgs& args);
-// Makes an experiment one for advise(): the usual candidates if it has none, and such a budget.
+// Prepares an experiment for advise(). It adds the default candidates and grows the budget.
 void complete_for_advice(Experiment& experiment, const cli::ConfigArgs& args);
 
-// Runs on so many threads; 0: one for each processor. What a run throws ends all, and is thrown
-// again when the threads are done.
+// Makes a machine with this many threads, or with one for each processor if it is 0. If a run
+// throws, all runs end and the exception is thrown again.
 Machine machine_of(std::uint32_t threads);
 
-// Of each policy that failed: which, and its error as every command has it.
+// Lists each failed policy with its error, in the format of all commands.
 nlohmann::ordered_json failed_json(const std::vector<FailedPolicy>& failed);
 
 }  // namespace paceline::lab

@@ -43,13 +43,13 @@ Result<core::GradientResult> Quadratic::gradient(const core::GradientTask& task)
   return core::GradientResult{.loss = loss / count / 2};
 }
 
-LayeredBowl::LayeredBowl(std::vector<TensorShape> tensors)
+LayeredQuadratic::LayeredQuadratic(std::vector<TensorShape> tensors)
     : tensors_(std::move(tensors)),
       vectors_(std::accumulate(
           tensors_.begin(), tensors_.end(), std::uint64_t{0},
           [](std::uint64_t sum, const TensorShape& tensor) { return sum + tensor.size(); })) {}
 
-std::vector<Tensor> LayeredBowl::tensors() const {
+std::vector<Tensor> LayeredQuadratic::tensors() const {
   std::vector<Tensor> tensors;
   for (const TensorShape& shape : tensors_) {
     tensors.push_back({.name = cat("layer", tensors.size()), .shape = {shape.rows, shape.columns}});
@@ -58,7 +58,7 @@ std::vector<Tensor> LayeredBowl::tensors() const {
   return tensors;
 }
 
-Result<core::GradientResult> LayeredBowl::gradient(const core::GradientTask& task) {
+Result<core::GradientResult> LayeredQuadratic::gradient(const core::GradientTask& task) {
   constexpr std::uint64_t kColumns = 3;  // drawn of each matrix
   constexpr std::uint64_t kOdd = 29;
   std::vector<float> flat;

@@ -28,9 +28,9 @@ class Quadratic final : public core::GradientSource {
 
 // This objective has layers. The gradient of a matrix has a low rank, except for one sample in 29.
 // So a low-rank code usually succeeds, and sometimes must ask for more.
-class LayeredBowl final : public core::GradientSource {
+class LayeredQuadratic final : public core::GradientSource {
  public:
-  explicit LayeredBowl(std::vector<TensorShape> tensors);
+  explicit LayeredQuadratic(std::vector<TensorShape> tensors);
   std::uint64_t parameter_count() const override { return vectors_.parameter_count(); }
   std::vector<Tensor> tensors() const override;
   void initial_parameters(std::span<float> parameters) override {

@@ -155,21 +155,21 @@ TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
 }
 
 // Counts the samples that workers compute.
-class CountingBowl final : public core::GradientSource {
+class CountingQuadratic final : public core::GradientSource {
  public:
-  explicit CountingBowl(const Scenario& scenario) : bowl_(scenario.parameter_count) {}
-  std::uint64_t parameter_count() const override { return bowl_.parameter_count(); }
+  explicit CountingQuadratic(const Scenario& scenario) : quadratic_(scenario.parameter_count) {}
+  std::uint64_t parameter_count() const override { return quadratic_.parameter_count(); }
   void initial_parameters(std::span<float> parameters) override {
-    bowl_.initial_parameters(parameters);
+    quadratic_.initial_parameters(parameters);
   }
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
     samples += task.samples.size();
-    return bowl_.gradient(task);
+    return quadratic_.gradient(task);
   }
   std::uint64_t samples = 0;
 
  private:
-  Quadratic bowl_;
+  Quadratic quadratic_;
 };
 
 TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment) {
@@ -184,7 +184,7 @@ TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment)
                             .node = kCoordinator,
                             .at = milliseconds(at),
                             .restart_after = milliseconds(50)}};
-        CountingBowl source(scenario);
+        CountingQuadratic source(scenario);
         const SimResult result = run(scenario, {.source = &source});
         SCOPED_TRACE(::testing::Message() << policy << " " << local_steps << " " << at);
         EXPECT_EQ(result.failure, "");
@@ -201,7 +201,7 @@ TEST(Takeover, AStopThatComesMeanwhileSavesTheLocalStepsThatWereMade) {
   scenario.run.local_steps = 50;
   scenario.faults = {{.node = kCoordinator, .at = seconds(1), .restart_after = milliseconds(50)},
                      {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = milliseconds(1056)}};
-  CountingBowl source(scenario);
+  CountingQuadratic source(scenario);
   const SimResult result = run(scenario, {.source = &source});
   EXPECT_EQ(result.exit_code, 130) << result.why;
   EXPECT_GT(source.samples, 0U);

@@ -6,10 +6,10 @@
 namespace paceline::sim {
 
 SimResult run(const Scenario& scenario, const SimOptions& options) {
-  Quadratic bowl(scenario.parameter_count);
-  LayeredBowl layered(scenario.tensors);
+  Quadratic quadratic(scenario.parameter_count);
+  LayeredQuadratic layered(scenario.tensors);
   core::GradientSource& builtin =
-      scenario.tensors.empty() ? static_cast<core::GradientSource&>(bowl) : layered;
+      scenario.tensors.empty() ? static_cast<core::GradientSource&>(quadratic) : layered;
   Cluster cluster(scenario, options, options.source != nullptr ? *options.source : builtin);
   return cluster.run();
 }

@@ -9,8 +9,9 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 
-// The built-in models, described in layers and without LibTorch: the coordinator, the servers and
-// `paceline models` know names, shapes and counts. model.cc computes with the same layers.
+// The catalog describes the built-in models as layers, without LibTorch. So the coordinator, the
+// servers and `paceline models` know their names and shapes. model.cc computes with the same
+// layers.
 namespace paceline::train {
 
 // One image, or what a layer makes of it.
@@ -27,14 +28,14 @@ enum class Op : std::uint8_t { Conv, Dense, BatchNorm, Relu, MaxPool, MeanPool, 
 
 struct Layer {
   Op op = Op::Relu;
-  std::string name = {};  // of layers with parameters: "stage1.0.conv1"
+  std::string name = {};  // A layer with parameters has a name, such as "stage1.0.conv1".
   Shape in = {};
   Shape out = {};
-  // Conv and MaxPool; a Residual's stride is that of its whole body.
+  // These apply to Conv and MaxPool. A Residual has the stride of its whole body.
   std::int64_t kernel = 1;
   std::int64_t stride = 1;
   std::int64_t padding = 0;
-  bool bias = false;  // Conv, Dense
+  bool bias = false;  // This applies to Conv and Dense.
   // Residual: out = body(in) + shortcut(in). The shortcut has no parameters ("option A" of He et
   // al. 2016): every stride-th row and column, new channels zero, half of them on either side.
   std::vector<Layer> body = {};
@@ -44,10 +45,10 @@ struct Model {
   std::string name;
   std::string doc;
   std::string source;
-  std::string data;  // the data set that it is made for
-  // The layers for images of that shape. Code::InvalidArgument if they are too small.
+  std::string data;  // The model is made for this data set.
+  // Returns the layers for images of this shape. Images that are too small are an error.
   Result<std::vector<Layer>> layers(const Shape& image, std::int64_t classes) const;
-  // What `layers` calls; fills a network in.
+  // layers() calls this to fill in a network.
   void (*build)(class Network& network, std::int64_t classes);
 };
 
@@ -63,7 +64,7 @@ class Network {
   Network& batch_norm(std::string name);
   Network& relu();
   Network& max_pool(std::int64_t kernel, std::int64_t stride, std::int64_t padding);
-  Network& mean_pool();  // over the whole image
+  Network& mean_pool();  // It averages over the whole image.
   Network& flatten();
   Network& residual(Network body, std::int64_t stride);
 
@@ -80,11 +81,11 @@ class Network {
 };
 
 std::span<const Model> models();
-// Code::InvalidArgument with the nearest name.
+// An error suggests the nearest name.
 Result<const Model*> find_model(std::string_view name);
 
-// The tensors of such layers, as they lie in the flat vector that travels: first what is trained,
-// then batch norm's running statistics. Their names are those of PyTorch's state_dict().
+// Lists the tensors in the order of the flat vector: first the trained ones, then batch norm's
+// running statistics. Their names are those of PyTorch's state_dict().
 std::vector<Tensor> tensors(std::span<const Layer> layers);
 Result<std::vector<Tensor>> tensors(std::string_view model, const Shape& image,
                                     std::int64_t classes);
@@ -93,9 +94,9 @@ std::uint64_t float_count(std::span<const Tensor> tensors);
 Result<std::uint64_t> parameter_count(std::string_view model, const Shape& image,
                                       std::int64_t classes);
 
-// What training begins with, the same on every machine: weights uniform in [-a, a],
-// a = sqrt(6 / (fan_in + fan_out)) (Glorot and Bengio 2010), batch norm's weights and variances 1,
-// everything else 0. Each tensor has its own stream of random numbers, named after it.
+// Makes the initial parameters, which are the same on every machine. Weights are uniform in [-a, a]
+// with a = sqrt(6 / (fan_in + fan_out)) (Glorot and Bengio 2010). Batch norm's weights and
+// variances are 1, and all else is 0. Each tensor has a random stream of its own, named after it.
 std::vector<float> initial_values(std::span<const Tensor> tensors, std::uint64_t seed);
 
 }  // namespace paceline::train

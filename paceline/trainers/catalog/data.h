@@ -16,34 +16,34 @@
 namespace paceline::train {
 
 enum class Format : std::uint8_t {
-  Idx,        // MNIST's: one file of images, one of labels; plain or .gz
-  Cifar10,    // records of one label and the image, channel by channel
-  Cifar100,   // records of a coarse label (not used), a fine one and the image
-  Generated,  // no files
+  Idx,        // Images and labels have one file each, plain or .gz, as in MNIST.
+  Cifar10,    // Each record has a label and the image, channel by channel.
+  Cifar100,   // Each record has an unused coarse label, a fine label and the image.
+  Generated,  // The data needs no files.
 };
 
-// Size and sum are of the content: a .gz is verified after it has been unpacked, whoever packed it.
+// The size and the checksum describe the unpacked content, so any .gz of it passes.
 struct DataFile {
-  std::string name;  // without .gz
+  std::string name;  // The name has no .gz.
   std::uint64_t bytes = 0;
-  std::string sha256 = {};  // empty: not verified
+  std::string sha256 = {};  // A file without a checksum is not verified.
 };
 
 struct DataSource {
   std::string name;
   std::string doc;
   std::string source;
-  std::string fix;           // how to get the files
-  std::string default_path;  // where a package puts them; may be empty
+  std::string fix;           // It tells the user how to get the files.
+  std::string default_path;  // A package installs the files here, if there is one.
   Format format = Format::Idx;
   Shape shape;
   std::int64_t classes = 0;
   std::uint64_t train_samples = 0;
   std::uint64_t test_samples = 0;
-  // Of the training images scaled to 0..1, by channel: see Images.
+  // These describe each channel of the training images, scaled to 0..1.
   std::vector<float> mean;
   std::vector<float> deviation;
-  // Idx: images, then labels. Cifar: any number of files, one after the other.
+  // Idx has the images and then the labels. Cifar has any number of files, in order.
   std::vector<DataFile> train;
   std::vector<DataFile> test;
   bool has_files() const { return format != Format::Generated; }
@@ -63,7 +63,7 @@ struct Dataset {
 };
 
 std::span<const DataSource> data_sources();
-// Code::InvalidArgument with the nearest name.
+// An error suggests the nearest name.
 Result<const DataSource*> find_data(std::string_view name);
 
 // Whether all files are there and hold what they should as far as their sizes tell; reads almost
@@ -76,7 +76,7 @@ Status check_files(std::string_view name, const std::string& path);
 // Code::NotFound for a missing file, Code::Corruption for one that is not what it should be.
 Result<Dataset> load(const DataSource& source, const std::string& path, Split split);
 
-// The images of a data set as a model sees them: (pixel / 255 - mean) / deviation, by channel.
+// Images gives each pixel as a model sees it: (pixel / 255 - mean) / deviation, by channel.
 class Images {
  public:
   explicit Images(std::shared_ptr<const Dataset> data);
@@ -86,18 +86,18 @@ class Images {
 
  private:
   std::shared_ptr<const Dataset> data_;
-  std::vector<std::array<float, 256>> levels_;  // [channels]: of each pixel value
+  std::vector<std::array<float, 256>> levels_;  // Each channel has a table of all pixel values.
 };
-// The same in words, for whoever uses a saved model: with the numbers, as Python spells them.
+// Describes that formula in Python's spelling, for the user of a saved model.
 std::string describe_inputs(const DataSource& source);
 
 // --- The formats, on bytes. Views point into the bytes; nothing is copied before it is checked.
 
 struct IdxView {
-  std::vector<std::uint32_t> sizes;  // slowest dimension first
+  std::vector<std::uint32_t> sizes;  // The slowest dimension comes first.
   std::span<const std::uint8_t> data;
 };
-// Unsigned bytes of 1 to 4 dimensions; the data fills the rest of the file exactly.
+// Parses unsigned bytes in 1 to 4 dimensions. The data must fill the rest of the file exactly.
 Result<IdxView> parse_idx(std::span<const std::uint8_t> bytes);
 
 // Appends the records to images and labels.

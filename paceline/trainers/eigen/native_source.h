@@ -20,11 +20,11 @@ namespace paceline::train {
 // Whether the model, for such images, is made of Flatten, Dense and Relu alone.
 bool is_native(std::string_view model, const Shape& image, std::int64_t classes);
 
-// seed: of the initial parameters. Code::InvalidArgument for a model that is not native.
+// The seed decides the initial parameters. A model with other than dense layers is an error.
 Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const Dataset> train,
                                   std::shared_ptr<const Dataset> test, std::uint64_t seed);
 
-// Reads the data, which all that the factory makes share. path: as load() takes it.
+// Reads the data from `path` once. All sources of the factory share it.
 Result<core::SourcesFactory> native_sources(std::string_view model, std::string_view data,
                                             const std::string& path);
 

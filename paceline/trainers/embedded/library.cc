@@ -1,5 +1,5 @@
-// The worker as a library with a C interface, for python/paceline/script.py: one build for every
-// version of Python and PyTorch. One run a process.
+// This library gives the Python package a worker behind a C interface, so one build serves every
+// version of Python and PyTorch. A process takes part in one run.
 
 #include <algorithm>
 #include <cstdint>
@@ -120,10 +120,10 @@ void put(const std::string& text, char* to, std::size_t size) {
 
 extern "C" {
 
-// Makes this process a worker of the run in `folder`. tensors, rules: as above, JSON. rules: none,
-// if the script makes local steps. untrained, policy, local_steps, start, max_steps: as
-// protocol::Join; below 0: null. vectors, scalars: what its optimizer has, as core::OptimizerStart.
-// 0, or 1 and an error as text.
+// Makes this process a worker of the run in `folder`. `tensors` and `rules` are JSON as above, and
+// `rules` is empty for local steps. core::TrainerInfo has most other arguments, and a negative
+// `local_steps` leaves the choice to the run. `vectors` and `scalars` are a core::OptimizerStart.
+// Returns 0, or 1 with a message in `error`.
 int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, int from_launcher,
                   int to_launcher, const char* tensors, const char* rules, std::uint64_t batches,
                   std::uint64_t reads_ahead, const char* untrained, const char* policy,
@@ -166,16 +166,16 @@ int paceline_next_batch(std::uint64_t epoch, int restarts, std::uint64_t* batch)
 int paceline_next_step(std::uint64_t* epoch) {
   return static_cast<int>(member->exchange().next_step(*epoch));
 }
-// The places of exchange.h: at most `most` of them, addresses and numbers of floats. How many.
+// Writes the addresses and sizes of at most `most` views (Exchange::views). Returns how many exist.
 std::size_t paceline_places(float** at, std::uint64_t* counts, std::size_t most) {
-  const auto places = member->exchange().views();
-  for (std::size_t i = 0; i < std::min(most, places.size()); ++i) {
-    at[i] = places[i].data();
-    counts[i] = places[i].size();
+  const auto views = member->exchange().views();
+  for (std::size_t i = 0; i < std::min(most, views.size()); ++i) {
+    at[i] = views[i].data();
+    counts[i] = views[i].size();
   }
-  return places.size();
+  return views.size();
 }
-// To or from such a place. 1: all numbers are finite.
+// Copies to or from a view. Returns 1 if all values are finite.
 int paceline_copy(const float* from, float* to, std::size_t count) {
   return copy_finite({from, count}, {to, count}) ? 1 : 0;
 }
@@ -183,8 +183,8 @@ int paceline_copy(const float* from, float* to, std::size_t count) {
 void paceline_copied(const float* rates, std::size_t count) {
   member->exchange().copied({rates, rates + count});
 }
-// The state of the optimizer, in the script's own format: to the worker, and from there, valid
-// until paceline_copied().
+// These two pass the optimizer's state to the worker and back, in the script's own format. The
+// returned state is valid until paceline_copied().
 void paceline_give(const char* state, std::size_t size) {
   member->exchange().give(std::as_bytes(std::span(state, size)));
 }
@@ -196,12 +196,12 @@ const std::byte* paceline_state(std::size_t* size) {
 void paceline_stepped() { member->exchange().stepped(); }
 int paceline_is_cancelled() { return member && member->exchange().is_cancelled() ? 1 : 0; }
 std::uint64_t paceline_begun() { return member->exchange().begun(); }
-// Of the merged model that the script has, or gets next.
+// Returns the version of the merged model that the script has, or gets next.
 std::uint64_t paceline_version() { return member->exchange().version(); }
-// As protocol::Welcome; known once a step has begun.
+// Writes where the run's first script began. That is known once a step has begun.
 void paceline_start(char* text, std::size_t size) { put(member->exchange().start(), text, size); }
 
-// Once an answer was Over: why, and the exit code.
+// After the answer Over, this writes the reason and returns the exit code.
 int paceline_ending(char* why, std::size_t size) {
   const core::Stop stop = member->exchange().ending();
   put(stop.why, why, size);
@@ -213,8 +213,8 @@ int paceline_run_exit_code() {
   return code ? to_int(*code) : -1;
 }
 
-// How the run of that folder goes, as JSON. saves: it writes a checkpoint now, or soon. 0, or 1 and
-// an error as text.
+// Writes the status of the run in `folder` as JSON. With `saves`, the run also writes a checkpoint.
+// Returns 0, or 1 with a message in `text`.
 int paceline_status(const char* folder, int saves, char* text, std::size_t size) {
   const auto key = runtime::read_join_token({folder});
   const auto status = key ? runtime::ask_for_status(*key, saves != 0) : fail(key.error());

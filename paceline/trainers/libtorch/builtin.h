@@ -13,8 +13,8 @@ namespace paceline::train {
 struct Builtin {
   std::string model = "cnn";
   std::string data = "fashion_mnist";
-  std::string path = {};   // the folder of the data set's files; empty: where its package puts them
-  std::uint64_t seed = 1;  // of the initial parameters
+  std::string path = {};   // The data's files are in this folder, or in their default one.
+  std::uint64_t seed = 1;  // It decides the initial parameters.
 };
 
 // Reads the training set.
@@ -22,8 +22,8 @@ Result<std::unique_ptr<core::GradientSource>> make_source(const Builtin& builtin
 // Reads the test set.
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(const Builtin& builtin);
 
-// For the laboratory; all that the factory makes share the data. Whatever thread calls, LibTorch
-// computes on that one alone. builtin.seed does not matter.
+// Makes a factory for the laboratory, whose sources share the data. LibTorch computes on the
+// calling thread alone. builtin.seed is ignored.
 Result<core::SourcesFactory> torch_sources(const Builtin& builtin);
 
 }  // namespace paceline::train

@@ -13,24 +13,24 @@
 
 namespace paceline::train {
 
-// A catalogue's model in LibTorch: its tensors, and its layers computed with LibTorch's functions.
-// torch::nn would do the same, but its headers take three times as long to compile.
+// This class holds the tensors of a built-in model, and computes its layers with LibTorch's
+// functions. torch::nn would do the same, but its headers take three times as long to compile.
 //
 // Convolutions run channels-last, which is the faster layout on a CPU.
 class CatalogModel {
  public:
-  // seed: of the initial values.
+  // The seed decides the initial values.
   CatalogModel(std::vector<Layer> layers, std::uint64_t seed);
 
   std::vector<NamedTensor> tensors() const;
   // Whether batch norm normalises by the batch, and updates its running statistics.
   void set_training(bool on) { is_training_ = on; }
-  // images: float32 [n, channels, height, width]. Returns logits [n, classes].
+  // Turns float32 images [n, channels, height, width] into logits [n, classes].
   at::Tensor forward(const at::Tensor& images) const;
 
  private:
   at::Tensor run(std::span<const Layer> layers, at::Tensor x) const;
-  // "weight" of that layer; undefined if it has none.
+  // Returns a tensor of this layer, such as "weight". It is undefined if the layer has none.
   at::Tensor tensor(const Layer& layer, const char* name) const;
 
   std::vector<Layer> layers_;

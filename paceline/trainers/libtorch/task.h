@@ -16,9 +16,9 @@
 namespace paceline::train {
 
 struct NamedTensor {
-  std::string name;  // as PyTorch's state_dict() has it: "conv1.weight"
+  std::string name;  // It is the name in PyTorch's state_dict(), such as "conv1.weight".
   at::Tensor value;
-  bool is_buffer = false;  // else a parameter
+  bool is_buffer = false;  // Otherwise the tensor is a parameter.
 };
 
 // A model, and the loss that it has on samples of a training set. make_task() fills one in.
@@ -33,28 +33,29 @@ struct Task {
   // All numbers travel as float32. Half precision and integers up to 2^24 stay exact; integers are
   // rounded when they arrive. Double precision is rounded to float32.
   std::vector<NamedTensor> tensors;
-  // torch::nn::Module::train(): on before a gradient, off before an evaluation. May be empty.
+  // This is torch::nn::Module::train(). It gets true before a gradient and false before an
+  // evaluation. It may be empty.
   std::function<void(bool on)> set_training = {};
-  std::uint64_t samples = 0;  // size of the training set
+  std::uint64_t samples = 0;  // The training set has this many.
   // The mean loss over the samples, a scalar to differentiate. indices: int64 [n], each < samples.
   // May depend on the model, the samples and LibTorch's random numbers (dropout), which are seeded
   // for each batch: then equal seeds give equal runs.
   std::function<at::Tensor(const at::Tensor& indices)> loss;
   // Measures the model on test data; only an evaluator needs it. Gradients are off.
   std::function<core::EvaluationResult()> evaluate = {};
-  // For whoever uses the saved model: how its inputs are made. Free text, kept in the file.
+  // This free text says how the model's inputs are made. The saved model keeps it.
   std::string inputs = {};
 };
 
-// The border to LibTorch: its exceptions end here and become errors. Each source or evaluation is
-// to be used by one thread at a time.
+// LibTorch's exceptions end here and become errors. Only one thread at a time may use a source or
+// an evaluation.
 Result<Task> try_make(const std::function<Task()>& make);
 Result<std::unique_ptr<core::GradientSource>> make_source(Task task);
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(Task task);
 
 struct RunInfo {
-  std::uint64_t seed = 1;  // run.seed, the same for all processes of a run
-  bool evaluate = false;   // this process measures: Task::evaluate is wanted, and only that
+  std::uint64_t seed = 1;  // This is run.seed, which all processes of a run share.
+  bool evaluate = false;   // This process needs only Task::evaluate.
 };
 
 // The main function of a worker with a model and data of one's own. `paceline train` starts it

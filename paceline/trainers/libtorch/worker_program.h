@@ -8,8 +8,8 @@
 
 namespace paceline::train {
 
-// To be called first in the main() of a program that trains. LibTorch asks for the same large
-// blocks in each step, and fresh pages are slow: so malloc keeps what is given back.
+// A program that trains calls this first. LibTorch asks for the same large blocks in each step, and
+// fresh pages are slow. So this tells malloc to keep freed memory.
 void prepare_process();
 
 struct WorkerProgram {
@@ -17,8 +17,8 @@ struct WorkerProgram {
   std::function<Result<std::unique_ptr<core::Evaluation>>(const store::RunSpec&)> make_evaluation;
 };
 
-// The main function of a program that `paceline train` starts as worker or evaluator, whatever it
-// computes gradients with: reads the command line, runs the role, returns the exit code.
+// This is the main function of a worker or evaluator that `paceline train` starts. It reads the
+// command line, runs the role and returns the exit code.
 int run_worker_program(int argc, char** argv, const WorkerProgram& program);
 
 }  // namespace paceline::train
