@@ -81,15 +81,6 @@ Status check_names(const store::RunSpec& config) {
   return {};
 }
 
-// Checks that the files of the data set exist.
-Status check_data(const store::RunSpec& config) {
-  if (!config.model.program.empty()) return {};
-  const train::DataSource& data = **train::find_data(config.data.name);
-  const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
-  const Status ok = train::check_files(config.data.name, path);
-  return ok ? ok : at(ok.error(), "data.path");
-}
-
 template <typename Parse>
 Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Override> overrides,
                                  const Parse& parse) {
@@ -111,6 +102,14 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
 }
 
 }  // namespace
+
+Status check_data(const store::RunSpec& config) {
+  if (!config.model.program.empty()) return {};
+  const train::DataSource& data = **train::find_data(config.data.name);
+  const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
+  const Status ok = train::check_files(config.data.name, path);
+  return ok ? ok : at(ok.error(), "data.path");
+}
 
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data) {
   const auto check = [&](const store::RunSpec& config) -> Status {

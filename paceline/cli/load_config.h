@@ -22,6 +22,9 @@ Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs&
 Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args,
                                      std::vector<store::Override> more = {});
 
+// Checks that the files of the data set exist.
+Status check_data(const store::RunSpec& config);
+
 // Returns run.dir as --set gives it.
 std::string runs_folder(const ConfigArgs& args, std::string otherwise = store::RunSpec{}.run.dir);
 // Reads the whole spec of the run that args.resume names, and points its run.resume at that run.
