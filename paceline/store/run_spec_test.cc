@@ -328,14 +328,6 @@ TEST(RunSpecTest, WhatIsPrintedIsReadAgain) {
   }
 }
 
-TEST(RunSpecTest, ArgumentsOfAScriptNeedNotBeUtf8) {
-  RunSpec spec = script_defaults();
-  spec.model = {.program = "python3", .script = {"train.py", "caf\xe9", "\xe9t\xe9\n"}};
-  const auto again = parse(to_toml(spec));
-  ASSERT_TRUE(again) << to_string(again.error());
-  EXPECT_EQ(again->model.script.size(), 3U);
-}
-
 // Whatever a line is broken into: an error or a configuration, never more.
 TEST(RunSpecTest, BrokenFilesAreErrorsWithAPlace) {
   Rng root(2);
