@@ -138,7 +138,9 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["local_steps_reason"] = or_null(stats.local_steps_reason);
   out["seconds"] = or_null(seconds);
   out["setup_seconds"] = or_null(outcome.setup_seconds);
-  out.update(trained_json(config, stats));
+  const Json trained = trained_json(config, stats);
+  out["batches"] = trained["batches"];
+  out["samples"] = trained["samples"];
   out["samples_before"] = as_samples(stats.samples_before);
   out["ledger"] = {{"unit", config.unit()},
                    {"trained", stats.samples},
