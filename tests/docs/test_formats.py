@@ -29,7 +29,7 @@ def assigned(path, variable, begin="", end="\x00"):
 
 def test_files_of_a_run():
     header = (docs.ROOT / "paceline/store/run_folder.h").read_text()
-    named = set(re.findall(r'path / "([\w.]+)"', header)) | {"processes.json"}
+    named = set(re.findall(r'path / "([\w.-]+)"', header)) | {"processes.json"}
     listed = {name.split("/")[0] for name in first_column(section(JSON, "A run's folder"))}
     assert listed == named | {"logs"}
 
@@ -40,11 +40,11 @@ def test_summary():
 
 
 def test_metrics():
-    source = "paceline/core/coordinator/coordinator_finish.cc"
+    source = "paceline/core/coordinator/metrics.cc"
     lines = section(JSON, "metrics.jsonl")
-    assert first_column(lines) == assigned(source, "line", "::record_metrics", "::record_evaluation")
+    assert sorted(first_column(lines)) == sorted(assigned(source, "line", "Metrics::record("))
     evaluation = lines.split("A line an evaluation")[1]
-    assert re.findall(r"`(\w+)`", evaluation) == assigned(source, "line", "::record_evaluation")
+    assert re.findall(r"`(\w+)`", evaluation) == assigned(source, "line", 'line["seconds"]', "Metrics::record(")
 
 
 def test_decisions():

@@ -111,15 +111,16 @@ def test_cli_page_has_each_command_with_each_option(command):
 
 
 def test_exit_codes_are_those_of_the_program():
-    source = (docs.ROOT / "paceline/report/summary.cc").read_text()
-    named = dict(re.findall(r'\{(\d+), "(\w+)"\}', source))
+    codes = re.findall(r"= (\d+),", (docs.ROOT / "paceline/base/exit_code.h").read_text())
+    sources = (docs.ROOT / "paceline").rglob("exit_code.*")
+    names = re.findall(r'return "(\w+)";', "".join(path.read_text() for path in sources))
     page = (docs.ROOT / "docs/reference/cli.md").read_text()
     table = page.split("## Exit codes")[1].split("## ")[0]
     listed = set(re.findall(r"^\| (\d+) \|", table, re.M))
-    assert listed == set(named) | {"1"}
+    assert listed == set(codes)
     json_page = (docs.ROOT / "docs/reference/json.md").read_text()
     row = next(line for line in json_page.splitlines() if line.startswith("| `exit` |"))
-    assert set(re.findall(r"`(\w+)`", row)) == {*named.values(), "bug", "exit"}
+    assert set(re.findall(r"`(\w+)`", row)) == {*names, "exit"}
 
 
 def test_every_setting_is_read():
