@@ -160,14 +160,14 @@ TEST_F(ControlServiceTest, TheLeaderThatHasTrainedLessStepsDown) {
   EXPECT_EQ(meets("a-run", 101), Reconciliation::ItStepsDown);
   EXPECT_EQ(meets("a-run", 101), Reconciliation::ItStepsDown) << "the answer may have been lost";
   EXPECT_EQ(leaders_, std::vector{there}) << "once";
-  Standby follower(key_, 2, 1, ::testing::TempDir());
+  Standby follower(key_, 2, 1, ::testing::TempDir(), HostTimes(20));
   EXPECT_EQ(follower.step(), Standby::End::Moves) << "the followers move to the new leader";
   EXPECT_EQ(follower.leader().address, there);
 }
 
 // Else that host takes the run for lost, and trains it again.
 TEST_F(ControlServiceTest, AHostWhoseScriptIsStillStartingHearsOfTheEnd) {
-  Standby follower(key_, 2, 2, ::testing::TempDir());
+  Standby follower(key_, 2, 2, ::testing::TempDir(), HostTimes(20));
   follower.step();
   ASSERT_FALSE(follower.ends());
   core::RunStats last;
