@@ -15,7 +15,7 @@
 #include "paceline/base/text.h"
 
 namespace paceline::runtime {
-namespace entrance_test {
+namespace control_service_test {
 
 using ::testing::Contains;
 using ::testing::ElementsAre;
@@ -291,5 +291,5 @@ TEST_F(ControlServiceTest, AWorkerThatIsGoneIsMarkedAndItsRateGoes) {
   EXPECT_DOUBLE_EQ((*status)["workers"][0]["steps_per_second"], 1);
 }
 
-}  // namespace entrance_test
+}  // namespace control_service_test
 }  // namespace paceline::runtime
