@@ -23,6 +23,11 @@ repos:
         entry: python3 tools/check_layers.py
         language: system
         pass_filenames: false
+      - id: units
+        name: no private name is used twice
+        entry: python3 tools/check_units.py
+        language: system
+        pass_filenames: false
       - id: tests
         name: every test is run
         entry: python3 tools/check_tests.py

@@ -116,7 +116,7 @@ std::string command_of(const AdviseArgs& args, const Advised& advice) {
              " SCRIPT.py");
 }
 
-std::string table_of(const Advice& advice) {
+std::string advice_table(const Advice& advice) {
   using Align = Table::Align;
   Table table({{"policy"},
                {cat("s to ", fixed(advice.target, 3)), Align::Right},
@@ -162,7 +162,7 @@ int cmd_advise(const AdviseArgs& args, const Laboratory& laboratory) {
   const bool is_advice = advice->certainty != Certainty::None;
   if (is_advice) print(cat("Type: ", command, "\n"));
   print(cat(advice->gain, "\n", advice->why, "\n", advice->how_sure, "\n"));
-  print(cat("\n", table_of(*advice)));
+  print(cat("\n", advice_table(*advice)));
   print(failed_text(advice->failed));
   if (!args.report.empty()) print(cat("\nreport: ", args.report, "\n"));
   return 0;

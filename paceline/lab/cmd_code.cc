@@ -145,12 +145,12 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
 
 // ---- words ----
 
-Json number(std::optional<double> value) {
+Json number_or_null(std::optional<double> value) {
   return value && std::isfinite(*value) ? Json(*value) : Json();
 }
 
-Json to_json(const CodeQuestion& question, const std::optional<coding::Trial>& trial,
-             const Speed& speed) {
+Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>& trial,
+               const Speed& speed) {
   const GradientCode& code = *question.code;
   const CodeShape& shape = code.shape();
   Json assignment = Json::array();
@@ -179,9 +179,10 @@ Json to_json(const CodeQuestion& question, const std::optional<coding::Trial>& t
           {"survivor_sets", trial ? Json(trial->survivor_sets.size()) : Json()},
           {"exhaustive", trial ? Json(trial->exhaustive) : Json()},
           {"worst_relative_error",
-           {{"float32", number(trial ? trial->error_float : std::nullopt)},
-            {"float64", number(trial ? trial->error_double : std::nullopt)}}},
-          {"worst_condition", number(trial ? std::optional(trial->amplification) : std::nullopt)},
+           {{"float32", number_or_null(trial ? trial->error_float : std::nullopt)},
+            {"float64", number_or_null(trial ? trial->error_double : std::nullopt)}}},
+          {"worst_condition",
+           number_or_null(trial ? std::optional(trial->amplification) : std::nullopt)},
           {"encode_bytes_per_second", speed.encode},
           {"decode_bytes_per_second", speed.decode},
           {"memcpy_bytes_per_second", speed.copy}};
@@ -273,7 +274,7 @@ int cmd_code(const CodeArgs& args) {
   }
   const Speed speed = measure(*question->code, question->size, survivors);
   if (args.json) {
-    print_json(to_json(*question, trial, speed));
+    print_json(code_json(*question, trial, speed));
   } else {
     print(text_of(*question, trial, speed));
   }

@@ -50,7 +50,7 @@ Answer solve(const BarrierSearch& search, const std::vector<std::vector<double>>
   return answer;
 }
 
-std::string text_of(const Answer& answer) {
+std::string barrier_text(const Answer& answer) {
   const sync::Superstep<double>& step = answer.superstep;
   Table table({{"worker", Table::Align::Right},
                {"steps", Table::Align::Right},
@@ -65,7 +65,7 @@ std::string text_of(const Answer& answer) {
              " workers, ", fixed(answer.compute_seconds * 1e3, 3), " ms)\n");
 }
 
-Json to_json(const Answer& answer) {
+Json barrier_json(const Answer& answer) {
   return {{"steps", answer.superstep.index},           {"end_times", answer.end_times},
           {"barrier", answer.superstep.barrier},       {"wait", answer.superstep.wait},
           {"total_wait", answer.superstep.total_wait}, {"compute_seconds", answer.compute_seconds}};
@@ -88,7 +88,7 @@ int compare_all(const std::vector<std::vector<double>>& rows, bool json) {
     const Answer answer = solve(search, rows);
     const double wait = answer.superstep.wait;
     if (all.empty()) least = wait;
-    all[search.name] = to_json(answer);
+    all[search.name] = barrier_json(answer);
     table.add({search.name, to_text(answer.superstep.barrier), to_text(wait),
                wait == least ? "yes" : "no", fixed(answer.compute_seconds * 1e3, 3), search.cost,
                search.is_exact ? "yes" : "no"});
@@ -116,7 +116,7 @@ int cmd_zipline(const ZiplineArgs& args) {
   if (!matrix) return report_error(matrix.error(), args.json);
   if (args.algorithm == "all") return compare_all(*matrix, args.json);
   const Answer answer = solve(*search, *matrix);
-  args.json ? print_json(to_json(answer)) : print(text_of(answer));
+  args.json ? print_json(barrier_json(answer)) : print(barrier_text(answer));
   return 0;
 }
 

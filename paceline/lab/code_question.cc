@@ -13,7 +13,7 @@ namespace {
 
 constexpr std::uint64_t kMaxNumbers = std::uint64_t{1} << 32U;  // of a gradient
 
-auto wrong(const char* option, std::string what, std::string fix) {
+auto wrong_option(const char* option, std::string what, std::string fix) {
   return fail(Code::InvalidArgument, std::move(what), std::move(fix), option);
 }
 
@@ -25,8 +25,8 @@ Result<TensorShape> parse_shape(const std::string& text) {
   if (p && q && *p > 0 && *q > 0 && *p <= kSide && *q <= kSide && *p <= kMaxNumbers / *q) {
     return TensorShape{*p, *q};
   }
-  return wrong("--shape", cat("'", text, "' is no shape of a matrix"),
-               "write --shape 512,256, at most 2^24 a side and 2^32 numbers");
+  return wrong_option("--shape", cat("'", text, "' is no shape of a matrix"),
+                      "write --shape 512,256, at most 2^24 a side and 2^32 numbers");
 }
 
 // "ye_abbe" with -s 1 -d 3: "ye_abbe:s=1,d=3".
@@ -60,7 +60,7 @@ Status read_scheme(const CodeArgs& args, CodeQuestion& question) {
   question.spec = is_low_rank ? question.low_rank.spec() : question.low_rank.inner;
   question.name = question.spec.substr(0, question.spec.find_first_of(":("));
   if (question.low_rank.rank && args.rank) {
-    return wrong("--rank", "the scheme has a rank", "say it once");
+    return wrong_option("--rank", "the scheme has a rank", "say it once");
   }
   if (args.rank) question.low_rank.rank = args.rank;
   question.rank = question.low_rank.rank;
@@ -81,11 +81,13 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
     question.size = layer->size();
   }
   if (question.size == 0 || question.size > kMaxNumbers) {
-    return wrong("--size", cat("a gradient of ", question.size, " numbers"), "from 1 to 2^32");
+    return wrong_option("--size", cat("a gradient of ", question.size, " numbers"),
+                        "from 1 to 2^32");
   }
   if (!question.rank) return question;
   if (!question.layer) {
-    return wrong("--shape", "a rank is of a matrix, and there is no shape", "add --shape P,Q");
+    return wrong_option("--shape", "a rank is of a matrix, and there is no shape",
+                        "add --shape P,Q");
   }
   const auto p =
       static_cast<std::uint32_t>(std::max(question.layer->rows, question.layer->columns));
@@ -93,8 +95,8 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
       static_cast<std::uint32_t>(std::min(question.layer->rows, question.layer->columns));
   if (!question.low_rank.rank) question.rank = std::min(*question.rank, q);
   if (*question.rank == 0 || *question.rank > q) {
-    return wrong("--rank", cat("a matrix of ", args.shape, " has no rank ", *question.rank),
-                 cat("take one from 1 to ", q));
+    return wrong_option("--rank", cat("a matrix of ", args.shape, " has no rank ", *question.rank),
+                        cat("take one from 1 to ", q));
   }
   question.low_rank.rank = question.rank;
   question.ranks = coding::ranks_for(*question.rank, p, q, !question.low_rank.tolerance);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstdio>
 #include <filesystem>
 #include <utility>
 
@@ -64,9 +65,14 @@ std::string dump(const Json& json) {
 Status write_join_token(const store::RunFolder& folder, const net::JoinToken& key,
                         const std::string& outside) {
   const std::string path = folder.join_token().string();
-  Fd file(open(path.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600));
+  // A new coordinator writes the file again, and `paceline status` must never find it empty.
+  const std::string fresh = path + ".new";
+  Fd file(open(fresh.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600));
   const std::string others = outside.empty() ? "" : cat("\n", host_name(), " ", outside);
-  if (file.is_open() && write_line(file.get(), cat(net::to_string(key), others), 0)) return {};
+  if (file.is_open() && write_line(file.get(), cat(net::to_string(key), others), 0) &&
+      std::rename(fresh.c_str(), path.c_str()) == 0) {
+    return {};
+  }
   return fail(Code::Refused, cat("cannot write ", path,
                                  ", so `paceline status` and `paceline stop` "
                                  "do not find this run"));

@@ -70,7 +70,7 @@ namespace {
 
 using nlohmann::json;
 
-std::string dump(const json& value) {
+std::string dump_line(const json& value) {
   return value.dump(-1, ' ', false, json::error_handler_t::replace);
 }
 
@@ -82,7 +82,7 @@ void replace_null_with_nan(json& value) {
 }
 
 template <typename T>
-Result<T> parse(std::string_view line) {
+Result<T> parse_line(std::string_view line) {
   const auto refuse = [](std::string_view why) {
     return fail(Code::Corruption, cat("this is no line of a run's process: ", why),
                 "`paceline train` starts these programs");
@@ -99,11 +99,11 @@ Result<T> parse(std::string_view line) {
 
 }  // namespace
 
-std::string to_line(const Job& job) { return dump(job); }
-std::string to_line(const Command& command) { return dump(command); }
-std::string to_line(const Event& event) { return dump(event); }
-Result<Job> parse_job(std::string_view line) { return parse<Job>(line); }
-Result<Command> parse_command(std::string_view line) { return parse<Command>(line); }
-Result<Event> parse_event(std::string_view line) { return parse<Event>(line); }
+std::string to_line(const Job& job) { return dump_line(job); }
+std::string to_line(const Command& command) { return dump_line(command); }
+std::string to_line(const Event& event) { return dump_line(event); }
+Result<Job> parse_job(std::string_view line) { return parse_line<Job>(line); }
+Result<Command> parse_command(std::string_view line) { return parse_line<Command>(line); }
+Result<Event> parse_event(std::string_view line) { return parse_line<Event>(line); }
 
 }  // namespace paceline::runtime

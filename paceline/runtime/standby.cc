@@ -68,7 +68,7 @@ bool is_this_host(const std::string& host) {
   return is_found;
 }
 
-Json ask(const net::JoinToken& proxy, const Json& question, Duration timeout) {
+Json request_json(const net::JoinToken& proxy, const Json& question, Duration timeout) {
   const auto answer = net::request(proxy, question.dump(), timeout);
   return answer ? parse_json_or_null(*answer, kPeerJson) : Json();
 }
@@ -197,7 +197,7 @@ Standby::End Standby::step() {
 
 void Standby::say_goodbye() {
   if (std::exchange(workers_, 0) == 0) return;
-  ask(run_, {{"standby", {{"first", first_}, {"workers", 0}}}}, kShortAskTimeout);
+  request_json(run_, {{"standby", {{"first", first_}, {"workers", 0}}}}, kShortAskTimeout);
 }
 
 void Standby::ask_leader(Clock::time_point now) {
@@ -231,8 +231,8 @@ void Standby::ask_leader(Clock::time_point now) {
 void Standby::fetch(Clock::time_point now) {
   const std::string name = cat(wanted_, kParts[part_]);
   const Json answer =
-      ask(run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}},
-          times_.ask_every);
+      request_json(run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}},
+                   times_.ask_every);
   const auto took = Clock::now() - now;
   next_piece_ = Clock::now() + kShare * took;
   piece_ = took < 500ms ? std::min(2 * piece_, kMaxPiece) : std::max(piece_ / 2, kMinPiece);
@@ -282,7 +282,8 @@ Standby::End Standby::reconcile() {
   bool is_first = election_port_ != nullptr;
   for (std::size_t i = 0; i < hosts_.size(); ++i) {
     if (i == self_) continue;
-    const Json answer = ask(at(hosts_[i]), {{"standby", {{"first", first_}}}}, kShortAskTimeout);
+    const Json answer =
+        request_json(at(hosts_[i]), {{"standby", {{"first", first_}}}}, kShortAskTimeout);
     if (!answer.is_object()) continue;
     if (!answer.contains("waits")) {
       leader_ = at(hosts_[i]);

@@ -60,10 +60,9 @@ def test_four_workers_give_the_bits_of_one_thread(train, data):
     assert summary["param_sha256"][:16] == serial.stdout.split()[-1]
 
 
-@pytest.mark.parametrize("background, numbers", [("true", "lowrank")])
-def test_bsp_with_local_steps_gives_the_same_bits_live_and_simulated(train, background, numbers):
+def test_bsp_with_local_steps_gives_the_same_bits_live_and_simulated(train):
     settings = {"train__samples": 960, "model__name": "lenet", "sync__local_steps": 4,
-                "sync__background": background, "sync__numbers": numbers,
+                "sync__background": "true", "sync__compression": "lowrank",
                 "optimizer__momentum": 0.5, "optimizer__schedule": '{name="cosine"}'}
     unequal = {"cluster__step_floor_ms": "[1, 2, 20]"}
     run = train("bsp", **settings)

@@ -10,7 +10,7 @@ import numpy
 import own_policies as own
 import paceline
 import pytest
-from conftest import BUILD
+from conftest import BUILD, hear_ctrl_c
 from paceline import sim
 from paceline.sync import Decision
 
@@ -198,7 +198,8 @@ def test_ctrl_c_ends_a_run_of_the_library():
               "try: sim.compare(cluster, ['grouped:s=1', 'asp'], steps=100_000_000)\n"
               "except KeyboardInterrupt: print('stopped')\n")
     environment = os.environ | {"PYTHONPATH": str(BUILD / "python")}
-    done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True, timeout=100, check=True)
+    done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True, timeout=100, check=True,
+                          preexec_fn=hear_ctrl_c)
     assert done.stdout == "stopped\n"
 
 

@@ -43,6 +43,20 @@ def test_a_json_parser_without_limits_is_found(tmp_path):
     assert result.returncode == 1 and "parse_json" in result.stdout
 
 
+def test_the_tree_uses_no_private_name_twice():
+    result = run("check_units.py")
+    assert result.returncode == 0, result.stdout
+
+
+def test_functions_that_would_become_overloads_are_found(tmp_path):
+    for name, parameter in [("lab/a.cc", "const char*"), ("lab/b.cc", "std::string"), ("cli/c.cc", "int")]:
+        plant(tmp_path, f"paceline/{name}", f"namespace {{\nStatus wrong({parameter} what) {{}}\n}}  // namespace\n")
+    plant(tmp_path, "paceline/lab/CMakeLists.txt", "")
+    result = run("check_units.py", tmp_path)
+    assert result.returncode == 1
+    assert result.stdout.startswith("paceline/lab/a.cc and paceline/lab/b.cc each have a function wrong()")
+
+
 def test_every_test_of_the_tree_is_run():
     result = run("check_tests.py")
     assert result.returncode == 0, result.stdout

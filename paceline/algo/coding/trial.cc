@@ -39,7 +39,7 @@ std::vector<std::vector<To>> as(const std::vector<std::vector<From>>& vectors) {
 }
 
 template <typename T>
-std::vector<std::span<const T>> views_of(const std::vector<std::vector<T>>& vectors,
+std::vector<std::span<const T>> spans_of(const std::vector<std::vector<T>>& vectors,
                                          std::span<const std::uint32_t> which) {
   std::vector<std::span<const T>> views;
   for (const std::uint32_t i : which) views.emplace_back(vectors[i]);
@@ -66,14 +66,14 @@ double worst_error(GradientCode& code, Trial& trial) {
   std::vector<std::vector<T>> payloads;
   for (std::uint32_t w = 0; w < code.shape().workers; ++w) {
     payloads.emplace_back(component_length(vectors[0].size(), code.shape().components));
-    encode<T>(code, w, views_of(vectors, code.partitions_of(w)), payloads.back());
+    encode<T>(code, w, spans_of(vectors, code.partitions_of(w)), payloads.back());
   }
   std::vector<T> sum(vectors[0].size());
   double worst = 0;
   for (const auto& survivors : trial.survivor_sets) {
     const auto decoding = code.decoding_of(survivors);
     if (!decoding) return INFINITY;
-    decode<T>(**decoding, views_of(payloads, survivors), sum);
+    decode<T>(**decoding, spans_of(payloads, survivors), sum);
     worst = std::max(worst, error_of(sum, vectors));
   }
   trial.payloads = as<double>(payloads);
@@ -147,13 +147,13 @@ std::optional<Trial> try_low_rank(GradientCode& code, const TensorShape& layer,
   std::vector<std::vector<float>> payloads;
   for (std::uint32_t w = 0; w < shape.workers; ++w) {
     payloads.emplace_back(decoder.first_payload_floats());
-    sketcher.encode(round, views_of(gradients, code.partitions_of(w)), code.encoding_of(w),
+    sketcher.encode(round, spans_of(gradients, code.partitions_of(w)), code.encoding_of(w),
                     shape.components, payloads.back());
   }
   std::vector<float> sum(layer.size());
   double worst = 0;
   for (const auto& survivors : trial.survivor_sets) {
-    const Status taken = decoder.take(0, survivors, views_of(payloads, survivors));
+    const Status taken = decoder.take(0, survivors, spans_of(payloads, survivors));
     if (!taken || !decoder.has_sum()) {
       worst = INFINITY;
       break;

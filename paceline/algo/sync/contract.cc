@@ -20,7 +20,7 @@ constexpr std::size_t kConversation = 80;  // events
 
 using Make = std::function<std::unique_ptr<PolicyBase>()>;
 
-tl::unexpected<Error> broken(std::string what) {
+tl::unexpected<Error> violation(std::string what) {
   return fail(Code::InvalidArgument, std::move(what));
 }
 
@@ -36,7 +36,7 @@ class Conversation {
     if (Status progress = policy_->check_progress(); !progress) return progress;
     const Decision again = twin_->try_step(event).decision;
     if (again == answer.decision) return {};
-    return broken(
+    return violation(
         cat("the same events give another decision: '", to_string(again), "', ", again.reason));
   }
 
@@ -75,8 +75,8 @@ Status everybody_gets_on(Conversation& conversation, Time now) {
       if (Status said = conversation.say(event); !said) return said;
     }
   }
-  return broken(cat("worker ", slowest()->first, " does not get on: ", slowest()->second,
-                    " pushes while all that may go on pushed ", kRounds, " times"));
+  return violation(cat("worker ", slowest()->first, " does not get on: ", slowest()->second,
+                       " pushes while all that may go on pushed ", kRounds, " times"));
 }
 
 struct Breach {
@@ -197,7 +197,7 @@ std::optional<Breach> talk(const Make& make, Rng rng, std::uint32_t workers, std
 
 Status check_contract(const Make& make, std::uint64_t seed, std::size_t events) {
   if (make()->spec().empty()) {
-    return broken("a policy has a spelling, its spec(); this one's is empty");
+    return violation("a policy has a spelling, its spec(); this one's is empty");
   }
   const Rng rng = Rng(seed).stream("contract");
   for (std::size_t i = 0; i * kConversation < events; ++i) {

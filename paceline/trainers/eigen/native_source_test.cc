@@ -74,8 +74,8 @@ struct Reference {
 
 using Numbers = std::vector<double>;
 
-Compression image_of(const Dataset& data, std::uint64_t sample) {
-  Compression x;
+Numbers image_of(const Dataset& data, std::uint64_t sample) {
+  Numbers x;
   const auto plane = static_cast<std::size_t>(data.shape.height * data.shape.width);
   for (std::size_t i = 0; i < plane * data.mean.size(); ++i) {
     const double pixel = data.images[sample * plane * data.mean.size() + i];
@@ -87,15 +87,15 @@ Compression image_of(const Dataset& data, std::uint64_t sample) {
 
 // list: weight [out, in] and bias of each dense layer, ReLU between.
 void add_sample(const std::vector<Tensor>& list, const std::vector<float>& flat,
-                const Compression& image, std::size_t label, Reference& into) {
-  std::vector<Compression> inputs{image};
+                const Numbers& image, std::size_t label, Reference& into) {
+  std::vector<Numbers> inputs{image};
   std::vector<std::size_t> places;
   std::size_t at = 0;
   for (std::size_t i = 0; i < list.size(); i += 2) {
     const auto rows = static_cast<std::size_t>(list[i].shape[0]);
     const auto cols = static_cast<std::size_t>(list[i].shape[1]);
     places.push_back(at);
-    Compression out;
+    Numbers out;
     for (std::size_t r = 0; r < rows; ++r) {
       double sum = static_cast<double>(flat[at + rows * cols + r]);
       for (std::size_t c = 0; c < cols; ++c) {
@@ -106,7 +106,7 @@ void add_sample(const std::vector<Tensor>& list, const std::vector<float>& flat,
     inputs.push_back(out);
     at += rows * cols + rows;
   }
-  Compression delta = inputs.back();
+  Numbers delta = inputs.back();
   into.accuracy +=
       std::ranges::max_element(delta) - delta.begin() == static_cast<std::ptrdiff_t>(label) ? 1 : 0;
   double all = 0;
@@ -115,8 +115,8 @@ void add_sample(const std::vector<Tensor>& list, const std::vector<float>& flat,
   for (double& value : delta) value = std::exp(value) / all;
   delta[label] -= 1;
   for (std::size_t layer = places.size(); layer-- > 0;) {
-    const Compression& in = inputs[layer];
-    Compression below(in.size());
+    const Numbers& in = inputs[layer];
+    Numbers below(in.size());
     for (std::size_t r = 0; r < delta.size(); ++r) {
       for (std::size_t c = 0; c < in.size(); ++c) {
         const std::size_t place = places[layer] + r * in.size() + c;

@@ -12,7 +12,7 @@ namespace paceline::core::coded {
 namespace sketched_push_test {
 
 using namespace testing;
-using Outputs;
+using core::Outputs;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using ::testing::IsEmpty;
