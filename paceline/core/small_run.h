@@ -111,14 +111,12 @@ class SmallRun {
       send(server_node(s), configure);
     }
     for (std::uint32_t w = 0; w < options_.workers; ++w) {
-      workers.push_back(
-          std::make_unique<Worker>(WorkerOptions{.id = {w},
-                                                 .coordinator = "c",
-                                                 .parameter_count = source.parameter_count(),
-                                                 .dataset_size = 1000,
-                                                 .tensors = tensors,
-                                                 .codes = options_.codes},
-                                   pool_));
+      workers.push_back(std::make_unique<Worker>(
+          WorkerOptions{.id = {w},
+                        .coordinator = "c",
+                        .trainer = {.tensors = tensors, .dataset_size = 1000},
+                        .codes = options_.codes},
+          pool_));
       feed(worker_node({w}), Started{});
       feed(worker_node({w}), PeerUp{kCoordinator});
       welcome.incarnation = w + 1;
@@ -144,10 +142,15 @@ class SmallRun {
     leases_.clear();
     std::uint64_t begin = begin_;
     for (std::uint32_t w = 0; w < options_.workers; ++w) {
-      const protocol::Lease lease =
-          options_.code.empty() ? protocol::Lease{w + 1, step_, begin, sizes[w], sizes[w]}
-                                : protocol::Lease{w + 1, step_, begin_, update.weight, sizes[0]};
-      begin += lease.count;
+      const bool is_coded = !options_.code.empty();
+      const protocol::Range range{is_coded ? begin_ : begin, is_coded ? update.weight : sizes[w]};
+      const protocol::Round round{
+          .step = step_,
+          .batch = sizes[is_coded ? 0 : w],
+          .partitions = is_coded ? static_cast<std::uint32_t>(sizes.size()) : 1};
+      // Each round has its own part of the stream, so the worker skips what it has not used.
+      const protocol::Lease lease{w + 1, round, {step_ << 20U, {range}}};
+      begin += range.count;
       leases_.push_back(lease);
       const PushId push{{w}, w + 1, step_};
       if (w == absent) {

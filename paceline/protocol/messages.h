@@ -18,7 +18,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 13;
+inline constexpr std::uint32_t kProtocolVersion = 14;
 
 // ---- joining a run ----
 
@@ -29,35 +29,46 @@ struct Range {
   bool operator==(const Range&) const = default;
 };
 
-// Coordinator to worker: these samples are yours, from that step on. A lease says nothing of when:
-// a worker begins a step once every server has sent it the parameters of that step.
-//
-// Samples are named by their position in the run's stream, which is epoch after epoch, each in an
-// order of its own; SampleOrder finds the sample at a position, so that no list travels.
-//
-// With local steps a worker uses its samples one after the other, whatever step it is in. Each
-// Lease names all that it has not used, as far as the coordinator knows: so the newest one counts.
+// Each incarnation of a worker has its own stream of samples, which it uses in order, whatever
+// round it is in. An index counts these samples from 0, and always means the same sample. This is a
+// part of such a stream. It names samples by their positions in the run's stream, so that no list
+// travels.
+struct SampleStream {
+  std::uint64_t first = 0;  // The ranges begin at this index.
+  std::vector<Range> ranges = {};
+  bool operator==(const SampleStream&) const = default;
+};
+
+// A round is what a worker does between the parameters of one step and its push. A plain step is a
+// round of length one.
+struct Round {
+  Step step = 0;
+  std::uint64_t batch = 1;   // One gradient is the mean over so many samples, or fewer.
+  std::uint64_t length = 1;  // The worker pushes after so many steps. With 0 it waits for a Flush.
+  float lr = 0;              // Local steps on a full batch have this learning rate.
+  // With 0 the worker waits for the round's parameters. Otherwise it may begin from its own model.
+  // It then takes the parameters in after exactly so many steps, or at once if the length is 0.
+  std::uint64_t merge_after = 0;
+  std::uint32_t partitions = 1;  // Under a gradient code one step covers so many batches.
+  bool operator==(const Round&) const = default;
+};
+
+// The coordinator describes a round to a worker, and names all samples that the worker has not used
+// as far as the coordinator knows. It may send the same round again, with more samples.
 struct Lease {
   Incarnation incarnation = 0;
-  Step step = 0;
-  std::uint64_t begin = 0;  // first position
-  std::uint64_t count = 0;  // samples
-  // So many a step, the last one may have fewer. Under a code the whole lease is of one step, a
-  // superstep, and each partition has so many.
-  std::uint64_t batch = 1;
-  // Local steps until the worker pushes; 0: the worker goes on until another Lease says so. If it
-  // has made as many already, it ends the one that it is in.
-  std::uint64_t local_steps = 1;
-  float lr = 0;                // of these local steps, with a full batch
-  std::uint64_t used = 0;      // samples of this life that come before these
-  std::vector<Range> further;  // samples after the first range, in order
-  // The worker may begin the step before it has the step's parameters, and goes on from its own
-  // model. It takes them in as soon as they are there; or, if it knows how many steps it makes,
-  // after exactly so many. 0: it waits for them.
-  std::uint64_t merge_after = 0;
-  // Other samples are free. False: who reads ahead need not wait for more.
-  bool more = false;
+  Round round = {};
+  SampleStream samples = {};
+  bool more = false;  // Other samples are free, so a worker that reads ahead may wait for them.
   bool operator==(const Lease&) const = default;
+};
+
+// The coordinator asks a worker to push now. The worker finishes the step that it is in. If the
+// round has not begun, it gets one step.
+struct Flush {
+  Incarnation incarnation = 0;
+  Step step = 0;
+  bool operator==(const Flush&) const = default;
 };
 
 // The servers send the parameters to a recipient after they have applied a decision's updates.
@@ -122,41 +133,49 @@ struct OptimizerConfig {
   bool operator==(const OptimizerConfig&) const = default;
 };
 
-// What a worker was computing when it lost its coordinator. A new one lets it go on with that.
+struct BegunRound {
+  Round round = {};
+  std::uint64_t first = 0;  // Its samples begin at this index of the worker's stream.
+  bool operator==(const BegunRound&) const = default;
+};
+
+// A worker was computing this when it lost its coordinator. The next one may let it go on.
 struct InFlight {
-  // The last one or two that it has begun, in order. `used`: samples of its life before that step.
-  std::vector<Lease> steps;
-  std::vector<Range> samples;  // all that it was given, from the first of these steps on
-  std::uint64_t used = 0;      // samples of its life that it has computed
-  bool is_local = false;       // PushMaker::makes_local_steps()
+  Incarnation incarnation = 0;
+  std::vector<BegunRound> rounds = {};  // These are the last two at most. Without any it was idle.
+  SampleStream samples = {};            // They begin with the first of these rounds.
+  std::uint64_t used = 0;               // It has computed the samples before this index.
   bool operator==(const InFlight&) const = default;
 };
 
-// Worker or evaluator to coordinator. attempt grows each time this process joins anew.
+// A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
+// first three fields.
 struct Join {
-  std::uint64_t life = 0;
-  std::uint64_t attempt = 0;
-  std::uint64_t parameter_count = 0;  // floats in the flat parameter vector
-  std::uint64_t dataset_size = 0;     // training samples; 0 from an evaluator
-  std::vector<Tensor> tensors;        // of the flat vector, in order; none from an evaluator
-  std::string inputs;                 // how the model's inputs are made, for who loads it later
-  std::uint64_t reads_ahead = 0;      // samples that it loads before it computes them
-  // A hash of parameters that do not travel, as nobody trains them: they must be the same
-  // everywhere.
+  std::uint64_t life = 0;             // The process has drawn this id.
+  std::uint64_t attempt = 0;          // It grows each time that the process joins anew.
+  std::uint64_t parameter_count = 0;  // The flat parameter vector has so many floats.
+  std::uint64_t dataset_size = 0;     // An epoch has so many positions.
+  std::vector<Tensor> tensors;        // The flat vector consists of these, in order.
+  std::string inputs;             // This tells later users of the model how to prepare its inputs.
+  std::uint64_t reads_ahead = 0;  // The worker loads so many samples before it computes them.
+  // This is a hash of the parameters that nobody trains. They do not travel, and must be the same
+  // on every worker.
   std::string untrained;
-  // How the servers are to move each group of parameters (Tensor). None: as the run says.
+  // The servers are to move each group of parameters by one of these. Without any they use the
+  // run's optimizer.
   std::vector<OptimizerConfig> rules;
-  // What a script asks for, whatever the run's configuration says. Empty, null: as it says. 0:
-  // "auto".
+  // The worker asks for this policy and these local steps (0: "auto"). Where they are empty, the
+  // run's configuration counts.
   std::string policy;
   std::optional<std::uint64_t> local_steps;
-  // JSON: where the script began (`epoch`, `step`, and `schedules`: steps of each scheduler), and
-  // its `batch_size` in samples, or null.
+  // This JSON says where the worker's program began: `epoch`, `step`, the steps of each scheduler
+  // (`schedules`), and its `batch_size` in samples or null.
   std::string start;
-  // The script ends at this step, counted as `step` of start. All workers meet there, as at the end
-  // of an epoch. 0: it does not say.
+  // The program ends at this step, counted like `step` in `start`. All workers meet there, as at
+  // the end of an epoch. With 0 the program does not say.
   std::uint64_t max_steps = 0;
-  bool has_trained = false;  // a script, in an earlier life: its optimizer has a state of its own
+  bool has_trained = false;   // Its optimizer has kept a state from an earlier incarnation.
+  bool caches_model = false;  // It wants a CommitMarker with each model.
   InFlight in_flight = {};
   bool operator==(const Join&) const = default;
 };
@@ -178,21 +197,20 @@ struct Coding {
   bool operator==(const Coding&) const = default;
 };
 
-// Coordinator to worker or evaluator: your life in this run, and where the shards are, in order. If
-// that is the life of Join::in_flight, the worker goes on with its steps.
+// The coordinator answers a Join. If the incarnation is that of Join::in_flight, the worker goes on
+// with its rounds.
 struct Welcome {
-  std::uint64_t attempt = 0;  // of the Join that this answers
+  std::uint64_t attempt = 0;  // The Join had this number.
   Incarnation incarnation = 0;
-  std::vector<Shard> shards;
-  bool initialise = false;  // you give the servers their first parameters
-  std::uint64_t seed =
-      0;  // of the order of the samples (SampleOrder), and of all chance in a batch
+  std::vector<Shard> shards;  // They are in the order of the flat vector.
+  bool initialise = false;    // The worker is to give the servers their first parameters.
+  std::uint64_t seed = 0;     // It decides the order of the samples and all chance in a batch.
   Coding coding;
-  // With local steps: the worker moves the model by this rule, and pushes what has changed. No
-  // name: the worker pushes gradients.
+  // The worker makes local steps with this optimizer, and pushes the change of its model. Without a
+  // name the worker pushes gradients.
   OptimizerConfig local;
   Compression compression = Compression::Float32;
-  std::string start;  // of the run's first worker, as Join
+  std::string start;  // This is Join::start of the run's first worker.
   bool operator==(const Welcome&) const = default;
 };
 
@@ -261,19 +279,19 @@ struct Pull {
   bool operator==(const Pull&) const = default;
 };
 
-// Worker to server, payload: the gradient's part for this shard.
+// A worker sends a server its part of a round's result as the payload.
 struct Push {
   PushId push;
-  // Of its lease, so many samples are in the gradient's mean; what it did not use goes back. 0: the
-  // batch could not be computed (Progress says why), or its gradient is not finite; no payload.
+  // The result stands for so many samples from the front of the worker's stream. With 0 there is no
+  // payload, and Progress says why.
   std::uint64_t samples = 0;
-  std::uint64_t mixing = 0;  // hash of what it is sketched with (coding::Sketcher); 0: nothing is
-  // In the mean of an update; 0: as much as its samples. A change has grown with each local step,
-  // so it weighs as much as the batch of one.
+  std::uint64_t mixing =
+      0;  // A sketch carries the hash of its coding::Sketcher. Other pushes have 0.
+  // The push has this weight in the mean of an update. With 0 it weighs as much as its samples.
   std::uint64_t weight = 0;
-  // Of each group of parameters: the update's learning rate is multiplied by it. None: by 1.
+  // The update's learning rate is multiplied by one of these for each group of parameters, if any.
   std::vector<float> rates;
-  std::uint64_t failed = 0;  // with local steps: samples that it has used for nothing, after those
+  std::uint64_t failed = 0;  // So many further samples were used and gave no result.
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the
@@ -361,30 +379,30 @@ struct Decided {
   bool operator==(const Decided&) const = default;
 };
 
-// Worker to coordinator, after each batch: for people, and so that the coordinator knows how many
-// local steps the worker has made. Lost ones are not repeated.
+// A worker reports to the coordinator after each step. It does not repeat a lost report.
 struct Progress {
   Incarnation incarnation = 0;
   Step step = 0;
   float loss = 0;
   std::uint64_t compute_nanoseconds = 0;
-  std::uint64_t pushed_bytes = 0;  // payload bytes of this step, repeated ones included
+  // These count payload bytes since the last report, with repetitions.
+  std::uint64_t pushed_bytes = 0;
   std::uint64_t pulled_bytes = 0;
-  std::string problem;            // why the batch could not be used; else empty
-  std::uint64_t local_steps = 1;  // since the last push
-  std::uint64_t samples = 0;      // that it has used in this life
-  // Time without work since the last Progress, because parameters or samples were missing.
+  std::string problem;  // The batch gave no result for this reason. It is empty otherwise.
+  std::uint64_t local_steps = 1;  // The worker has made so many steps of the round.
+  std::uint64_t samples = 0;      // It has used its stream up to this index.
+  // Since the last report it has lacked parameters or samples for so long.
   std::uint64_t waited_nanoseconds = 0;
   bool operator==(const Progress&) const = default;
 };
 
-// Worker to coordinator: I wait for this step, and have no lease for it; or I am in it, and have
-// used all samples.
+// An idle worker asks the coordinator for its next round, or for more samples of its open round.
+// The last two fields are as in Progress, and are 0 before the round begins.
 struct Ask {
   Incarnation incarnation = 0;
   Step step = 0;
-  std::uint64_t local_steps = 0;  // made of it
-  std::uint64_t samples = 0;      // used in this life
+  std::uint64_t local_steps = 0;
+  std::uint64_t samples = 0;
   bool operator==(const Ask&) const = default;
 };
 
@@ -500,7 +518,7 @@ using Message = std::variant<Register, Join, Welcome, Expelled, Configure, Initi
                              Ready, Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing,
                              PushRefused, Dropped, Held, Decide, Decided, Progress, Ask, Evaluate,
                              Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
-                             KeepOptimizer, OptimizerState, Copy, CommitMarker>;
+                             KeepOptimizer, OptimizerState, Copy, CommitMarker, Flush>;
 
 // Returns the name of the struct, such as "Push".
 std::string_view name_of(const Message& message);

@@ -57,9 +57,18 @@ inline std::string_view validate(const NodeId& node) {
 inline std::string_view validate(const Range& range) {
   return require(is_within(range.begin, range.count, kMaxSamples), "samples out of range");
 }
-inline std::string_view validate(const Lease& lease) {
-  if (lease.batch == 0) return "a batch size of 0";
-  return validate(Range{lease.begin, lease.count});
+inline std::string_view validate(const Round& round) {
+  if (round.batch == 0 || round.partitions == 0) return "a batch size of 0";
+  return require(round.batch <= kMaxSamples / round.partitions, "a step that is too large");
+}
+inline std::string_view validate(const SampleStream& stream) {
+  std::uint64_t end = stream.first;
+  for (const Range& range : stream.ranges) {
+    if (range.count == 0 || !is_within(end, range.count, kMaxSamples))
+      return "samples out of range";
+    end += range.count;
+  }
+  return {};
 }
 inline std::string_view validate(const PolicyState& state) {
   return require(state.staleness >= 0 && state.behind >= 0, "a negative staleness");

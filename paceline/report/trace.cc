@@ -100,7 +100,7 @@ void Trace::on_output(Time now, const core::Output& output) {
   }
   if (const auto* lease = std::get_if<protocol::Lease>(&sent->message)) {
     const auto track = tracks_.find(sent->to);
-    if (track != tracks_.end() && lease->local_steps != 1) track->second.is_local = true;
+    if (track != tracks_.end() && lease->round.length != 1) track->second.is_local = true;
   }
   const auto* decide = std::get_if<protocol::Decide>(&sent->message);
   // Each server gets a copy of a decision.

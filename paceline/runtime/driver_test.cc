@@ -285,9 +285,7 @@ class Cluster {
     core::WorkerOptions options{.id = {w},
                                 .coordinator = address_,
                                 .life = w + 1,
-                                .parameter_count = kParameters,
-                                .dataset_size = kSamples,
-                                .tensors = sources_.back()->tensors()};
+                                .trainer = sources_.back()->trainer.info()};
     live->start(std::make_unique<core::Worker>(options, live->pool()));
   }
   void start_evaluator() {

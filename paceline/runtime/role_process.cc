@@ -120,7 +120,6 @@ Result<int> coordinate(RunProcess& process) {
   if (!made) return fail(made.error());
   core::CoordinatorOptions options = store::coordinator_options(process.config());
   options.codes = &core::coded::library();
-  options.own_steps = !process.job().script.empty();
   options.resume = std::move(*checkpoint);
   if (!options.resume) options.saved_optimizer = find_saved_optimizer(process);
   options.term = process.job().term;
@@ -128,7 +127,7 @@ Result<int> coordinate(RunProcess& process) {
   options.policy_for = [spec = process.config().sync.policy](std::uint64_t local_steps) {
     return std::move(*sync::make_policy(spec, local_steps));
   };
-  core::Coordinator coordinator(options, std::move(*policy));
+  core::Coordinator coordinator(std::move(options), std::move(*policy));
   if (auto address = process.listen(process.job().coordinator); !address) {
     return fail(address.error());
   }
@@ -189,7 +188,7 @@ struct Watched {
       embedded.on_message(received->message);
       if (kept) kept->note(*received);
     }
-    if (worker.samples() != known) embedded.on_samples(known = worker.samples());
+    if (auto samples = worker.samples(); samples != known) embedded.on_samples(known = samples);
     const auto* stop = std::get_if<core::StopRequested>(&input);
     const bool is_asked = std::holds_alternative<core::SaveNow>(input) || (stop && stop->keeps);
     if (!kept || !is_asked) return outputs;
@@ -267,20 +266,10 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
       {.id = id,
        .coordinator = process.job().coordinator,
        .life = draw_process_id(),
-       .parameter_count = info.parameter_count(),
-       .dataset_size = info.dataset_size,
-       .tensors = info.tensors,
-       .inputs = info.inputs,
-       .reads_ahead = info.reads_ahead,
-       .untrained = info.untrained,
-       .rules = info.rules,
-       .policy = info.policy,
-       .local_steps = info.local_steps,
-       .start = info.start,
-       .max_steps = info.max_steps,
-       .own_steps = info.keeps_optimizer,
+       .trainer = info,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
+       .caches_model = keeps,
        .codes = &core::coded::library(),
        .step_floor = store::step_floor(process.config(), embedded ? WorkerId{embedded->local} : id),
        .give_up = process.give_up()},

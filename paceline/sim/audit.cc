@@ -44,7 +44,7 @@ void Audit::see_input(Pid pid, const core::Input& input) {
       if (process.node.role == Role::Server) updates_.arrived(process.node.index, push->push);
     }
     if (const auto* join = std::get_if<protocol::Join>(&received->message)) {
-      if (!join->in_flight.steps.empty())
+      if (!join->in_flight.rounds.empty())
         in_flight_[{received->from, join->attempt}] = join->in_flight;
     }
     if (const auto* welcome = std::get_if<protocol::Welcome>(&received->message)) {

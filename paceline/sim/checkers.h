@@ -98,8 +98,8 @@ class UpdateChecker {
     is_new_coordinator_ = had_takeover_ = true;
     going_on_.clear();
   }
-  void goes_on(WorkerId worker, const protocol::InFlight& underway) {
-    going_on_[worker] = underway;
+  void goes_on(WorkerId worker, const protocol::InFlight& in_flight) {
+    going_on_[worker] = in_flight;
   }
   // A checkpoint of that version is written. The run may go back to it, with new servers.
   void saved(Version version);
@@ -110,7 +110,7 @@ class UpdateChecker {
 
  private:
   struct Step {
-    protocol::Lease lease;
+    protocol::Range superstep;           // Under a code, it has these samples.
     std::optional<std::uint64_t> first;  // Its samples begin here in Stream::positions.
     Version version = 0;                 // This was the newest version at its lease.
     std::uint64_t samples = 0;           // The push named this many.
@@ -134,18 +134,16 @@ class UpdateChecker {
 
   std::string computes(WorkerId worker, const core::Compute& compute, const Step& step,
                        bool may_be_torn) const;
-  std::string take(const PushId& push, const protocol::Lease& lease);
+  std::string take_superstep(const PushId& push, const protocol::Lease& lease, Step& step);
   // One incarnation of a worker has leased these samples, in order.
   struct Stream {
     std::vector<std::uint64_t> positions;
     std::uint64_t pushed = 0;
   };
-  std::string take_more(const PushId& push, const protocol::Lease& lease);
+  std::string take(const PushId& push, const protocol::SampleStream& samples);
   void put(const PushId& push, std::uint64_t begin, std::uint64_t end, SampleState state);
   void give_back(const PushId& push, const Step& step);
   bool has_local_steps() const { return scenario_.run.local_steps > 1; }
-  // A worker then uses its samples one after the other, whatever step it is in.
-  bool has_streams() const { return has_local_steps() || scenario_.script; }
   std::string check_script_end() const;
   const optim::OptimizerConfig& optimizer() const {
     return scenario_.script ? scenario_.script->optimizer : scenario_.run.optimizer;
@@ -156,7 +154,7 @@ class UpdateChecker {
   Moment now() const;
   void go_back_to(std::uint64_t decisions);
   void go_back_to(const Moment& then);
-  std::string let_go_on(WorkerId worker, const protocol::InFlight& underway);
+  std::string let_go_on(WorkerId worker, const protocol::InFlight& in_flight);
   std::string check_rate(const protocol::Update& update) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);

@@ -119,24 +119,16 @@ void Cluster::start_worker(Pid pid) {
   } else {
     thread.trainer = std::make_unique<core::ModelTrainer>(source_, scenario_.dataset_size);
   }
-  const core::TrainerInfo& info = thread.trainer->info();
-  process.role = std::make_unique<core::Worker>(
-      core::WorkerOptions{.id = {process.node.index},
-                          .coordinator = to_string(kCoordinator),
-                          .life = pid + 1,
-                          .parameter_count = scenario_.parameter_count,
-                          .dataset_size = info.dataset_size,
-                          .tensors = info.tensors,
-                          .reads_ahead = info.reads_ahead,
-                          .rules = info.rules,
-                          .start = info.start,
-                          .max_steps = info.max_steps,
-                          .own_steps = info.keeps_optimizer,
-                          .codes = scenario_.run.codes,
-                          .step_floor = scenario_.step_floor,
-                          .retry = scenario_.retry,
-                          .give_up = scenario_.give_up},
-      pool_);
+  process.role =
+      std::make_unique<core::Worker>(core::WorkerOptions{.id = {process.node.index},
+                                                         .coordinator = to_string(kCoordinator),
+                                                         .life = pid + 1,
+                                                         .trainer = thread.trainer->info(),
+                                                         .codes = scenario_.run.codes,
+                                                         .step_floor = scenario_.step_floor,
+                                                         .retry = scenario_.retry,
+                                                         .give_up = scenario_.give_up},
+                                     pool_);
 }
 
 // This follows Connection._end_script in the Python package. The worker and the launcher hear the

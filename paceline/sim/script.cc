@@ -14,7 +14,9 @@ void run_as_script(Scenario& scenario, ScriptOptions script) {
   script.optimizer = std::exchange(run.optimizer, {});
   scenario.script = std::move(script);
   scenario.launcher = true;
-  run.own_steps = true;
+  run.stream_unit = core::StreamUnit::Batches;
+  run.first_guess = 8;
+  run.outer_min_workers = 2;
   run.samples = 0;
   run.batch_size = 1;
   run.batch_sizes.clear();
@@ -47,10 +49,8 @@ Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSourc
 
 // The loader stops at the end of the epoch. It waits for more batches as long as some are free.
 bool Script::can_begin(std::uint64_t position, const protocol::Lease& lease) const {
-  std::vector<protocol::Range> ranges = lease.further;
-  ranges.insert(ranges.begin(), {lease.begin, lease.count});
   std::optional<std::uint64_t> ahead;
-  for (const protocol::Range& range : ranges) {
+  for (const protocol::Range& range : lease.samples.ranges) {
     for (std::uint64_t each = range.begin; each < range.begin + range.count; ++each) {
       if (each == position) ahead = 0;
       if (!ahead) continue;

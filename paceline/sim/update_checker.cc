@@ -8,6 +8,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/core/push/sample_order.h"
+#include "paceline/core/sample_stream.h"
 #include "paceline/core/shards.h"
 #include "paceline/sim/checkers.h"
 
@@ -73,28 +74,33 @@ std::uint64_t UpdateChecker::batch_of(WorkerId worker) const {
 }
 
 std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease) {
-  const PushId push{worker, lease.incarnation, lease.step};
+  const PushId push{worker, lease.incarnation, lease.round.step};
   const auto [step, is_new] = steps_.try_emplace(push);
-  if (!is_new && has_streams()) return take_more(push, lease);
-  if (!is_new) {
-    return step->second.lease == lease ? std::string()
-                                       : cat("promise 6: two leases for ", to_string(push));
+  if (is_new) {
+    if (lease.samples.ranges.empty() && !has_local_steps()) {
+      return cat("promise 6: ", to_string(push), " has no samples");
+    }
+    step->second = {.version = version_,
+                    .gradient = std::vector<Payload>(scenario_.run.servers),
+                    .arrived = std::vector<bool>(scenario_.run.servers)};
   }
-  step->second = {.lease = lease,
-                  .version = version_,
-                  .gradient = std::vector<Payload>(scenario_.run.servers),
-                  .arrived = std::vector<bool>(scenario_.run.servers)};
-  return has_streams() ? take_more(push, lease) : take(push, lease);
+  if (code_) return take_superstep(push, lease, step->second);
+  const bool has_fixed_batches =
+      scenario_.policy == "bsp" && is_calm_ && !has_local_steps() && !scenario_.script;
+  if (is_new && has_fixed_batches &&
+      lease.samples.ranges.front().begin !=
+          version_ * batches_of(scenario_.run.workers) + batches_of(worker.value)) {
+    return cat("promise 4: ", to_string(push), " does not begin where its rank says");
+  }
+  return take(push, lease.samples);
 }
 
-// With local steps a lease names all that the worker has not used.
-std::string UpdateChecker::take_more(const PushId& push, const protocol::Lease& lease) {
+// A lease names all samples that the worker has not used.
+std::string UpdateChecker::take(const PushId& push, const protocol::SampleStream& samples) {
   std::vector<std::uint64_t>& positions = streams_[{push.worker, push.incarnation}].positions;
-  std::uint64_t at = lease.used;
+  std::uint64_t at = samples.first;
   if (at > positions.size()) return cat("promise 6: a gap in the lease of ", to_string(push));
-  std::vector<protocol::Range> ranges = lease.further;
-  ranges.insert(ranges.begin(), {lease.begin, lease.count});
-  for (const protocol::Range& range : ranges) {
+  for (const protocol::Range& range : samples.ranges) {
     for (std::uint64_t i = range.begin; i < range.begin + range.count; ++i, ++at) {
       if (at < positions.size() && positions[at] == i) continue;
       if (scenario_.run.samples == 0 && i >= sample_states_.size()) sample_states_.resize(i + 1);
@@ -126,31 +132,18 @@ void UpdateChecker::give_back(const PushId& push, const Step& step) {
   stream.pushed = stream.positions.size();
 }
 
-std::string UpdateChecker::take(const PushId& push, const protocol::Lease& lease) {
+// Under a code all workers get the same superstep. A repeated lease may name none, if it is used.
+std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Lease& lease,
+                                          Step& step) {
   const std::uint64_t batch = scenario_.run.batch_size;
-  const std::uint64_t left = scenario_.run.samples - std::min(scenario_.run.samples, lease.begin);
-  if (lease.count == 0 || lease.count > left) {
-    return cat("promise 6: ", to_string(push), " has samples that the run does not have");
+  const std::uint32_t partitions = code_->shape().partitions;
+  if (step.superstep.count == 0) {
+    step.superstep = {samples_, std::min(partitions * batch, scenario_.run.samples - samples_)};
   }
-  if (code_) {  // the same superstep for all
-    const std::uint64_t whole = code_->shape().partitions * batch;
-    if (lease.begin == samples_ && lease.count == std::min(whole, left) && lease.batch == batch) {
-      return {};
-    }
-    return cat("promise 6: ", to_string(push), " has another superstep than the others");
-  }
-  if (scenario_.policy == "bsp" && is_calm_ &&
-      lease.begin != version_ * batches_of(scenario_.run.workers) + batches_of(push.worker.value)) {
-    return cat("promise 4: ", to_string(push), " begins at ", lease.begin,
-               ", not where its rank in the superstep says");
-  }
-  for (std::uint64_t i = lease.begin; i < lease.begin + lease.count; ++i) {
-    if (sample_states_[i] == SampleState::Free) continue;
-    return cat("promise 6: sample ", i, " is leased to ", to_string(push), " and is ",
-               sample_states_[i] == SampleState::Leased ? "with another" : "applied");
-  }
-  put(lease.begin, lease.count, SampleState::Leased);
-  return {};
+  const auto& ranges = lease.samples.ranges;
+  const bool is_same = ranges.empty() || ranges == std::vector{step.superstep};
+  if (is_same && lease.round.batch == batch && lease.round.partitions == partitions) return {};
+  return cat("promise 6: ", to_string(push), " has another superstep than the others");
 }
 
 std::string UpdateChecker::computes(WorkerId worker, const core::Compute& compute,
@@ -160,19 +153,15 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
       cat("promise 1: worker ", worker, " computes step ", compute.step, " without a lease");
   for (auto it = steps_.lower_bound(PushId{worker, 0, 0});
        it != steps_.end() && it->first.worker == worker; ++it) {
-    const protocol::Lease& lease = it->second.lease;
-    if (has_streams() && lease.step == compute.step) {
+    if (it->first.step != compute.step) continue;
+    if (code_ && it->second.superstep != protocol::Range{compute.begin, compute.count}) continue;
+    if (!code_ && compute.count > 0) {
       const auto& all = streams_[{worker, it->first.incarnation}].positions;
       const auto first = std::ranges::find(all, compute.begin);
       const auto count = static_cast<std::ptrdiff_t>(compute.count);
-      const bool has_them = all.end() - first >= count &&
-                            (count == 0 || first[count - 1] == compute.begin + compute.count - 1);
-      if (has_them) wrong = computes(worker, compute, it->second, may_be_torn);
-      if (wrong.empty()) return {};
-      continue;
+      if (all.end() - first < count || first[count - 1] != compute.begin + compute.count - 1)
+        continue;
     }
-    if (lease.step != compute.step || lease.begin != compute.begin || lease.count != compute.count)
-      continue;
     wrong = computes(worker, compute, it->second, may_be_torn);
     if (wrong.empty()) return {};
   }
@@ -214,7 +203,7 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
   step.samples = message.samples;
   step.taken = message.samples + message.failed;
   step.is_pushed = true;
-  if (has_streams() && !step.first && !step.is_dropped) {
+  if (!code_ && !step.first && !step.is_dropped) {
     Stream& stream = streams_[{push.worker, push.incarnation}];
     step.first = stream.pushed;
     stream.pushed += step.taken;
@@ -257,8 +246,8 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
       return cat("promise 2: decision ", decide.number, " was carried out, and is made anew");
     }
     go_back_to(decide.number - 1);
-    for (const auto& [worker, underway] : going_on_) {
-      if (std::string wrong = let_go_on(worker, underway); !wrong.empty()) return wrong;
+    for (const auto& [worker, in_flight] : going_on_) {
+      if (std::string wrong = let_go_on(worker, in_flight); !wrong.empty()) return wrong;
     }
   }
   if (decide.number <= decides_.size()) {
@@ -281,11 +270,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
       return cat("promise 2: dropped after it was applied: ", to_string(push));
     dropped_.insert(push);
     if (std::exchange(step.is_dropped, true)) continue;  // by a new coordinator, at once
-    if (has_streams() && streams_.contains({push.worker, push.incarnation})) {
-      give_back(push, step);
-    } else if (!code_) {
-      put(step.lease.begin, step.lease.count, SampleState::Free);
-    }
+    if (streams_.contains({push.worker, push.incarnation})) give_back(push, step);
   }
   moments_.push_back(now());
   return {};
@@ -323,8 +308,8 @@ void UpdateChecker::rolled_back(Version version) {
 
 // It keeps those of its steps that the servers have neither decided nor moved past, with their
 // samples.
-std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& underway) {
-  const Incarnation incarnation = underway.steps.front().incarnation;
+std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& in_flight) {
+  const Incarnation incarnation = in_flight.incarnation;
   PushId open{worker, incarnation, 0};
   for (const protocol::Decide& decide : decides_) {
     for (const PushId& push : decide.drop) {
@@ -335,34 +320,33 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
     }
   }
   if (steps_.contains(open) && steps_.at(open).applied_in > 0) ++open.step;
-  const auto first = std::ranges::find(underway.steps, open.step, &protocol::Lease::step);
-  if (open.incarnation != incarnation || first == underway.steps.end()) {
+  const auto first = std::ranges::find_if(
+      in_flight.rounds, [&](const auto& begun) { return begun.round.step == open.step; });
+  if (open.incarnation != incarnation || first == in_flight.rounds.end()) {
     return cat("promise 2: worker ", worker, " goes on with a step that is over");
   }
-  steps_.erase(steps_.upper_bound({worker, incarnation, underway.steps.back().step}),
+  steps_.erase(steps_.upper_bound({worker, incarnation, in_flight.rounds.back().round.step}),
                steps_.lower_bound({worker, incarnation + 1, 0}));
-  for (PushId push = open; push.step <= underway.steps.back().step; ++push.step) {
+  for (PushId push = open; push.step <= in_flight.rounds.back().round.step; ++push.step) {
     steps_.at(push).is_dropped = steps_.at(push).is_told = false;
     dropped_.erase(push);
   }
   Step& step = steps_.at(open);
   if (code_) return {};
-  if (!has_streams()) return take(open, step.lease);
   Stream& stream = streams_.at({worker, incarnation});
-  std::uint64_t end = underway.steps.front().used;
-  for (const protocol::Range& range : underway.samples) end += range.count;
+  const std::uint64_t end = core::end_of(in_flight.samples);
   if (end > stream.positions.size())
     return cat("promise 6: worker ", worker, " has samples of nobody");
   stream.positions.resize(end);
-  for (std::uint64_t i = first->used; i < end; ++i) {
+  for (std::uint64_t i = first->first; i < end; ++i) {
     if (std::exchange(sample_states_[stream.positions[i]], SampleState::Leased) ==
         SampleState::Free)
       continue;
     return cat("promise 6: worker ", worker, " goes on with sample ", stream.positions[i],
                ", which is not free");
   }
-  step.first = step.is_pushed ? std::optional(first->used) : std::nullopt;
-  stream.pushed = first->used + step.taken;
+  step.first = step.is_pushed ? std::optional(first->first) : std::nullopt;
+  stream.pushed = first->first + step.taken;
   return {};
 }
 
@@ -388,10 +372,10 @@ void UpdateChecker::go_back_to(const Moment& then) {
     if (step.applied_in > version_) step.applied_in = 0;
     if (step.applied_in == 0) {
       step.is_dropped = true;
-    } else if (has_streams()) {
+    } else if (!code_) {
       put(push, *step.first, *step.first + step.samples, SampleState::Applied);
     } else {
-      put(step.lease.begin, code_ ? step.lease.count : step.samples, SampleState::Applied);
+      put(step.superstep.begin, step.superstep.count, SampleState::Applied);
     }
   }
 }
@@ -410,29 +394,23 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     }
     step.applied_in = version_ + 1;
     ++pushes_;
-    const std::uint64_t begin =
-        has_streams() ? streams_[{push.worker, push.incarnation}].positions[*step.first]
-                      : step.lease.begin;
-    if (!code_ && begin < last) return "promise 4: an update not in the order of batches";
+    if (code_) continue;
+    const std::uint64_t begin = streams_[{push.worker, push.incarnation}].positions[*step.first];
+    if (begin < last) return "promise 4: an update not in the order of batches";
     last = begin;
     samples += step.samples;
     step.weight = has_local_steps() && step.samples > 0 ? batch_of(push.worker) : step.samples;
     weight += step.weight;
     largest = std::max(largest, step.weight);
-    if (has_streams()) {
-      put(push, *step.first, *step.first + step.taken,
-          SampleState::Free);  // others get what failed
-      put(push, *step.first, *step.first + step.samples, SampleState::Applied);
-    }
-    if (code_ || has_streams()) continue;
-    put(step.lease.begin, step.lease.count, SampleState::Free);
-    put(step.lease.begin, step.samples, SampleState::Applied);
+    // Other workers get the samples that failed.
+    put(push, *step.first, *step.first + step.taken, SampleState::Free);
+    put(push, *step.first, *step.first + step.samples, SampleState::Applied);
   }
   if (code_) {
-    const protocol::Lease& lease = steps_.at(update.pushes.front()).lease;
-    samples = weight = lease.count;
-    largest = std::min(lease.batch, lease.count);
-    put(lease.begin, lease.count, SampleState::Applied);
+    const protocol::Range& superstep = steps_.at(update.pushes.front()).superstep;
+    samples = weight = superstep.count;
+    largest = std::min(scenario_.run.batch_size, superstep.count);
+    put(superstep.begin, superstep.count, SampleState::Applied);
   }
   if (update.weight != weight || update.largest != largest) {
     return cat("promise 6: an update that weighs ", weight, " says that it weighs ", update.weight);
@@ -539,16 +517,16 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
   const core::SampleOrder order(scenario_.run.seed, scenario_.dataset_size);
   std::vector<double> sum(parameters.size());
   double size = 0;
-  const std::uint64_t end = step.lease.begin + step.lease.count;
-  for (std::uint64_t begin = step.lease.begin; begin < end; begin += step.lease.batch) {
+  const std::uint64_t end = step.superstep.begin + step.superstep.count;
+  for (std::uint64_t begin = step.superstep.begin; begin < end; begin += scenario_.run.batch_size) {
     std::vector<std::uint64_t> samples;
-    for (std::uint64_t i = begin; i < std::min(end, begin + step.lease.batch); ++i) {
+    for (std::uint64_t i = begin; i < std::min(end, begin + scenario_.run.batch_size); ++i) {
       samples.push_back(order.sample_at(i));
     }
     std::vector<float> gradient(parameters.size());
     if (!source_.gradient({samples, {parameters}, {gradient}})) return "no gradient";
     const double weight =
-        static_cast<double>(samples.size()) / static_cast<double>(step.lease.count);
+        static_cast<double>(samples.size()) / static_cast<double>(step.superstep.count);
     for (std::size_t i = 0; i < sum.size(); ++i) {
       sum[i] += weight * static_cast<double>(gradient[i]);
       size = std::max(size, std::abs(static_cast<double>(gradient[i])));

@@ -783,6 +783,11 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.background = config.sync.background;
   options.checkpoint_every = from_seconds(config.run.checkpoint_every);
   options.checkpoint_every_samples = config.run.checkpoint_every_samples;
+  if (config.is_script()) {
+    options.stream_unit = core::StreamUnit::Batches;
+    options.first_guess = 8;  // A script cannot compute a gradient before its training begins.
+    options.outer_min_workers = 2;  // A script that is alone trains as it does without Paceline.
+  }
   return options;
 }
 

@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/tuner.h"
+#include "paceline/core/sample_stream.h"
 
 namespace paceline::core {
 namespace {
@@ -55,10 +56,12 @@ void Calibration::release_all() {
     if (!roster_.is_ready(id)) continue;
     const auto batch = state_->ledger.lease(id, options_.batch_size_of(id), superstep, false);
     if (!batch) break;  // The workers before this one are enough.
-    const protocol::Lease lease{roster_.incarnation(id), state_->workers[id].next_step,
-                                batch->begin, batch->count, batch->count};
+    const WorkerRounds& worker = state_->workers[id];
+    const protocol::Lease lease{roster_.incarnation(id),
+                                {.step = worker.next_step, .batch = batch->count},
+                                {worker.samples.first(), {{batch->begin, batch->count}}}};
     probes_.emplace(id, Probe{lease, *batch, ServerSet(options_.servers)});
-    decide.recipients.push_back({worker_node(id), lease.incarnation, lease.step});
+    decide.recipients.push_back({worker_node(id), lease.incarnation, lease.round.step});
   }
   publish(std::move(decide));
   for (const auto& [id, probe] : probes_) out_.send(worker_node(id), probe.lease);
@@ -68,9 +71,12 @@ protocol::Decide Calibration::drop_all() {
   protocol::Decide decide;
   for (const auto& [id, probe] : std::exchange(probes_, {})) {
     state_->ledger.give_back(probe.batch);
-    decide.drop.push_back({id, probe.lease.incarnation, probe.lease.step});
+    decide.drop.push_back({id, probe.lease.incarnation, probe.lease.round.step});
     out_.send(worker_node(id), protocol::Dropped{decide.drop.back()});
-    if (!probe.has_left) ++state_->workers[id].next_step;
+    if (probe.has_left) continue;
+    state_->workers[id] = {
+        .next_step = probe.lease.round.step + 1,
+        .samples = LeasedSamples(protocol::SampleStream{end_of(probe.lease.samples)})};
   }
   state_->ledger.begin_superstep();
   return decide;
@@ -89,14 +95,15 @@ Calibration::Probe* Calibration::probe_of(WorkerId worker) {
 void Calibration::take(std::uint32_t server, const protocol::Held& held) {
   Probe* const probe = probe_of(held.push.worker);
   if (probe == nullptr || probe->took) return;
-  if (held.push != PushId{held.push.worker, probe->lease.incarnation, probe->lease.step}) return;
+  if (held.push != PushId{held.push.worker, probe->lease.incarnation, probe->lease.round.step})
+    return;
   probe->holders.insert(server);
   if (probe->holders.has_all()) probe->took = out_.now() - since_;
 }
 
 void Calibration::take(WorkerId worker, const protocol::Ask& ask) {
   const Probe* const probe = probe_of(worker);
-  if (probe != nullptr && probe->lease.step == ask.step)
+  if (probe != nullptr && probe->lease.round.step == ask.step)
     out_.send(worker_node(worker), probe->lease);
 }
 

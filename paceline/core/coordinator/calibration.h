@@ -33,7 +33,8 @@ LocalStepChoice choose_local_steps(const Timings& timings, std::uint64_t limit,
 // computes and pushes a gradient that nobody applies. If that was quick it does so again, because
 // the first step is cold.
 //
-// Invariant: the calibration leaves nothing in the run's state but each worker's count of rounds.
+// Invariant: the calibration leaves nothing in the run's state but how many rounds and samples each
+// worker has had.
 class Calibration {
  public:
   Calibration(const CoordinatorOptions& options, Outbox& out, const Roster& roster,

@@ -1,6 +1,7 @@
 #include "paceline/core/coordinator/coordinator.h"
 
 #include "paceline/algo/sync/registry.h"
+#include "paceline/core/sample_stream.h"
 #include "paceline/core/testing.h"
 
 namespace paceline::core {
@@ -13,6 +14,8 @@ using ::testing::HasSubstr;
 using ::testing::IsEmpty;
 using ::testing::Not;
 using ::testing::SizeIs;
+
+protocol::Range first_range(const protocol::Lease& lease) { return lease.samples.ranges.at(0); }
 
 // Two servers and `workers` workers, spoken for by the test.
 class CoordinatorTest : public ::testing::Test {
@@ -68,8 +71,9 @@ class CoordinatorTest : public ::testing::Test {
     return outputs;
   }
   Outputs held(const PushId& push, std::uint64_t samples = 2) {
-    say(server_node(0), protocol::Held{push, samples});
-    return say(server_node(1), protocol::Held{push, samples});
+    const protocol::Held report{.push = push, .samples = samples, .failed = samples == 0 ? 2U : 0U};
+    say(server_node(0), report);
+    return say(server_node(1), report);
   }
   // A server's part of a checkpoint.
   Outputs give(std::uint32_t server, Version version, Step number = 1) {
@@ -104,7 +108,8 @@ TEST_F(CoordinatorTest, ReleasesTheFirstSuperstepInRankOrder) {
   const auto releases = sent<protocol::Lease>(start());
   ASSERT_THAT(releases, SizeIs(3));
   for (std::uint64_t w = 0; w < 3; ++w) {
-    EXPECT_EQ(releases[w], (protocol::Lease{w + 1, 0, 2 * w, 2, 2}));
+    EXPECT_EQ(releases[w].round, (protocol::Round{.batch = 2, .length = 1, .lr = 0.1F}));
+    EXPECT_EQ(releases[w].samples, (protocol::SampleStream{0, {{2 * w, 2}}}));
   }
   EXPECT_EQ(stats().phase, Phase::Training);
 }
@@ -167,7 +172,9 @@ TEST_F(CoordinatorTest, AnotherHostBringsWorkersAtAnyTime) {
   step(PeerDown{worker_node({1}), "it has gone again"});
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})), SizeIs(1))
       << "it starts alone";
-  join(2, 10);
+  protocol::Join caching = joining(10, 1);
+  caching.caches_model = true;
+  say(worker_node({2}), caching);
   const Outputs begun = say(worker_node({2}), protocol::Ready{3});
   EXPECT_THAT(sent<protocol::Lease>(begun), SizeIs(1));
   EXPECT_THAT(receivers<protocol::CommitMarker>(begun), ElementsAre(worker_node({2})))
@@ -275,7 +282,7 @@ TEST_F(CoordinatorTest, AWorkerThatJoinsAnewBeforeItWasMissedHasLeft) {
   EXPECT_THAT(decides[0].drop, ElementsAre(PushId{{1}, 2, 0}));
   const auto releases = sent<protocol::Lease>(say(worker_node({1}), protocol::Ready{3}));
   ASSERT_THAT(releases, SizeIs(1));
-  EXPECT_EQ(releases[0].begin, 2U);
+  EXPECT_EQ(first_range(releases[0]).begin, 2U);
 }
 
 TEST_F(CoordinatorTest, APushCountsOnceWhenAllServersHoldIt) {
@@ -346,7 +353,7 @@ TEST_F(CoordinatorTest, ALostWorkersBatchGoesToSomebodyElse) {
   EXPECT_EQ(stats().failures[0].cause, FailureCause::Connection);
   EXPECT_EQ(stats().leases_lost, 1U);
   const Outputs next = held({{0}, 1, 0});
-  EXPECT_EQ(sent<protocol::Lease>(next).at(0).begin, 2U);
+  EXPECT_EQ(first_range(sent<protocol::Lease>(next).at(0)).begin, 2U);
   EXPECT_EQ(sent<protocol::Decide>(next).at(0).updates.at(0).lr, 0.05F) << "planned with the other";
   EXPECT_EQ(sent<protocol::Decide>(held({{0}, 1, 1})).at(0).updates.at(0).lr, 0.1F) << "now alone";
 }
@@ -522,8 +529,8 @@ TEST_F(CoordinatorTest, APushAloneMovesAsItsShareOfAllBatchSizes) {
   options_.batch_sizes = {6, 2};
   make("asp", 2, 100);
   const auto leases = sent<protocol::Lease>(start());
-  EXPECT_EQ(leases.at(0).count, 6U);
-  EXPECT_EQ(leases.at(1).count, 2U);
+  EXPECT_EQ(first_range(leases.at(0)).count, 6U);
+  EXPECT_EQ(first_range(leases.at(1)).count, 2U);
   EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{0}, 1, 0}, 6)).at(0).updates.at(0).lr, 0.075F);
   EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{1}, 2, 0}, 2)).at(0).updates.at(0).lr, 0.025F);
 }
@@ -564,7 +571,8 @@ TEST_F(CoordinatorTest, ADeathThatIsRepairedChangesNoSuperstep) {
     if (dies) {
       const auto stand_in = sent<protocol::Lease>(step(PeerDown{worker_node({1}), "reset"}));
       ASSERT_THAT(stand_in, SizeIs(1)) << "worker 0 computes the batch of worker 1";
-      EXPECT_EQ(stand_in[0], (protocol::Lease{1, 1, 2, 2, 2}));
+      EXPECT_EQ(stand_in[0].round.step, 1U);
+      EXPECT_EQ(stand_in[0].samples, (protocol::SampleStream{2, {{2, 2}}}));
       held({{0}, 1, 1});
     } else {
       held({{1}, 2, 0});
@@ -600,8 +608,8 @@ TEST_F(CoordinatorTest, ABatchThatFailsOnTwoWorkersIsSkipped) {
   EXPECT_EQ(update.weight, 2U);
   EXPECT_EQ(update.lr, 0.05F);
   const auto leases = sent<protocol::Lease>(first);
-  EXPECT_EQ(leases.at(0).begin, 4U) << "worker 0 does not get it again";
-  EXPECT_EQ(leases.at(1).begin, 0U);
+  EXPECT_EQ(first_range(leases.at(0)).begin, 4U) << "worker 0 does not get it again";
+  EXPECT_EQ(first_range(leases.at(1)).begin, 0U);
   say(worker_node({1}), protocol::Progress{.incarnation = 2, .problem = "too few here, too"});
   held({{1}, 2, 1}, 0);
   held({{0}, 1, 1});
@@ -808,8 +816,8 @@ TEST_F(CoordinatorTest, ARunGoesOnFromACheckpoint) {
   EXPECT_THAT(second, ElementsAre(5, 6, 7, 8, 9, 15, 16, 17, 18, 19)) << "and the velocity";
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   const auto first = sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1}));
-  EXPECT_EQ(first.at(0).begin, 4U);
-  EXPECT_EQ(sent<protocol::Lease>(held({{0}, 1, 0})).at(0).begin, 8U);
+  EXPECT_EQ(first_range(first.at(0)).begin, 4U);
+  EXPECT_EQ(first_range(sent<protocol::Lease>(held({{0}, 1, 0})).at(0)).begin, 8U);
   EXPECT_EQ(stats().version, 8U);
   EXPECT_EQ(stats().samples, 8U);
 }
@@ -832,10 +840,10 @@ TEST_F(CoordinatorTest, ACountedRoundIsOneLeaseOfSeveralSteps) {
   make("bsp", 2, 100);
   const auto leases = sent<protocol::Lease>(start());
   ASSERT_THAT(leases, SizeIs(2));
-  EXPECT_EQ(leases[1].begin, 6U);
-  EXPECT_EQ(leases[1].count, 6U);
-  EXPECT_EQ(leases[1].local_steps, 3U);
-  EXPECT_EQ(leases[1].lr, 0.1F);
+  EXPECT_EQ(first_range(leases[1]).begin, 6U);
+  EXPECT_EQ(first_range(leases[1]).count, 6U);
+  EXPECT_EQ(leases[1].round.length, 3U);
+  EXPECT_EQ(leases[1].round.lr, 0.1F);
   held({{0}, 1, 0}, 6);
   const auto update = sent<protocol::Decide>(held({{1}, 2, 0}, 6)).at(0).updates.at(0);
   EXPECT_EQ(update.weight, 4U) << "a batch of each";
@@ -855,8 +863,8 @@ TEST_F(CoordinatorTest, WhatFailsDuringLocalStepsIsForOthers) {
   EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 6U);
   const auto again = sent<protocol::Lease>(held({{1}, 2, 0}, 6));
   ASSERT_THAT(again, SizeIs(1));
-  EXPECT_EQ(again[0].begin, 0U);
-  EXPECT_THAT(again[0].further, ElementsAre(protocol::Range{2, 2}, protocol::Range{4, 2}));
+  EXPECT_THAT(again[0].samples.ranges,
+              ElementsAre(protocol::Range{0, 2}, protocol::Range{2, 2}, protocol::Range{4, 2}));
   held({{1}, 2, 1}, 6);
   EXPECT_EQ(stats().samples, 12U);
   EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 0U);
@@ -869,7 +877,7 @@ TEST_F(CoordinatorTest, AChangeWeighsAsMuchAsOneBatchOfItsWorker) {
   make("bsp", 2, 100);
   const auto leases = sent<protocol::Lease>(start());
   ASSERT_THAT(leases, SizeIs(2));
-  EXPECT_EQ(leases[1].count, 18U);
+  EXPECT_EQ(first_range(leases[1]).count, 18U);
   held({{0}, 1, 0}, 6);
   const auto update = sent<protocol::Decide>(held({{1}, 2, 0}, 18)).at(0).updates.at(0);
   EXPECT_EQ(update.weight, 8U);
@@ -884,14 +892,13 @@ TEST_F(CoordinatorTest, InTheBackgroundTheNextRoundIsLeasedAtOnceAndComesBackWit
   const auto leases = sent<protocol::Lease>(start());
   ASSERT_THAT(leases, SizeIs(4));
   EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 16U);
-  EXPECT_EQ(leases[3].step, 1U);
-  EXPECT_EQ(leases[3].merge_after, 1U);
+  EXPECT_EQ(leases[3].round.step, 1U);
+  EXPECT_EQ(leases[3].round.merge_after, 1U);
   step(PeerDown{worker_node({1}), "reset"});
   EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 8U);
 }
 
-// A worker that is called gives back what it has not used.
-TEST_F(CoordinatorTest, UnderElasticBspWorkersGetSamplesUntilTheyAreCalled) {
+TEST_F(CoordinatorTest, UnderElasticBspWorkersGetSamplesUntilTheyAreFlushed) {
   options_.workers = 1;
   options_.servers = 2;
   options_.samples = 100;
@@ -899,10 +906,10 @@ TEST_F(CoordinatorTest, UnderElasticBspWorkersGetSamplesUntilTheyAreCalled) {
   options_.local_steps = 4;
   coordinator_.emplace(options_, *sync::make_policy("elastic_bsp", 4));
   step(Started{});
-  EXPECT_EQ(sent<protocol::Lease>(start()).at(0).local_steps, 0U);
+  EXPECT_EQ(sent<protocol::Lease>(start()).at(0).round.length, 0U);
   std::uint64_t steps = 0;
-  bool is_called = false;
-  while (!is_called && steps < 10) {
+  bool is_flushed = false;
+  while (!is_flushed && steps < 10) {
     now_ += seconds(1);
     ++steps;
     const Outputs outputs =
@@ -910,8 +917,7 @@ TEST_F(CoordinatorTest, UnderElasticBspWorkersGetSamplesUntilTheyAreCalled) {
                                                  .compute_nanoseconds = 1'000'000'000,
                                                  .local_steps = steps,
                                                  .samples = 2 * steps});
-    for (const protocol::Lease& lease : sent<protocol::Lease>(outputs))
-      is_called = lease.local_steps == 1;
+    is_flushed = !sent<protocol::Flush>(outputs).empty();
   }
   EXPECT_EQ(steps, 3U) << "one step ahead";
   held({{0}, 1, 0}, 8);
@@ -935,7 +941,7 @@ TEST_F(CoordinatorTest, WithoutABudgetOneEpochFollowsTheOther) {
   EXPECT_EQ(stats().samples, 100U);
   EXPECT_EQ(stats().phase, Phase::Training);
   ASSERT_THAT(last, SizeIs(2)) << "both begin the next epoch, from the same version";
-  EXPECT_EQ(std::min(last[0].begin, last[1].begin), 100U);
+  EXPECT_EQ(std::min(first_range(last[0]).begin, first_range(last[1]).begin), 100U);
 }
 
 TEST_F(CoordinatorTest, WhoReadsAheadHasMoreSamples) {
@@ -948,10 +954,8 @@ TEST_F(CoordinatorTest, WhoReadsAheadHasMoreSamples) {
   say(worker_node({0}), join);
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   const auto lease = sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})).at(0);
-  std::uint64_t samples = lease.count;
-  for (const protocol::Range& range : lease.further) samples += range.count;
-  EXPECT_EQ(samples, 10U) << "4 for the round, 5 ahead, in whole batches";
-  EXPECT_EQ(lease.local_steps, 2U);
+  EXPECT_EQ(end_of(lease.samples), 8U) << "3 for the round and 5 ahead, in whole batches";
+  EXPECT_EQ(lease.round.length, 2U);
   say(worker_node({0}), protocol::Progress{.incarnation = 1, .local_steps = 1, .samples = 2});
   step(PeerDown{worker_node({0}), "reset"});
   EXPECT_EQ(stats().again.worker, 4U) << "what it has trained, and the batch that it was in";
@@ -1013,9 +1017,51 @@ TEST_F(CoordinatorTest, GivesTheSavedOptimizerOnlyToWorkersWithoutOne) {
   EXPECT_THAT(sent<protocol::OptimizerState>(join(1, 2, 2)), SizeIs(1));
 }
 
+TEST_F(CoordinatorTest, OnlyTheWorkerThatWasAskedGivesTheStateOfTheOptimizer) {
+  options_.local_steps = 2;
+  make("asp", 2, 100);
+  start();
+  EXPECT_THAT(receivers<protocol::KeepOptimizer>(step(SaveNow{})), ElementsAre(worker_node({0})));
+  const Step number = 1;
+  give(0, 0, number);
+  give(1, 0, number);
+  const auto offer = [&](std::uint32_t w, const Payload& state) {
+    return all_of<Save>(
+        step(from(worker_node({w}), protocol::OptimizerState{w + 1, number}, state)));
+  };
+  EXPECT_THAT(offer(1, payload_of({666})), IsEmpty());
+  const Payload honest = payload_of({1});
+  EXPECT_EQ(offer(0, honest).at(0).checkpoint.optimizer, honest);
+}
+
+// The step that a flushed worker has begun cannot end before its loader has read ahead.
+TEST_F(CoordinatorTest, AFlushedWorkerStillGetsWhatItReadsAhead) {
+  options_.local_steps = 100;
+  options_.workers = 1;
+  options_.servers = 2;
+  coordinator_.emplace(options_, *sync::make_policy("elastic_bsp", 100));
+  step(Started{});
+  servers_in();
+  protocol::Join join = joining(7, 1);
+  join.reads_ahead = 5;
+  say(worker_node({0}), join);
+  for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
+  std::uint64_t end =
+      end_of(sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})).back().samples);
+  const auto report = [&](std::uint64_t used) {
+    const protocol::Progress progress{.incarnation = 1, .local_steps = used, .samples = used};
+    for (const auto& lease : sent<protocol::Lease>(say(worker_node({0}), progress))) {
+      end = end_of(lease.samples);
+    }
+  };
+  report(1);
+  EXPECT_THAT(sent<protocol::Flush>(step(StopRequested{ExitCode::Interrupted})), SizeIs(1));
+  const std::uint64_t used = end - 5;
+  report(used);
+  EXPECT_EQ(end, used + 1 + 5);
+}
+
 TEST_F(CoordinatorTest, AScriptsOptimizerBecomesThatOfTheServers) {
-  options_.own_steps = true;
-  options_.samples = 100;
   make("bsp", 1, 100);
   servers_in();
   step(PeerUp{worker_node({0})});
@@ -1027,8 +1073,8 @@ TEST_F(CoordinatorTest, AScriptsOptimizerBecomesThatOfTheServers) {
   EXPECT_EQ(configured[0].rules, join.rules);
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   const auto lease = sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})).at(0);
-  EXPECT_EQ(lease.local_steps, 1U);
-  EXPECT_THAT(lease.further, SizeIs(3)) << "1 batch to be trained, and 5 samples read ahead";
+  EXPECT_EQ(lease.round.length, 1U);
+  EXPECT_EQ(end_of(lease.samples), 6U) << "1 batch to be trained, and 5 samples read ahead";
   const auto decided = sent<protocol::Decide>(held({{0}, 1, 0}));
   EXPECT_EQ(decided.at(0).updates.at(0).lr, static_cast<float>(options_.lr));
   EXPECT_EQ(stats().samples, 2U);
@@ -1038,7 +1084,7 @@ TEST_F(CoordinatorTest, AScriptsOptimizerBecomesThatOfTheServers) {
 }
 
 TEST_F(CoordinatorTest, AScriptMaySayHowItWantsToTrain) {
-  options_.own_steps = true;
+  options_.first_guess = 8;
   options_.local_steps = 0;
   options_.samples = 100;
   options_.policy_for = [](std::uint64_t steps) {
@@ -1064,7 +1110,7 @@ TEST_F(CoordinatorTest, AScriptMaySayHowItWantsToTrain) {
 
 // Of a second, workers wait for the network for as long as the test says.
 TEST_F(CoordinatorTest, AutoFollowsTheNetworkWhileTraining) {
-  options_.own_steps = true;
+  options_.first_guess = 8;
   options_.local_steps = 0;
   options_.policy_for = [](std::uint64_t steps) {
     return *sync::make_policy("elastic_bsp", steps);
@@ -1087,10 +1133,8 @@ TEST_F(CoordinatorTest, AutoFollowsTheNetworkWhileTraining) {
               .local_steps = ++made,
               .samples = used += 2,
               .waited_nanoseconds = static_cast<std::uint64_t>(waiting) * 1'000'000});
-      const auto leases = sent<protocol::Lease>(outputs);
-      const bool is_called = std::ranges::any_of(
-          leases, [](const protocol::Lease& lease) { return lease.local_steps == 1; });
-      if (is_called) held({{0}, 1, round++}, 2 * std::exchange(made, 0));
+      const bool is_flushed = !sent<protocol::Flush>(outputs).empty();
+      if (is_flushed) held({{0}, 1, round++}, 2 * std::exchange(made, 0));
     }
   };
   train(1, 60'000);

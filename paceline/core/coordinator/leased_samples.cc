@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "paceline/core/sample_stream.h"
+
 namespace paceline::core {
 
 std::uint64_t count_of(std::span<const Batch> batches) {
@@ -16,9 +18,8 @@ std::uint64_t steps_in(std::span<const Batch> batches, std::uint64_t step_size) 
   return steps;
 }
 
-LeasedSamples::LeasedSamples(std::uint64_t first, const std::vector<protocol::Range>& ranges)
-    : first_(first) {
-  for (const protocol::Range& range : ranges) batches_.push_back({range.begin, range.count});
+LeasedSamples::LeasedSamples(const protocol::SampleStream& stream) : first_(stream.first) {
+  for (const protocol::Range& range : stream.ranges) batches_.push_back({range.begin, range.count});
   size_ = count_of(batches_);
 }
 
@@ -26,15 +27,11 @@ std::uint64_t LeasedSamples::steps(std::uint64_t step_size) const {
   return steps_in(batches_, step_size);
 }
 
-std::vector<protocol::Range> LeasedSamples::unused() const {
-  std::vector<protocol::Range> ranges;
-  std::uint64_t used = used_;
-  for (const Batch& batch : batches_) {
-    const std::uint64_t skip = std::min(used, batch.count);
-    used -= skip;
-    if (skip < batch.count) ranges.push_back({batch.begin + skip, batch.count - skip});
-  }
-  return ranges;
+protocol::SampleStream LeasedSamples::unused() const {
+  protocol::SampleStream stream{first_};
+  for (const Batch& batch : batches_) stream.ranges.push_back({batch.begin, batch.count});
+  drop_before(stream, first_ + used_);
+  return stream;
 }
 
 void LeasedSamples::append(const Batch& batch, std::uint64_t step_size) {

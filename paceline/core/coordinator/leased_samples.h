@@ -16,7 +16,7 @@ namespace paceline::core {
 class LeasedSamples {
  public:
   LeasedSamples() = default;
-  LeasedSamples(std::uint64_t first, const std::vector<protocol::Range>& ranges);
+  explicit LeasedSamples(const protocol::SampleStream& stream);
 
   std::uint64_t first() const { return first_; }  // index
   std::uint64_t size() const { return size_; }
@@ -25,8 +25,7 @@ class LeasedSamples {
   std::span<Batch> batches() { return batches_; }
   // How many steps these samples give. A step never spans two ranges.
   std::uint64_t steps(std::uint64_t step_size) const;
-  // The samples that the worker has not used. The first has the index first() + used().
-  std::vector<protocol::Range> unused() const;
+  protocol::SampleStream unused() const;
 
   // The batch joins the last one if the steps stay the same.
   void append(const Batch& batch, std::uint64_t step_size);

@@ -7,31 +7,6 @@
 
 namespace paceline::core {
 
-std::vector<protocol::Range> ranges_of(const protocol::Lease& lease) {
-  std::vector<protocol::Range> ranges = lease.further;
-  if (lease.count > 0) ranges.insert(ranges.begin(), {lease.begin, lease.count});
-  return ranges;
-}
-
-std::uint64_t count_of(const std::vector<protocol::Range>& ranges) {
-  std::uint64_t count = 0;
-  for (const protocol::Range& range : ranges) count += range.count;
-  return count;
-}
-
-std::vector<protocol::Range> slice(const std::vector<protocol::Range>& ranges, std::uint64_t skip,
-                                   std::uint64_t count) {
-  std::vector<protocol::Range> part;
-  for (const protocol::Range& range : ranges) {
-    const std::uint64_t skipped = std::min(skip, range.count);
-    const std::uint64_t taken = std::min(count, range.count - skipped);
-    skip -= skipped;
-    count -= taken;
-    if (taken > 0) part.push_back({range.begin + skipped, taken});
-  }
-  return part;
-}
-
 Ledger::Returned::const_iterator Ledger::returned_for(WorkerId worker, bool others) const {
   return std::ranges::find_if(
       returned_, [&](const auto& each) { return !others || each.second.failed != worker; });

@@ -20,13 +20,6 @@ struct Batch {
   bool operator==(const Batch&) const = default;
 };
 
-// The samples of a lease, in order.
-std::vector<protocol::Range> ranges_of(const protocol::Lease& lease);
-std::uint64_t count_of(const std::vector<protocol::Range>& ranges);
-// At most `count` samples, after the first `skip`.
-std::vector<protocol::Range> slice(const std::vector<protocol::Range>& ranges, std::uint64_t skip,
-                                   std::uint64_t count = ~std::uint64_t{0});
-
 // A run without a budget stops at the end of each epoch until all samples so far are applied. So
 // all workers have the same model there.
 struct Epochs {

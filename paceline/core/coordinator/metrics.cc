@@ -187,7 +187,7 @@ void Metrics::record(std::uint64_t repeated) {
   line["samples"] = stats_.samples;
   line["batches"] = (stats_.samples + options_.batch_size - 1) / options_.batch_size;
   if (!options_.batch_sizes.empty()) line["batches"] = nullptr;
-  if (options_.own_steps) line["samples"] = nullptr;
+  if (options_.stream_unit == StreamUnit::Batches) line["samples"] = nullptr;
   line["lr"] = stats_.lr;
   line["train_loss"] = stats_.train_loss;
   line["steps"] = nlohmann::ordered_json::array();

@@ -19,13 +19,17 @@ namespace paceline::core {
 
 class CodeLibrary;  // push/codes.h
 
+// What a position of the run's stream stands for. Only the words in logs and metrics depend on it.
+enum class StreamUnit : std::uint8_t { Samples, Batches };
+
 struct CoordinatorOptions {
   std::uint32_t workers = 1;
   std::uint32_t servers = 1;
   bool evaluator = false;
   std::uint64_t seed = 1;
-  std::uint64_t samples = 0;     // the budget of the run; 0: epoch after epoch, until it is stopped
-  std::uint64_t batch_size = 1;  // per worker and step
+  std::uint64_t samples = 0;  // the budget of the run; 0: epoch after epoch, until it is stopped
+  StreamUnit stream_unit = StreamUnit::Samples;
+  std::uint64_t batch_size = 1;            // per worker and step
   std::vector<std::uint64_t> batch_sizes;  // [workers] instead of it; empty: the same for all
   optim::OptimizerConfig optimizer;
   double lr = 0.1;
@@ -54,14 +58,15 @@ struct CoordinatorOptions {
   // with `outer_lr` to the mean of the changes. Then there is no code. 0: the coordinator measures
   // the network, and chooses.
   std::uint64_t local_steps = 1;
-  // Workers are scripts, which make their own steps. They read samples ahead, and cannot compute a
-  // gradient before training begins.
-  bool own_steps = false;
+  // With "auto" the run begins with so many local steps. 0: it calibrates first.
+  std::uint64_t first_guess = 0;
   // The policy of a run with so many local steps. Only where the coordinator or a script chooses
   // them.
   std::function<std::unique_ptr<sync::SyncPolicy>(std::uint64_t local_steps)> policy_for;
   optim::OptimizerConfig outer{.momentum = 0.9, .nesterov = true};
   double outer_lr = 0.7;
+  // With fewer workers than this, the servers take a change as it is, without the outer optimizer.
+  std::uint32_t outer_min_workers = 1;
   // Workers make local steps while their pushes and the merged parameters are on their way.
   bool background = false;
   Compression compression = Compression::Float32;  // of pushes; without a code
@@ -81,7 +86,9 @@ struct CoordinatorOptions {
   std::uint64_t batch_size_of(WorkerId worker) const {
     return batch_sizes.empty() ? batch_size : batch_sizes[worker.value];
   }
-  std::string_view unit() const { return own_steps ? "batches" : "samples"; }
+  std::string_view unit() const {
+    return stream_unit == StreamUnit::Batches ? "batches" : "samples";
+  }
 };
 
 // The lives that coordinators before this one have counted come before that number.

@@ -1,5 +1,6 @@
 #include "paceline/core/coordinator/plan.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "paceline/algo/sync/registry.h"
@@ -10,7 +11,6 @@ namespace paceline::core {
 namespace {
 
 constexpr std::uint64_t kMaxRequestedLocalSteps = 1'000'000;
-constexpr std::uint64_t kFirstGuess = 8;
 
 std::shared_ptr<const CodePlan> make_code(const CoordinatorOptions& options) {
   if (options.code.empty()) return nullptr;
@@ -28,7 +28,7 @@ Plan::Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> 
       policy_(std::move(policy)),
       requested_(options.local_steps),
       local_steps_(first_local_steps()),
-      is_chosen_(!is_auto() || options.own_steps || options.resume || options.term > 0) {
+      is_chosen_(!is_auto() || options.first_guess > 0 || options.resume || options.term > 0) {
   PACELINE_CHECK(policy_ != nullptr, "a coordinator has a policy");
   if (code_) {
     PACELINE_CHECK(policy_->spec() == "bsp", "a gradient code goes with bsp");
@@ -43,7 +43,7 @@ std::uint64_t Plan::first_local_steps() const {
   const std::uint64_t earlier = options_.before   ? options_.before->local_steps
                                 : options_.resume ? options_.resume->local_steps
                                                   : 1;
-  return options_.own_steps && earlier == 1 ? kFirstGuess : earlier;
+  return earlier > 1 ? earlier : std::max<std::uint64_t>(options_.first_guess, 1);
 }
 
 std::unique_ptr<sync::SyncPolicy> Plan::make_policy() const {
@@ -54,7 +54,7 @@ std::unique_ptr<sync::SyncPolicy> Plan::make_policy() const {
 Result<bool> Plan::follow(const protocol::Join& join) {
   const std::uint64_t steps = join.local_steps.value_or(requested_);
   if (join.policy.empty() && steps == requested_) return false;
-  if (!options_.own_steps || code_) {
+  if (!options_.policy_for || code_) {
     return fail(Code::InvalidArgument, "this run trains as its configuration says");
   }
   if (steps > kMaxRequestedLocalSteps) {

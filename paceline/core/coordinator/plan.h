@@ -22,7 +22,6 @@ class Plan {
   const std::shared_ptr<const CodePlan>& code() const { return code_; }  // null: none
   std::uint64_t local_steps() const { return local_steps_; }  // 1: every gradient is pushed
   bool has_local_steps() const { return local_steps_ > 1; }
-  bool has_streams() const { return has_local_steps() || options_.own_steps; }
   // True: a round has no fixed length, and lasts until the policy flushes it.
   bool has_open_rounds() const { return has_local_steps() && policy_->calls(); }
   bool is_auto() const { return requested_ == 0; }  // the run chooses the local steps

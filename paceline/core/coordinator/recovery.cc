@@ -5,18 +5,23 @@
 
 #include "paceline/algo/sync/limits.h"
 #include "paceline/base/text.h"
+#include "paceline/core/sample_stream.h"
 
 namespace paceline::core {
 namespace {
 
-// A peer may send anything. Sound is one round, or two that follow each other.
-bool is_sound(const protocol::InFlight& in_flight) {
-  const std::vector<protocol::Lease>& steps = in_flight.steps;
-  if (steps.size() == 1) {
-    return in_flight.is_local || (steps[0].merge_after == 0 && in_flight.samples.size() == 1);
-  }
-  return steps.size() == 2 && in_flight.is_local && steps[1].incarnation == steps[0].incarnation &&
-         steps[1].step == steps[0].step + 1;
+// A peer may send anything. Sound is one round, or two that follow each other, as the plan has
+// them.
+bool is_sound(const protocol::InFlight& in_flight, const Plan& plan) {
+  const std::vector<protocol::BegunRound>& rounds = in_flight.rounds;
+  if (rounds.empty() || rounds.size() > 2) return false;
+  const auto fits = [&](const protocol::BegunRound& begun) {
+    const protocol::Round& round = begun.round;
+    return begun.first >= in_flight.samples.first &&
+           (plan.has_local_steps() || (round.length == 1 && round.merge_after == 0));
+  };
+  return std::ranges::all_of(rounds, fits) &&
+         rounds.back().round.step == rounds.front().round.step + (rounds.size() - 1);
 }
 
 const protocol::Grant* last_grant(const protocol::Register& server, WorkerId worker,
@@ -85,6 +90,7 @@ bool Recovery::defer(WorkerId worker, const protocol::Join& join) {
 // False: another adopted worker has some of these samples, or they are settled.
 bool Recovery::lease_again(const std::vector<protocol::Range>& samples) {
   const Batch batch{samples.front().begin, samples.front().count};
+  if (plan_.code() && samples.size() > 1) return false;
   if (state_.superstep) return batch == *state_.superstep;
   if (!state_.ledger.lease_these(samples)) return false;
   if (plan_.code()) state_.superstep = batch;
@@ -92,33 +98,38 @@ bool Recovery::lease_again(const std::vector<protocol::Range>& samples) {
 }
 
 bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
-  if (options_.term == 0 || !is_sound(in_flight) || tried_.contains(id)) return false;
-  const Incarnation incarnation = in_flight.steps.front().incarnation;
+  if (options_.term == 0 || !is_sound(in_flight, plan_) || tried_.contains(id)) return false;
+  const Incarnation incarnation = in_flight.incarnation;
   const protocol::Grant* const grant = last_grant(furthest_server(), id, incarnation);
-  if (grant == nullptr || in_flight.is_local != plan_.has_streams()) return false;
+  if (grant == nullptr) return false;
   // If its last push is decided, the worker may have begun the next round without the merged model.
   const Step step = grant->recipient.step + (grant->is_decided ? 1 : 0);
-  const auto open = std::ranges::find(in_flight.steps, step, &protocol::Lease::step);
-  if (open == in_flight.steps.end() || (grant->is_decided && open->merge_after == 0)) return false;
+  const auto open = std::ranges::find_if(in_flight.rounds, [&](const protocol::BegunRound& begun) {
+    return begun.round.step == step;
+  });
+  if (open == in_flight.rounds.end() || (grant->is_decided && open->round.merge_after == 0)) {
+    return false;
+  }
   read_servers();
   const bool is_late = grant->version < state_.version && plan_.policy().drops_late_pushes();
-  const std::vector<protocol::Range> samples =
-      slice(in_flight.samples, open->used - in_flight.steps.front().used);
-  if (is_late || grant->version > state_.version || samples.empty()) return false;
-  if (!lease_again(samples)) return false;
+  protocol::SampleStream samples = in_flight.samples;
+  drop_before(samples, open->first);
+  if (is_late || grant->version > state_.version || samples.ranges.empty()) return false;
+  if (!lease_again(samples.ranges)) return false;
 
   const PushId push{id, incarnation, step};
   tried_.insert(id);
   awaited_.erase(id);
   roster_.adopt(id, incarnation);
   state_.pushes.orphans().adopt(push);
-  WorkerRounds& worker = state_.workers[id] = {.next_step = step,
-                                               .current = *open,
-                                               .samples = LeasedSamples(open->used, samples),
+  WorkerRounds& worker = state_.workers[id] = {.incarnation = incarnation,
+                                               .next_step = step,
+                                               .current = open->round,
+                                               .samples = LeasedSamples(samples),
                                                .is_in_flight = !grant->is_decided};
   worker.samples.note_used(in_flight.used);
   const auto next = grant->is_decided ? open : open + 1;
-  if (next != in_flight.steps.end()) worker.next = *next;
+  if (next != in_flight.rounds.end()) worker.next = next->round;
   if (worker.is_in_flight) {
     state_.pushes.expect({.id = push,
                           .version = grant->version,
@@ -139,7 +150,7 @@ void Recovery::disown(WorkerId id) {
   for (const Batch& batch : worker.mapped().samples.batches()) {
     if (!state_.superstep) state_.ledger.give_back(batch);
   }
-  state_.pushes.remove({id, worker.mapped().current.incarnation, worker.mapped().current.step});
+  state_.pushes.remove(worker.mapped().push(id));
   state_.pushes.orphans().disown(id);
 }
 
@@ -187,8 +198,7 @@ void Recovery::plan_superstep() {
   if (state_.superstep) put_in(*state_.superstep);
   for (auto& [id, worker] : state_.workers) {
     std::ranges::for_each(worker.samples.batches(), put_in);
-    PendingPush* const push =
-        state_.pushes.find({id, worker.current.incarnation, worker.next_step});
+    PendingPush* const push = state_.pushes.find(worker.push(id));
     if (push != nullptr) put_in(push->first);
   }
 }

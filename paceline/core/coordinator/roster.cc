@@ -253,6 +253,7 @@ Membership::Admission Roster::admit(WorkerId id, const protocol::Join& join, Tim
     Worker& worker = workers_[id.value];
     set_state(worker, false, false);
     worker.attempt = join.attempt;
+    worker.caches_model = join.caches_model;
     worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
   }
   return admission;

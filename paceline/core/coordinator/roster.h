@@ -71,6 +71,7 @@ class Roster {
   // measure.
   Status fits(NodeId from, const protocol::Join& join);
   bool has_model() const { return !tensors_.empty(); }
+  bool has_workers_optimizers() const { return !rules_.empty(); }  // The servers apply these.
   Epochs epochs() const { return {dataset_size_, last_position_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
   std::uint64_t dataset_size() const { return dataset_size_; }
@@ -102,6 +103,7 @@ class Roster {
   void add_slots(std::uint32_t count);    // Their workers may come, or not.
   std::uint32_t slots() const { return static_cast<std::uint32_t>(workers_.size()); }
   std::uint64_t reads_ahead(WorkerId worker) const { return workers_[worker.value].reads_ahead; }
+  bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
   Time empty_since() const { return empty_since_; }  // if count() is 0
   void ready(WorkerId worker);
   bool is_in(WorkerId worker) const { return members_.is_in(worker); }
@@ -137,6 +139,7 @@ class Roster {
     bool up = false;
     bool ended = false;
     bool ready = false;
+    bool caches_model = false;
     std::uint64_t attempt = 0;  // of the Join that this incarnation began with
     std::uint64_t reads_ahead = 0;
   };

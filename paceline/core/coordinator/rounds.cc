@@ -28,11 +28,6 @@ Rounds::Rounds(Parts parts, std::map<WorkerId, WorkerRounds> workers)
   for (auto& [worker, rounds] : workers) workers_[worker.value] = std::move(rounds);
 }
 
-PushId Rounds::current_push(WorkerId id) const {
-  const protocol::Lease& current = (*this)[id].current;
-  return {id, current.incarnation, current.step};
-}
-
 bool Rounds::is_in_round(WorkerId id) const {
   return slots_[id] == SlotState::Computing || (*this)[id].next;
 }
@@ -44,7 +39,7 @@ bool Rounds::has_more_for(WorkerId id) const {
 Duration Rounds::background_time(WorkerId id) const {
   const auto& next = (*this)[id].next;
   if (!next) return {};
-  if (next->local_steps == 0) return Duration::max();
+  if (next->length == 0) return Duration::max();
   return static_cast<std::int64_t>(next->merge_after) * stats_.workers[id.value].compute;
 }
 
@@ -72,21 +67,26 @@ std::uint64_t Rounds::round_length(WorkerId id, std::uint64_t after) const {
   return std::min(plan_.local_steps(), steps - std::min(steps, after));
 }
 
+// One sample is enough for the last step.
 bool Rounds::supply(WorkerId id) {
   const std::uint64_t steps = plan_.has_open_rounds() ? 1 : plan_.local_steps();
-  lease(id, plan_.has_streams() ? steps * assignment_.step_size(id) : 1);
+  lease(id, (steps - 1) * assignment_.step_size(id) + 1);
   return (*this)[id].samples.size() > 0;
 }
 
 void Rounds::begin(WorkerId id) {
   WorkerRounds& worker = (*this)[id];
-  worker.current = std::exchange(worker.next, std::nullopt)
-                       .value_or(protocol::Lease{
-                           .incarnation = roster_.incarnation(id),
-                           .step = worker.next_step,
-                           .batch = options_.batch_size_of(id),
-                           .local_steps = plan_.has_open_rounds() ? 0 : round_length(id, 0),
-                           .lr = static_cast<float>(scheduled_lr(options_, ledger_))});
+  worker.incarnation = roster_.incarnation(id);
+  if (worker.next) {
+    worker.current = *std::exchange(worker.next, std::nullopt);
+  } else {
+    worker.current = {.step = worker.next_step,
+                      .batch = options_.batch_size_of(id),
+                      .length = plan_.has_open_rounds() ? 0 : round_length(id, 0),
+                      .lr = static_cast<float>(scheduled_lr(options_, ledger_)),
+                      .partitions = plan_.code() ? plan_.code()->partitions() : 1};
+    worker.flushed_before = std::min(worker.flushed_before, worker.next_step);
+  }
   top_up(id);
 }
 
@@ -95,17 +95,16 @@ void Rounds::offer_next(WorkerId id) {
   // Steps on top of a cancelled push could not be told apart from that push.
   if (!options_.background || !plan_.has_local_steps() || plan_.policy().cancels()) return;
   if (worker.next) return;
-  protocol::Lease next{.incarnation = worker.current.incarnation,
-                       .step = worker.current.step + 1,
+  protocol::Round next{.step = worker.current.step + 1,
                        .batch = worker.current.batch,
-                       .local_steps = 0,
+                       .length = 0,
                        .merge_after = 1};
   if (!plan_.has_open_rounds()) {
     lease(id, 2 * plan_.local_steps() * assignment_.step_size(id));
-    next.local_steps = round_length(id, worker.current.local_steps);
-    if (next.local_steps == 0) return;
+    next.length = round_length(id, worker.current.length);
+    if (next.length == 0) return;
     // After half a round the merged model has arrived, unless the network is slower than the steps.
-    next.merge_after = std::max<std::uint64_t>(1, next.local_steps / 2);
+    next.merge_after = std::max<std::uint64_t>(1, next.length / 2);
     // The rate does not depend on what is applied meanwhile, so a run repeats its bits.
     next.lr = static_cast<float>(
         scheduled_lr(options_, ledger_, plan_.local_steps() * assignment_.superstep_size()));
@@ -130,23 +129,27 @@ bool Rounds::is_far_ahead() const {
 bool Rounds::top_up(WorkerId id) {
   WorkerRounds& worker = (*this)[id];
   if (!plan_.has_open_rounds() || is_paused_ || !is_in_round(id)) return false;
-  if (worker.next.value_or(worker.current).local_steps != 0) return false;
-  if (worker.next && is_far_ahead()) return false;
+  const LeasedSamples& samples = worker.samples;
+  const std::uint64_t size = assignment_.step_size(id);
+  const std::uint64_t before = samples.size();
+  const auto is_news = [&] {
+    return samples.size() != before || worker.knows_of_more != has_more_for(id);
+  };
+  if (worker.is_flushed(worker.next.value_or(worker.current)) || (worker.next && is_far_ahead())) {
+    // A worker that reads ahead cannot finish the step that it has begun without these samples.
+    if (roster_.reads_ahead(id) == 0) return false;
+    lease(id, samples.used() + size);
+    return is_news();
+  }
   const Duration step = stats_.workers[id.value].compute;
   const std::int64_t steps = step > Duration{} ? std::min(kSupply / step, kMaxSuppliedSteps) : 0;
-  const std::uint64_t size = assignment_.step_size(id);
   const std::uint64_t share = ledger_.free_count() / (2 * roster_.ready_count() * size);
   const std::uint64_t wanted =
       std::clamp<std::uint64_t>(share, 1, 2 + static_cast<std::uint64_t>(steps)) * size;
-  const LeasedSamples& samples = worker.samples;
-  const std::uint64_t before = samples.size();
   const std::uint64_t unread = before - std::min(before, samples.used() + roster_.reads_ahead(id));
   if (2 * unread <= wanted) lease(id, samples.used() + wanted);
-  if (samples.size() > samples.used() || worker.next) {
-    return samples.size() != before || worker.knows_of_more != has_more_for(id);
-  }
-  worker.current.local_steps = 1;
-  return true;
+  if (samples.size() == samples.used() && !worker.next) flush(id);
+  return is_news();
 }
 
 // A worker that reads ahead waits for samples as long as it hears that some are free.
@@ -154,33 +157,36 @@ void Rounds::resume(WorkerId id) {
   const WorkerRounds& worker = (*this)[id];
   const std::uint64_t size = assignment_.step_size(id);
   if (roster_.reads_ahead(id) > 0) {
-    lease(id, std::max(worker.samples.used() + size, worker.current.local_steps * size));
+    lease(id, std::max(worker.samples.used() + size, worker.current.length * size));
   }
   top_up(id);
 }
 
 void Rounds::flush(WorkerId id) {
-  (*this)[id].current.local_steps = 1;
-  send_lease(id);
+  WorkerRounds& worker = (*this)[id];
+  worker.flushed_before = std::max(worker.flushed_before, worker.current.step + 1);
+  repeat_flush(id);
 }
 
 void Rounds::flush_all(WorkerId id) {
   WorkerRounds& worker = (*this)[id];
-  if (slots_[id] == SlotState::Computing) {
-    worker.current.local_steps = 1;
-    send_lease(id, worker.current);
-  }
-  if (worker.next) {
-    worker.next->local_steps = 1;
-    send_lease(id, *worker.next);
-  }
+  if (!is_in_round(id)) return;
+  worker.flushed_before = worker.next.value_or(worker.current).step + 1;
+  repeat_flush(id);
+}
+
+// A Flush also ends all earlier rounds.
+void Rounds::repeat_flush(WorkerId id) {
+  const WorkerRounds& worker = (*this)[id];
+  if (worker.flushed_before <= worker.next_step) return;
+  out_.send(worker_node(id), protocol::Flush{worker.incarnation, worker.flushed_before - 1});
 }
 
 void Rounds::take_pushed(PendingPush& push, const protocol::Held& held) {
   WorkerRounds& worker = (*this)[push.id.worker];
   ++worker.next_step;
   push.trained = worker.samples.take(held.samples);
-  push.failed = worker.samples.take(plan_.has_streams() ? held.failed : ~std::uint64_t{0});
+  push.failed = worker.samples.take(held.failed);
   const std::vector<Batch>& first = push.trained.empty() ? push.failed : push.trained;
   if (!first.empty()) push.first = first.front();
 }
@@ -198,27 +204,21 @@ void Rounds::send_lease(WorkerId id) {
   send_lease(id, worker.next.value_or(worker.current));
 }
 
-void Rounds::repeat_current(WorkerId id) { send_lease(id, (*this)[id].current); }
+void Rounds::repeat(WorkerId id, Step from) {
+  const WorkerRounds& worker = (*this)[id];
+  const bool lacks_current = slots_[id] == SlotState::Computing && from <= worker.current.step;
+  if (lacks_current) send_lease(id, worker.current);
+  if (worker.next && from <= worker.next->step) send_lease(id, *worker.next);
+  if (from < worker.flushed_before) repeat_flush(id);
+}
 
-void Rounds::send_lease(WorkerId id, protocol::Lease lease) {
+// The rate of an open round follows the schedule with each lease.
+void Rounds::send_lease(WorkerId id, protocol::Round round) {
   WorkerRounds& worker = (*this)[id];
-  if (!plan_.has_streams()) {
-    const Batch& batch = worker.samples.batches().front();
-    return out_.send(worker_node(id),
-                     protocol::Lease{lease.incarnation, lease.step, batch.begin, batch.count,
-                                     plan_.code() ? lease.batch : batch.count});
-  }
-  lease.more = worker.knows_of_more = has_more_for(id);
-  if (plan_.has_open_rounds()) lease.lr = static_cast<float>(scheduled_lr(options_, ledger_));
-  lease.used = worker.samples.first() + worker.samples.used();
-  lease.further = worker.samples.unused();
-  lease.begin = lease.count = 0;
-  if (!lease.further.empty()) {
-    lease.begin = lease.further.front().begin;
-    lease.count = lease.further.front().count;
-    lease.further.erase(lease.further.begin());
-  }
-  out_.send(worker_node(id), std::move(lease));
+  if (round.length == 0) round.lr = static_cast<float>(scheduled_lr(options_, ledger_));
+  worker.knows_of_more = has_more_for(id);
+  out_.send(worker_node(id), protocol::Lease{worker.incarnation, round, worker.samples.unused(),
+                                             worker.knows_of_more});
 }
 
 }  // namespace paceline::core

@@ -34,7 +34,6 @@ class Rounds {
 
   WorkerRounds& operator[](WorkerId worker) { return workers_[worker.value]; }
   const WorkerRounds& operator[](WorkerId worker) const { return workers_[worker.value]; }
-  PushId current_push(WorkerId worker) const;
   // The worker owes a push, or may have begun a round in the background.
   bool is_in_round(WorkerId worker) const;
 
@@ -49,7 +48,8 @@ class Rounds {
   // Offers the round after the current one, so that the worker computes while its push and the
   // merged model travel.
   void offer_next(WorkerId worker);
-  // Tops up an open round. True: the worker needs a new lease.
+  // Tops up an open round, or flushes it if no samples are left. True: the worker needs a new
+  // lease.
   bool top_up(WorkerId worker);
   // The same after a time in which the worker could get no samples.
   void resume(WorkerId worker);
@@ -63,8 +63,10 @@ class Rounds {
   // Returns the worker's samples to the ledger, and withdraws its next round. False: it had none.
   bool take_back(WorkerId worker);
 
-  void send_lease(WorkerId worker);      // of its newest round
-  void repeat_current(WorkerId worker);  // The worker may have missed the end of its current round.
+  void send_lease(WorkerId worker);  // of its newest round
+  void repeat_flush(WorkerId worker);
+  // Sends again all that the worker must know of its rounds from that step on.
+  void repeat(WorkerId worker, Step from);
 
   // While paused, open rounds get no more samples.
   void pause(bool is_paused) { is_paused_ = is_paused; }
@@ -76,7 +78,7 @@ class Rounds {
   void lease(WorkerId worker, std::uint64_t count);
   std::uint64_t round_length(WorkerId worker, std::uint64_t after) const;
   bool is_far_ahead() const;
-  void send_lease(WorkerId worker, protocol::Lease lease);
+  void send_lease(WorkerId worker, protocol::Round round);
 
   const CoordinatorOptions& options_;
   Outbox& out_;

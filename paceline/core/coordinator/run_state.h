@@ -13,14 +13,19 @@ namespace paceline::core {
 
 // Where one incarnation of a worker stands in its rounds.
 struct WorkerRounds {
+  Incarnation incarnation = 0;
   Step next_step = 0;                   // The worker has not pushed this round.
-  protocol::Lease current;              // the round of its last release
-  std::optional<protocol::Lease> next;  // It may begin this round before its release.
+  protocol::Round current;              // the round of its last release
+  std::optional<protocol::Round> next;  // It may begin this round before its release.
+  Step flushed_before = 0;              // It was asked to push all rounds before this one.
   LeasedSamples samples;
   std::pair<Step, std::uint64_t> reported{};  // a round and its steps, as the worker said last
   bool knows_of_more = false;                 // Its last lease said that other samples are free.
   bool was_idle = true;       // Since its last Progress it has joined, or has had no samples.
   bool is_in_flight = false;  // It computes `current`, and the policy has not released it yet.
+
+  PushId push(WorkerId worker) const { return {worker, incarnation, current.step}; }
+  bool is_flushed(const protocol::Round& round) const { return round.step < flushed_before; }
 
   // The worker says that it has made `steps` of that round, and has used its samples before the
   // index `used`. False: the report is no news.

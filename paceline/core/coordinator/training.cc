@@ -159,7 +159,7 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
                   .lr = lr,
                   .workers = roster_.ready_count() + slots_.count(SlotState::Away),
                   .is_outer = plan_.has_local_steps(),
-                  .has_workers_optimizers = options_.own_steps && !plan_.has_local_steps()}));
+                  .has_workers_optimizers = roster_.has_workers_optimizers()}));
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
   if (tuner_) tuner_->count_merge();
@@ -189,7 +189,7 @@ void Training::drop(const PushId& id, protocol::Decide& decide) {
 // The worker comes back into the policy when it asks for its next round.
 void Training::cancel(WorkerId id, protocol::Decide& decide) {
   slots_.apply(id, SlotEvent::Cancel, out_.now());
-  const PushId push = rounds_.current_push(id);
+  const PushId push = rounds_[id].push(id);
   drop(push, decide);
   rounds_.take_back(id);
   ++rounds_[id].next_step;
@@ -212,7 +212,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   slots_.apply(id, SlotEvent::Release, out_.now());
   metrics_.released(id, rounds_.background_time(id));
   rounds_.begin(id);
-  const PushId push = rounds_.current_push(id);
+  const PushId push = rounds_[id].push(id);
   pushes_.expect({.id = push,
                   .version = version_,
                   .samples_applied = ledger_.applied_count(),
@@ -222,7 +222,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
 }
 
 void Training::flush(WorkerId id) {
-  if (slots_[id] != SlotState::Computing || rounds_[id].current.local_steps == 1) return;
+  if (slots_[id] != SlotState::Computing || rounds_[id].is_flushed(rounds_[id].current)) return;
   rounds_.flush(id);
   if (!last_merge_) rounds_.offer_next(id);
 }
@@ -265,9 +265,7 @@ void Training::publish(protocol::Decide decide) {
   decide.standing = progress();
   const protocol::Decide& numbered = log_.publish(std::move(decide), out_);
   for (const protocol::Recipient& each : numbered.recipients) {
-    if (each.node.role != Role::Worker) continue;
-    if (!(options_.own_steps && each.node.index == 0) && !roster_.is_remote({each.node.index}))
-      continue;
+    if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
     out_.send(each.node, protocol::CommitMarker{version_, numbered.standing, plan_.local_steps()});
   }
 }
@@ -309,9 +307,8 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   if (!push->hold(server)) return false;
   slots_.apply(id, SlotEvent::Push, out_.now());
   rounds_.take_pushed(*push, held);
-  // A plain step counts even if its batch has failed.
-  metrics_.pushed(id,
-                  plan_.has_streams() ? steps_in(push->trained, assignment_->step_size(id)) : 1);
+  const std::uint64_t steps = steps_in(push->trained, assignment_->step_size(id));
+  metrics_.pushed(id, std::max<std::uint64_t>(steps, 1));
   if (push->trained.empty()) {
     note_empty(held.push);
   } else {
@@ -344,7 +341,7 @@ void Training::pause(bool is_paused) {
   rounds_.pause(is_paused && !last_merge_);
   if (!was_paused || rounds_.is_paused() || ending_) return;
   count_postponed();
-  for (WorkerId id{0}; id.value < slots_.size() && plan_.has_streams(); ++id.value) {
+  for (WorkerId id{0}; id.value < slots_.size(); ++id.value) {
     rounds_[id].was_idle = true;
     if (!rounds_.is_in_round(id)) continue;
     rounds_.resume(id);
@@ -371,24 +368,19 @@ bool Training::note_steps(WorkerId id, Step round, std::uint64_t steps, std::uin
   if (!worker.note(round, steps, used)) return false;
   const bool is_current = slots_[id] == SlotState::Computing && round == worker.current.step;
   if (is_current && plan_.has_open_rounds()) feed(sync::Stepped{id, steps, took});
-  const bool was_flushed = is_current && worker.next;
   if (!rounds_.top_up(id)) return true;
   // A worker that has missed its flush never runs out of samples, so it would never ask.
-  if (was_flushed) rounds_.repeat_current(id);
+  if (is_current && worker.next) rounds_.repeat_flush(id);
   rounds_.send_lease(id);
   return true;
 }
 
 void Training::take(WorkerId id, const protocol::Ask& ask) {
   const WorkerRounds& worker = rounds_[id];
-  if (!plan_.has_streams()) {
-    if (slots_[id] == SlotState::Computing && worker.current.step == ask.step)
-      rounds_.send_lease(id);
-  } else if (rounds_.is_in_round(id)) {
+  if (rounds_.is_in_round(id)) {
     note_steps(id, ask.step, ask.local_steps, ask.samples, {});
     rounds_.top_up(id);
-    if (slots_[id] == SlotState::Computing && worker.next) rounds_.repeat_current(id);
-    rounds_.send_lease(id);
+    rounds_.repeat(id, ask.step);
   }
   if (slots_[id] != SlotState::Cancelled) return;
   if (ask.step < worker.next_step) {  // It has not heard of the cancellation.
@@ -459,11 +451,10 @@ void Training::leave(WorkerId id, Departure departure) {
   const std::uint64_t begun =
       worker.samples.used() + (is_in_batch ? assignment_->step_size(id) : 0);
   const bool owes_push = std::exchange(worker.is_in_flight, false) || state == SlotState::Computing;
-  PushId push = rounds_.current_push(id);
+  PushId push = rounds_[id].push(id);
   if (owes_push) drop(push, decide);
   ++push.step;  // It may have pushed the round that it began in the background.
-  if (rounds_.take_back(id) && state != SlotState::Computing && plan_.has_streams())
-    decide.drop.push_back(push);
+  if (rounds_.take_back(id) && state != SlotState::Computing) decide.drop.push_back(push);
   if (const std::uint64_t freed = leased - ledger_.leased_count(); has_begun && freed > 0) {
     metrics_.stats().again.worker += std::min(freed, begun);
     if (owes_push) ++metrics_.stats().leases_lost;
@@ -574,7 +565,7 @@ void Training::advance_last_merge() {
       out_.log(Level::Warning, cat("worker ", id, " is late: the saved model lacks its last ", used,
                                    " ", options_.unit()));
     }
-    const PushId push = rounds_.current_push(id);
+    const PushId push = rounds_[id].push(id);
     protocol::Decide decide;
     drop(push, decide);
     rounds_.take_back(id);

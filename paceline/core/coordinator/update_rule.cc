@@ -38,7 +38,8 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
 
   const optim::OptimizerConfig& optimizer = run.is_outer ? options_.outer : options_.optimizer;
   if (optimizer.name != "sgd" || share == 0 || run.has_workers_optimizers) return update;
-  if (options_.own_steps && pushes.size() == 1 && run.workers <= 1) {
+  if (run.is_outer &&
+      std::max<std::size_t>(pushes.size(), run.workers) < options_.outer_min_workers) {
     // The outer optimizer makes up for the mean. Without a mean, the change is taken as it is.
     update.lr = 1;
     update.momentum = {.carried = 0, .displaced = 1, .kept = 0, .entered = 0};

@@ -23,10 +23,6 @@ class CompressedMaker final : public PushMaker {
     }
   }
 
-  std::uint64_t samples_a_step(const protocol::Lease& lease) const override {
-    return maker_->samples_a_step(lease);
-  }
-  bool makes_local_steps() const override { return maker_->makes_local_steps(); }
   std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
     return maker_->gradients(count, batch);
   }

@@ -17,8 +17,6 @@ class LocalMaker final : public PushMaker {
         pool_(*options.pool),
         shards_(options.shards.size()) {}
 
-  bool makes_local_steps() const override { return true; }
-
   GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
     GradientComputed computed{.step = compute.step};

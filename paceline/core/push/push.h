@@ -51,9 +51,7 @@ class PushMaker {
  public:
   virtual ~PushMaker() = default;
 
-  // Any thread may call these three.
-  virtual std::uint64_t samples_a_step(const protocol::Lease& lease) const { return lease.batch; }
-  virtual bool makes_local_steps() const { return false; }
+  // Any thread may call this.
   // Counts the gradients that a step of `count` samples computes, one after the other.
   virtual std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const;
 

@@ -3,21 +3,21 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/compression/compressor.h"
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/ledger.h"
-#include "paceline/core/shards.h"
 
 namespace paceline::core {
 namespace {
 
-constexpr Duration kTick = std::chrono::milliseconds(500);
-constexpr Duration kDrainWithin = std::chrono::seconds(60);
+constexpr Duration kWorkerTick = std::chrono::milliseconds(500);
+constexpr Duration kDrainDeadline = std::chrono::seconds(60);
 
 }  // namespace
 
 Worker::Worker(WorkerOptions options, BufferPool& pool)
-    : options_(std::move(options)), pool_(pool), retry_wait_(options_.retry) {}
+    : backoff_(options.retry, options.retry_max),
+      slot_(options.step_floor),
+      options_(std::move(options)),
+      pool_(pool) {}
 
 Outputs Worker::step(Time now, const Input& input) {
   Outputs outputs;
@@ -26,358 +26,444 @@ Outputs Worker::step(Time now, const Input& input) {
 }
 
 void Worker::step(Time now, const Input& input, Outputs& outputs) {
-  out_.swap(outputs);
-  now_ = now;
-  if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
-  out_.swap(outputs);
+  if (session_.state() == SessionState::Stopped) return;
+  out_.begin(now, outputs);
+  std::visit([this](const auto& what) { on(what); }, input);
 }
 
-void Worker::send(NodeId to, protocol::Message message, Payload payload) {
-  out_.emplace_back(Send{to, std::move(message), std::move(payload)});
-}
-
-void Worker::fail(ExitCode exit_code, const std::string& why) {
-  if (coordinator_up_) {
-    send(kCoordinator, protocol::Failed{exit_code, why});
-  }
-  out_.emplace_back(Stop{exit_code, why});
-  stopped_ = true;
-}
-
-Worker::Server* Worker::server_of(NodeId node) {
-  if (node.role != Role::Server || node.index >= servers_.size()) return nullptr;
-  return &servers_[node.index];
+void Worker::on(const Received& received) {
+  const NodeId from = received.from;
+  const Payload& payload = received.payload;
+  const bool is_coordinator = from == kCoordinator;
+  const bool is_server = stay_ && stay_->shards.has(from);
+  if (is_coordinator) session_.hear(out_.now());
+  const auto route = [&]<typename Message>(const Message& message) {
+    if constexpr (std::is_same_v<Message, protocol::Ping>) {
+      out_.send(from, protocol::Pong{message.number});
+    } else if constexpr (requires { from_coordinator(message); }) {
+      if (is_coordinator) from_coordinator(message);
+    } else if constexpr (requires { from_coordinator(message, payload); }) {
+      if (is_coordinator) from_coordinator(message, payload);
+    } else if constexpr (requires { from_server(from.index, message); }) {
+      if (is_server) from_server(from.index, message);
+    } else if constexpr (requires { from_server(from.index, message, payload); }) {
+      if (is_server) from_server(from.index, message, payload);
+    }
+  };
+  std::visit(route, received.message);
 }
 
 // ---- into the run ----
 
 void Worker::on(const Started&) {
-  coordinator_heard_ = now_;
-  ticked_ = now_;
-  out_.emplace_back(Connect{kCoordinator, options_.coordinator});
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
-}
-
-void Worker::join() {
-  is_welcome_ = false;
-  ++attempt_;
-  progressed();
-  send_join();
-}
-
-void Worker::send_join() {
-  send(kCoordinator,
-       protocol::Join{options_.life, attempt_, options_.parameter_count, options_.dataset_size,
-                      options_.tensors, options_.inputs, options_.reads_ahead, options_.untrained,
-                      options_.rules, options_.policy, options_.local_steps, options_.start,
-                      options_.max_steps, options_.own_steps && pushed_.push.incarnation != 0,
-                      in_flight()});
-}
-
-void Worker::do_without_coordinator() {
-  is_welcome_ = false;
-  if (begun_.empty()) return abandon();
-  std::erase_if(leases_, [&](const protocol::Lease& lease) { return lease.step >= next_step_; });
-  keeps_.reset();
-}
-
-protocol::InFlight Worker::in_flight() const {
-  if (begun_.empty()) return {};
-  if (!uses_stream()) return {{begun_.back()}, ranges_of(begun_.back())};
-  if (used_ < samples_.used) return {};  // the run has taken its samples back
-  protocol::InFlight in_flight{begun_, stream_, std::max(computed_, samples_.used), true};
-  for (protocol::Lease& step : in_flight.steps) {  // it may have been called since
-    const auto newest = std::ranges::find(leases_, step.step, &protocol::Lease::step);
-    if (newest != leases_.end()) step.local_steps = newest->local_steps;
-  }
-  return in_flight;
-}
-
-// Forgets this life: nothing of it may reach the next one.
-void Worker::abandon() {
-  incarnation_ = 0;
-  ready_ = false;
-  next_step_ = 0;
-  local_ = {};
-  samples_ = {};
-  used_ = 0;
-  unpushed_ = 0;
-  has_model_ = false;
-  leases_.clear();
-  begun_.clear();
-  stream_.clear();
-  before_stream_ = computed_ = 0;
-  maker_ = nullptr;
-  is_wanted_ = false;
-  done_.reset();
-  idle_since_.reset();
-  keeps_.reset();
-  for (Server& server : servers_) {
-    server.initial = nullptr;
-    server.parameters = nullptr;
-    server.pushed.reset();
-    server.question.reset();
-  }
-}
-
-void Worker::take(NodeId from, const protocol::Welcome& welcome) {
-  if (from != kCoordinator || welcome.attempt != attempt_) return;
-  if (!std::exchange(is_welcome_, true) && welcome.incarnation != incarnation_) abandon();
-  if (incarnation_ == 0) {
-    incarnation_ = welcome.incarnation;
-    options_.start = welcome.start;  // another coordinator may hear of it from this worker first
-    progressed();
-    if (!settle(welcome)) return;
-  }
-  if (incarnation_ == welcome.incarnation && welcome.initialise) initialise();
-  ready_if_prepared();
-}
-
-// Where the shards are, and how pushes are made. False: the worker has failed.
-bool Worker::settle(const protocol::Welcome& welcome) {
-  MakerOptions making{.worker = options_.id,
-
-                      .seed = welcome.seed,
-                      .shards = welcome.shards,
-                      .tensors = options_.tensors,
-                      .coding = welcome.coding,
-                      .local = welcome.local,
-                      .compression = welcome.compression,
-
-                      .pool = &pool_};
-  std::ranges::sort(making.shards, {}, &protocol::Shard::server);
-  std::vector<Server> servers(making.shards.size());
-  std::uint64_t end = 0;  // of the shards so far
-  for (std::uint32_t s = 0; s < servers.size(); ++s) {
-    const protocol::Shard& shard = making.shards[s];
-    const std::uint64_t left = options_.parameter_count - end;
-    const bool is_last = s + 1 == servers.size();
-    const bool fits = is_last ? shard.count == left : shard.count < left;
-    if (shard.server != s || shard.begin != end || !fits) {
-      fail(ExitCode::Bug, "the coordinator's shards do not fit the model");
-      return false;
-    }
-    end += shard.count;
-    const bool is_known = s < servers_.size() && servers_[s].address == shard.address;
-    servers[s].up = is_known && servers_[s].up;
-    servers[s].address = shard.address;
-    servers[s].count = shard.count;
-    servers[s].bytes = compression::make_compressor(
-                           compression::parameters_beside(welcome.compression), shard.count,
-                           matrices_in(options_.tensors, shard.begin, shard.begin + shard.count))
-                           ->size();
-    servers[s].since = now_;
-  }
-  auto maker = make_push_maker(making, options_.codes);
-  if (!maker) {
-    fail(ExitCode::Bug, to_string(maker.error()));
-    return false;
-  }
-  maker_ = std::move(*maker);
-  for (std::size_t s = servers.size(); s < servers_.size(); ++s) {
-    out_.emplace_back(Disconnect{server_node(static_cast<std::uint32_t>(s))});
-  }
-  servers_ = std::move(servers);
-  for (std::uint32_t s = 0; s < servers_.size(); ++s) {
-    if (!servers_[s].up) out_.emplace_back(Connect{server_node(s), servers_[s].address});
-  }
-  return true;
-}
-
-// Whoever is asked does it, even if it is ready: the one that was asked before may have died.
-void Worker::initialise() {
-  const bool sending = std::ranges::any_of(servers_, [](const Server& s) { return !!s.initial; });
-  if (sending || std::ranges::all_of(servers_, &Server::initialised)) return;
-  MakeInitial initial;
-  for (Server& server : servers_) {
-    const MutablePayload payload =
-        pool_.take((1 + options_.state_vectors) * server.count * sizeof(float));
-    initial.parameters.push_back(payload);
-    server.initial = payload;
-  }
-  out_.emplace_back(std::move(initial));
-  for (std::uint32_t s = 0; s < servers_.size(); ++s) {
-    if (servers_[s].up) make_up_for(s);
-  }
-}
-
-void Worker::take(NodeId from, const protocol::Initialised&) {
-  if (Server* server = server_of(from)) {
-    server->initial = nullptr;
-    server->initialised = true;
-    progressed();
-    ready_if_prepared();
-  }
-}
-
-void Worker::ready_if_prepared() {
-  if (incarnation_ == 0 || ready_) return;
-  for (const Server& server : servers_) {
-    if (!server.up || server.initial) return;
-  }
-  ready_ = true;
-  progressed();
-  send(kCoordinator, protocol::Ready{incarnation_});
-}
-
-void Worker::take(NodeId from, const protocol::Expelled& expelled) {
-  if (from != kCoordinator) return;
-  if (expelled.incarnation == 0) return fail(ExitCode::Failed, expelled.why);
-  if (expelled.incarnation != incarnation_) return;
-  out_.emplace_back(Log{Level::Warning, cat("out of the run: ", expelled.why, "; joining again")});
-  abandon();
-  join();
+  session_.hear(out_.now());
+  ticked_ = out_.now();
+  out_.emit(Connect{kCoordinator, options_.coordinator});
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kWorkerTick});
 }
 
 void Worker::on(const PeerUp& up) {
   if (up.node == kCoordinator) {
-    coordinator_up_ = true;
-    coordinator_heard_ = now_;
-    do_without_coordinator();
+    session_.hear(out_.now());
+    change_link(SessionEvent::LinkUp);
     return join();
   }
-  Server* server = server_of(up.node);
-  if (server == nullptr) return;
-  server->up = true;
-  server->since = now_;
-  if (incarnation_ == 0) return;
-  ask_again_from(up.node.index, true);
-  ready_if_prepared();
+  if (!links_.set(up.node, true, out_.now()) || !stay_) return;
+  stay_->shards.ask_again(up.node.index, true, awaited_step());
+  say_ready_if_prepared();
 }
 
 void Worker::on(const PeerDown& down) {
   if (down.node == kCoordinator) {
-    coordinator_up_ = false;
-    out_.emplace_back(Log{Level::Warning, cat("lost the coordinator: ", down.why)});
-    return do_without_coordinator();
+    out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
+    return change_link(SessionEvent::LinkDown);
   }
-  if (Server* server = server_of(down.node); server != nullptr && server->up) {
-    server->up = false;
-    server->initialised = false;  // another process may take its place
-    server->since = now_;
-    out_.emplace_back(Log{Level::Warning, cat("lost ", to_string(down.node), ": ", down.why)});
-  }
+  if (!links_.set(down.node, false, out_.now())) return;
+  if (stay_) stay_->shards.link_lost(down.node.index);  // Another process may take its place.
+  out_.log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why));
 }
 
-// ---- what is still unanswered ----
+// The next link may lead to another coordinator. Only rounds that have begun may outlast that.
+void Worker::change_link(SessionEvent event) {
+  if (stay_ && session_.is_ready() && stay_->rounds.keep_begun()) {
+    stay_->checkpoint.reset();
+  } else {
+    abandon();
+  }
+  session_.apply(event);
+}
 
-void Worker::on(const TimerFired& fired) {
-  if (fired.id == TimerId::StepFloor) {
-    if (done_ && now_ >= floor_) finish_batch();
-    return;
+void Worker::abandon() {
+  session_.apply(SessionEvent::Abandon);
+  stay_.reset();
+  slot_.disown();
+  slot_.stop_waiting();
+}
+
+void Worker::join() {
+  session_.begin_attempt();
+  backoff_.reset(out_.now());
+  send_join();
+}
+
+void Worker::send_join() {
+  const TrainerInfo& trainer = options_.trainer;
+  out_.send(kCoordinator,
+            protocol::Join{.life = options_.life,
+                           .attempt = session_.attempt(),
+                           .parameter_count = trainer.parameter_count(),
+                           .dataset_size = trainer.dataset_size,
+                           .tensors = trainer.tensors,
+                           .inputs = trainer.inputs,
+                           .reads_ahead = trainer.reads_ahead,
+                           .untrained = trainer.untrained,
+                           .rules = trainer.rules,
+                           .policy = trainer.policy,
+                           .local_steps = trainer.local_steps,
+                           .start = trainer.start,
+                           .max_steps = trainer.max_steps,
+                           .has_trained = trainer.keeps_optimizer && has_pushed_,
+                           .caches_model = options_.caches_model,
+                           .in_flight = stay_ ? stay_->rounds.in_flight() : protocol::InFlight{}});
+}
+
+void Worker::from_coordinator(const protocol::Welcome& welcome) {
+  if (!session_.is_linked() || welcome.attempt != session_.attempt()) return;
+  if (!is_current(welcome.incarnation)) {
+    if (session_.is_welcome() || welcome.incarnation == 0) return;
+    abandon();
+    if (const Status begun = begin_stay(welcome); !begun) {
+      return fail(ExitCode::Bug, to_string(begun.error()));
+    }
   }
-  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kTick});
-  if (now_ - std::exchange(ticked_, now_) > kFrozen) {
-    coordinator_heard_ = now_;
-    for (Server& server : servers_) server.since = now_;
+  session_.apply(SessionEvent::Welcome);
+  // The worker obeys even if it is ready, because the worker that was asked before may have died.
+  if (welcome.initialise) {
+    stay_->shards.initialise(pool_, options_.state_vectors, options_.state_scalars);
   }
-  if (now_ - coordinator_heard_ > options_.give_up) {
-    return fail(ExitCode::Failed,
-                cat("the coordinator at ", options_.coordinator, " has said nothing for ",
-                    fixed(to_seconds(now_ - coordinator_heard_), 0),
-                    " s; is it running, and is there a way to it from here?"));
-  }
-  for (std::uint32_t s = 0; s < servers_.size(); ++s) {
-    const Server& server = servers_[s];
-    if (incarnation_ == 0 || server.up || now_ - server.since <= options_.give_up) continue;
-    return fail(ExitCode::Failed,
-                cat("cannot reach ", to_string(server_node(s)), " at ", server.address, " for ",
-                    fixed(to_seconds(now_ - server.since), 0),
-                    " s; is it running, and is there a way to it from here?"));
-  }
+  say_ready_if_prepared();
+}
+
+Status Worker::begin_stay(const protocol::Welcome& welcome) {
+  const std::vector<Tensor>& tensors = options_.trainer.tensors;
+  const auto sizes = shard_sizes(welcome.shards, tensors, welcome.compression);
+  if (!sizes) return paceline::fail(sizes.error());
+  auto maker = make_push_maker({.worker = options_.id,
+                                .seed = welcome.seed,
+                                .shards = welcome.shards,
+                                .tensors = tensors,
+                                .coding = welcome.coding,
+                                .local = welcome.local,
+                                .compression = welcome.compression,
+                                .pool = &pool_},
+                               options_.codes);
+  if (!maker) return paceline::fail(maker.error());
+  options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
+  backoff_.reset(out_.now());
+  links_.connect(welcome.shards, out_);
+  stay_.emplace(Stay{welcome.incarnation, std::move(*maker), RoundRunner(welcome.incarnation),
+                     ShardClient(out_, links_, welcome.incarnation, welcome.shards, *sizes)});
+  return {};
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Initialised&) {
+  stay_->shards.initialised(server);
+  backoff_.reset(out_.now());
+  say_ready_if_prepared();
+}
+
+void Worker::say_ready_if_prepared() {
+  if (session_.state() != SessionState::Preparing || !stay_->shards.is_prepared()) return;
+  session_.apply(SessionEvent::Prepared);
+  backoff_.reset(out_.now());
+  out_.send(kCoordinator, protocol::Ready{stay_->incarnation});
+}
+
+void Worker::from_coordinator(const protocol::Expelled& expelled) {
+  if (expelled.incarnation == 0) return fail(ExitCode::Failed, expelled.why);
+  if (!is_current(expelled.incarnation)) return;
+  out_.log(Level::Warning, cat("out of the run: ", expelled.why, "; joining again"));
+  abandon();
+  join();
+}
+
+// ---- a round ----
+
+void Worker::from_coordinator(const protocol::Lease& lease) {
+  if (!is_current(lease.incarnation)) return;
+  stay_->rounds.take(lease);
+  backoff_.reset(out_.now());
+  compute_next();
+}
+
+void Worker::from_coordinator(const protocol::Flush& flush) {
+  if (!is_current(flush.incarnation)) return;
+  stay_->rounds.flush(flush.step);
+  compute_next();
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
+                         const Payload& payload) {
+  if (!is_current(head.incarnation) || head.step != stay_->rounds.awaited_step()) return;
+  if (!stay_->shards.take(server, head, payload)) return;
+  backoff_.reset(out_.now());
+  compute_next();
   leave_if_drained();
-  if (stopped_ || now_ - asked_ < retry_wait_) return;
-  asked_ = now_;
-  retry_wait_ = std::min(2 * retry_wait_, options_.retry_max);
-  ask_again();
 }
 
-void Worker::ask_again() {
-  if (coordinator_up_ && (incarnation_ == 0 || !is_welcome_)) send_join();
-  if (incarnation_ == 0) return;
-  for (std::uint32_t s = 0; s < servers_.size(); ++s) ask_again_from(s, false);
+// The compute thread first answers the servers and the coordinator, and then goes on with the
+// round.
+void Worker::compute_next() {
+  if (!stay_ || !slot_.is_free()) return;
+  if (std::optional<ComputeMore> more = stay_->shards.next_question()) {
+    more->maker = stay_->maker;
+    slot_.begin_task();
+    return out_.emit(std::move(*more));
+  }
+  if (const auto checkpoint = std::exchange(stay_->checkpoint, std::nullopt)) {
+    slot_.begin_task();
+    return out_.emit(ReadOptimizer{*checkpoint, stay_->maker});
+  }
+  auto task = stay_->rounds.next(stay_->shards.has_parameters(), leaving_.has_value());
+  if (!task) return;
+  Compute& compute = task->compute;
+  compute.maker = stay_->maker;
+  compute.gradients =
+      compute.count > 0 ? compute.maker->gradients(compute.count, compute.batch) : 0;
+  if (task->takes_parameters) stay_->shards.move_parameters_to(compute);
+  slot_.begin_batch(compute, out_.now());
+  out_.emit(std::move(compute));
+}
+
+void Worker::on(const GradientComputed& computed) {
+  if (!slot_.end_task()) return compute_next();
+  if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
+  if (computed.declined > 0) {
+    stay_->rounds.decline(computed.declined);
+    compute_next();
+    return leave_if_drained();
+  }
+  const Time floor = slot_.hold(computed, out_.now());
+  if (out_.now() < floor) return out_.emit(SetTimer{TimerId::StepFloor, floor});
+  finish_batch();
+}
+
+void Worker::finish_batch() {
+  std::optional<ComputeSlot::Finished> finished = slot_.release(out_.now());
+  if (!finished) return;
+  GradientComputed& computed = finished->computed;
+  const bool has_failed = !computed.problem.empty();
+  const RoundRunner::Position position = stay_->rounds.finish_task(has_failed);
+  backoff_.reset(out_.now());
+  if (finished->is_last) {
+    const std::uint64_t used = stay_->rounds.push();
+    has_pushed_ = true;
+    stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
+                        .samples = computed.samples,
+                        .weight = computed.weight,
+                        .rates = std::move(computed.rates),
+                        .failed = used - std::min(used, computed.samples)},
+                       std::move(computed.parts));
+  }
+  if (has_failed) {
+    out_.log(Level::Warning, cat("step ", computed.step, " has no gradient: ", computed.problem));
+  }
+  if (computed.loss || has_failed) {
+    const Duration waited = std::max(slot_.take_waited(), computed.waited);
+    protocol::Progress progress{
+        .incarnation = stay_->incarnation,
+        .step = computed.step,
+        .loss = computed.loss.value_or(0),
+        .compute_nanoseconds = static_cast<std::uint64_t>(computed.took.count()),
+        .problem = std::move(computed.problem),
+        .local_steps = position.steps,
+        .samples = position.used,
+        .waited_nanoseconds = static_cast<std::uint64_t>(waited.count())};
+    stay_->shards.report_traffic(progress);
+    out_.send(kCoordinator, std::move(progress));
+  }
+  compute_next();
+  if (slot_.is_free()) slot_.begin_waiting(out_.now());
+  if (!leaving_) return;
+  ask_servers_again();
+  leave_if_drained();
+}
+
+void Worker::from_coordinator(const protocol::Dropped& dropped) {
+  if (!is_current(dropped.push.incarnation)) return;
+  if (stay_->shards.is_last_push(dropped.push)) stay_->shards.forget_push();
+  if (!dropped.cancelled) {
+    return out_.log(Level::Info, cat("not applied: the push of ", to_string(dropped.push)));
+  }
+  out_.log(Level::Debug, cat("cancelled: step ", dropped.push.step));
+  const RoundRunner::Cancelled cancelled = stay_->rounds.cancel(dropped.push.step);
+  if (cancelled == RoundRunner::Cancelled::NextRound) stay_->shards.forget_parameters();
+  if (cancelled == RoundRunner::Cancelled::LastRound) {
+    if (slot_.is_busy()) out_.emit(Cancel{dropped.push.step});
+    slot_.disown();
+  }
+  backoff_.reset(out_.now());
   ask_for_samples();
 }
 
-// On a link that is up already parameters may be on their way, on a slow network for long. It keeps
-// its order: what is missing when a Ping is answered was lost, and only that goes again.
-void Worker::ask_again_from(std::uint32_t index, bool link_is_new) {
-  const Server& server = servers_[index];
-  if (!server.up) return;
-  if (server.pushed) send(server_node(index), protocol::PushQuery{pushed_.push});
-  if (link_is_new) return make_up_for(index);
-  if (server.initial || lacks_parameters(server)) {
-    send(server_node(index), protocol::Ping{servers_[index].ping = ++pings_});
-  }
+// ---- what servers say of a push ----
+
+void Worker::from_server(std::uint32_t server, const protocol::PushAck& ack) {
+  if (!stay_->shards.lacks(server, ack.push)) return;
+  stay_->shards.acknowledge(server);
+  backoff_.reset(out_.now());
+  leave_if_drained();
 }
 
-// The initial parameters again if the server lacks them; and a Pull for those that we lack.
-void Worker::make_up_for(std::uint32_t index) {
-  const Server& server = servers_[index];
-  const NodeId node = server_node(index);
-  if (server.initial) send(node, protocol::Initialise{0, options_.state_scalars}, server.initial);
-  if (lacks_parameters(server)) send(node, protocol::Pull{incarnation_, awaited_step()});
+void Worker::from_server(std::uint32_t server, const protocol::PushMissing& missing) {
+  if (stay_->shards.lacks(server, missing.push)) stay_->shards.send_push(server);
+}
+
+// Without a Welcome the run may have gone on without this incarnation.
+void Worker::from_server(std::uint32_t server, const protocol::PushRefused& refused) {
+  if (!stay_->shards.lacks(server, refused.push) || !session_.is_welcome()) return;
+  fail(ExitCode::Bug, cat(to_string(server_node(server)), " refuses our gradient: ", refused.why));
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Extend& question) {
+  const PushId& push = question.push;
+  const Step next = stay_->rounds.next_step();
+  if (push.worker != options_.id || !is_current(push.incarnation)) return;
+  if (push.step != next && push.step + 1 != next) return;
+  stay_->shards.take(server, question);
+  compute_next();
+}
+
+void Worker::on(const MoreComputed& computed) {
+  if (slot_.end_task()) {
+    if (!computed.error.empty())
+      return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
+    if (computed.payload) {
+      backoff_.reset(out_.now());
+      stay_->shards.answer(computed);
+    }
+  }
+  compute_next();
+}
+
+// ---- the state of the optimizer, with local steps ----
+
+void Worker::from_coordinator(const protocol::KeepOptimizer& keep) {
+  if (!is_current(keep.incarnation)) return;
+  stay_->checkpoint = keep.number;
+  compute_next();
+}
+
+void Worker::on(const OptimizerRead& read) {
+  if (slot_.end_task() && session_.is_welcome()) {
+    out_.send(kCoordinator, protocol::OptimizerState{stay_->incarnation, read.number}, read.state);
+  }
+  compute_next();
+}
+
+// This is another worker's state. It is of use only before this worker's first step.
+void Worker::from_coordinator(const protocol::OptimizerState& state, const Payload& payload) {
+  if (!is_current(state.incarnation) || stay_->rounds.has_computed() || !payload) return;
+  out_.emit(WriteOptimizer{payload, stay_->maker});
+}
+
+// ---- what is unanswered ----
+
+void Worker::on(const TimerFired& fired) {
+  if (fired.id == TimerId::StepFloor) return finish_batch();
+  tick();
+}
+
+void Worker::tick() {
+  const Time now = out_.now();
+  out_.emit(SetTimer{TimerId::Tick, now + kWorkerTick});
+  if (now - std::exchange(ticked_, now) > kFrozen) {
+    session_.hear(now);
+    links_.forgive(now);
+  }
+  const auto give_up = [&](const std::string& what, Time since) {
+    fail(ExitCode::Failed, cat(what, " for ", fixed(to_seconds(now - since), 0),
+                               " s; is it running, and is there a way to it from here?"));
+  };
+  if (now - session_.heard() > options_.give_up) {
+    return give_up(cat("the coordinator at ", options_.coordinator, " has said nothing"),
+                   session_.heard());
+  }
+  for (std::uint32_t s = 0; stay_ && s < links_.size(); ++s) {
+    if (links_[s].is_up || now - links_[s].since <= options_.give_up) continue;
+    return give_up(cat("cannot reach ", to_string(server_node(s)), " at ", links_[s].address),
+                   links_[s].since);
+  }
+  leave_if_drained();
+  if (session_.state() == SessionState::Stopped || !backoff_.is_due(now)) return;
+  if (session_.is_linked() && !session_.is_welcome()) send_join();
+  if (!stay_) return;
+  ask_servers_again();
+  ask_for_samples();
+}
+
+// Null: the worker does not wait for parameters now.
+std::optional<Step> Worker::awaited_step() const {
+  const RoundRunner& rounds = stay_->rounds;
+  const bool waits = rounds.is_open() ? rounds.is_unmerged() : !slot_.has_work();
+  return session_.is_ready() && waits ? std::optional(rounds.awaited_step()) : std::nullopt;
+}
+
+void Worker::ask_servers_again() {
+  for (std::uint32_t s = 0; s < links_.size(); ++s)
+    stay_->shards.ask_again(s, false, awaited_step());
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::Pong& pong) {
+  stay_->shards.take(server, pong, awaited_step());
+}
+
+void Worker::ask_for_samples() {
+  if (session_.state() != SessionState::Training || slot_.has_work()) return;
+  out_.send(kCoordinator, stay_->rounds.ask());
 }
 
 // ---- the end ----
 
-void Worker::take(NodeId from, const protocol::Ping& ping) {
-  send(from, protocol::Pong{ping.number});
-}
+void Worker::from_coordinator(const protocol::Finish& finish) { stop(ExitCode::Ok, finish.why); }
 
-void Worker::take(NodeId from, const protocol::Pong& pong) {
-  const Server* const server = server_of(from);
-  if (server != nullptr && pong.number == server->ping) make_up_for(from.index);
-}
-
-void Worker::take(NodeId from, const protocol::Finish& finish) {
-  if (from != kCoordinator) return;
-  out_.emplace_back(Stop{ExitCode::Ok, finish.why});
-  stopped_ = true;
-}
-
-void Worker::on(const StopRequested& stop) {
-  leaving_ = stop;
-  leaving_since_ = now_;
-  if (!stop.drains) return leave(false);
+void Worker::on(const StopRequested& request) {
+  leaving_ = {request, out_.now()};
+  if (!request.drains) return leave(false);
   leave_if_drained();
 }
 
-// What it has begun is pushed, and every server holds it; or that takes too long.
+// The worker leaves when every server holds what it has begun, or when that takes too long.
 void Worker::leave_if_drained() {
-  if (!leaving_ || stopped_) return;
-  const bool holds_push = std::ranges::any_of(servers_, [](const Server& s) { return !!s.pushed; });
-  const bool works = is_wanted_ || done_ || local_.is_open || holds_push;
-  if (works && coordinator_up_ && now_ - leaving_since_ <= kDrainWithin) return;
+  if (!leaving_) return;
+  const bool works =
+      stay_ && (slot_.has_work() || stay_->rounds.is_open() || stay_->shards.holds_push());
+  if (works && session_.is_linked() && out_.now() - leaving_->since <= kDrainDeadline) return;
   leave(!works);
 }
 
 // A worker that stays joins the next coordinator, which needs a worker to learn what the model is.
 void Worker::leave(bool has_pushed) {
-  const StopRequested stop = *std::exchange(leaving_, std::nullopt);
-  if (stop.stays && !has_model_) return;  // it is still joining a coordinator
-  if (stop.stays && !is_welcome_) {       // the same, and it has no steps to go on with
+  const StopRequested request = std::exchange(leaving_, std::nullopt)->stop;
+  if (request.stays && !(stay_ && stay_->rounds.has_computed())) return;  // It is still joining.
+  if (request.stays && !session_.is_welcome()) {
     abandon();
-    if (coordinator_up_) join();
+    if (session_.is_linked()) join();
     return;
   }
-  if (coordinator_up_) send(kCoordinator, protocol::Goodbye{has_pushed});
-  if (stop.stays) return abandon();
-  out_.emplace_back(Stop{stop.exit_code, stop.why});
-  stopped_ = true;
+  if (session_.is_linked()) out_.send(kCoordinator, protocol::Goodbye{has_pushed});
+  request.stays ? abandon() : stop(request.exit_code, request.why);
 }
 
-void Worker::on(const Received& received) {
-  if (received.from == kCoordinator) coordinator_heard_ = now_;
-  std::visit(
-      [&](const auto& message) {
-        if constexpr (requires { take(received.from, message, received.payload); }) {
-          take(received.from, message, received.payload);
-        } else if constexpr (requires { take(received.from, message); }) {
-          take(received.from, message);
-        }
-      },
-      received.message);
+void Worker::fail(ExitCode exit_code, const std::string& why) {
+  if (session_.is_linked()) out_.send(kCoordinator, protocol::Failed{exit_code, why});
+  stop(exit_code, why);
+}
+
+void Worker::stop(ExitCode exit_code, const std::string& why) {
+  session_.apply(SessionEvent::Stop);
+  leaving_.reset();
+  out_.emit(Stop{exit_code, why});
 }
 
 }  // namespace paceline::core

@@ -1,6 +1,6 @@
 #pragma once
 
-#include <algorithm>
+#include <chrono>
 #include <cstdint>
 #include <memory>
 #include <optional>
@@ -9,77 +9,66 @@
 
 #include "paceline/base/bytes.h"
 #include "paceline/core/push/push.h"
+#include "paceline/core/worker/compute_slot.h"
+#include "paceline/core/worker/round_runner.h"
+#include "paceline/core/worker/session.h"
+#include "paceline/core/worker/shard_client.h"
 
 namespace paceline::core {
 
 struct WorkerOptions {
   WorkerId id;
-  std::string coordinator;                            // its address
-  std::uint64_t life = 1;                             // drawn once a process, not 0
-  std::uint64_t parameter_count = 0;                  // floats
-  std::uint64_t dataset_size = 0;                     // training samples
-  std::vector<Tensor> tensors;                        // GradientSource::tensors()
-  std::string inputs;                                 // as protocol::Join
-  std::uint64_t reads_ahead = 0;                      // as protocol::Join
-  std::string untrained = {};                         // as protocol::Join
-  std::vector<protocol::OptimizerConfig> rules = {};  // as protocol::Join
-  std::string policy = {};                            // as protocol::Join
-  std::optional<std::uint64_t> local_steps = {};      // as protocol::Join
-  std::string start = {};                             // as protocol::Join
-  std::uint64_t max_steps = 0;                        // as protocol::Join
-  bool own_steps = false;                             // TrainerInfo::keeps_optimizer
-  std::size_t state_vectors = 0;                      // of Trainer::optimizer_start()
-  std::vector<float> state_scalars = {};              // the same
-  const CodeLibrary* codes = nullptr;  // outlives the worker; null: a run with a code is refused
-  Duration step_floor{};               // no gradient takes less: a slow machine on a fast one
-  Duration retry = std::chrono::seconds(1);  // first repetition; doubles up to retry_max
+  std::string coordinator;  // its address
+  std::uint64_t life = 1;   // The process draws this id once. It is not 0.
+  TrainerInfo trainer;
+  // The servers' optimizer begins with so many vectors and these scalars (OptimizerStart).
+  std::size_t state_vectors = 0;
+  std::vector<float> state_scalars = {};
+  bool caches_model = false;  // Its driver keeps the last merged model.
+  const CodeLibrary* codes =
+      nullptr;            // It outlives the worker. Null: a run with a code is refused.
+  Duration step_floor{};  // No gradient takes less time. This imitates a slow machine.
+  Duration retry = std::chrono::seconds(1);  // The wait for a repetition doubles up to retry_max.
   Duration retry_max = std::chrono::seconds(8);
-  // Without the coordinator, or a link to a server. At least as long as the coordinator waits for a
-  // server, so that it names the lost server first.
+  // The worker fails after this time without its coordinator or one of the servers. The coordinator
+  // must give up on a server sooner, so that it names the lost server first.
   Duration give_up = std::chrono::seconds(60);
 };
 
-// Computes gradients. It begins a step when it has a lease for the step and every server has sent
-// the step's parameters. It computes, pushes to all servers, and waits for the next parameters.
-// With local steps it computes several batches of a step, as many as the lease says. Each tick
-// repeats what is still unanswered, so any message may be lost.
+// Computes rounds and pushes their results. It connects four parts: Session knows where it stands
+// with the coordinator, RoundRunner what to compute, ComputeSlot what the compute thread is doing,
+// and ShardClient what the servers have. Each tick repeats what is unanswered, so any message may
+// be lost.
 //
-// Without its coordinator it finishes the steps that it has begun, and begins no others. The next
-// Welcome says whether they count.
+// Without its coordinator the worker finishes the rounds that it has begun, and begins no others.
+// The next Welcome says whether they count.
 //
-// Invariants:
-//   (1) at most one push is being made, at most one is unanswered;
-//   (2) a push is kept until every server has it or the run has moved past it. The parameters of
-//   the
-//       next step prove that;
-//   (3) what belongs to an earlier life is ignored;
-//   (4) the maker keeps what the last push was made of until the next step begins: a server may ask
-//       for more of it.
+// Invariants: (1) nothing of one incarnation reaches the next; (2) the maker keeps what the last
+// push was made of until the next round begins, because a server may ask for more of it.
 class Worker {
  public:
   // pool: outlives the worker.
   Worker(WorkerOptions options, BufferPool& pool);
+  Worker(const Worker&) = delete;  // Its parts refer to each other.
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // adds to them
+  void step(Time now, const Input& input, Outputs& outputs);  // This adds to the outputs.
 
-  // With local steps: the samples of this life that it has not used, as the coordinator said last.
-  const protocol::Lease& samples() const { return samples_; }
+  // The samples that its trainer may read ahead. The incarnation is 0 if it knows of none.
+  protocol::Lease samples() const { return stay_ ? stay_->rounds.samples() : protocol::Lease{}; }
 
  private:
-  struct Server {
-    std::string address;
-    std::uint64_t count = 0;  // floats of its shard
-    std::size_t bytes = 0;    // of the parameters that it sends
-    bool up = false;
-    Time since{};              // up or down
-    Payload initial;           // to be acknowledged; null: none
-    bool initialised = false;  // it said so, over this link
-    Payload parameters;        // of the next step; null: missing
-    protocol::Parameters head;
-    std::uint64_t ping = 0;                    // number of the last one to it
-    std::optional<PushPart> pushed;            // null: it has the last push
-    std::optional<protocol::Extend> question;  // to be answered
+  // All that belongs to one incarnation.
+  struct Stay {
+    Incarnation incarnation = 0;
+    std::shared_ptr<PushMaker> maker;
+    RoundRunner rounds;
+    ShardClient shards;
+    std::optional<std::uint64_t> checkpoint = {};  // It needs the state of the optimizer.
+  };
+  struct Leaving {
+    StopRequested stop;
+    Time since{};
   };
 
   void on(const Started&);
@@ -92,126 +81,57 @@ class Worker {
   void on(const OptimizerRead& read);
   void on(const StopRequested& stop);
   template <typename Other>
-  void on(const Other&) {}  // not for a worker
+  void on(const Other&) {}  // The other inputs are for other roles.
 
-  void take(NodeId from, const protocol::Welcome& welcome);
-  void take(NodeId from, const protocol::Expelled& expelled);
-  void take(NodeId from, const protocol::Initialised&);
-  void take(NodeId from, const protocol::Lease& lease);
-  void take(NodeId from, const protocol::Parameters& parameters, const Payload& payload);
-  void take(NodeId from, const protocol::PushAck& ack);
-  void take(NodeId from, const protocol::PushMissing& missing);
-  void take(NodeId from, const protocol::PushRefused& refused);
-  void take(NodeId from, const protocol::Dropped& dropped);
-  void take(NodeId from, const protocol::Extend& extend);
-  void take(NodeId from, const protocol::KeepOptimizer& keep);
-  void take(NodeId from, const protocol::OptimizerState& state, const Payload& payload);
-  void take(NodeId from, const protocol::Ping& ping);
-  void take(NodeId from, const protocol::Pong& pong);
-  void take(NodeId from, const protocol::Finish& finish);
+  void from_coordinator(const protocol::Welcome& welcome);
+  void from_coordinator(const protocol::Expelled& expelled);
+  void from_coordinator(const protocol::Lease& lease);
+  void from_coordinator(const protocol::Flush& flush);
+  void from_coordinator(const protocol::Dropped& dropped);
+  void from_coordinator(const protocol::KeepOptimizer& keep);
+  void from_coordinator(const protocol::OptimizerState& state, const Payload& payload);
+  void from_coordinator(const protocol::Finish& finish);
+  // The worker has an incarnation when it takes these.
+  void from_server(std::uint32_t server, const protocol::Initialised&);
+  void from_server(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
+  void from_server(std::uint32_t server, const protocol::PushAck& ack);
+  void from_server(std::uint32_t server, const protocol::PushMissing& missing);
+  void from_server(std::uint32_t server, const protocol::PushRefused& refused);
+  void from_server(std::uint32_t server, const protocol::Extend& question);
+  void from_server(std::uint32_t server, const protocol::Pong& pong);
 
-  Server* server_of(NodeId node);
-  Server* server_that_lacks(const PushId& push, NodeId node);
-  bool is_idle() const;
-  bool uses_stream() const { return options_.own_steps || maker_->makes_local_steps(); }
-  bool lacks_parameters(const Server& server) const {
-    const bool waits = local_.is_open ? ready_ && !local_.is_merged : is_idle();
-    return waits && !server.parameters;
-  }
   void join();
   void send_join();
-  void do_without_coordinator();
-  protocol::InFlight in_flight() const;
-  void note_samples(const protocol::Lease& lease);
-  void note_begun(protocol::Lease lease, std::uint64_t used);
+  Status begin_stay(const protocol::Welcome& welcome);
   void abandon();
-  bool settle(const protocol::Welcome& welcome);
-  void initialise();
-  void ready_if_prepared();
-  void go_on();
-  std::optional<Compute> next_compute();
-  std::optional<Compute> next_local_step();
-  protocol::Range next_local_batch(std::uint64_t size);
-  // Whose parameters come next: the next one's, or those of the step that it has begun without.
-  Step awaited_step() const { return next_step_ - (local_.is_open && !local_.is_merged ? 1 : 0); }
-  bool has_parameters() const {
-    return std::ranges::all_of(servers_, [](const Server& s) { return !!s.parameters; });
+  void change_link(SessionEvent event);
+  void say_ready_if_prepared();
+  bool is_current(Incarnation incarnation) const {
+    return stay_ && stay_->incarnation == incarnation;
   }
-  void take_parameters(Compute& compute);
-  void take_back_batch(std::uint64_t samples);
+
+  void compute_next();
   void finish_batch();
-  void push(GradientComputed& computed);
-  void push_to(std::uint32_t server);
+  std::optional<Step> awaited_step() const;
+  void tick();
+  void ask_servers_again();
   void ask_for_samples();
-  void ask_again();
-  void ask_again_from(std::uint32_t server, bool link_is_new);
-  void make_up_for(std::uint32_t server);
   void leave_if_drained();
   void leave(bool has_pushed);
-  void progressed() {
-    retry_wait_ = options_.retry;
-    asked_ = now_;
-  }
   void fail(ExitCode exit_code, const std::string& why);
-  void send(NodeId to, protocol::Message message, Payload payload = nullptr);
+  void stop(ExitCode exit_code, const std::string& why);
 
+  Outbox out_;
+  Session session_;
+  Backoff backoff_;
+  Time ticked_{};
+  std::optional<Stay> stay_;  // null: it has no incarnation
+  ComputeSlot slot_;
+  ServerLinks links_;
+  std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
+  bool has_pushed_ = false;         // in any incarnation
   WorkerOptions options_;
   BufferPool& pool_;
-  Outputs out_;
-  Time now_{};
-  bool stopped_ = false;
-
-  std::uint64_t attempt_ = 0;
-  Incarnation incarnation_ = 0;  // 0: not in the run
-  bool coordinator_up_ = false;
-  bool is_welcome_ = false;  // its last Join is answered
-  Time coordinator_heard_{};
-  std::vector<Server> servers_;
-  std::shared_ptr<PushMaker> maker_;  // of this life
-  bool ready_ = false;
-
-  Step next_step_ = 0;  // that has not begun
-  // Of the step before, which goes on while it is open.
-  struct LocalSteps {
-    bool is_open = false;
-    bool is_merged = true;      // it has the parameters of that step
-    bool is_cut_short = false;  // a batch failed or was declined: those before are pushed
-    std::uint64_t made = 0;     // with the one that is being computed
-  };
-  LocalSteps local_;
-  protocol::Lease samples_;     // the newest lease: those that are not used yet
-  std::uint64_t used_ = 0;      // samples of this life, with the batch that is being computed
-  std::uint64_t unpushed_ = 0;  // of them, since the last push
-  std::vector<protocol::Lease> leases_;   // of steps to come, each from its step on
-  bool computing_ = false;                // the other thread is busy, also for an earlier life
-  bool is_wanted_ = false;                // what it computes
-  bool is_last_ = true;                   // a push follows
-  bool has_model_ = false;                // it has computed in this life
-  Time began_{};                          // the batch that it computes
-  Time floor_{};                          // the last step is not done before
-  std::optional<GradientComputed> done_;  // waits for the floor
-  Duration held_{};                       // how long the last step waited for the floor
-  protocol::Push pushed_;                 // the last push
-  std::optional<std::uint64_t> keeps_;    // its optimizer's state is asked for, for that checkpoint
-
-  // For a coordinator that takes over, as protocol::InFlight has them.
-  std::vector<protocol::Lease> begun_;
-  std::vector<protocol::Range> stream_;  // with local steps
-  std::uint64_t before_stream_ = 0;      // samples of this life
-  std::uint64_t computed_ = 0;           // the same
-
-  std::optional<Time> idle_since_;  // it has computed in this life, and has nothing to compute
-  Duration waited_{};               // idle, since the last Progress
-  std::uint64_t pushed_bytes_ = 0;  // since the last Progress
-  std::uint64_t pulled_bytes_ = 0;
-
-  std::optional<StopRequested> leaving_;  // once it has pushed what it has begun
-  Time leaving_since_{};
-
-  Time ticked_{};
-  Duration retry_wait_;
-  std::uint64_t pings_ = 0;
-  Time asked_{};
 };
 
 }  // namespace paceline::core

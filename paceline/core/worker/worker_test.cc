@@ -22,7 +22,8 @@ class WorkerTest : public ::testing::Test {
     joined_ = step(PeerUp{kCoordinator});
   }
   static WorkerOptions options() {
-    return {.coordinator = "c", .life = 9, .parameter_count = 2, .dataset_size = 10};
+    return {
+        .coordinator = "c", .life = 9, .trainer = {.tensors = {{"w", {2}}}, .dataset_size = 10}};
   }
   Outputs step(const Input& input) { return worker_->step(now_, input); }
   Outputs welcome(Incarnation life, bool initialise = false, std::uint64_t attempt = 1) {
@@ -36,7 +37,7 @@ class WorkerTest : public ::testing::Test {
     return step(PeerUp{server_node(1)});
   }
   Outputs lease(Step s, Incarnation life = 1) {
-    return step(from(kCoordinator, protocol::Lease{life, s, 8 * s, 8, 8}));
+    return step(from(kCoordinator, protocol::Lease{life, {s, 8}, {8 * s, {{8 * s, 8}}}}));
   }
   Outputs parameters(std::uint32_t server, Step s, Incarnation life = 1) {
     return step(from(server_node(server), protocol::Parameters{life, s, s}, payload_of({1})));
@@ -71,7 +72,8 @@ class WorkerTest : public ::testing::Test {
 // ---- into the run, and out ----
 
 TEST_F(WorkerTest, JoinsConnectsAndIsReadyWhenAllServersAreThere) {
-  EXPECT_THAT(sent<protocol::Join>(joined_), ElementsAre(protocol::Join{9, 1, 2, 10}));
+  EXPECT_THAT(sent<protocol::Join>(joined_),
+              ElementsAre(protocol::Join{9, 1, 2, 10, {{"w", {2}}}}));
   EXPECT_THAT(all_of<Connect>(welcome(1)), SizeIs(2));
   EXPECT_THAT(sent<protocol::Ready>(step(PeerUp{server_node(0)})), IsEmpty());
   EXPECT_THAT(sent<protocol::Ready>(step(PeerUp{server_node(1)})), ElementsAre(protocol::Ready{1}));
@@ -104,7 +106,7 @@ TEST_F(WorkerTest, ExpelledItJoinsAnewAndForgetsAll) {
   computed(0);
   lease(1);
   const Outputs again = step(from(kCoordinator, protocol::Expelled{1, "silence"}));
-  EXPECT_THAT(sent<protocol::Join>(again), ElementsAre(protocol::Join{9, 2, 2, 10}));
+  EXPECT_THAT(sent<protocol::Join>(again), ElementsAre(protocol::Join{9, 2, 2, 10, {{"w", {2}}}}));
   welcome(4, false, 2);
   EXPECT_THAT(step(from(kCoordinator, protocol::Expelled{1, "late"})), IsEmpty());
   EXPECT_THAT(sent<protocol::PushQuery>(tick()), IsEmpty());
@@ -153,25 +155,6 @@ TEST_F(WorkerTest, BeginsWhenLeaseAndAllShardsAreThereInAnyOrder) {
   const auto next = all_of<Compute>(lease(1));
   ASSERT_THAT(next, SizeIs(1));
   EXPECT_EQ(next[0].heads[0].version, 1U) << "not the repeated ones";
-}
-
-// 20 samples from step 0 on, 8 a step; a later lease counts from its step on.
-TEST_F(WorkerTest, TakesItsBatchesFromLeasesGivenAhead) {
-  welcome(1);
-  servers_up();
-  step(from(kCoordinator, protocol::Lease{1, 0, 100, 20, 8}));
-  step(from(kCoordinator, protocol::Lease{1, 2, 500, 16, 8}));
-  std::vector<std::pair<std::uint64_t, std::uint64_t>> used;
-  for (Step s = 0; s < 5; ++s) {
-    parameters(0, s);
-    for (const Compute& compute : all_of<Compute>(parameters(1, s))) {
-      used.emplace_back(compute.begin, compute.count);
-    }
-    computed(s);
-  }
-  using Range = std::pair<std::uint64_t, std::uint64_t>;
-  EXPECT_THAT(used, ElementsAre(Range{100, 8}, Range{108, 8}, Range{500, 8}, Range{508, 8}));
-  EXPECT_THAT(sent<protocol::Ask>(tick()), ElementsAre(protocol::Ask{1, 4})) << "nothing is left";
 }
 
 TEST_F(WorkerTest, KeepsAPushUntilTheParametersOfTheNextStepAreThere) {
@@ -275,7 +258,8 @@ TEST_F(WorkerTest, ABatchThatFailsIsPushedWithoutSamplesAndAnErrorEndsIt) {
   computing();
   const Outputs failed = step(GradientComputed{.step = 0, .problem = "a batch of one"});
   EXPECT_THAT(sent<protocol::Push>(failed),
-              ElementsAre(protocol::Push{{{0}, 1, 0}, 0}, protocol::Push{{{0}, 1, 0}, 0}));
+              ::testing::AllOf(SizeIs(2),
+                               ::testing::Each(protocol::Push{.push = {{0}, 1, 0}, .failed = 8})));
   EXPECT_EQ(sent<protocol::Progress>(failed)[0].problem, "a batch of one");
   EXPECT_THAT(all_of<Compute>(begin(1)), SizeIs(1)) << "it lives on";
   const Outputs ended = step(GradientComputed{.step = 1, .error = "out of memory"});
@@ -372,17 +356,14 @@ class LocalWorkerTest : public WorkerTest {
                                               .local = rule_of({})}));
     servers_up();
   }
-  // Samples 100 and on, in batches of 8.
-  static Input lease_of(Step s, std::uint64_t count, std::uint64_t local_steps,
+  // The stream has the samples from 100 on, in batches of 8.
+  static Input lease_of(Step s, std::uint64_t count, std::uint64_t length,
                         std::uint64_t merge_after = 0) {
-    return from(kCoordinator, protocol::Lease{.incarnation = 1,
-                                              .step = s,
-                                              .begin = 100 * (s + 1),
-                                              .count = count,
-                                              .batch = 8,
-                                              .local_steps = local_steps,
-                                              .merge_after = merge_after});
+    const protocol::Round round{
+        .step = s, .batch = 8, .length = length, .merge_after = merge_after};
+    return from(kCoordinator, protocol::Lease{1, round, {0, {{100, count}}}});
   }
+  Outputs flush(Step s) { return step(from(kCoordinator, protocol::Flush{1, s})); }
   Outputs stepped(Step s) { return step(GradientComputed{.step = s, .loss = 2, .samples = 8}); }
   static std::uint64_t begin_of(const Outputs& outputs) {
     const auto computes = all_of<Compute>(outputs);
@@ -422,26 +403,26 @@ TEST_F(LocalWorkerTest, SaysHowLongItWaitedForTheRun) {
   EXPECT_EQ(waited(step(GradientComputed{.loss = 2, .waited = milliseconds(5)})), 5U) << "a script";
 }
 
-TEST_F(LocalWorkerTest, CalledItEndsItsStepAndPushes) {
+TEST_F(LocalWorkerTest, FlushedItEndsItsStepAndPushes) {
   step(lease_of(0, 800, 0));
   parameters(0, 0);
   parameters(1, 0);
   stepped(0);
-  EXPECT_THAT(all_of<Compute>(step(lease_of(0, 800, 1))), IsEmpty()) << "it is in a step";
+  EXPECT_THAT(all_of<Compute>(flush(0)), IsEmpty()) << "it is in a step";
   const auto push = all_of<Compute>(stepped(0));
   ASSERT_THAT(push, SizeIs(1));
   EXPECT_EQ(push[0].count, 0U);
   EXPECT_TRUE(push[0].is_last);
 }
 
-// The call is repeated after the next step's samples have come: they stay.
+// The flush is repeated after the next step's samples have come: they stay.
 TEST_F(LocalWorkerTest, GoesOnInTheBackgroundAndTakesTheMergedModelInWhenItComes) {
   step(lease_of(0, 800, 0));
   parameters(0, 0);
   parameters(1, 0);
-  step(lease_of(0, 800, 1));
+  flush(0);
   step(lease_of(1, 800, 0, 1));
-  step(lease_of(0, 800, 1));
+  flush(0);
   stepped(0);
   const Outputs pushed = computed(0);
   EXPECT_THAT(sent<protocol::Push>(pushed), SizeIs(2));
@@ -459,7 +440,7 @@ TEST_F(LocalWorkerTest, GoesOnInTheBackgroundAndTakesTheMergedModelInWhenItComes
 // So that runs repeat: at the same step, whenever the parameters came.
 TEST_F(LocalWorkerTest, WithACountedRoundItTakesThemInAtThatStep) {
   step(lease_of(0, 8, 1));
-  step(lease_of(1, 32, 4, 2));
+  step(lease_of(1, 40, 4, 2));
   parameters(0, 0);
   parameters(1, 0);
   computed(0);
@@ -475,8 +456,7 @@ TEST_F(LocalWorkerTest, WithoutSamplesItAsksForMoreOfTheSameStep) {
   parameters(1, 0);
   EXPECT_THAT(all_of<Compute>(stepped(0)), IsEmpty());
   EXPECT_THAT(sent<protocol::Ask>(tick()), ElementsAre(protocol::Ask{1, 0, 1, 8}));
-  step(GradientComputed{});
-  const auto push = all_of<Compute>(step(lease_of(0, 8, 1)));
+  const auto push = all_of<Compute>(flush(0));
   ASSERT_THAT(push, SizeIs(1));
   EXPECT_EQ(push[0].count, 0U);
 }
@@ -505,7 +485,7 @@ TEST_F(LocalWorkerTest, AModelThatIsInfiniteCostsAllSamplesOfItsRound) {
   EXPECT_EQ(pushes[0].failed, 16U);
   step(lease_of(1, 800, 2));
   parameters(0, 1);
-  EXPECT_EQ(begin_of(parameters(1, 1)), 216U);
+  EXPECT_EQ(begin_of(parameters(1, 1)), 116U);
 }
 
 }  // namespace worker_test

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/core/sample_stream.h"
+
 namespace paceline::script {
 namespace {
 
@@ -46,23 +48,17 @@ Exchange::Answer Exchange::go_on(Answer answer) {
 
 // `index` counts the batches of this incarnation. The result is a position in the run's stream.
 std::optional<std::uint64_t> Exchange::position_at(std::uint64_t index) const {
-  if (!samples_ || index < samples_->used) return std::nullopt;
-  std::uint64_t rest = index - samples_->used;
-  if (rest < samples_->count) return samples_->begin + rest;
-  rest -= samples_->count;
-  for (const protocol::Range& range : samples_->further) {
-    if (rest < range.count) return range.begin + rest;
-    rest -= range.count;
-  }
-  return std::nullopt;
+  if (!lease_) return std::nullopt;
+  const protocol::Range batch = core::batch_at(lease_->samples, index, 1);
+  return batch.count > 0 ? std::optional(batch.begin) : std::nullopt;
 }
 
 Exchange::Answer Exchange::next_batch(std::uint64_t epoch, bool restarts, std::uint64_t& batch) {
   const MutexLock lock(mutex_);
   if (restarts) began_.reset();
   begin_to_wait();
-  if (restarts && samples_) {
-    read_ = samples_->used;
+  if (restarts && lease_) {
+    read_ = lease_->samples.first;
     bool is_there = false;
     for (auto index = read_; const auto position = position_at(index); ++index) {
       if (*position != position_) continue;
@@ -76,14 +72,14 @@ Exchange::Answer Exchange::next_batch(std::uint64_t epoch, bool restarts, std::u
   }
   while (true) {
     if (const auto answer = urgent()) return *answer;
-    if (samples_) read_ = std::max(read_, samples_->used);
+    if (lease_) read_ = std::max(read_, lease_->samples.first);
     if (const auto position = position_at(read_)) {
       if (*position / batches_ > epoch) return go_on(Answer::No);
       ++read_;
       batch = *position;
       return go_on(Answer::Yes);
     }
-    if (samples_ && !samples_->more) return go_on(Answer::No);
+    if (lease_ && !lease_->more) return go_on(Answer::No);
     // More batches may come only after this step, so the loader must hand out what it has read.
     const bool is_late = changed_.wait_for(mutex_, kPatience) == std::cv_status::timeout;
     if (is_late && task_ == Task::Step) return go_on(Answer::Late);
@@ -199,9 +195,9 @@ core::Stop Exchange::ending() {
 
 void Exchange::leased(const protocol::Lease& samples) {
   const MutexLock lock(mutex_);
-  if (samples_ && samples_->incarnation != samples.incarnation) read_ = 0;
+  if (lease_ && lease_->incarnation != samples.incarnation) read_ = 0;
   // A worker without a coordinator has no lease, but more batches will come.
-  samples_ = samples.incarnation > 0 ? std::optional(samples) : std::nullopt;
+  lease_ = samples.incarnation > 0 ? std::optional(samples) : std::nullopt;
   changed_.notify_all();
 }
 

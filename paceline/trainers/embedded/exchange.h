@@ -133,7 +133,7 @@ class Exchange final : public core::Trainer {
   Payload state_ PACELINE_GUARDED_BY(mutex_);  // The optimizer's state passes through here.
   std::uint64_t position_ PACELINE_GUARDED_BY(mutex_) = 0;  // The last step has this batch.
   const std::atomic<bool>* cancelled_ PACELINE_GUARDED_BY(mutex_) = nullptr;  // A step sets it.
-  std::optional<protocol::Lease> samples_ PACELINE_GUARDED_BY(mutex_);
+  std::optional<protocol::Lease> lease_ PACELINE_GUARDED_BY(mutex_);
   Version version_ PACELINE_GUARDED_BY(mutex_) = 0;
   std::string start_ PACELINE_GUARDED_BY(mutex_);
   // The loader has read this many batches of the worker's incarnation.

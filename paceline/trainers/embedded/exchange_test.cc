@@ -15,7 +15,7 @@ using Answer = Exchange::Answer;
 constexpr std::uint64_t kBatches = 10;  // in an epoch
 
 protocol::Lease lease(std::uint64_t begin, std::uint64_t count, std::uint64_t used, bool more) {
-  return {.incarnation = 1, .begin = begin, .count = count, .used = used, .more = more};
+  return {.incarnation = 1, .samples = {used, {{begin, count}}}, .more = more};
 }
 
 class ExchangeTest : public testing::Test {

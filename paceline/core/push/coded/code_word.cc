@@ -15,7 +15,6 @@ class CodeWordMaker final : public PushMaker {
   CodeWordMaker(const MakerOptions& options, const coding::GradientCode& code)
       : pool_(*options.pool), partitions_(options, code) {}
 
-  std::uint64_t samples_a_step(const protocol::Lease& lease) const override { return lease.count; }
   std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
     return partitions_.with_samples(count, batch);
   }

@@ -29,7 +29,6 @@ class SketchMaker final : public PushMaker {
     }
   }
 
-  std::uint64_t samples_a_step(const protocol::Lease& lease) const override { return lease.count; }
   std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
     return partitions_.with_samples(count, batch);
   }
