@@ -41,10 +41,10 @@ TEST(Script, WaitsForItsLoaderOnlyWhileMoreBatchesMayCome) {
   const Scenario scenario = scripts("bsp", 1, {.reads_ahead = 2});
   Quadratic source(scenario.parameter_count);
   const Script script(scenario, 0, source);
-  EXPECT_FALSE(script.can_begin(4, {.begin = 4, .count = 2, .more = true}));
-  EXPECT_TRUE(script.can_begin(4, {.begin = 4, .count = 2, .further = {{9, 1}}, .more = true}));
-  EXPECT_TRUE(script.can_begin(4, {.begin = 4, .count = 2, .more = false}));
-  EXPECT_TRUE(script.can_begin(24, {.begin = 24, .count = 2, .more = true})) << "the epoch ends";
+  EXPECT_FALSE(script.can_begin(4, {.samples = {0, {{4, 2}}}, .more = true}));
+  EXPECT_TRUE(script.can_begin(4, {.samples = {0, {{4, 2}, {9, 1}}}, .more = true}));
+  EXPECT_TRUE(script.can_begin(4, {.samples = {0, {{4, 2}}}, .more = false}));
+  EXPECT_TRUE(script.can_begin(24, {.samples = {0, {{24, 2}}}, .more = true})) << "the epoch ends";
 }
 
 TEST(Script, TheRunEndsWithTheScriptsLastStep) {
