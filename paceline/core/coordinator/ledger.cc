@@ -89,17 +89,17 @@ bool Ledger::failed(const Batch& batch, WorkerId worker) {
 
 void Ledger::settle(std::uint64_t begin, std::uint64_t count) {
   if (count == 0) return;
-  std::uint64_t end = begin + count;
-  auto next = settled_.lower_bound(begin);
-  PACELINE_CHECK(next == settled_.end() || next->first >= end, "a sample is settled once");
-  if (next != settled_.end() && next->first == end) {
-    end = next->second;
-    next = settled_.erase(next);
-  }
-  if (next != settled_.begin() && std::prev(next)->second == begin) {
-    std::prev(next)->second = end;
+  const auto next = std::ranges::lower_bound(settled_, begin, {}, &protocol::Range::begin);
+  const bool has_next = next != settled_.end();
+  PACELINE_CHECK(!has_next || next->begin >= begin + count, "a sample is settled once");
+  const bool touches_next = has_next && next->begin == begin + count;
+  if (next != settled_.begin() && next[-1].begin + next[-1].count == begin) {
+    next[-1].count += count + (touches_next ? next->count : 0);
+    if (touches_next) settled_.erase(next);
+  } else if (touches_next) {
+    *next = {begin, count + next->count};
   } else {
-    settled_.emplace_hint(next, begin, end);
+    settled_.insert(next, {begin, count});
   }
 }
 
@@ -109,10 +109,7 @@ void Ledger::extend(const Epochs& epochs) {
 }
 
 protocol::RunProgress Ledger::progress(const protocol::PolicyState& policy) const {
-  protocol::RunProgress progress{
-      .samples = applied_, .samples_skipped = skipped_, .policy = policy};
-  for (const auto& [begin, end] : settled_) progress.settled.push_back({begin, end - begin});
-  return progress;
+  return {.samples = applied_, .samples_skipped = skipped_, .settled = settled_, .policy = policy};
 }
 
 void Ledger::restore(const protocol::RunProgress& progress, const Epochs& epochs) {

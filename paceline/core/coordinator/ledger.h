@@ -88,8 +88,9 @@ class Ledger {
   std::uint64_t samples_;
   std::uint64_t next_ = 0;  // from here on nothing was ever leased
   Returned returned_;
-  std::uint64_t returned_count_ = 0;                // samples
-  std::map<std::uint64_t, std::uint64_t> settled_;  // ranges that do not touch: begin, end
+  std::uint64_t returned_count_ = 0;  // samples
+  // The ranges are sorted and do not touch. Each decision copies them all, so they are not a tree.
+  std::vector<protocol::Range> settled_;
   std::uint64_t leased_ = 0;
   std::uint64_t applied_ = 0;
   std::uint64_t skipped_ = 0;
