@@ -4,3 +4,9 @@ foreach(folder
     trainers/catalog trainers/eigen trainers/embedded trainers/libtorch cli sim lab)
   add_subdirectory(${folder})
 endforeach()
+
+if(PACELINE_SANITIZE)  # These modules compute little, so optimising them takes longer than their tests.
+  foreach(name net store report runtime script cli lab)
+    target_compile_options(paceline_${name} PRIVATE -O0)
+  endforeach()
+endif()
