@@ -132,7 +132,7 @@ struct StopRequested {
   ExitCode exit_code = ExitCode::Interrupted;
   std::string why;      // "Ctrl+C"
   bool drains = false;  // a worker: first it finishes the step that it is in, and pushes
-  bool keeps = false;   // a worker that has a kept model (kept_model.h): first it is written
+  bool keeps = false;   // a worker that has a cached model (cached_model.h): first it is written
   bool stays = false;   // a worker says goodbye, but lives until the run ends
   std::optional<ExitCode> run_exit_code = {};  // It is set if the whole run has ended.
 };
@@ -229,7 +229,7 @@ struct Record {
   std::string line;  // JSON, without the end of line
 };
 
-// Coordinator, or a worker that has a kept model: write that down. The last one comes before the
+// Coordinator, or a worker that has a cached model: write that down. The last one comes before the
 // last evaluation, and the process ends only when it is written. The others are answered with
 // Saved.
 struct Save {

@@ -14,16 +14,17 @@ namespace paceline::lab {
 namespace {
 
 constexpr double kBelowBsp = 0.01;
-constexpr double kTie = 1.01;    // less apart is as fast
-constexpr double kAlike = 1.02;  // what nobody minds
+constexpr double kTie = 1.01;    // Closer times count as equal.
+constexpr double kAlike = 1.02;  // Nobody minds a loss of this size.
 constexpr double kNearlyAlike = 1.05;
-constexpr double kBetweenSeeds = 1.15;  // so far apart by chance
+constexpr double kBetweenSeeds = 1.15;  // Seeds differ this much by chance.
 // bsp may take so much longer than the fastest: it learns as one process does, and repeats its
 // bits.
 constexpr double kWorthOfBsp = kNearlyAlike;
-constexpr double kSlowTransfer = 0.1;  // of a step: then saving transfers is worth a try
-constexpr double kHopeless = 1.5;      // times the best one's time with the first seed
-constexpr std::size_t kFewest = 3;     // seeds, before an interval means anything
+constexpr double kSlowTransfer =
+    0.1;                            // Above this share of a step, saving transfers is worth a try.
+constexpr double kHopeless = 1.5;   // The first seed's limit is this many times the best time.
+constexpr std::size_t kFewest = 3;  // An interval needs this many seeds.
 // We look again after every few seeds, and stop when the answer is clear. So chance has several
 // tries to fool us, and the interval must be wider (Pocock 1977, for five looks).
 constexpr double kForManyLooks = 1.23;
@@ -51,16 +52,16 @@ std::optional<double> final_accuracy(const PolicyOutcome& policy) {
   return spread.count > 0 ? std::optional(spread.mean) : std::nullopt;
 }
 
-// Who is tried, with which seeds, and how long each took.
+// A race tracks the candidates, their seeds and their times.
 class Race {
  public:
   Race(const Experiment& experiment, const Machine& machine)
       : experiment_(experiment), machine_(machine) {}
 
-  // With `seeds` more seeds. Whoever fails is out.
+  // Runs `seeds` more seeds. A candidate that fails drops out.
   void run(std::uint64_t seeds, std::vector<FailedPolicy>& failed) {
     experiment_.seeds = seeds;
-    Comparison comparison = *compare(experiment_, machine_);  // the spellings are known to be right
+    Comparison comparison = *compare(experiment_, machine_);  // The spellings have been checked.
     experiment_.first_seed += seeds;
     for (FailedPolicy& each : comparison.failed) {
       drop(each.policy);
@@ -149,7 +150,8 @@ class Race {
     return *best;
   }
 
-  // Who is clearly slower than that one. bsp stays: the gain is told beside it.
+  // Candidates that are clearly slower drop out. bsp stays, because the gain is measured against
+  // it.
   void drop_the_slow(const std::string& leader) {
     for (const std::string& name : alive()) {
       if (name == leader || name == kBsp) continue;
@@ -205,12 +207,12 @@ class Race {
     return 2 * longest;
   }
 
-  Experiment experiment_;  // its candidates are those that are alive, its first seed the next one
+  Experiment experiment_;  // It has the remaining candidates and the next seed.
   const Machine& machine_;
-  std::map<std::string, PolicyOutcome> outcomes_;  // by spelling, also of those that are out
+  std::map<std::string, PolicyOutcome> outcomes_;  // It keeps the candidates that dropped out too.
 };
 
-// A point below what bsp ends with, or the best if bsp is not among them.
+// The default target is one point below the final accuracy of bsp, or else of the best candidate.
 double reachable(const std::map<std::string, PolicyOutcome>& outcomes) {
   double best = 0;
   for (const auto& [name, policy] : outcomes) {
@@ -323,7 +325,7 @@ void judge(Advice& advice, const Race& race, const Training& training) {
   advice.why = reason_text(best, other);
   const bool has_seeds = best.seeds >= kFewest;
   const double risk = race.risk(best.policy);
-  // What bsp loses on purpose is no doubt: more seeds would not lessen it.
+  // The margin that bsp gets on purpose is no uncertainty, because more seeds would not reduce it.
   const double accepted = best.policy == kBsp ? std::min(race.slack(kBsp), kWorthOfBsp) : 1;
   const double doubt = has_seeds && other != nullptr ? risk / accepted : infinity();
   advice.certainty = doubt <= kAlike         ? Certainty::Sure
@@ -384,7 +386,7 @@ std::vector<std::string> usual_candidates(const ClusterSpec& cluster) {
     usual.emplace_back("elastic_bsp:15,local_steps=auto");
     usual.emplace_back("bsp:local_steps=16");
   }
-  if (workers < 3) return usual;  // with two, whoever does not wait for one is alone
+  if (workers < 3) return usual;  // With two workers, ignoring one leaves the other alone.
   usual.emplace_back("backup:1");
   usual.push_back(cat("k_sync:", workers - 1));
   if (!has_several_machines(cluster)) {  // `paceline run` has no codes
@@ -401,7 +403,7 @@ Result<Advice> advise(const Experiment& experiment, const Machine& machine,
                       const std::function<bool()>& is_time_up) {
   Experiment trial = experiment;
   trial.candidates.clear();
-  std::set<std::string> known;  // one spelt in two ways would be tried twice with each seed
+  std::set<std::string> known;  // Two spellings of one policy would run it twice.
   for (const Candidate& candidate : experiment.candidates) {
     auto spelling =
         spelling_of(candidate, static_cast<std::uint32_t>(trial.cluster.workers.size()));

@@ -34,7 +34,7 @@ bool is_better(const Superstep& step, const Superstep& best) {
 struct Point {
   double end = 0;
   std::uint32_t worker = 0;
-  std::uint32_t index = 0;  // from 0
+  std::uint32_t index = 0;  // It counts from 0.
 };
 std::pair<double, std::uint32_t> place(const Point& point) { return {point.end, point.worker}; }
 
@@ -50,7 +50,7 @@ Superstep slide(Ends rows) {
     for (std::uint32_t i = 0; i < rows[p].size(); ++i) timeline.push_back({rows[p][i], p, i});
   }
   std::ranges::stable_sort(timeline, {}, &Point::end);
-  std::vector<Point> set;  // in order of time, from `first` on
+  std::vector<Point> set;  // They are in order of time, from `first` on.
   set.reserve(timeline.size());
   std::ptrdiff_t first = 0;
   std::vector<Point> best;
@@ -82,7 +82,7 @@ Superstep slide(Ends rows) {
   return superstep_of(rows, choice);
 }
 
-// For each end of one row the nearest end of every other row.
+// For each end in one row, this takes the nearest end in every other row.
 void scan(Ends rows, std::size_t fixed, Superstep& best) {
   std::vector<std::uint32_t> choice(rows.size());
   for (std::uint32_t i = 0; i < rows[fixed].size(); ++i) {

@@ -30,10 +30,10 @@ struct Refused {
 struct Range {
   double low;
   double high;
-  const char* allowed;  // as a sentence says it
+  const char* allowed;  // An error message uses these words.
   bool is_whole = false;
 };
-constexpr double kLongest = 1e8;  // seconds, of whatever
+constexpr double kLongest = 1e8;  // No time may exceed this many seconds.
 constexpr Range kStep{1e-9, 1e7, "seconds: 1e-9 to 1e7"};
 constexpr Range kSpread{0, 1e7, "seconds: 0 to 1e7"};
 constexpr Range kSeconds{0, kLongest, "seconds: 0 to 1e8"};
@@ -41,13 +41,13 @@ constexpr Range kPhase{0.1, 1e7, "seconds: 0.1 to 1e7"};
 constexpr Range kFactor{1e-6, 1e6, "1e-6 to 1e6"};
 constexpr Range kBandwidth{1, 1e15, "bytes a second: 1 to 1e15, or null for no bound"};
 
-// An object of the file. Its fields are asked for by name; finish() refuses those nobody asked for.
+// Fields reads one JSON object by name. finish() refuses the fields that nobody has read.
 class Fields {
  public:
   Fields(const FileJson& object, std::string path, std::string file)
       : object_(object), path_(std::move(path)), file_(std::move(file)) {}
 
-  // Null: it is not there, or null.
+  // Returns null for a missing or null field.
   const FileJson* find(const std::string& name) {
     if (std::ranges::find(known_, name) == known_.end()) known_.push_back(name);
     const auto found = object_.find(name);
@@ -118,7 +118,7 @@ class Fields {
     const std::string meant = nearest(name, names);
     wrong(name, "is missing", meant.empty() ? fix : cat("is '", meant, "' a slip for it?"));
   }
-  // After all fields were asked for.
+  // Call this after all fields have been read.
   void finish() const {
     for (const auto& [name, value] : object_.items()) {
       if (name == kLines || std::ranges::find(known_, name) != known_.end()) continue;

@@ -12,9 +12,10 @@ std::uint64_t bytes_per_second(const std::optional<double>& bandwidth) {
   return bandwidth ? static_cast<std::uint64_t>(std::llround(*bandwidth)) : 0;
 }
 
-constexpr std::size_t kMaxPreemptions = 1'000'000;  // of all workers
-constexpr std::size_t kUsualPreemptions = 1000;     // of one, if nobody knows how long the run is
-constexpr double kLongestRun = 1e7;                 // seconds: no simulation takes longer
+constexpr std::size_t kMaxPreemptions = 1'000'000;  // This bounds all workers together.
+constexpr std::size_t kUsualPreemptions =
+    1000;                            // This bounds one worker in a run of unknown length.
+constexpr double kLongestRun = 1e7;  // No simulation takes more seconds.
 
 std::vector<PresenceSpec> draw_presence(const PreemptionSpec& preempted, std::size_t most,
                                         double until, Rng rng) {

@@ -75,7 +75,7 @@ Result<Advised> advised(const AdviseArgs& args, const Laboratory& laboratory) {
 
 constexpr std::string_view kLocal = "local_steps=";
 
-// What makes a run use it.
+// Returns the command that uses the advice.
 std::string options_of(const std::string& policy) {
   if (is_code(policy)) return cat("--sync bsp --code '", policy, "'");
   const std::size_t local = policy.find(kLocal);
@@ -84,13 +84,13 @@ std::string options_of(const std::string& policy) {
              policy.substr(local + kLocal.size()));
 }
 
-// What makes the configuration the one that was simulated.
+// These settings turn the configuration into the simulated one.
 std::string settings_of(const AdviseArgs& args, const Advised& advice) {
   if (args.train.config.empty()) return "";
   std::vector<std::string> settings = args.train.set;
   if (advice.configured != advice.comparison.workers) {
     settings.push_back(cat("cluster.workers=", advice.comparison.workers));
-    settings.emplace_back("cluster.step_floor_ms=[]");  // it has a number for each worker
+    settings.emplace_back("cluster.step_floor_ms=[]");  // The list has one entry for each worker.
   }
   std::string text;
   for (const std::string& each : settings) text += cat(" --set ", cli::quoted(each));

@@ -28,11 +28,11 @@ using coding::CodeShape;
 using coding::GradientCode;
 
 constexpr std::size_t kSets = 1000;
-constexpr std::size_t kTried = 64;                     // numbers of a gradient that errors are from
-constexpr std::size_t kTimed = std::size_t{1} << 25U;  // floats that a timing may hold
+constexpr std::size_t kTried = 64;                     // Errors are measured on this many numbers.
+constexpr std::size_t kTimed = std::size_t{1} << 25U;  // A timing holds at most this many floats.
 
 struct Speed {
-  double encode = 0;  // bytes read a second
+  double encode = 0;  // The unit is bytes read per second.
   double decode = 0;
   double copy = 0;
 };
@@ -60,7 +60,7 @@ std::optional<std::uint64_t> lower_bound(const CodeQuestion& question) {
       numbers, fewest_holders(*question.code) - question.code->shape().stragglers);
 }
 
-// What a worker sends of one gradient, probes apart.
+// Counts what a worker sends of one gradient, without probes.
 std::uint64_t numbers_sent(const CodeQuestion& question) {
   std::uint64_t numbers = question.size;
   if (question.ranks) {
@@ -97,7 +97,7 @@ double median(std::vector<double> values) {
 // Encoding, decoding and copying what decoding reads, in turns, float32, medians of five.
 Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uint32_t>& survivors) {
   const CodeShape& shape = code.shape();
-  std::uint32_t worker = 0;  // who has most
+  std::uint32_t worker = 0;  // This worker has the highest load.
   while (code.partitions_of(worker).size() < shape.load) ++worker;
   const std::size_t held = shape.load;
   const std::size_t most = kTimed / (held + 2 * survivors.size() + 2);
@@ -131,7 +131,7 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
         std::memcpy(copies[i].data(), sent[i].data(), length * sizeof(float));
       }
     });
-    if (round == 0) continue;  // warms up
+    if (round == 0) continue;  // The first call warms the caches.
     encode.push_back(encoding);
     decode.push_back(decoding_took);
     copy.push_back(copying);
@@ -188,7 +188,7 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
           {"memcpy_bytes_per_second", speed.copy}};
 }
 
-// A row a worker, a column a partition.
+// Each worker has a row, and each partition a column.
 std::string drawn(const GradientCode& code) {
   const CodeShape& shape = code.shape();
   if (shape.workers > 40 || shape.partitions > 72) {

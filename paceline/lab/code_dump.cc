@@ -23,7 +23,7 @@ std::string row_of(const auto& values) {
   return row + "\n";
 }
 
-// A row a worker, a column a component of a partition.
+// Each worker has a row, and each component of a partition has a column.
 std::string encode_matrix(const coding::GradientCode& code) {
   const coding::CodeShape& shape = code.shape();
   std::string rows;

@@ -20,7 +20,8 @@ namespace {
 // position of the stream then stands for a whole batch.
 constexpr std::uint64_t kDataset = 4096;
 constexpr std::uint64_t kUnbounded = std::uint64_t{1} << 62U;
-constexpr std::size_t kLongestList = 200;  // characters that name who is out
+constexpr std::size_t kLongestList =
+    200;  // The list of lost processes has at most this many characters.
 // Virtual seconds that a run may take: even one that only waits is simulated beat by beat.
 constexpr Duration kLimit = std::chrono::seconds(10'000'000);
 
@@ -57,7 +58,7 @@ Result<Spelling> read_spelling(std::string_view text) {
 // Writes down what the workers of a run did.
 class Recorder final : public sim::Observer {
  public:
-  // Null: not wanted.
+  // Either pointer may be null.
   Recorder(std::uint32_t workers, Timeline* timeline, std::vector<PushRecord>* pushes)
       : timeline_(timeline), pushes_(pushes), since_(workers) {}
 
@@ -121,7 +122,7 @@ class Recorder final : public sim::Observer {
   Timeline* timeline_;
   std::vector<PushRecord>* pushes_;
   std::vector<std::optional<Time>> since_;  // [workers]; null: not released yet
-  std::map<PushId, PushRecord> open_;       // not applied yet
+  std::map<PushId, PushRecord> open_;       // These pushes are not applied yet.
   Version version_ = 0;
 };
 
@@ -143,14 +144,14 @@ std::vector<double> throughputs(const core::RunStats& stats, std::optional<doubl
   return rates;
 }
 
-// One run of the experiment.
+// A job is one run of the experiment.
 class Job {
  public:
   Job(const Experiment& experiment, const Machine& machine, std::size_t candidate,
       std::uint64_t seed)
       : experiment_(experiment), machine_(machine), candidate_(candidate), seed_(seed) {}
 
-  // Null: not wanted.
+  // Either pointer may be null.
   Result<Outcome> run(Timeline* timeline, std::vector<PushRecord>* pushes) {
     Sources sources;
     if (experiment_.training) {
@@ -228,7 +229,7 @@ class Job {
         run.lr /= 2;
       }
     }
-    run.code.clear();  // a configuration's, as its policy, is not what is compared
+    run.code.clear();  // The candidate replaces the configuration's code and policy.
     if (coded) {
       run.local_steps = 1;
       run.compression = Compression::Float32;
@@ -357,8 +358,8 @@ class Job {
   const Machine& machine_;
   std::size_t candidate_;
   std::uint64_t seed_;
-  Time known_until_{};  // who comes and goes
-  double told_ = 0;     // how much of it is done
+  Time known_until_{};  // Preemptions are drawn up to this time.
+  double told_ = 0;     // This share of the run has been reported.
 };
 
 }  // namespace
@@ -380,7 +381,7 @@ Result<std::vector<std::string>> split_candidates(std::string_view list) {
   for (const coding::CodeEntry& entry : coding::codes()) {
     codes.push_back(entry.name);
     const std::string around = cat(coding::low_rank_code().name, "(", entry.name);
-    codes.insert(codes.end(), {around, around + ")"});  // with and without options
+    codes.insert(codes.end(), {around, around + ")"});  // A code may have options or none.
   }
   return sync::split_policies(list, codes);
 }
@@ -459,7 +460,7 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
     if (experiment.progress) experiment.progress(1 - job.told());
   };
   std::vector<std::size_t> built_in;
-  std::vector<std::size_t> own;  // may be in a language that has one thread
+  std::vector<std::size_t> own;  // A policy in Python needs the calling thread.
   for (std::size_t i = 0; i < runs; ++i) {
     (experiment.candidates[i / experiment.seeds].make ? own : built_in).push_back(i);
   }

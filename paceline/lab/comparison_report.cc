@@ -15,7 +15,7 @@ namespace {
 using report::escape_html;
 using report::Json;
 
-// As a run has it: means over the seeds, and the curve of the first one.
+// Returns a run's summary with the means over the seeds and the first seed's curve.
 Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
   Json summary = to_json(policy);
   summary["model"] = "simulation";
@@ -39,7 +39,7 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
   return summary;
 }
 
-// What each worker does at the beginning of the first seed, up to `until` seconds.
+// Shows what each worker does in the first `until` seconds of the first seed.
 std::string timeline_of(const PolicyOutcome& policy, std::uint32_t workers, double until) {
   constexpr double kWidth = 960;
   constexpr double kLeft = 92;  // "worker 999999"

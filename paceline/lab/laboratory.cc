@@ -83,7 +83,7 @@ Result<ClusterSpec> named_cluster(const std::string& name) {
               "--cluster");
 }
 
-// As a run of that configuration would have them on machines that are fast enough.
+// The workers get the speeds that the configuration would have on fast machines.
 ClusterSpec cluster_of_config(const store::RunSpec& config) {
   ClusterSpec cluster = equal_cluster(config.cluster.workers);
   cluster.servers = config.cluster.servers;
@@ -134,7 +134,7 @@ Status wrong(std::string what, std::string fix, std::string where) {
   return fail(Code::InvalidArgument, std::move(what), std::move(fix), std::move(where));
 }
 
-// What of a configuration the laboratory takes from elsewhere would be set for nothing.
+// The laboratory ignores some keys of a configuration, so setting them is an error.
 Status check_set(const LabArgs& args) {
   const bool config_is_cluster =
       !args.train.config.empty() && args.cluster.empty() && !args.workers;

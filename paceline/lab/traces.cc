@@ -1,4 +1,4 @@
-// A cluster from the decisions of a run.
+// This file makes a cluster from the decisions of a run.
 
 #include <algorithm>
 #include <map>
@@ -19,12 +19,12 @@ std::string name_of(const std::string& file) {
   return std::string(is_run ? folder.substr(folder.rfind('/') + 1) : stem_of(file));
 }
 
-// What one worker did in a run.
+// One worker did this in the run.
 struct Recorded {
   std::vector<Duration> steps;
-  std::optional<Time> released;  // and not pushed yet
+  std::optional<Time> released;  // It is set from the release to the push.
   bool was_cancelled = false;
-  bool told_its_steps = false;  // local ones, since its release: the push is no step of its own
+  bool told_its_steps = false;  // It counts the local steps since the release.
   std::vector<PresenceSpec> presence;
 };
 

@@ -56,7 +56,7 @@ void side_by_side(std::uint32_t threads, std::size_t count,
                   const std::function<void(std::size_t)>& work) {
   std::atomic<std::size_t> next{0};
   std::mutex mutex;
-  std::exception_ptr failed;  // the first; memory may run out on any thread
+  std::exception_ptr failed;  // It keeps the first exception of any thread.
   const auto take = [&] {
     try {
       for (std::size_t i = next++; i < count; i = next++) work(i);
@@ -72,7 +72,7 @@ void side_by_side(std::uint32_t threads, std::size_t count,
       for (std::size_t t = 1; t < std::min<std::size_t>(threads, count); ++t) {
         others.emplace_back(take);
       }
-    } catch (const std::system_error&) {  // no more can be had: these do it all
+    } catch (const std::system_error&) {  // The threads that did start do all the work.
     }
     take();
   }
@@ -99,7 +99,7 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
   return Training{.run = store::coordinator_options(config),
                   .dataset_size = (*train::find_data(config.data.name))->train_samples,
                   .make = std::move(*make),
-                  // Whoever names a model means its size, too.
+                  // A model that the user names also sets the size of the transfers.
                   .is_example = args.config.empty() && !sets(args, "model"),
                   .is_rate_ours = args.config.empty() && !sets(args, "optimizer.lr")};
 }
@@ -131,7 +131,7 @@ void grow_budget(Experiment& experiment, const cli::ConfigArgs& args) {
   const bool has_budget = sets(args, "train.samples") || sets(args, "train.epochs") ||
                           sets(args, "train.eval_every_samples");
   if (!args.config.empty() || has_budget) return;
-  // As many updates under bsp as with eight workers.
+  // The budget gives bsp as many updates as it has with eight workers.
   const std::uint64_t times = (experiment.cluster.workers.size() + 7) / 8;
   experiment.training->run.samples *= times;
   experiment.training->run.eval_every_samples *= times;

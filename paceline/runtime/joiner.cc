@@ -142,7 +142,7 @@ class Joiner {
   void adopt_the_model() {
     was_in_the_run_ |= std::filesystem::exists(options_.folder.kept());
     const auto adopted =
-        store::adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
+        store::adopt_cached_model(options_.folder.kept(), options_.folder.checkpoints());
     if (!adopted) {
       options_.on_notice(to_string(adopted.error()));
     } else if (!adopted->empty() && end_ == Standby::End::None) {

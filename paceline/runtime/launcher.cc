@@ -171,7 +171,7 @@ Status Launcher::start(NodeId node) {
     job.before = stats_;
     job.rolls_back = rolls_back_;
     const auto adopted =
-        store::adopt_kept_model(options_.folder.kept(), options_.folder.checkpoints());
+        store::adopt_cached_model(options_.folder.kept(), options_.folder.checkpoints());
     if (!adopted) notice(to_string(adopted.error()));
   }
   if (node.role == Role::Replica) job.follows = servers_[node.index];

@@ -15,8 +15,8 @@
 #include "paceline/core/push/coded/library.h"
 #include "paceline/core/push/model_trainer.h"
 #include "paceline/core/server/replica.h"
+#include "paceline/core/worker/cached_model.h"
 #include "paceline/core/worker/evaluator.h"
-#include "paceline/core/worker/kept_model.h"
 #include "paceline/core/worker/worker.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/control_service.h"
@@ -179,7 +179,7 @@ Result<int> coordinate(RunProcess& process) {
 struct Watched {
   core::Worker& worker;
   const EmbeddedWorker& embedded;
-  std::optional<core::KeptModel> kept;  // Only the first worker of a host keeps the model.
+  std::optional<core::CachedModel> kept;  // Only the first worker of a host keeps the model.
   protocol::Lease known = {};
 
   core::Outputs step(Time now, const core::Input& input) {

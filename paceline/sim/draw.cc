@@ -83,7 +83,7 @@ class Drawer {
     if (one_in(6)) draw_code();
   }
 
-  // One that so many workers can have.
+  // Draws a code that fits the number of workers.
   void draw_code() {
     core::CoordinatorOptions& run = scenario_.run;
     const std::uint64_t s = rng_.below(run.workers);
@@ -100,7 +100,7 @@ class Drawer {
     }
     scenario_.policy = "bsp";
     run.code = codes[rng_.below(codes.size())];
-    scenario_.may_fail = true;  // so many may be gone that no superstep can be decoded
+    scenario_.may_fail = true;  // Too many workers may be lost for the code.
   }
 
   void draw_rule() {
@@ -121,7 +121,7 @@ class Drawer {
     if (one_in(4)) run.schedule.warmup = 0.1;
   }
 
-  // Instead of the code drawn: that code of the sketches of layers.
+  // Sometimes wraps the drawn code in low-rank sketches.
   void draw_layers() {
     core::CoordinatorOptions& run = scenario_.run;
     if (run.code.empty() || run.code.starts_with("approximate") || rng_.chance(1, 2)) return;
@@ -242,7 +242,7 @@ class Drawer {
     }
   }
 
-  // Off from whom a run can do without for a while.
+  // Cuts off a replica or the evaluator, which a run can miss for a while.
   void draw_other_cuts() {
     Rng rng = Rng(seed_).stream("other cuts");
     const auto cut = [&](NodeId from, NodeId to) {

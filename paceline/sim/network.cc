@@ -41,7 +41,7 @@ Network::Network(World& world, Host& host, const Scenario& scenario, bool encode
                 scenario.network.upload, scenario.network.uneven}},
       transfers_(world) {
   for (const auto& link : scenario_.links) options_.push_back(link.value_or(options_[0]));
-  options_.push_back({});  // within a machine
+  options_.push_back({});  // These options apply within a machine.
   has_bandwidth_ = std::ranges::any_of(
       options_, [](const LinkOptions& link) { return link.bytes_per_second + link.upload != 0; });
   for (const Cut& cut : scenario_.cuts) {
@@ -164,7 +164,7 @@ void Network::establish(Pid pid, NodeId node, Pid target) {
   if (const LinkPointer old = link_of(target, own)) {
     links_[target].set(own, nullptr);
     host_.deliver(target, core::PeerDown{own, "a newer connection of it came"});
-    put_end(old, target);  // after what was sent before
+    put_end(old, target);  // The end follows the earlier messages.
   }
   const Time now = world_.now();
   dials_.at({pid, node}).linked_at = now;
@@ -241,7 +241,7 @@ bool Network::is_lost(const protocol::Message& message) {
 
 void Network::send(Pid pid, core::Send& send) {
   const LinkPointer link = link_of(pid, send.to);
-  if (!link) return;  // lost, as in net/
+  if (!link) return;  // The message is lost, as in net/.
   const int way = link->ways[0].from == pid ? 0 : 1;
   if (encodes_) {
     const std::string head = protocol::encode(send.message);

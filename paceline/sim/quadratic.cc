@@ -9,7 +9,7 @@
 namespace paceline::sim {
 namespace {
 
-// In [-1, 1), in steps of 2^-11, so that sums of some are exact in any order but means are not.
+// Returns a multiple of 2^-11 in [-1, 1). So small sums are exact in any order, and means are not.
 float target(std::uint64_t sample, std::uint64_t parameter) {
   std::uint64_t mix = sample * 0x9e3779b97f4a7c15U + parameter * 0xbf58476d1ce4e5b9U + 1;
   mix = (mix ^ (mix >> 30U)) * 0x94d049bb133111ebU;
@@ -59,7 +59,7 @@ std::vector<Tensor> LayeredQuadratic::tensors() const {
 }
 
 Result<core::GradientResult> LayeredQuadratic::gradient(const core::GradientTask& task) {
-  constexpr std::uint64_t kColumns = 3;  // drawn of each matrix
+  constexpr std::uint64_t kColumns = 3;  // Each matrix draws this many columns.
   constexpr std::uint64_t kOdd = 29;
   std::vector<float> flat;
   for (const auto& shard : task.parameters) flat.insert(flat.end(), shard.begin(), shard.end());

@@ -47,7 +47,7 @@ NodeId node_of(std::string_view role, const Scenario& scenario, Rng& rng) {
   return worker_node({one_of(scenario.run.workers)});
 }
 
-// Whom they hit, when, and for how long.
+// Draws whom the faults hit, when, and for how long.
 std::vector<Fault> draw_faults(const Json& of, Rng& rng, const Scenario& scenario) {
   std::vector<Fault> faults;
   const std::vector<std::string> roles = of.at("roles");
@@ -63,7 +63,7 @@ std::vector<Fault> draw_faults(const Json& of, Rng& rng, const Scenario& scenari
   return faults;
 }
 
-// A partition: for a while one process reaches no other.
+// During a partition, one process reaches no other.
 void add_cuts(const Json& of, Rng& rng, Scenario& scenario) {
   std::vector<NodeId> nodes{kCoordinator, kEvaluator};
   for (std::uint32_t w = 0; w < scenario.run.workers; ++w) nodes.push_back(worker_node({w}));
@@ -142,14 +142,15 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     scenario.run.local_steps = all.value("local_steps", scenario.run.local_steps);
     scenario.run.samples = all.value("samples", scenario.run.samples);
     scenario.replicas = all.value("replicas", scenario.replicas);
-    const bool is_low_rank = scenario.run.code.starts_with("lowrank");  // has no replicas
+    const bool is_low_rank =
+        scenario.run.code.starts_with("lowrank");  // Sketches exclude replicas.
     if (scenario.replicas > 0 && is_low_rank) scenario.run.code.clear();
     scenario.may_fail = all.value("may_fail", scenario.may_fail && !all.contains("is_calm"));
     if (all.contains("torn_percent")) {
       scenario.torn = {all["torn_percent"], 100};
       scenario.rolls_back = scenario.launcher = true;
       scenario.replicas = 0;
-      scenario.may_fail = scenario.may_fail || is_low_rank;  // its rank may not fit the model
+      scenario.may_fail = scenario.may_fail || is_low_rank;  // The rank may not fit the model.
       scenario.run.checkpoint_every_samples = 1 + rng.below(1 + scenario.run.samples / 5);
     }
     if (all.contains("script")) {

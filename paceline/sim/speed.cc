@@ -12,7 +12,7 @@ namespace {
 double nanoseconds_of(Duration duration) { return static_cast<double>(duration.count()); }
 
 Duration bounded(double nanoseconds, Duration most) {
-  if (!(nanoseconds >= 1)) return Duration{1};  // also what is no number
+  if (!(nanoseconds >= 1)) return Duration{1};  // This catches NaN too.
   if (nanoseconds >= nanoseconds_of(most)) return most;
   return Duration{static_cast<std::int64_t>(nanoseconds + 0.5)};
 }
@@ -72,7 +72,7 @@ double StepClock::draw(const Uniform& uniform) {
 }
 
 double StepClock::draw(const Normal& normal) {
-  constexpr int kTries = 64;  // half of all suffice with any mean above 0
+  constexpr int kTries = 64;  // At least half of all draws are above 0.
   for (int i = 0; i < kTries; ++i) {
     const double drawn =
         nanoseconds_of(normal.mean) + standard_normal() * nanoseconds_of(normal.sigma);
@@ -120,7 +120,7 @@ double StepClock::drifting(Time now) {
                : 0;
   drift_ = kept * drift_ + std::sqrt(1 - kept * kept) * sigma * standard_normal();
   drifted_ = now;
-  return std::exp(drift_ + sigma * sigma / 2);  // so that it makes as many steps in a long time
+  return std::exp(drift_ + sigma * sigma / 2);  // The drift keeps the long-run speed.
 }
 
 double StepClock::slowed_together(Time now) {

@@ -25,7 +25,7 @@ struct Arguments {
   std::uint64_t first = 1;
   std::uint64_t last = 100;
   bool verbose = false;
-  std::vector<std::filesystem::path> files;  // scenarios; none: everything is drawn
+  std::vector<std::filesystem::path> files;  // Without files, everything is drawn.
 };
 
 std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
@@ -84,7 +84,7 @@ void run_one(std::uint64_t seed, const Scenario& scenario, const std::string& ho
   std::fflush(stdout);
 }
 
-// Null: one of the files is no scenario.
+// Returns null if a file is not a scenario.
 std::optional<Sum> run_all(const Arguments& arguments) {
   Sum sum;
   for (std::uint64_t seed = arguments.first; seed <= arguments.last; ++seed) {

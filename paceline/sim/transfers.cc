@@ -8,7 +8,7 @@
 namespace paceline::sim {
 namespace {
 
-constexpr double kNone = 0.5;  // bytes left that are a matter of rounding
+constexpr double kNone = 0.5;  // Fewer bytes than this are a rounding error.
 
 }  // namespace
 
@@ -91,7 +91,7 @@ void Transfers::share() {
       const double part = loads_[i].free / loads_[i].weight;  // of a weight of 1
       if (part < least) least = part, narrow = i;
     }
-    if (narrow == loads_.size()) return;  // nothing bounds the others
+    if (narrow == loads_.size()) return;  // The other transfers have no bound.
     std::erase_if(open, [&](Transfer* each) {
       const auto is_at = [&](const End& end) { return end.rate != 0 && end.index == narrow; };
       if (!is_at(each->ends[0]) && !is_at(each->ends[1])) return false;

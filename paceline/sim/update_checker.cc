@@ -148,7 +148,8 @@ std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Le
 
 std::string UpdateChecker::computes(WorkerId worker, const core::Compute& compute,
                                     bool may_be_torn) {
-  // Of a lease of that step: the newest, or, if its process has slept, one of an earlier stream.
+  // The batch belongs to the newest lease of that step. After a pause, it may belong to an earlier
+  // incarnation.
   std::string wrong =
       cat("promise 1: worker ", worker, " computes step ", compute.step, " without a lease");
   for (auto it = steps_.lower_bound(PushId{worker, 0, 0});
@@ -269,7 +270,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
     if (step.applied_in > 0)
       return cat("promise 2: dropped after it was applied: ", to_string(push));
     dropped_.insert(push);
-    if (std::exchange(step.is_dropped, true)) continue;  // by a new coordinator, at once
+    if (std::exchange(step.is_dropped, true)) continue;  // A new coordinator drops it again.
     if (streams_.contains({push.worker, push.incarnation})) give_back(push, step);
   }
   moments_.push_back(now());
@@ -492,8 +493,8 @@ std::string UpdateChecker::decode(const protocol::Update& update, std::vector<fl
     const std::uint64_t components = code_->shape().components;
     const std::uint64_t length = (size + components - 1) / components;
     for (std::uint64_t i = 0; i < size; ++i) {
-      double value = 0;  // rounded once
-      float plain = 0;   // or, where all weights are 1, after each
+      double value = 0;  // The server rounds this sum once.
+      float plain = 0;   // If all weights are 1, it rounds after each term.
       bool is_plain = true;
       for (std::size_t p = 0; p < update.pushes.size(); ++p) {
         const double weight = (*weights)->at(i / length, p);
@@ -571,7 +572,7 @@ void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update&
 std::string UpdateChecker::served(std::uint32_t server, const protocol::Parameters& head,
                                   const Payload& payload) {
   const auto version = versions_.find(head.version);
-  const std::span<const float> sent = floats(payload);  // in a checkpoint more than parameters
+  const std::span<const float> sent = floats(payload);  // A checkpoint adds the optimizer's state.
   const std::size_t size = cuts_[server + 1] - cuts_[server];
   if (version == versions_.end() || sent.size() < size ||
       !same_bits(sent.first(size), shard_of(version->second, server))) {
@@ -609,7 +610,7 @@ std::string UpdateChecker::adopt(const core::Server& server, std::uint32_t index
   float off = 0;
   for (std::size_t i = 0; i < there.size(); ++i) {
     const float each = std::abs(there[i] - here[i]);
-    off = each <= off ? off : each;  // also where it is no number
+    off = each <= off ? off : each;  // This keeps a NaN.
   }
   const float moved = moved_[moment.version];
   if (!(off <= 5e-3F * moved + 1e-5F)) {

@@ -546,7 +546,7 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
   return {};
 }
 
-Result<fs::path> adopt_kept_model(const fs::path& kept, const fs::path& to) {
+Result<fs::path> adopt_cached_model(const fs::path& kept, const fs::path& to) {
   const auto ignore = [](const Error&) {};
   const auto model = read_newest_checkpoint(kept, ignore);
   if (!model && model.error().code == Code::NotFound) return fs::path();

@@ -214,7 +214,7 @@ TEST_F(CheckpointTest, OnlyTheNewestStay) {
 }
 
 // While the folder is there, the launcher waits for the model in it.
-TEST_F(CheckpointTest, AKeptModelThatWasNotFinishedIsRemoved) {
+TEST_F(CheckpointTest, ACachedModelThatWasNotFinishedIsRemoved) {
   const std::filesystem::path kept = folder_ / "kept";
   std::filesystem::create_directory(kept);
   std::ofstream(kept / "update-000000002.safetensors.new") << "half";
@@ -237,7 +237,7 @@ TEST_F(CheckpointTest, AnotherRunTakesThemOver) {
   EXPECT_EQ((*found)->version, 9U);
 }
 
-TEST_F(CheckpointTest, AKeptModelTakesWhatTheOptimizersHadFromTheNewestOne) {
+TEST_F(CheckpointTest, ACachedModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   write(5);
   const auto kept = folder_ / "kept";
   std::filesystem::create_directory(kept);
@@ -247,14 +247,14 @@ TEST_F(CheckpointTest, AKeptModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   save.checkpoint.samples = 7;
   save.checkpoint.settled = {{0, 9}};
   ASSERT_TRUE(write_checkpoint(kept, save, "samples"));
-  ASSERT_TRUE(adopt_kept_model(kept, folder_));
+  ASSERT_TRUE(adopt_cached_model(kept, folder_));
   const auto adopted = newest();
   ASSERT_TRUE(adopted) << to_string(adopted.error());
   EXPECT_EQ((*adopted)->samples, 7U);
   EXPECT_THAT((*adopted)->shards.at(0).parameters(), ElementsAre(6, 7, 8, 9, 10));
   EXPECT_THAT((*adopted)->shards.at(0).vector(1), ElementsAre(10, 20, 30, 40, 50));
   EXPECT_FALSE(std::filesystem::exists(kept));
-  EXPECT_EQ(adopt_kept_model(kept, folder_).value(), "") << "there is none any more";
+  EXPECT_EQ(adopt_cached_model(kept, folder_).value(), "") << "there is none any more";
 }
 
 TEST_F(CheckpointTest, WhatCannotBeWrittenOrReadIsAnError) {

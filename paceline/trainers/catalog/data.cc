@@ -514,7 +514,7 @@ Status parse_cifar(std::span<const std::uint8_t> bytes, Format format, const Sha
 
 Result<std::vector<std::uint8_t>> unzip(std::span<const std::uint8_t> bytes, std::uint64_t size) {
   constexpr int kGzipOnly = 16 + MAX_WBITS;
-  constexpr std::uint64_t kMax = std::uint64_t{1} << 30;  // zlib counts in 32 bits
+  constexpr std::uint64_t kMax = std::uint64_t{1} << 30;  // zlib counts in 32 bits.
   // Deflate packs at best 1 to 1032: no memory for a content that the file cannot hold.
   if (size > kMax || bytes.size() > kMax || size / 1032 > bytes.size()) {
     return fail(Code::Corruption, "is too short or too long for the content it should have");
@@ -523,7 +523,7 @@ Result<std::vector<std::uint8_t>> unzip(std::span<const std::uint8_t> bytes, std
   if (inflateInit2(&stream, kGzipOnly) != Z_OK) return fail(Code::Refused, "zlib does not start");
   const auto end = [](z_stream* s) { inflateEnd(s); };
   const std::unique_ptr<z_stream, decltype(end)> owner(&stream, end);
-  std::vector<std::uint8_t> content(size + 1);  // one byte more: to notice too much
+  std::vector<std::uint8_t> content(size + 1);  // One more byte reveals excess data.
   stream.next_in = const_cast<Bytef*>(bytes.data());
   stream.avail_in = static_cast<uInt>(bytes.size());
   stream.next_out = content.data();

@@ -88,7 +88,7 @@ at::Tensor CatalogModel::run(std::span<const Layer> layers, at::Tensor x) const 
                            /*cudnn_enabled=*/false);
         break;
       case Op::Relu:
-        x = x.relu_();  // no layer before a ReLU needs what it gave
+        x = x.relu_();  // No layer before a ReLU needs its own output again.
         break;
       case Op::MaxPool:
         x = at::max_pool2d(x, layer.kernel, layer.stride, layer.padding);
@@ -213,7 +213,7 @@ Result<core::SourcesFactory> torch_sources(const Builtin& builtin) {
       [builtin, train = *train, test = *test](std::uint64_t seed) -> Result<core::Sources> {
         Builtin seeded = builtin;
         seeded.seed = seed;
-        // A model each: they are set to different values and modes.
+        // Each has its own model, because they set different values and modes.
         auto gradients = source_on(seeded, train);
         if (!gradients) return fail(gradients.error());
         auto evaluation = evaluation_on(seeded, test);

@@ -26,7 +26,7 @@ namespace {
 
 // ---- a model as the flat vector that travels ----
 
-// As safetensors spells them.
+// The names are those of safetensors.
 const std::map<at::ScalarType, std::string>& type_names() {
   static const std::map<at::ScalarType, std::string> names{
       {at::kFloat, "F32"}, {at::kDouble, "F64"}, {at::kHalf, "F16"},  {at::kBFloat16, "BF16"},
@@ -190,7 +190,8 @@ class FlatModel {
       }
       if (part.what.kind == TensorKind::Buffer) {
         read(part.value, values);
-        for (std::size_t i = 0; i < size; ++i) {  // an infinity that stays one has not changed
+        for (std::size_t i = 0; i < size;
+             ++i) {  // An infinity that stays infinite has not changed.
           values[i] = buffers[i] == values[i] ? 0 : buffers[i] - values[i];
         }
         buffers = buffers.subspan(size);

@@ -1,18 +1,18 @@
-#include "paceline/core/worker/kept_model.h"
+#include "paceline/core/worker/cached_model.h"
 
 #include "paceline/algo/compression/compressor.h"
 #include "paceline/core/testing.h"
 
 namespace paceline::core {
-namespace kept_model_test {
+namespace cached_model_test {
 
 using namespace testing;
 using ::testing::ElementsAre;
 
-class KeptModelTest : public ::testing::Test {
+class CachedModelTest : public ::testing::Test {
  protected:
   void say(NodeId node, protocol::Message message, Payload payload = nullptr) {
-    kept_.note({node, std::move(message), std::move(payload)});
+    cached_.note({node, std::move(message), std::move(payload)});
   }
   void welcome(Incarnation life, Compression compression = Compression::Float32) {
     say(kCoordinator, protocol::Welcome{.incarnation = life,
@@ -20,7 +20,7 @@ class KeptModelTest : public ::testing::Test {
                                         .seed = 7,
                                         .compression = compression});
   }
-  void milestone(Version version) {
+  void marker(Version version) {
     say(kCoordinator, protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}, 4});
   }
   void parameters(std::uint32_t server, Version version, const std::vector<float>& values) {
@@ -28,19 +28,19 @@ class KeptModelTest : public ::testing::Test {
         payload_of(values));
   }
 
-  KeptModel kept_{{{"w", {3}}}, 100, "as they are"};
+  CachedModel cached_{{{"w", {3}}}, 100, "as they are"};
 };
 
-TEST_F(KeptModelTest, IsTheNewestOneThatIsWhole) {
+TEST_F(CachedModelTest, IsTheNewestOneThatIsWhole) {
   welcome(1);
-  EXPECT_FALSE(kept_.checkpoint());
-  milestone(5);
+  EXPECT_FALSE(cached_.checkpoint());
+  marker(5);
   parameters(0, 5, {1, 2});
-  EXPECT_FALSE(kept_.checkpoint()) << "a part is missing";
+  EXPECT_FALSE(cached_.checkpoint()) << "a part is missing";
   parameters(1, 5, {3});
-  milestone(6);
+  marker(6);
   parameters(1, 6, {30});
-  const auto checkpoint = kept_.checkpoint();
+  const auto checkpoint = cached_.checkpoint();
   ASSERT_TRUE(checkpoint);
   EXPECT_EQ(checkpoint->version, 5U);
   EXPECT_EQ(checkpoint->samples, 50U);
@@ -50,23 +50,23 @@ TEST_F(KeptModelTest, IsTheNewestOneThatIsWhole) {
   EXPECT_THAT(checkpoint->shards[0].parameters(), ElementsAre(1, 2));
   EXPECT_THAT(checkpoint->shards[1].parameters(), ElementsAre(3));
   parameters(0, 6, {10, 20});
-  EXPECT_EQ(kept_.checkpoint()->version, 6U);
+  EXPECT_EQ(cached_.checkpoint()->version, 6U);
 }
 
-TEST_F(KeptModelTest, OfAnotherLifeNothingComesIn) {
+TEST_F(CachedModelTest, IgnoresAnotherIncarnation) {
   welcome(2);
-  milestone(5);
+  marker(5);
   parameters(0, 5, {1, 2});
   parameters(1, 5, {3});
-  EXPECT_FALSE(kept_.checkpoint());
+  EXPECT_FALSE(cached_.checkpoint());
 }
 
-TEST_F(KeptModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
+TEST_F(CachedModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
   welcome(1);
-  milestone(5);
+  marker(5);
   parameters(0, 5, {1, 2});
   parameters(1, 5, {3});
-  Checkpoint checkpoint = kept_.checkpoint().value();
+  Checkpoint checkpoint = cached_.checkpoint().value();
   Checkpoint earlier{.shards = {{3, payload_of({9, 9, 9, 4, 5, 6})}},
                      .tensors = {{"w", {3}}},
                      .rules = {{"sgd", 0.9}},
@@ -82,5 +82,5 @@ TEST_F(KeptModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
   EXPECT_THAT(checkpoint.scalars, ElementsAre(8)) << "it is of another model";
 }
 
-}  // namespace kept_model_test
+}  // namespace cached_model_test
 }  // namespace paceline::core

@@ -1,4 +1,4 @@
-#include "paceline/core/worker/kept_model.h"
+#include "paceline/core/worker/cached_model.h"
 
 #include <algorithm>
 #include <utility>
@@ -9,23 +9,24 @@
 namespace paceline::core {
 namespace {
 
-constexpr std::size_t kMaxMilestones = 16;  // servers may be that far apart
+constexpr std::size_t kMaxMarkers = 16;  // Servers may be this many versions apart.
 
 }  // namespace
 
-KeptModel::KeptModel(std::vector<Tensor> tensors, std::uint64_t dataset_size, std::string inputs)
+CachedModel::CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size,
+                         std::string inputs)
     : tensors_(std::move(tensors)), dataset_size_(dataset_size), inputs_(std::move(inputs)) {}
 
-void KeptModel::note(const Received& received) {
+void CachedModel::note(const Received& received) {
   if (const auto* welcome = std::get_if<protocol::Welcome>(&received.message)) {
     if (welcome->incarnation == welcome_.incarnation) return;
     welcome_ = *welcome;
     std::ranges::sort(welcome_.shards, {}, &protocol::Shard::server);
     parts_.assign(welcome_.shards.size(), {});
-    milestones_.clear();
-  } else if (const auto* milestone = std::get_if<protocol::CommitMarker>(&received.message)) {
-    milestones_[milestone->version] = *milestone;
-    if (milestones_.size() > kMaxMilestones) milestones_.erase(milestones_.begin());
+    markers_.clear();
+  } else if (const auto* marker = std::get_if<protocol::CommitMarker>(&received.message)) {
+    markers_[marker->version] = *marker;
+    if (markers_.size() > kMaxMarkers) markers_.erase(markers_.begin());
   } else if (const auto* parameters = std::get_if<protocol::Parameters>(&received.message)) {
     const bool is_ours = received.from.role == Role::Server && received.from.index < parts_.size();
     if (!is_ours || parameters->incarnation != welcome_.incarnation) return;
@@ -35,32 +36,32 @@ void KeptModel::note(const Received& received) {
   }
   if (parts_.empty()) return;
   const Version version = parts_.front().version;
-  const auto milestone = milestones_.find(version);
+  const auto marker = markers_.find(version);
   const bool is_whole = std::ranges::all_of(
       parts_, [&](const Part& part) { return part.parameters && part.version == version; });
-  if (is_whole && milestone != milestones_.end()) kept_ = {welcome_, milestone->second, parts_};
+  if (is_whole && marker != markers_.end()) cached_ = {welcome_, marker->second, parts_};
 }
 
-std::optional<Checkpoint> KeptModel::checkpoint() const {
-  if (!kept_) return std::nullopt;
-  const protocol::RunProgress& standing = kept_->milestone.standing;
+std::optional<Checkpoint> CachedModel::checkpoint() const {
+  if (!cached_) return std::nullopt;
+  const protocol::RunProgress& progress = cached_->marker.standing;
   Checkpoint checkpoint{.tensors = tensors_,
                         .inputs = inputs_,
-                        .start = kept_->welcome.start,
-                        .seed = kept_->welcome.seed,
+                        .start = cached_->welcome.start,
+                        .seed = cached_->welcome.seed,
                         .dataset_size = dataset_size_,
-                        .version = kept_->milestone.version,
-                        .samples = standing.samples,
-                        .samples_skipped = standing.samples_skipped,
-                        .settled = standing.settled,
-                        .local_steps = kept_->milestone.local_steps,
-                        .policy_state = standing.policy};
-  for (std::size_t s = 0; s < kept_->parts.size(); ++s) {
-    const protocol::Shard& shard = kept_->welcome.shards[s];
+                        .version = cached_->marker.version,
+                        .samples = progress.samples,
+                        .samples_skipped = progress.samples_skipped,
+                        .settled = progress.settled,
+                        .local_steps = cached_->marker.local_steps,
+                        .policy_state = progress.policy};
+  for (std::size_t s = 0; s < cached_->parts.size(); ++s) {
+    const protocol::Shard& shard = cached_->welcome.shards[s];
     const auto compressor = compression::make_compressor(
-        compression::parameters_beside(kept_->welcome.compression), shard.count,
+        compression::parameters_beside(cached_->welcome.compression), shard.count,
         matrices_in(tensors_, shard.begin, shard.begin + shard.count));
-    const Payload& compressed = kept_->parts[s].parameters;
+    const Payload& compressed = cached_->parts[s].parameters;
     if (size_of(compressed) != compressor->size()) return std::nullopt;
     const MutablePayload numbers = HeapPool().take(shard.count * sizeof(float));
     compressor->decompress(compressed->bytes(), 0, floats(numbers));
