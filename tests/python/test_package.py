@@ -37,7 +37,8 @@ def test_examples_in_docstrings(module):
     assert done.attempted > 0 and done.failed == 0
 
 
-@pytest.mark.parametrize("module", [paceline, codes, errors, sync, sim])
+# The names of the package itself import Lightning, Ray and Transformers.
+@pytest.mark.parametrize("module", [pytest.param(paceline, marks=pytest.mark.full), codes, errors, sync, sim])
 def test_what_is_public_is_there_and_documented(module):
     for name in module.__all__:
         thing = getattr(module, name)
