@@ -164,7 +164,7 @@ std::string advise(const lab::ClusterSpec& cluster, const std::vector<Named>& ca
                    std::uint64_t seed, double within) {
   Question question = question_of(cluster, candidates, seeds, seed);
   question.experiment.training = training_of(args_of(train));
-  if (target) question.experiment.training->run.target_accuracy = target;
+  if (target) question.experiment.training->run.evaluation.target_accuracy = target;
   lab::complete_for_advice(question.experiment, args_of(train));
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::duration<double>(within);
   const auto advice = answer(question, std::nullopt, [&](const lab::Machine& machine) {
@@ -193,7 +193,7 @@ nb::bytes column(const std::vector<lab::PushRecord>& pushes, T lab::PushRecord::
   return nb::bytes(values.data(), values.size() * sizeof(T));
 }
 
-// Place and error of each policy that has no figures.
+// Returns the index and the error of each policy that has no metrics.
 std::vector<std::tuple<std::size_t, std::string>> failed_of(const lab::Comparison& comparison) {
   std::vector<std::tuple<std::size_t, std::string>> failed;
   for (const lab::FailedPolicy& each : comparison.failed) {

@@ -110,7 +110,7 @@ std::tuple<double, double, double, std::vector<std::uint32_t>> choose(
 // ---- rules in Python ----
 
 std::string PythonRule::spec() const { return nb::cast<std::string>(rule_.attr("spec")); }
-bool PythonRule::keeps_places() const { return nb::cast<bool>(rule_.attr("keeps_places")); }
+bool PythonRule::reserves_slots() const { return nb::cast<bool>(rule_.attr("reserves_slots")); }
 
 sync::Decision PythonRule::joined(WorkerId worker, Time now) {
   return ask({now, sync::Joined{worker}}, "_joined", worker.value);
@@ -151,7 +151,7 @@ std::string PythonRule::told() const {
 
 sync::Decision WatchedRule::step(const sync::Event& event) {
   sync::PolicyBase::Answer answer = rule_.try_step(event);
-  const Status kept = answer.kept ? rule_.check_progress() : answer.kept;
+  const Status kept = answer.status ? rule_.check_progress() : answer.status;
   if (kept) return std::move(answer.decision);
   Error error = kept.error();
   error.what = cat("policy '", spec(), "' breaks the contract: ", error.what, "\n",

@@ -18,8 +18,6 @@ const char* class_of(Code code) {
       return "Unavailable";
     case Code::DeadlineExceeded:
       return "DeadlineExceeded";
-    case Code::StaleGeneration:
-      return "StaleGeneration";
     case Code::Corruption:
       return "Corruption";
     case Code::Refused:

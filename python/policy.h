@@ -20,7 +20,7 @@ class PythonRule final : public sync::PolicyBase {
  public:
   explicit PythonRule(nanobind::object rule) : rule_(std::move(rule)) {}
   std::string spec() const override;
-  bool keeps_places() const override;
+  bool reserves_slots() const override;
 
  private:
   sync::Decision joined(WorkerId worker, Time now) override;
@@ -41,7 +41,7 @@ class WatchedRule final : public sync::SyncPolicy {
  public:
   explicit WatchedRule(nanobind::object rule) : rule_(std::move(rule)) {}
   std::string spec() const override { return rule_.spec(); }
-  bool keeps_places() const override { return rule_.keeps_places(); }
+  bool reserves_slots() const override { return rule_.reserves_slots(); }
   sync::Decision step(const sync::Event& event) override;
 
  private:

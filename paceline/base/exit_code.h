@@ -59,7 +59,6 @@ constexpr ExitCode exit_code_of(const Error& error) {
       return ExitCode::BadData;
     case Code::Unavailable:
     case Code::DeadlineExceeded:
-    case Code::StaleGeneration:
       return ExitCode::Failed;
     case Code::Refused:
       return ExitCode::Refused;

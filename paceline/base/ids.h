@@ -14,8 +14,6 @@ struct WorkerId {
 
 // The coordinator gives a worker a new incarnation each time that it joins. 0 means none yet.
 using Incarnation = std::uint64_t;
-// The generation grows whenever the membership changes.
-using Generation = std::uint64_t;
 // A step numbers the pushes of one incarnation of a worker, from 0.
 using Step = std::uint64_t;
 // The version counts the applied updates. It is the same on every shard.
@@ -45,7 +43,7 @@ constexpr NodeId replica_node(std::uint32_t index) { return {Role::Replica, inde
 constexpr NodeId worker_node(WorkerId worker) { return {Role::Worker, worker.value}; }
 
 std::string to_string(WorkerId worker);     // "2"
-std::string to_string(const PushId& push);  // "worker 2, step 17 (life 1)"
+std::string to_string(const PushId& push);  // "worker 2, step 17 (incarnation 1)"
 std::string to_string(Role role);           // "worker"
 std::string to_string(NodeId node);         // "worker 2", "coordinator"
 

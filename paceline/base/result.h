@@ -14,7 +14,6 @@ enum class Code {
   NotFound,          // The named thing does not exist.
   Unavailable,       // Try again: a peer is gone, or the system is busy.
   DeadlineExceeded,  // Try again, or raise the deadline.
-  StaleGeneration,   // Join the run again.
   Corruption,        // A file or a message is damaged.
   Refused,           // The system refused a port, a folder, memory or a permission.
   Cancelled,         // A user or another process cancelled the work.

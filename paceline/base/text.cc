@@ -129,7 +129,7 @@ std::string nearest(std::string_view word, std::span<const std::string> candidat
 
 std::string to_string(WorkerId worker) { return cat(worker.value); }
 std::string to_string(const PushId& push) {
-  return cat("worker ", push.worker, ", step ", push.step, " (life ", push.incarnation, ")");
+  return cat("worker ", push.worker, ", step ", push.step, " (incarnation ", push.incarnation, ")");
 }
 std::string to_string(Role role) {
   switch (role) {
@@ -161,8 +161,6 @@ std::string_view to_string(Code code) {
       return "unavailable";
     case Code::DeadlineExceeded:
       return "deadline exceeded";
-    case Code::StaleGeneration:
-      return "stale generation";
     case Code::Corruption:
       return "corruption";
     case Code::Refused:

@@ -35,9 +35,9 @@ struct Plan {
   std::unique_ptr<core::CodePlan> code;  // This is null without a code.
 };
 
-std::uint64_t optimizer_vectors(const optim::OptimizerConfig& rule) {
-  if (rule.name != "sgd") return 2;
-  return rule.momentum > 0 ? 1 : 0;
+std::uint64_t optimizer_vectors(const optim::OptimizerConfig& optimizer) {
+  if (optimizer.name != "sgd") return 2;
+  return optimizer.momentum > 0 ? 1 : 0;
 }
 
 Plan make_plan(const store::RunSpec& config) {
@@ -59,7 +59,7 @@ Plan make_plan(const store::RunSpec& config) {
   plan.epochs = static_cast<double>(samples) / static_cast<double>(plan.data->train_samples);
   const std::uint64_t vector = plan.parameters * kFloatBytes;
   plan.server_bytes =
-      vector * (1 + optimizer_vectors(config.optimizer.rule) + config.cluster.workers);
+      vector * (1 + optimizer_vectors(config.optimizer.config) + config.cluster.workers);
   // The transport and LibTorch each hold the parameters and a gradient. The training set stays as
   // bytes.
   const auto image = static_cast<std::uint64_t>(plan.data->shape.size());

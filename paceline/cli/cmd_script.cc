@@ -291,10 +291,11 @@ void invite(const net::JoinToken& proxy, const std::vector<std::string>& script)
 std::string who_did_what(const core::RunStats& stats) {
   std::vector<std::string> steps;
   for (const core::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
-  return cat(steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ",
-             stats.samples - stats.samples_before, " batches in ",
-             fixed(to_seconds(stats.last_applied - stats.started), 1), " s (", join(steps), ")",
-             stats.again.all() > 0 ? cat(", and ", stats.again.all(), " again") : "");
+  return cat(
+      steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ",
+      stats.samples.applied - stats.samples.before, " batches in ",
+      fixed(to_seconds(stats.last_applied - stats.started), 1), " s (", join(steps), ")",
+      stats.samples.again.all() > 0 ? cat(", and ", stats.samples.again.all(), " again") : "");
 }
 
 // Asks for slots in the run that the job's first process has started, or starts soon.
@@ -400,7 +401,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
     return follow(args, *script, await_leader(*result.leader, *script), guard);
   }
   if (result.setup_seconds) {
-    notify(cat(who_did_what(result.stats), "; ", where_the_model_is(run, result.kept)));
+    notify(cat(who_did_what(result.stats), "; ", where_the_model_is(run, result.saved)));
   } else if (!result.error && result.exit_code == ExitCode::Ok) {
     notify(
         "the script did not train through Paceline: does it call paceline.prepare(model, "

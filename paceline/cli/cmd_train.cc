@@ -89,7 +89,7 @@ int train(const TrainArgs& args, pid_t guard) {
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
-  if (!result.error || result.setup_seconds) progress.note(where_the_model_is(*run, result.kept));
+  if (!result.error || result.setup_seconds) progress.note(where_the_model_is(*run, result.saved));
   return to_int(result.exit_code);
 }
 

@@ -40,7 +40,7 @@ report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result
                                .exit_code = result.exit_code,
                                .setup_seconds = result.setup_seconds,
                                .error = result.error,
-                               .kept = result.kept});
+                               .saved = result.saved});
 }
 
 Status write_results(const Prepared& run, const report::Json& summary, const std::string& report) {
@@ -51,11 +51,11 @@ Status write_results(const Prepared& run, const report::Json& summary, const std
   return ok && !report.empty() ? store::write_file(report, html) : ok;
 }
 
-std::string where_the_model_is(const Prepared& run, const store::SavedFiles& kept) {
-  if (kept.model.empty()) return cat("no model was saved: ", kept.problem);
-  const std::string path = (run.folder.checkpoints() / kept.model).string();
+std::string where_the_model_is(const Prepared& run, const store::SavedFiles& saved) {
+  if (saved.model.empty()) return cat("no model was saved: ", saved.problem);
+  const std::string path = (run.folder.checkpoints() / saved.model).string();
   return cat("the model is in ", path,
-             kept.is_complete ? "" : "; --resume latest goes on from there");
+             saved.is_complete ? "" : "; --resume latest goes on from there");
 }
 
 }  // namespace paceline::cli

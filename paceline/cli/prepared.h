@@ -24,6 +24,6 @@ report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result
 // Writes the summary and the report. If `report` names a file, the report goes there too.
 Status write_results(const Prepared& run, const report::Json& summary, const std::string& report);
 // Returns the last line that a run prints.
-std::string where_the_model_is(const Prepared& run, const store::SavedFiles& kept);
+std::string where_the_model_is(const Prepared& run, const store::SavedFiles& saved);
 
 }  // namespace paceline::cli

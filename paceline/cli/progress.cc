@@ -19,32 +19,32 @@ constexpr int kBar = 24;
 
 // Returns the training time, from the first release until now or until the last update.
 double seconds_of(const core::RunStats& stats) {
-  if (!stats.training && stats.applied == 0) return 0;
+  if (!stats.training && stats.pushes.applied == 0) return 0;
   const bool over = stats.phase == core::Phase::Finishing || stats.phase == core::Phase::Done;
   return to_seconds((over ? stats.last_applied : stats.now) - stats.started);
 }
 
 double share_done(const core::RunStats& stats) {
-  const auto budget = static_cast<double>(std::max<std::uint64_t>(stats.samples_budget, 1));
-  return std::min(1.0, static_cast<double>(stats.samples) / budget);
+  const auto budget = static_cast<double>(std::max<std::uint64_t>(stats.samples.budget, 1));
+  return std::min(1.0, static_cast<double>(stats.samples.applied) / budget);
 }
 
 std::string run_text(const core::RunStats& stats) {
   std::string text(to_string(stats.phase));
   if (stats.phase == core::Phase::Finishing) {
-    text = stats.saved ? "measuring the saved model" : "saving the model";
+    text = stats.model.saved ? "measuring the saved model" : "saving the model";
   }
-  if (stats.applied == 0) return text;
+  if (stats.pushes.applied == 0) return text;
   const double share = share_done(stats);
   const double seconds = seconds_of(stats);
-  text += cat(", ", fixed(100 * share, 0), " %, ", stats.samples, " of ", stats.samples_budget,
-              " samples, loss ", fixed(stats.train_loss, 3));
+  text += cat(", ", fixed(100 * share, 0), " %, ", stats.samples.applied, " of ",
+              stats.samples.budget, " samples, loss ", fixed(stats.train_loss, 3));
   if (!stats.evaluations.empty()) {
     text += cat(", accuracy ", fixed(stats.evaluations.back().accuracy, 4));
   }
   text += cat(", ", fixed(seconds, 0), " s");
-  const double made = share * static_cast<double>(stats.samples - stats.samples_before) /
-                      static_cast<double>(stats.samples);
+  const double made = share * static_cast<double>(stats.samples.applied - stats.samples.before) /
+                      static_cast<double>(stats.samples.applied);
   // An earlier estimate would be unreliable.
   const bool is_told = made >= 0.02 && share < 1 && seconds >= 1;
   if (is_told)

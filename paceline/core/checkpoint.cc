@@ -9,22 +9,22 @@
 namespace paceline::core {
 namespace {
 
-struct Place {
+struct Location {
   const Tensor* tensor = nullptr;
   std::uint64_t begin = 0;  // in the flat vector
 };
 
-std::map<std::string_view, Place> places_in(const Checkpoint& checkpoint) {
-  std::map<std::string_view, Place> places;
+std::map<std::string_view, Location> locations_in(const Checkpoint& checkpoint) {
+  std::map<std::string_view, Location> locations;
   std::uint64_t begin = 0;
   for (const Tensor& tensor : checkpoint.tensors) {
-    places[tensor.name] = {&tensor, begin};
+    locations[tensor.name] = {&tensor, begin};
     begin += tensor.size();
   }
-  return places;
+  return locations;
 }
 
-// Copies `to.size()` numbers of a vector, from `begin` on.
+// Copies `to.size()` values of a vector, from `begin` on.
 void copy(const Checkpoint& checkpoint, std::size_t vector, std::uint64_t begin,
           std::span<float> to) {
   for (const Checkpoint::Shard& shard : checkpoint.shards) {
@@ -52,31 +52,31 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
     return other(cat("the training set has ", dataset_size, " samples, and the checkpoint's had ",
                      checkpoint.dataset_size));
   }
-  const auto places = places_in(checkpoint);
+  const auto locations = locations_in(checkpoint);
   for (const Tensor& tensor : tensors) {
-    const auto found = places.find(tensor.name);
-    if (found == places.end()) {
+    const auto found = locations.find(tensor.name);
+    if (found == locations.end()) {
       return other(cat("the checkpoint's model has no '", tensor.name, "'"));
     }
     if (found->second.tensor->shape != tensor.shape) {
       return other(cat("'", tensor.name, "' has another shape than in the checkpoint"));
     }
   }
-  if (tensors.size() == places.size()) return {};
-  return other(
-      cat("the model has ", tensors.size(), " tensors, and the checkpoint's has ", places.size()));
+  if (tensors.size() == locations.size()) return {};
+  return other(cat("the model has ", tensors.size(), " tensors, and the checkpoint's has ",
+                   locations.size()));
 }
 
 MutablePayload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
                        std::uint64_t begin, std::uint64_t count,
-                       const std::vector<protocol::OptimizerConfig>& rules) {
-  const auto places = places_in(checkpoint);
+                       const std::vector<protocol::OptimizerConfig>& optimizer_configs) {
+  const auto locations = locations_in(checkpoint);
   const auto is_moved_as_before = [&](const Tensor& tensor) {
-    const Tensor& then = *places.at(tensor.name).tensor;
+    const Tensor& then = *locations.at(tensor.name).tensor;
     return then.group == tensor.group && then.kind == tensor.kind;
   };
-  const bool has_state =
-      rules == checkpoint.rules && std::ranges::all_of(tensors, is_moved_as_before);
+  const bool has_state = optimizer_configs == checkpoint.optimizer_configs &&
+                         std::ranges::all_of(tensors, is_moved_as_before);
   const std::size_t vectors = has_state ? checkpoint.shards.front().vectors() : 1;
   const MutablePayload part = HeapPool().take(vectors * count * sizeof(float));
   std::uint64_t at = 0;
@@ -84,7 +84,7 @@ MutablePayload part_of(const Checkpoint& checkpoint, std::span<const Tensor> ten
     const std::uint64_t from = std::max(at, begin);
     const std::uint64_t to = std::min(at + tensor.size(), begin + count);
     for (std::size_t v = 0; v < vectors && from < to; ++v) {
-      copy(checkpoint, v, places.at(tensor.name).begin + (from - at),
+      copy(checkpoint, v, locations.at(tensor.name).begin + (from - at),
            floats(part).subspan(v * count + (from - begin), to - from));
     }
     at += tensor.size();
@@ -96,14 +96,15 @@ void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier) {
   if (!fits(earlier, checkpoint.tensors, checkpoint.dataset_size)) return;
   std::uint64_t size = 0;
   for (const Checkpoint::Shard& shard : checkpoint.shards) size += shard.count;
-  const MutablePayload numbers = part_of(earlier, checkpoint.tensors, 0, size, earlier.rules);
+  const MutablePayload values =
+      part_of(earlier, checkpoint.tensors, 0, size, earlier.optimizer_configs);
   std::uint64_t at = 0;
   for (const Checkpoint::Shard& shard : checkpoint.shards) {
-    std::ranges::copy(shard.parameters(), floats(numbers).subspan(at).begin());
+    std::ranges::copy(shard.parameters(), floats(values).subspan(at).begin());
     at += shard.count;
   }
-  checkpoint.shards = {{size, numbers}};
-  checkpoint.rules = earlier.rules;
+  checkpoint.shards = {{size, values}};
+  checkpoint.optimizer_configs = earlier.optimizer_configs;
   checkpoint.scalars = earlier.scalars;
   checkpoint.optimizer = earlier.optimizer;
 }

@@ -13,58 +13,59 @@
 
 namespace paceline::core {
 
-// A run after one of its decisions: all that it takes to go on from there, with any number of
-// workers and servers.
+// A checkpoint is the state of a run after one of its decisions. A run can go on from it with any
+// number of workers and servers.
 struct Checkpoint {
-  // A part of the flat parameter vector. Behind it, as many numbers again for each vector that the
-  // servers' optimizer keeps.
+  // A shard is a part of the flat parameter vector. Each vector of the servers' optimizer follows
+  // the parameters, and has the same length.
   struct Shard {
     std::uint64_t count = 0;  // parameters
-    Payload numbers;          // float32 [(1 + vectors) * count]
+    Payload values;           // float32 [(1 + vectors) * count]
 
     std::span<const float> parameters() const { return vector(0); }
-    std::span<const float> vector(std::size_t index) const {  // 0: the parameters
-      return floats(numbers).subspan(index * count, count);
+    std::span<const float> vector(std::size_t index) const {  // Vector 0 is the parameters.
+      return floats(values).subspan(index * count, count);
     }
-    // With the parameters.
-    std::size_t vectors() const { return count == 0 ? 0 : floats(numbers).size() / count; }
+    // The parameters count as one vector.
+    std::size_t vectors() const { return count == 0 ? 0 : floats(values).size() / count; }
   };
-  std::vector<Shard> shards;                     // in order
-  std::vector<Tensor> tensors;                   // what the model is made of
-  std::string inputs;                            // as protocol::Join
-  std::string start;                             // as protocol::Welcome
-  std::vector<protocol::OptimizerConfig> rules;  // of the servers' optimizer
-  std::vector<float> scalars;                    // as protocol::Parameters
-  Payload optimizer;  // of a worker, as protocol::OptimizerState; null: none
+  std::vector<Shard> shards;    // in order
+  std::vector<Tensor> tensors;  // The model consists of these.
+  std::string inputs;           // This says how to prepare the model's inputs.
+  std::string start;            // The first worker's script began here (protocol::Join::start).
+  std::vector<protocol::OptimizerConfig> optimizer_configs;  // The servers apply these.
+  std::vector<float> scalars;  // These are the scalars of the servers' optimizer.
+  Payload optimizer;  // This is the state of one worker's optimizer in its own format, or null.
 
-  std::uint64_t seed = 0;  // of the order of the samples
+  std::uint64_t seed = 0;  // It decides the order of the samples.
   std::uint64_t dataset_size = 0;
   Version version = 0;
   std::uint64_t samples = 0;  // applied
   std::uint64_t samples_skipped = 0;
-  std::vector<protocol::Range> settled;  // positions of the run's stream: applied or set aside
+  std::vector<protocol::Range> settled;  // These positions of the stream are applied or skipped.
   std::uint64_t local_steps = 1;
-  std::string policy;  // SyncPolicy::spec(); empty: not known
+  std::string policy;  // This is SyncPolicy::spec(), or empty if it is not known.
   protocol::PolicyState policy_state;
 
-  protocol::RunProgress standing() const {
+  protocol::RunProgress progress() const {
     return {samples, samples_skipped, settled, policy_state};
   }
 };
 
-// Can a run with this model and training set go on from there? The error names the difference.
+// Checks that a run with this model and training set can go on from the checkpoint. The error names
+// the difference.
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
             std::uint64_t dataset_size);
 
-// What a server goes on with: `count` parameters from `begin` on, and the optimizer's vectors
-// behind them. tensors: of the run, which may come in another order than in the checkpoint, and
-// fit. rules: if they are others than then, only the parameters.
+// Returns a server's part of the checkpoint: `count` parameters from `begin` on, followed by the
+// optimizer's vectors. The run's `tensors` must fit the checkpoint, but may have another order. If
+// `optimizer_configs` differ from the checkpoint's, the result has only the parameters.
 MutablePayload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
                        std::uint64_t begin, std::uint64_t count,
-                       const std::vector<protocol::OptimizerConfig>& rules);
+                       const std::vector<protocol::OptimizerConfig>& optimizer_configs);
 
-// Gives it what the optimizers kept in an earlier one of the same run. Nothing, if that one is of
-// another model.
+// Copies the optimizers' state from an earlier checkpoint of the same run. Does nothing if that
+// checkpoint has another model.
 void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier);
 
 }  // namespace paceline::core

@@ -118,9 +118,9 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
   write(out, decision.drop);
   out += ",\"cancel\":";
   write(out, decision.cancel);
-  if (!decision.call.empty()) {
-    out += ",\"call\":";
-    write(out, decision.call);
+  if (!decision.flush.empty()) {
+    out += ",\"flush\":";
+    write(out, decision.flush);
   }
   out += ",\"release\":";
   write(out, decision.release);
@@ -171,7 +171,7 @@ Result<DecisionLine> parse_decision(std::string_view text) {
     line.decision.drop = pushes_of(json.at("drop"));
     // Older files have neither "cancel" nor "may_return".
     if (json.contains("cancel")) line.decision.cancel = workers_of(json["cancel"]);
-    if (json.contains("call")) line.decision.call = workers_of(json["call"]);
+    if (json.contains("flush")) line.decision.flush = workers_of(json["flush"]);
     line.decision.release = workers_of(json.at("release"));
     line.decision.reason = json.at("reason").get<std::string>();
     return line;

@@ -14,41 +14,41 @@
 #include "paceline/core/checkpoint.h"
 #include "paceline/protocol/messages.h"
 
-// What goes into a role and what comes out. A role is a pure state machine:
+// This file defines the inputs and outputs of a role. A role is a pure state machine:
 //
 //   Outputs step(Time now, const Input& input)
 //
-// node/ drives it with a clock and sockets, sim/ with virtual ones. `now` never goes back.
-// Outputs are carried out in the order given.
+// runtime/ drives it with a clock and sockets, and sim/ with virtual ones. `now` never goes back.
+// The driver carries out the outputs in their order.
 namespace paceline::core {
 
-class PushMaker;  // push.h
+class PushMaker;  // push/push.h
 
 // ---- inputs ----
 
-struct Started {};  // the first one
+struct Started {};  // This is a role's first input.
 
 struct Received {
-  NodeId from;  // proven by the connection's handshake
+  NodeId from;  // The connection's handshake has proven the sender.
   protocol::Message message;
-  Payload payload;  // null where there is none
+  Payload payload;  // It is null if the message has none.
 };
 
-// A link to that node is up (each time it is), or broken. Whoever gave Connect is reconnected by
-// the driver until told otherwise; the other side just sees links come and go. A link that carries
-// nothing although there is something to carry breaks within kLinkTimeout on both sides.
+// These two say that a link to the node has come up, or has broken. The driver reconnects the side
+// that gave Connect until it gives Disconnect. The other side only sees links come and go. If a
+// link has data to carry and carries none, it breaks on both sides within kLinkTimeout.
 struct PeerUp {
   NodeId node;
 };
 struct PeerDown {
   NodeId node;
   std::string why;
-  bool refused = false;  // it, or we, could not read what was sent: a new link may not help
+  bool refused = false;  // One side could not read a message, so a new link may not help.
 };
 inline constexpr Duration kLinkTimeout = std::chrono::seconds(15);
 
-// Ticks that far apart mean that this process itself was frozen (SIGSTOP, a laptop's lid): what the
-// others said meanwhile is yet to be read, so nobody is silent.
+// If two ticks are this far apart, this process itself was frozen (SIGSTOP, a laptop's lid). It has
+// yet to read what the others sent meanwhile, so it must not count them as silent.
 inline constexpr Duration kFrozen = std::chrono::seconds(3);
 
 enum class TimerId : std::uint8_t { Tick, StepFloor, Policy };
@@ -57,38 +57,38 @@ struct TimerFired {
   TimerId id;
 };
 
-// What is pushed of one shard.
+// A push has one part for each shard.
 struct PushPart {
   Payload payload;
-  std::uint64_t mixing = 0;  // as protocol::Push
+  std::uint64_t mixing = 0;  // A sketch carries the hash of its sketcher. Other pushes have 0.
 };
-// To a worker: what it asked for with Compute.
+// A worker gets this answer to Compute.
 struct GradientComputed {
   Step step = 0;
-  std::optional<float> loss;    // mean over the samples; null: no gradient was computed
-  std::uint64_t samples = 0;    // that the push stands for; 0: there is none, `problem` says why
-  std::uint64_t weight = 0;     // as protocol::Push
-  std::vector<PushPart> parts;  // a shard each; none after a local step that is not the last
+  std::optional<float> loss;    // This is the samples' mean, or null without a gradient.
+  std::uint64_t samples = 0;    // The push covers so many. If 0, `problem` says why.
+  std::uint64_t weight = 0;     // The push weighs so much in a mean. With 0 its samples count.
+  std::vector<PushPart> parts;  // [shards] It is empty if more local steps follow.
   std::string problem;
-  std::string error;              // not empty: the worker cannot go on, and why
-  Duration took{};                // 0: since it was asked for
-  Duration waited{};              // before, for the run; 0: as long as nothing was asked for
-  std::vector<float> rates = {};  // as protocol::Push
-  std::uint64_t declined = 0;  // samples of the batch, if the script has ended before it. No parts
+  std::string error;  // If set, it says why the worker cannot go on.
+  Duration took{};    // With 0 the worker takes the time since its Compute.
+  Duration waited{};  // The step waited so long for the run. With 0 the worker measures it.
+  std::vector<float> rates = {};  // Each scales the learning rate of one parameter group.
+  std::uint64_t declined = 0;     // The script ended before this batch of so many samples.
 };
-// To a worker: what it asked for with ComputeMore.
+// A worker gets this answer to ComputeMore.
 struct MoreComputed {
   std::uint32_t server = 0;
   protocol::Extension answer;
-  Payload payload;    // null: there is no more
-  std::string error;  // as above
+  Payload payload;    // It is null if the worker has no more to send.
+  std::string error;  // If set, it says why the worker cannot go on.
 };
-// To a worker: what it asked for with ReadOptimizer. Null: it has no state.
+// A worker gets this answer to ReadOptimizer. `state` is null if the optimizer has none.
 struct OptimizerRead {
   std::uint64_t number = 0;
   Payload state;
 };
-// To an evaluator: what it asked for with Measure.
+// An evaluator gets this answer to Measure.
 struct Measured {
   std::uint64_t number = 0;
   double accuracy = 0;
@@ -96,44 +96,45 @@ struct Measured {
   std::string error;
 };
 
-// To the coordinator: a checkpoint of a run that goes on is written, or why not.
+// The coordinator gets this answer to a Save during training.
 struct Saved {
-  std::string problem;  // empty: none
+  std::string problem;  // It says why the checkpoint was not written, or is empty.
 };
 
-// To the coordinator: somebody waits for a checkpoint.
+// This asks the coordinator for a checkpoint now, because somebody waits for one.
 struct SaveNow {};
 
-// To the coordinator: the launcher saw that process end.
+// The launcher tells the coordinator that a process has ended.
 struct ProcessDied {
   NodeId node;
   int exit_code = 0;
-  int signal = 0;        // 0: none
-  std::string cause;     // for people, with what to do: "killed by signal 9 (SIGKILL)"
-  bool returns = false;  // the launcher starts it again
+  int signal = 0;        // It is 0 if the process exited.
+  std::string cause;     // People read this: "killed by signal 9 (SIGKILL)".
+  bool returns = false;  // The launcher starts the process again.
 };
 
-// To the coordinator: another host brings so many workers, which have the next numbers. Nobody
-// waits for them.
+// The coordinator learns that another host brings so many workers. They get the next ranks, and the
+// run does not wait for them.
 struct SlotsAdded {
   std::uint32_t workers = 0;
 };
 
-// To the coordinator: this host reaches half of the run's hosts at most, and the others may train
-// on without it. So it saves the model and applies nothing, until that is over.
+// The coordinator learns whether its host reaches at most half of the run's hosts. The others may
+// then train on without it, so it saves the model and applies nothing until it has a majority
+// again.
 struct Minority {
   bool is_minority = false;
 };
 
-// To a server's replica: the server is dead, go on in its place.
+// A replica learns that its server is dead, and that it must replace the server.
 struct TakeOver {};
 
 struct StopRequested {
   ExitCode exit_code = ExitCode::Interrupted;
-  std::string why;      // "Ctrl+C"
-  bool drains = false;  // a worker: first it finishes the step that it is in, and pushes
-  bool keeps = false;   // a worker that has a cached model (cached_model.h): first it is written
-  bool stays = false;   // a worker says goodbye, but lives until the run ends
+  std::string why;           // "Ctrl+C"
+  bool drains = false;       // A worker first finishes its step, and pushes.
+  bool saves_cache = false;  // A worker first writes its cached model (cached_model.h).
+  bool stays = false;        // A worker leaves, but its process stays until the run ends.
   std::optional<ExitCode> run_exit_code = {};  // It is set if the whole run has ended.
 };
 
@@ -146,72 +147,73 @@ using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, Grad
 struct Send {
   NodeId to;
   protocol::Message message;
-  Payload payload;  // null: none
+  Payload payload;  // It is null if the message has none.
 };
 
-// Reach that node and keep the link up.
+// The driver connects to the node, and keeps the link up.
 struct Connect {
   NodeId node;
   std::string address;
 };
-// Drop the link to a node that is no longer wanted.
+// The driver closes the link to the node, and does not reconnect.
 struct Disconnect {
   NodeId node;
 };
 
-// One timer an id: setting it again moves it.
+// Each id has one timer, so setting it again moves it.
 struct SetTimer {
   TimerId id;
   Time at{};
 };
 
-// Worker: compute a batch of that step and, if it is the last one, the push, on another thread:
-// maker->make(). Answered with GradientComputed.
+// A worker asks the compute thread to call maker->make(). That computes a batch of the step and,
+// after the last batch, the push. The answer is GradientComputed.
 struct Compute {
   Step step = 0;
-  // Positions in the run's stream: the batch of this step; under a code the superstep, `batch` for
-  // each partition.
+  // These positions of the run's stream are the step's batch. Under a code they are the whole
+  // superstep, and each partition has `batch` of them.
   std::uint64_t begin = 0;
-  std::uint64_t count = 0;  // 0: the push alone, of the local steps so far
+  std::uint64_t count = 0;  // With 0 the worker only pushes its local steps so far.
   std::uint64_t batch = 1;
-  std::uint32_t gradients = 1;      // that are computed for it, one after the other
-  bool is_last = true;              // a push follows, and not another local step
-  float lr = 0;                     // of a local step with a full batch
-  std::vector<Payload> parameters;  // a shard each; none: go on from the last local step
-  bool keeps = false;               // on top of them, what it has changed since its last push
-  std::vector<protocol::Parameters> heads;  // what came with them
+  std::uint32_t gradients = 1;      // The worker computes so many, one after the other.
+  bool is_last = true;              // A push follows, and not another local step.
+  float lr = 0;                     // A local step with a full batch uses this rate.
+  std::vector<Payload> parameters;  // [shards] If empty, the last local step goes on.
+  bool rebases = false;             // The changes since the last push stay on top of `parameters`.
+  std::vector<protocol::Parameters> heads;  // These messages brought `parameters`.
   std::shared_ptr<PushMaker> maker;
 };
-// Worker: a server asks for more of the last push: maker->more(), on the same thread. Answered with
-// MoreComputed. Never while a gradient is being computed.
+// A server wants more of the last push, so the worker asks the compute thread to call
+// maker->more(). The answer is MoreComputed. A worker never asks while a gradient is being
+// computed.
 struct ComputeMore {
   std::uint32_t server = 0;
   protocol::Extend question;
   std::shared_ptr<PushMaker> maker;
 };
-// Worker, with local steps, on the same thread: the state of its optimizer. Answered with
-// OptimizerRead. Never while a gradient is being computed.
+// A worker with local steps asks the compute thread for its optimizer's state. The answer is
+// OptimizerRead. A worker never asks while a gradient is being computed.
 struct ReadOptimizer {
   std::uint64_t number = 0;
   std::shared_ptr<PushMaker> maker;
 };
-// Worker: its optimizer goes on from that state. Before its first Compute.
+// A worker loads this state into its optimizer, before its first Compute.
 struct WriteOptimizer {
   Payload state;
   std::shared_ptr<PushMaker> maker;
 };
-// Worker: nobody wants the push of that step any more: stop between two layers. GradientComputed
-// still comes.
+// A worker stops this step between two layers, because nobody wants its push any more.
+// GradientComputed still comes.
 struct Cancel {
   Step step = 0;
 };
-// Evaluator: measure those parameters and answer with Measured.
+// An evaluator asks the driver to measure these parameters. The answer is Measured.
 struct Measure {
   std::uint64_t number = 0;
   std::vector<Payload> parameters;
 };
-// Worker that initialises: fill the shards with the model's first parameters, at once. Behind them
-// is room for what Trainer::optimizer_start() has.
+// The worker that initialises the servers asks the driver to fill the shards with the model's first
+// parameters, at once. Behind them is room for the vectors of Trainer::optimizer_start().
 struct MakeInitial {
   std::vector<MutablePayload> parameters;
 };
@@ -222,24 +224,25 @@ struct Log {
   std::string text;
 };
 
-// Coordinator, or a server with a journal: one line for a file of the run's folder.
+// The coordinator, or a server with a journal, appends one line to a file of the run's folder.
 struct Record {
   enum class File : std::uint8_t { Decisions, Metrics, Journal };
   File file = File::Decisions;
-  std::string line;  // JSON, without the end of line
+  std::string line;  // This is JSON without a newline.
 };
 
-// Coordinator, or a worker that has a cached model: write that down. The last one comes before the
-// last evaluation, and the process ends only when it is written. The others are answered with
-// Saved.
+// The coordinator, or a worker with a cached model, asks the driver to write a checkpoint. The last
+// Save comes before the last evaluation, and the process ends only when it is written. The driver
+// answers the others with Saved.
 struct Save {
   enum class When : std::uint8_t { Running, Stopped, Complete };
   When when = When::Running;
   Checkpoint checkpoint;
-  std::string policy = {};  // that the script asked for; empty: the configured one
+  std::string policy = {};  // The script asked for it. If empty, the configured one applies.
 };
 
-// Server: whether its replica could take its place now. Told before anything that hangs on it.
+// A server says whether its replica could replace it now. This comes before every output that
+// depends on it.
 struct Replicated {
   bool is_replicated = false;
 };

@@ -29,52 +29,51 @@ enum class FailureCause : std::uint8_t {
 std::string_view to_string(Phase phase);
 std::string_view to_string(FailureCause cause);
 
-// A process that the run lost and went on without, or not.
+// A Failure records a process that the run has lost, whether or not the run went on.
 struct Failure {
   NodeId node;
   FailureCause cause = FailureCause::Error;
-  int signal = 0;     // 0: none known
-  int exit_code = 0;  // 0: none known
-  std::string text;   // for people
+  int signal = 0;     // It is 0 if none is known.
+  int exit_code = 0;  // It is 0 if none is known.
+  std::string text;   // People read this.
   Time at{};          // since the first release
-  Step at_step = 0;   // workers: steps done in all lives
+  Step at_step = 0;   // A worker had done so many steps, over all its incarnations.
   bool operator==(const Failure&) const = default;
 };
 
-// What one worker has added to the model.
+// A Contribution counts what one worker has added to the model.
 struct Contribution {
   std::uint64_t pushes = 0;  // applied
   std::uint64_t samples = 0;
-  Time until{};  // when its last push was applied, dropped or cancelled
+  Time until{};  // Its last push was applied, dropped or cancelled then.
   bool operator==(const Contribution&) const = default;
 };
 
 struct WorkerStats {
   enum class State : std::uint8_t { Out, Waiting, Computing, Done };
   State state = State::Out;
-  std::uint64_t steps = 0;  // complete pushes, over all lives
+  std::uint64_t steps = 0;  // This counts complete pushes, over all incarnations.
   Duration waited{};        // from a push's completion to the release that follows
-  float loss = 0;           // of its last step
-  Duration compute{};       // of its last step
-  Duration busy{};          // of all its steps, as far as they are known
+  float loss = 0;           // Its last step had this loss.
+  Duration compute{};       // Its last step took so long.
+  Duration busy{};          // All its reported steps together took so long.
   Contribution applied;
-  Contribution supplied;  // `applied` before the samples ran out, but with one push at least
+  Contribution supplied;  // This is `applied` when the samples ran out, with at least one push.
   bool operator==(const WorkerStats&) const = default;
 };
 
-// Samples that no push will ever stand for: two workers failed on them, or their gradient was not
-// finite.
+// The run skips samples if two workers failed on them, or if their gradient was not finite.
 struct Skipped {
   std::uint64_t begin = 0;  // position in the run's stream
   std::uint64_t count = 0;
-  WorkerId worker;  // the last that tried
-  Step step = 0;    // of it
+  WorkerId worker;  // This worker tried last, in `step`.
+  Step step = 0;
   std::string why;
   bool operator==(const Skipped&) const = default;
 };
 
 struct EvaluationStats {
-  Time at{};  // when the version was applied, since the first release
+  Time at{};  // The version was applied so long after the first release.
   Version version = 0;
   std::uint64_t samples = 0;
   double accuracy = 0;
@@ -82,8 +81,8 @@ struct EvaluationStats {
   bool operator==(const EvaluationStats&) const = default;
 };
 
-// Samples that somebody had when it was lost, and that were given out again. No update of them was
-// applied before, or it was lost with a server.
+// These count the samples that the run leased again after it had lost a process of each role. Their
+// update had not been applied, or was lost with a server.
 struct TrainedAgain {
   std::uint64_t worker = 0;
   std::uint64_t coordinator = 0;
@@ -92,57 +91,83 @@ struct TrainedAgain {
   bool operator==(const TrainedAgain&) const = default;
 };
 
-// What a run can say of itself, at any time and at its end.
+// These count positions of the run's stream. For a script, a position is a batch.
+struct SampleCounts {
+  std::uint64_t budget = 0;
+  std::uint64_t applied = 0;
+  std::uint64_t before = 0;  // So many of `applied` came with the checkpoint that the run resumed.
+  std::uint64_t leased = 0;  // Workers hold these now.
+  std::uint64_t skipped = 0;
+  TrainedAgain again = {};
+  std::uint64_t leases_lost = 0;
+  bool operator==(const SampleCounts&) const = default;
+};
+
+struct PushStats {
+  std::uint64_t applied = 0;
+  std::uint64_t dropped = 0;
+  std::uint64_t repeated = 0;
+  std::uint64_t failed = 0;     // These had no gradient, or one that was not finite.
+  std::uint64_t cancelled = 0;  // The run no longer waits for the pushes of these releases.
+  std::uint64_t barriers = 0;   // So many updates had more than one push.
+  std::map<std::uint64_t, std::uint64_t> staleness = {};  // versions -> pushes
+  // Right after its push, no worker was more steps ahead of the slowest one than this.
+  std::uint64_t clock_gap_max = 0;
+  bool operator==(const PushStats&) const = default;
+};
+
+struct ByteCounts {
+  std::uint64_t pushed = 0;
+  std::uint64_t pulled = 0;
+  bool operator==(const ByteCounts&) const = default;
+};
+
+struct CheckpointStats {
+  std::uint64_t written = 0;  // The run wrote so many while it trained.
+  std::string problem = {};   // It says why the last one was not written, and is empty otherwise.
+  bool operator==(const CheckpointStats&) const = default;
+};
+
+struct ModelStats {
+  std::uint64_t parameter_count = 0;  // floats
+  std::optional<Version> saved = {};  // The saved model has this version.
+  std::string sha256 = {};  // This is the hash of the saved parameters. It is empty until then.
+  bool operator==(const ModelStats&) const = default;
+};
+
+// The coordinator reports these statistics during a run and at its end.
 struct RunStats {
-  std::string policy;              // that a script asked for; empty: the configured one
+  std::string policy;              // A script asked for it. If empty, the configured one applies.
   std::uint64_t local_steps = 1;   // between two merges, on average
-  std::string local_steps_reason;  // if the coordinator chose them
-  std::string start;               // as protocol::Welcome
+  std::string local_steps_reason;  // It is set if the coordinator chose the number.
+  std::string start;               // The first worker's script began here (protocol::Join::start).
   Phase phase = Phase::Starting;
   std::string failure;  // It says why the run has failed, and is empty otherwise.
   bool training = false;
-  Time started{};       // first release
-  Time last_applied{};  // last update; `seconds` is the span between the two
-  // The last update before the samples ran out. After it some workers have nothing to do.
+  Time started{};       // The first worker was released then.
+  Time last_applied{};  // The summary's `seconds` run from `started` to this last update.
+  // This is the last update before the samples ran out. After it some workers have nothing to do.
   Time supplied_until{};
   Time now{};
   Version version = 0;
-  std::uint64_t samples = 0;         // applied
-  std::uint64_t samples_before = 0;  // of these, before the checkpoint from which the run went on
-  std::uint64_t samples_leased = 0;  // somebody has them now
-  TrainedAgain again;
-  std::uint64_t checkpoints = 0;  // written while training
-  // Why the last one was not written. Empty: it was, or is on its way.
-  std::string checkpoint_problem;
-  std::uint64_t samples_budget = 0;
+  SampleCounts samples;
+  PushStats pushes;
+  ByteCounts bytes;
+  CheckpointStats checkpoints;
+  ModelStats model;
   double lr = 0;
-  double train_loss = 0;  // running mean of the workers' losses
+  double train_loss = 0;  // This is a running mean of the workers' losses.
   std::vector<WorkerStats> workers;
-  std::map<std::uint64_t, std::uint64_t> staleness;  // versions -> pushes
-  // The most steps that a worker was ahead of the slowest one, right after a push of it.
-  std::uint64_t clock_gap_max = 0;
-  std::uint64_t applied = 0;  // pushes
-  std::uint64_t dropped = 0;
-  std::uint64_t repeated = 0;
-  std::uint64_t failed = 0;     // pushes without samples: no gradient, or one that is not finite
-  std::uint64_t cancelled = 0;  // releases whose push nobody waits for any more
-  std::uint64_t barriers = 0;   // updates of more than one push
-  std::uint64_t leases_lost = 0;
-  std::uint64_t parameter_count = 0;  // floats of the model
-  std::uint64_t pushed_bytes = 0;
-  std::uint64_t pulled_bytes = 0;
-  std::vector<Duration> server_silence;  // since each server was last heard
+  std::vector<Duration> server_silence;  // [servers] Each has been silent for so long.
   std::vector<Failure> failures;
-  std::vector<Skipped> skipped;       // the first kSkippedKept of them
-  std::uint64_t samples_skipped = 0;  // of all
+  std::vector<Skipped> skipped;  // The list is bounded. samples.skipped counts all.
   std::vector<EvaluationStats> evaluations;
-  std::optional<Time> target_reached;  // when the version that first reached it was applied
-  std::string param_sha256;            // of the saved model; empty: none is (yet)
-  std::optional<Version> saved;        // the version of the saved model
+  std::optional<Time> target_reached;  // The first version that reached it was applied then.
   bool operator==(const RunStats&) const = default;
 };
 
-// Least value v such that at least `share` of the pushes have a staleness of at most v. 0 if none.
+// Returns the least v such that at least `share` of the pushes have a staleness of at most v.
+// Returns 0 if there are no pushes.
 std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, double share);
 
 }  // namespace paceline::core

@@ -4,15 +4,15 @@
 
 #include "paceline/protocol/messages.h"
 
-// Arithmetic on a known part of a worker's stream of samples (protocol::SampleStream). An index
-// counts the samples of one incarnation. A position names a sample of the run.
+// These functions work on a known part of a worker's stream of samples (protocol::SampleStream). An
+// index counts the samples of one incarnation. A position names a sample of the run.
 namespace paceline::core {
 
-// The index after the last known sample.
+// Returns the index after the last known sample.
 std::uint64_t end_of(const protocol::SampleStream& stream);
 
-// The positions of at most `size` samples from that index on. They follow each other, so a batch
-// ends where its range ends. The count is 0 if the index is not known.
+// Returns the positions of at most `size` samples from that index on. They follow each other, so a
+// batch ends where its range ends. The count is 0 if the index is not known.
 protocol::Range batch_at(const protocol::SampleStream& stream, std::uint64_t index,
                          std::uint64_t size);
 

@@ -81,7 +81,7 @@ class SmallRun {
   struct Options {
     std::uint32_t workers = 1;
     std::uint32_t servers = 1;
-    protocol::OptimizerConfig rule{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8};
+    protocol::OptimizerConfig optimizer{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8};
     std::string code;  // else plain gradients
     const CodeLibrary* codes = nullptr;
     std::uint64_t lost_of = 0;  // one message of so many is lost; 0: none
@@ -97,7 +97,7 @@ class SmallRun {
     for (std::uint32_t s = 0; s < options_.servers; ++s) {
       servers.push_back(std::make_unique<Server>(
           ServerOptions{.index = s, .coordinator = "c", .codes = options_.codes}, pool_));
-      protocol::Configure configure{.rules = {options_.rule}};
+      protocol::Configure configure{.optimizer_configs = {options_.optimizer}};
       configure.begin = cuts[s];
       configure.count = cuts[s + 1] - cuts[s];
       configure.parts = parts_in(tensors, cuts[s], cuts[s + 1]);

@@ -430,11 +430,11 @@ Result<Advice> advise(const Experiment& experiment, const Machine& machine,
                            [](const auto& each) { return was_measured(each.second); })) {
     return fail(Code::InvalidArgument,
                 cat("no accuracy was ever measured: the first is after ",
-                    experiment.training->run.eval_every_samples, " samples"),
+                    experiment.training->run.evaluation.every_samples, " samples"),
                 "give more --steps, --seconds or train.samples, or lower train.eval_every_samples",
                 experiment.cluster.name);
   }
-  const std::optional<double> target = experiment.training->run.target_accuracy;
+  const std::optional<double> target = experiment.training->run.evaluation.target_accuracy;
   advice.target_is_ours = !target;
   advice.target = target ? *target : reachable(race.outcomes());
   race.set_target(advice.target);

@@ -275,8 +275,8 @@ sync::Event joined(int at, std::uint32_t worker) {
 sync::Event left(int at, std::uint32_t worker) {
   return {.now = seconds(at), .what = sync::Left{WorkerId{worker}}};
 }
-sync::Event pushed(int at, std::uint32_t worker, Incarnation life, Step step) {
-  return {.now = seconds(at), .what = sync::Pushed{{WorkerId{worker}, life, step}}};
+sync::Event pushed(int at, std::uint32_t worker, Incarnation incarnation, Step step) {
+  return {.now = seconds(at), .what = sync::Pushed{{WorkerId{worker}, incarnation, step}}};
 }
 
 ClusterSpec cluster_of(const std::vector<core::DecisionLine>& lines) {

@@ -206,7 +206,7 @@ class Job {
       run = experiment_.training->run;
       run.workers = workers;
       run.servers = servers;
-      run.evaluator = sources.evaluation != nullptr;
+      run.evaluation.enabled = sources.evaluation != nullptr;
       scenario.parameter_count = sources.gradients->parameter_count();
       scenario.dataset_size = experiment_.training->dataset_size;
       scenario.payload_scale = experiment_.training->is_example
@@ -216,7 +216,7 @@ class Job {
     } else {
       run.samples = kUnbounded;
       run.batch_size = 1;
-      run.start_deadline = kPatience;
+      run.timeouts.start = kPatience;
       scenario.dataset_size = kDataset;
     }
     run.seed = seed_;
@@ -300,7 +300,7 @@ class Job {
     }
     const bool worker_missing =
         result.stats.failures.empty() || result.stats.failures.back().node.role == Role::Worker;
-    const bool never_began = result.stats.applied == 0 && result.stats.failures.empty();
+    const bool never_began = result.stats.pushes.applied == 0 && result.stats.failures.empty();
     return fail(
         Code::Unavailable,
         cat("the run ends after ", fixed(to_seconds(result.ended), 1),
@@ -317,18 +317,18 @@ class Job {
     const core::RunStats& stats = result.stats;
     Outcome outcome{.seed = seed_,
                     .seconds = to_seconds(stats.last_applied - stats.started),
-                    .pushes = stats.applied,
-                    .staleness = stats.staleness,
-                    .clock_gap_max = stats.clock_gap_max,
-                    .barriers = stats.barriers,
-                    .pushed_bytes = stats.pushed_bytes,
-                    .pulled_bytes = stats.pulled_bytes,
+                    .pushes = stats.pushes.applied,
+                    .staleness = stats.pushes.staleness,
+                    .clock_gap_max = stats.pushes.clock_gap_max,
+                    .barriers = stats.pushes.barriers,
+                    .pushed_bytes = stats.bytes.pushed,
+                    .pulled_bytes = stats.bytes.pulled,
                     .server_queue_seconds = result.server_queue_seconds,
                     .failures = stats.failures.size(),
                     .events = result.events,
                     .local_steps = stats.local_steps,
                     .local_steps_reason = stats.local_steps_reason,
-                    .param_sha256 = stats.param_sha256,
+                    .param_sha256 = stats.model.sha256,
                     .evaluations = stats.evaluations};
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;
     outcome.seconds = cut.value_or(outcome.seconds);
@@ -428,7 +428,8 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
                         .seeds = experiment.seeds,
                         .trained = experiment.training.has_value(),
                         .policies = std::vector<PolicyOutcome>(experiment.candidates.size())};
-  if (experiment.training) comparison.target_accuracy = experiment.training->run.target_accuracy;
+  if (experiment.training)
+    comparison.target_accuracy = experiment.training->run.evaluation.target_accuracy;
   auto spellings = spellings_of(experiment.candidates, comparison.workers);
   if (!spellings) return fail(spellings.error());
   for (std::size_t c = 0; c < spellings->size(); ++c) {

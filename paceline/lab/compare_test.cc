@@ -246,19 +246,19 @@ class Broken final : public core::GradientSource {
 Experiment trained(std::initializer_list<const char*> policies) {
   Experiment experiment = plain(policies);
   experiment.steps.reset();
-  experiment.training =
-      Training{.run = {.samples = 2400, .batch_size = 4, .lr = 0.02, .eval_every_samples = 40},
-               .dataset_size = 500,
-               .make = [](std::uint64_t) {
-                 return Result<Sources>(Sources{std::make_unique<sim::Quadratic>(24),
-                                                std::make_unique<QuadraticEvaluation>()});
-               }};
+  experiment.training = Training{
+      .run = {.samples = 2400, .batch_size = 4, .lr = 0.02, .evaluation = {.every_samples = 40}},
+      .dataset_size = 500,
+      .make = [](std::uint64_t) {
+        return Result<Sources>(
+            Sources{std::make_unique<sim::Quadratic>(24), std::make_unique<QuadraticEvaluation>()});
+      }};
   return experiment;
 }
 
 TEST(Train, GivesAccuracyAgainstVirtualSeconds) {
   Experiment experiment = trained({"bsp", "asp"});
-  experiment.training->run.target_accuracy = 0.5;
+  experiment.training->run.evaluation.target_accuracy = 0.5;
   const Comparison comparison = compared(experiment);
   EXPECT_TRUE(comparison.trained);
   for (const PolicyOutcome& policy : comparison.policies) {
@@ -323,7 +323,7 @@ TEST(Json, ATimeToTargetIsOneOnlyIfEverySeedHasIt) {
 
 TEST(Advise, TakesTheFastestToTheTargetAndSaysWhy) {
   Experiment experiment = trained({"bsp", "ssp:3", "asp", "elastic_bsp:15"});
-  experiment.training->run.target_accuracy = 0.5;
+  experiment.training->run.evaluation.target_accuracy = 0.5;
   experiment.seeds = 4;
   const auto advice = advise(experiment, one_by_one());
   ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
@@ -343,7 +343,7 @@ TEST(Advise, TakesTheFastestToTheTargetAndSaysWhy) {
 // ranked.
 TEST(Advise, ACandidateThatFailsIsOutAndTheOthersAreRanked) {
   Experiment experiment = trained({"bsp", "frc:s=1", "asp"});
-  experiment.training->run.target_accuracy = 0.5;
+  experiment.training->run.evaluation.target_accuracy = 0.5;
   experiment.seeds = 3;
   for (const std::size_t worker : {0U, 1U}) {
     experiment.cluster.workers[worker].presence = {{.leaves = 3.0}};
@@ -373,7 +373,7 @@ TEST(Advise, WithoutATargetItIsAPointBelowBsp) {
 
 TEST(Advise, SaysWhenNothingReachesTheTarget) {
   Experiment experiment = trained({"bsp", "asp"});
-  experiment.training->run.target_accuracy = 0.9999;
+  experiment.training->run.evaluation.target_accuracy = 0.9999;
   const auto advice = advise(experiment, one_by_one());
   ASSERT_TRUE(advice.has_value());
   EXPECT_EQ(advice->certainty, Certainty::None);
@@ -388,7 +388,7 @@ TEST(Advise, ComparesSeedBySeed) {
   for (WorkerSpec& worker : experiment.cluster.workers) {
     worker.speed = {.step = from_seconds(0.1), .jitter = 0.01};
   }
-  experiment.training->run.target_accuracy = 0.5;
+  experiment.training->run.evaluation.target_accuracy = 0.5;
   experiment.seeds = 20;
   const auto advice = advise(experiment, one_by_one());
   ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
@@ -408,7 +408,7 @@ TEST(Advise, GivesTheRatioOfManySeedsWithItsInterval) {
   for (WorkerSpec& worker : experiment.cluster.workers) {
     worker.speed = {.step = from_seconds(0.1), .jitter = 0.12};
   }
-  experiment.training->run.target_accuracy = 0.9;
+  experiment.training->run.evaluation.target_accuracy = 0.9;
   experiment.training->run.samples = 9600;
   experiment.seeds = 20;
   const auto advice = advise(experiment, one_by_one());
@@ -441,7 +441,7 @@ TEST(Advise, EqualAndSteadyWorkersGetBsp) {
   for (WorkerSpec& worker : experiment.cluster.workers) {
     worker.speed = {.step = from_seconds(0.1), .jitter = 0.03};
   }
-  experiment.training->run.target_accuracy = 0.5;
+  experiment.training->run.evaluation.target_accuracy = 0.5;
   experiment.seeds = 2;
   const auto advice = advise(experiment, one_by_one());
   ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
@@ -452,7 +452,7 @@ TEST(Advise, EqualAndSteadyWorkersGetBsp) {
 TEST(Advise, ATieGoesToTheLeastStaleness) {
   Experiment experiment = trained({"asp", "ssp:3", "k_sync:4"});
   for (WorkerSpec& worker : experiment.cluster.workers) worker.speed = {.step = from_seconds(0.1)};
-  experiment.training->run.target_accuracy = 0.5;
+  experiment.training->run.evaluation.target_accuracy = 0.5;
   const auto advice = advise(experiment, one_by_one());
   ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
   EXPECT_NEAR(advice->ranking.back().relative, 1, 0.01) << "it is a tie";

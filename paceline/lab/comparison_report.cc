@@ -98,7 +98,7 @@ std::string comparison_html(const Comparison& comparison) {
   }
   std::string more = timelines_of(comparison);
   for (const FailedPolicy& each : comparison.failed) {
-    more += cat("<p>No figures of ", escape_html(each.policy), ": ",
+    more += cat("<p>No metrics of ", escape_html(each.policy), ": ",
                 escape_html(to_string(each.error)), "</p>\n");
   }
   return report::report_html(runs, more);

@@ -190,7 +190,7 @@ std::vector<std::string> cluster_names() {
 std::string failed_text(const std::vector<FailedPolicy>& failed) {
   std::string text;
   for (const FailedPolicy& each : failed) {
-    text += cat("\nno figures of ", each.policy, ": ", to_string(each.error), "\n");
+    text += cat("\nno metrics of ", each.policy, ": ", to_string(each.error), "\n");
   }
   return text;
 }

@@ -17,9 +17,9 @@ INSTANTIATE_TEST_SUITE_P(Sim, EveryPolicy, ::testing::ValuesIn(kPolicies));
 
 TEST_P(EveryPolicy, TrainsTheWholeBudget) {
   const SimResult result = run_well(plain(GetParam()));
-  EXPECT_EQ(result.stats.samples, 240U);
-  EXPECT_EQ(result.stats.applied, 60U);
-  EXPECT_EQ(result.stats.dropped, 0U);
+  EXPECT_EQ(result.stats.samples.applied, 240U);
+  EXPECT_EQ(result.stats.pushes.applied, 60U);
+  EXPECT_EQ(result.stats.pushes.dropped, 0U);
   EXPECT_TRUE(result.stats.failures.empty());
 }
 
@@ -97,7 +97,7 @@ TEST(Determinism, BspTrainsTheSameWhateverTheNetworkAndTheSpeedsAre) {
                       .begin = milliseconds(500),
                       .end = seconds(10)}};
     const SimResult result = run_well(scenario);
-    EXPECT_EQ(result.stats.param_sha256, calm.stats.param_sha256) << "seed " << seed;
+    EXPECT_EQ(result.stats.model.sha256, calm.stats.model.sha256) << "seed " << seed;
     EXPECT_NE(result.hash, calm.hash);
   }
 }
@@ -117,8 +117,8 @@ TEST(Shapes, ABudgetThatNothingDivides) {
     scenario.run.samples = 101;
     scenario.run.batch_size = 7;
     const SimResult result = run_well(scenario);
-    EXPECT_EQ(result.stats.samples, 101U) << policy;
-    EXPECT_EQ(result.stats.applied, 15U) << policy;
+    EXPECT_EQ(result.stats.samples.applied, 101U) << policy;
+    EXPECT_EQ(result.stats.pushes.applied, 15U) << policy;
   }
 }
 
@@ -137,7 +137,7 @@ TEST(Shapes, MoreWorkersThanBatches) {
     Scenario scenario = plain(policy);
     scenario.run.workers = 7;
     scenario.run.samples = 12;
-    EXPECT_EQ(run_well(scenario).stats.applied, 3U) << policy;
+    EXPECT_EQ(run_well(scenario).stats.pushes.applied, 3U) << policy;
   }
 }
 
@@ -177,22 +177,22 @@ TEST(Shapes, WaitingIsCountedUnderBspAndNotUnderAsp) {
   };
   EXPECT_GT(share(bsp), 0.55);
   EXPECT_LT(share(asp), 0.01);
-  EXPECT_EQ(bsp.stats.barriers, 15U);
-  EXPECT_EQ(asp.stats.barriers, 0U);
+  EXPECT_EQ(bsp.stats.pushes.barriers, 15U);
+  EXPECT_EQ(asp.stats.pushes.barriers, 0U);
 }
 
 // A worker that waits at the barrier has pushed; the others are released in one decision.
 TEST(Shapes, StalenessIsThatOfThePolicy) {
-  EXPECT_EQ(run_well(plain("bsp")).stats.staleness.size(), 1U);
-  EXPECT_GT(core::quantile(run_well(plain("asp")).stats.staleness, 1), 3U);
+  EXPECT_EQ(run_well(plain("bsp")).stats.pushes.staleness.size(), 1U);
+  EXPECT_GT(core::quantile(run_well(plain("asp")).stats.pushes.staleness, 1), 3U);
 }
 
 // ---- evaluation ----
 
 TEST(Evaluation, GoesOnBesideTheTrainingAndEndsWithTheLastVersion) {
   Scenario scenario = plain("asp");
-  scenario.run.evaluator = true;
-  scenario.run.eval_every_samples = 60;
+  scenario.run.evaluation.enabled = true;
+  scenario.run.evaluation.every_samples = 60;
   const SimResult result = run_well(scenario);
   ASSERT_GE(result.stats.evaluations.size(), 4U);
   EXPECT_EQ(result.stats.evaluations.back().version, 60U);
@@ -202,16 +202,16 @@ TEST(Evaluation, GoesOnBesideTheTrainingAndEndsWithTheLastVersion) {
 
 TEST(Evaluation, StopsAtTheTargetWhenAsked) {
   Scenario scenario = plain("asp");
-  scenario.run.evaluator = true;
-  scenario.run.eval_every_samples = 8;
+  scenario.run.evaluation.enabled = true;
+  scenario.run.evaluation.every_samples = 8;
   scenario.run.samples = 4000;
-  scenario.run.target_accuracy = 0.5;
+  scenario.run.evaluation.target_accuracy = 0.5;
   const SimResult on = run_well(scenario);
-  EXPECT_EQ(on.stats.samples, 4000U);
+  EXPECT_EQ(on.stats.samples.applied, 4000U);
   ASSERT_TRUE(on.stats.target_reached.has_value());
-  scenario.run.stop_at_target = true;
+  scenario.run.evaluation.stop_at_target = true;
   const SimResult stopped = run_well(scenario);
-  EXPECT_LT(stopped.stats.samples, 4000U);
+  EXPECT_LT(stopped.stats.samples.applied, 4000U);
   EXPECT_THAT(stopped.why, HasSubstr("target"));
   EXPECT_EQ(stopped.stats.target_reached, on.stats.target_reached);
 }
@@ -219,7 +219,7 @@ TEST(Evaluation, StopsAtTheTargetWhenAsked) {
 TEST(Evaluation, OneThatIsStillStartingIsWaitedFor) {
   Scenario scenario = plain("asp");
   scenario.run.samples = 8;
-  scenario.run.evaluator = true;
+  scenario.run.evaluation.enabled = true;
   scenario.cuts = {{.from = kEvaluator, .to = kCoordinator, .end = seconds(9)}};
   const SimResult result = run_well(scenario);
   ASSERT_EQ(result.stats.evaluations.size(), 1U);
@@ -230,8 +230,8 @@ TEST(Evaluation, OneThatIsStillStartingIsWaitedFor) {
 
 TEST(Evaluation, ADeadEvaluatorHoldsNobodyUp) {
   Scenario scenario = plain("bsp");
-  scenario.run.evaluator = true;
-  scenario.run.eval_every_samples = 20;
+  scenario.run.evaluation.enabled = true;
+  scenario.run.evaluation.every_samples = 20;
   scenario.faults = {{.kind = Fault::Kind::Kill, .node = kEvaluator, .at = milliseconds(900)}};
   const SimResult result = run_well(scenario);
   EXPECT_LT(result.ended, seconds(5));
@@ -241,8 +241,8 @@ TEST(Evaluation, ADeadEvaluatorHoldsNobodyUp) {
 
 TEST(Evaluation, ASlowEvaluatorIsAskedForNoMoreThanItCanHold) {
   Scenario scenario = plain("asp");
-  scenario.run.evaluator = true;
-  scenario.run.eval_every_samples = 4;
+  scenario.run.evaluation.enabled = true;
+  scenario.run.evaluation.every_samples = 4;
   scenario.evaluation = seconds(1);
   const SimResult result = run_well(scenario);
   EXPECT_LE(result.stats.evaluations.size(), 8U);

@@ -134,7 +134,7 @@ void grow_budget(Experiment& experiment, const cli::ConfigArgs& args) {
   // The budget gives bsp as many updates as it has with eight workers.
   const std::uint64_t times = (experiment.cluster.workers.size() + 7) / 8;
   experiment.training->run.samples *= times;
-  experiment.training->run.eval_every_samples *= times;
+  experiment.training->run.evaluation.every_samples *= times;
 }
 
 nlohmann::ordered_json failed_json(const std::vector<FailedPolicy>& failed) {

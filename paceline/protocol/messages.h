@@ -108,16 +108,16 @@ struct RunProgress {
 };
 
 // A server tells the coordinator its address and its state, again after each reconnection. It then
-// sends its last decisions, because other servers may lack them. Each process draws its own `life`,
-// so the coordinator notices a server that has restarted and lost its shard.
+// sends its last decisions, because other servers may lack them. Each process draws its own
+// `process_id`, so the coordinator notices a server that has restarted and lost its shard.
 struct Register {
-  std::uint64_t life = 0;
+  std::uint64_t process_id = 0;
   std::string address;
-  // The server has carried out this decision. `version` and `standing` are the result.
+  // The server has carried out this decision. `version` and `progress` are the result.
   std::uint64_t decided = 0;
   Version version = 0;
-  RunProgress standing;
-  std::vector<Grant> given = {};  // They are sorted by node.
+  RunProgress progress;
+  std::vector<Grant> grants = {};  // They are sorted by node.
   bool operator==(const Register&) const = default;
 };
 
@@ -151,7 +151,7 @@ struct InFlight {
 // A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
 // first three fields.
 struct Join {
-  std::uint64_t life = 0;             // The process has drawn this id.
+  std::uint64_t process_id = 0;       // The process has drawn this id.
   std::uint64_t attempt = 0;          // It grows each time that the process joins anew.
   std::uint64_t parameter_count = 0;  // The flat parameter vector has so many floats.
   std::uint64_t dataset_size = 0;     // An epoch has so many positions.
@@ -163,7 +163,7 @@ struct Join {
   std::string untrained;
   // The servers are to move each group of parameters by one of these. Without any they use the
   // run's optimizer.
-  std::vector<OptimizerConfig> rules;
+  std::vector<OptimizerConfig> optimizer_configs;
   // The worker asks for this policy and these local steps (0: "auto"). Where they are empty, the
   // run's configuration counts.
   std::string policy;
@@ -226,8 +226,8 @@ struct Expelled {
 struct Configure {
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
-  std::vector<OptimizerConfig> rules;  // Each group of parameters has one.
-  std::vector<ShardPart> parts;        // The shard consists of these parts, in order.
+  std::vector<OptimizerConfig> optimizer_configs;  // Each group of parameters has one.
+  std::vector<ShardPart> parts;                    // The shard consists of these parts, in order.
   Coding coding;
   // A low-rank code cuts shards between tensors. Then these are the shard's tensors, and
   // `first_tensor` is the index of the first one in the model. With Int8 and LowRank compression
@@ -244,7 +244,7 @@ struct Configure {
 struct Initialise {
   Version version = 0;
   std::vector<float> scalars;  // These are the optimizer's scalars.
-  RunProgress standing = {};   // The checkpoint had this progress.
+  RunProgress progress = {};   // The checkpoint had this progress.
   bool operator==(const Initialise&) const = default;
 };
 // A server tells the sender of Initialise and the coordinator that its shard has parameters.
@@ -368,7 +368,7 @@ struct Decide {
   std::vector<PushId> drop;
   std::vector<Recipient> recipients;
   std::uint64_t done = 0;  // Every server has carried out the decisions up to this number.
-  RunProgress standing;    // This is the progress after the decision.
+  RunProgress progress;    // This is the progress after the decision.
   bool operator==(const Decide&) const = default;
 };
 // A server reports that it has carried out all decisions up to `number`, unless a Held says so
@@ -477,12 +477,12 @@ struct Extension {
 // ---- local steps: the optimizer's state is the workers' ----
 
 // The coordinator asks a worker for the state of its optimizer, for a checkpoint.
-struct KeepOptimizer {
+struct FetchOptimizer {
   Incarnation incarnation = 0;
   std::uint64_t number = 0;  // This numbers the checkpoint.
-  bool operator==(const KeepOptimizer&) const = default;
+  bool operator==(const FetchOptimizer&) const = default;
 };
-// A worker answers KeepOptimizer with this message, and the coordinator passes it to workers that
+// A worker answers FetchOptimizer with this message, and the coordinator passes it to workers that
 // join. The payload is the state in the worker's own format, or null if the optimizer has none.
 struct OptimizerState {
   Incarnation incarnation = 0;
@@ -496,7 +496,7 @@ struct OptimizerState {
 // that version to the worker now, so its host can resume the run from there.
 struct CommitMarker {
   Version version = 0;
-  RunProgress standing;
+  RunProgress progress;
   std::uint64_t local_steps = 1;  // A worker makes this many steps between two merges.
   bool operator==(const CommitMarker&) const = default;
 };
@@ -518,7 +518,7 @@ using Message = std::variant<Register, Join, Welcome, Expelled, Configure, Initi
                              Ready, Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing,
                              PushRefused, Dropped, Held, Decide, Decided, Progress, Ask, Evaluate,
                              Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
-                             KeepOptimizer, OptimizerState, Copy, CommitMarker, Flush>;
+                             FetchOptimizer, OptimizerState, Copy, CommitMarker, Flush>;
 
 // Returns the name of the struct, such as "Push".
 std::string_view name_of(const Message& message);

@@ -19,20 +19,20 @@ Json or_null(std::string_view text) { return text.empty() ? Json(nullptr) : Json
 
 // Returns the time from the first release to the last update, if there was an update.
 std::optional<double> seconds_of(const core::RunStats& stats) {
-  if (stats.applied == 0) return std::nullopt;
+  if (stats.pushes.applied == 0) return std::nullopt;
   return to_seconds(stats.last_applied - stats.started);
 }
 
 Json staleness_json(const core::RunStats& stats) {
-  if (stats.staleness.empty()) return {{"p50", nullptr}, {"p95", nullptr}, {"max", nullptr}};
-  return {{"p50", core::quantile(stats.staleness, 0.5)},
-          {"p95", core::quantile(stats.staleness, 0.95)},
-          {"max", stats.staleness.rbegin()->first}};
+  if (stats.pushes.staleness.empty()) return {{"p50", nullptr}, {"p95", nullptr}, {"max", nullptr}};
+  return {{"p50", core::quantile(stats.pushes.staleness, 0.5)},
+          {"p95", core::quantile(stats.pushes.staleness, 0.95)},
+          {"max", stats.pushes.staleness.rbegin()->first}};
 }
 
 Json histogram_json(const core::RunStats& stats) {
   Json out = Json::array();
-  for (const auto& [versions, pushes] : stats.staleness) out.push_back({versions, pushes});
+  for (const auto& [versions, pushes] : stats.pushes.staleness) out.push_back({versions, pushes});
   return out;
 }
 
@@ -48,7 +48,7 @@ Json failure_json(const core::Failure& failure) {
           {"text", or_null(failure.text)}};
 }
 
-Json set_aside_json(const core::Skipped& batch) {
+Json skipped_json(const core::Skipped& batch) {
   return {{"begin", batch.begin},
           {"count", batch.count},
           {"worker", batch.worker.value},
@@ -60,7 +60,7 @@ Json set_aside_json(const core::Skipped& batch) {
 const core::EvaluationStats* last_evaluation(const core::RunStats& stats) {
   if (stats.evaluations.empty()) return nullptr;
   const auto saved = std::ranges::find_if(
-      stats.evaluations, [&](const auto& each) { return each.version == stats.saved; });
+      stats.evaluations, [&](const auto& each) { return each.version == stats.model.saved; });
   return saved == stats.evaluations.end() ? &stats.evaluations.back() : &*saved;
 }
 
@@ -93,18 +93,18 @@ Json list(const Items& items, Make make) {
 std::uint64_t saved_bytes(const core::RunStats& stats) {
   std::uint64_t steps = 0;
   for (const core::WorkerStats& worker : stats.workers) steps += worker.steps;
-  const std::uint64_t usual = 2 * sizeof(float) * stats.parameter_count * steps;
-  return usual - std::min(usual, stats.pushed_bytes + stats.pulled_bytes);
+  const std::uint64_t usual = 2 * sizeof(float) * stats.model.parameter_count * steps;
+  return usual - std::min(usual, stats.bytes.pushed + stats.bytes.pulled);
 }
 
 }  // namespace
 
 Json trained_json(const store::RunSpec& config, const core::RunStats& stats) {
-  if (config.is_script()) return {{"batches", stats.samples}, {"samples", nullptr}};
+  if (config.is_script()) return {{"batches", stats.samples.applied}, {"samples", nullptr}};
   const std::uint64_t size = config.train.batch_size;
   const bool is_known = config.cluster.batch_sizes.empty();
-  return {{"batches", is_known ? Json((stats.samples + size - 1) / size) : Json()},
-          {"samples", stats.samples}};
+  return {{"batches", is_known ? Json((stats.samples.applied + size - 1) / size) : Json()},
+          {"samples", stats.samples.applied}};
 }
 
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
@@ -116,7 +116,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   };
   const auto steps = [](const core::WorkerStats& worker) -> Json { return worker.steps; };
   const core::EvaluationStats* evaluation = last_evaluation(stats);
-  const bool is_saved = !outcome.kept.model.empty();
+  const bool is_saved = !outcome.saved.model.empty();
   const auto as_samples = [&](const Json& count) { return config.is_script() ? Json() : count; };
   std::optional<double> to_target;
   if (stats.target_reached) to_target = to_seconds(*stats.target_reached);
@@ -141,50 +141,50 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   const Json trained = trained_json(config, stats);
   out["batches"] = trained["batches"];
   out["samples"] = trained["samples"];
-  out["samples_before"] = as_samples(stats.samples_before);
+  out["samples_before"] = as_samples(stats.samples.before);
   out["ledger"] = {{"unit", config.unit()},
-                   {"trained", stats.samples},
-                   {"before", stats.samples_before},
+                   {"trained", stats.samples.applied},
+                   {"before", stats.samples.before},
                    {"again",
-                    {{"worker", stats.again.worker},
-                     {"coordinator", stats.again.coordinator},
-                     {"server", stats.again.server}}},
-                   {"lost", stats.samples_skipped}};
+                    {{"worker", stats.samples.again.worker},
+                     {"coordinator", stats.samples.again.coordinator},
+                     {"server", stats.samples.again.server}}},
+                   {"lost", stats.samples.skipped}};
   out["resumed"] = or_null(config.run.resume);
-  out["checkpoints"] = stats.checkpoints;
+  out["checkpoints"] = stats.checkpoints.written;
   out["samples_budget"] = as_samples(or_null(config.train.samples));
   out["target_accuracy"] = or_null(config.train.target_accuracy);
   out["seconds_to_target"] = or_null(to_target);
   out["test_accuracy"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->accuracy);
   out["evaluated_version"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->version);
-  out["saved_version"] = is_saved ? or_null(stats.saved) : Json(nullptr);
-  const bool is_measured = evaluation != nullptr && evaluation->version == stats.saved;
+  out["saved_version"] = is_saved ? or_null(stats.model.saved) : Json(nullptr);
+  const bool is_measured = evaluation != nullptr && evaluation->version == stats.model.saved;
   out["evaluation_problem"] = !is_saved || is_measured
                                   ? Json(nullptr)
                                   : Json(why_not_measured(config, stats, outcome.exit_code));
-  out["model_file"] = is_saved ? Json(cat("checkpoints/", outcome.kept.model)) : Json(nullptr);
-  out["model_problem"] = is_saved ? Json(nullptr) : or_null(outcome.kept.problem);
-  out["train_loss"] = stats.applied > 0 ? Json(stats.train_loss) : Json(nullptr);
+  out["model_file"] = is_saved ? Json(cat("checkpoints/", outcome.saved.model)) : Json(nullptr);
+  out["model_problem"] = is_saved ? Json(nullptr) : or_null(outcome.saved.problem);
+  out["train_loss"] = stats.pushes.applied > 0 ? Json(stats.train_loss) : Json(nullptr);
   out["steps"] = list(stats.workers, steps);
   out["wait_share"] = list(stats.workers, wait_share);
   out["staleness"] = staleness_json(stats);
-  out["pushes"] = {{"applied", stats.applied},
-                   {"dropped", stats.dropped},
-                   {"repeated", stats.repeated},
-                   {"failed", stats.failed},
-                   {"cancelled", stats.cancelled}};
-  out["bytes"] = {{"pushed", stats.pushed_bytes},
-                  {"pulled", stats.pulled_bytes},
+  out["pushes"] = {{"applied", stats.pushes.applied},
+                   {"dropped", stats.pushes.dropped},
+                   {"repeated", stats.pushes.repeated},
+                   {"failed", stats.pushes.failed},
+                   {"cancelled", stats.pushes.cancelled}};
+  out["bytes"] = {{"pushed", stats.bytes.pushed},
+                  {"pulled", stats.bytes.pulled},
                   {"saved", saved_bytes(stats)}};
   out["versions"] = stats.version;
-  out["barriers"] = stats.barriers;
-  out["clock_gap_max"] = stats.clock_gap_max;
-  out["leases_lost"] = stats.leases_lost;
+  out["barriers"] = stats.pushes.barriers;
+  out["clock_gap_max"] = stats.pushes.clock_gap_max;
+  out["leases_lost"] = stats.samples.leases_lost;
   out["failures"] = list(stats.failures, failure_json);
-  out["samples_skipped"] = as_samples(stats.samples_skipped);
-  out["skipped"] = list(stats.skipped, set_aside_json);
-  out["left_out"] = outcome.kept.left_out;
-  out["param_sha256"] = or_null(stats.param_sha256);
+  out["samples_skipped"] = as_samples(stats.samples.skipped);
+  out["skipped"] = list(stats.skipped, skipped_json);
+  out["left_out"] = outcome.saved.left_out;
+  out["param_sha256"] = or_null(stats.model.sha256);
   out["accuracy"] = list(stats.evaluations, evaluation_json);
   out["staleness_histogram"] = histogram_json(stats);
   return out;

@@ -22,7 +22,7 @@ struct RunOutcome {
   ExitCode exit_code = ExitCode::Ok;
   std::optional<double> setup_seconds;  // This runs from the command's start to the first release.
   std::optional<Error> error;           // This says why the run has failed.
-  store::SavedFiles kept;
+  store::SavedFiles saved;
 };
 
 // Returns {"batches": ..., "samples": ...} for what the run has trained. The run does not know how

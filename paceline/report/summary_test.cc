@@ -33,21 +33,21 @@ core::RunStats ended() {
   stats.last_applied = 13s;
   stats.now = 15s;
   stats.version = 19;
-  stats.samples = 640;
+  stats.samples.applied = 640;
   stats.train_loss = 0.25;
   stats.workers = {{.steps = 15, .waited = 1s}, {.steps = 5, .waited = 2500ms}};
-  stats.staleness = {{0, 8}, {1, 2}, {2, 9}, {7, 1}};
-  stats.applied = 20;
-  stats.dropped = 2;
-  stats.repeated = 3;
-  stats.failed = 2;
-  stats.saved = 19;
-  stats.samples_skipped = 64;
+  stats.pushes.staleness = {{0, 8}, {1, 2}, {2, 9}, {7, 1}};
+  stats.pushes.applied = 20;
+  stats.pushes.dropped = 2;
+  stats.pushes.repeated = 3;
+  stats.pushes.failed = 2;
+  stats.model.saved = 19;
+  stats.samples.skipped = 64;
   stats.skipped = {{96, 1, {1}, 2, "one sample"}};
-  stats.barriers = 4;
-  stats.leases_lost = 1;
-  stats.pushed_bytes = 8000000000;
-  stats.pulled_bytes = 9000000000;
+  stats.pushes.barriers = 4;
+  stats.samples.leases_lost = 1;
+  stats.bytes.pushed = 8000000000;
+  stats.bytes.pulled = 9000000000;
   stats.failures = {
       {.node = worker_node(WorkerId{1}),
        .cause = core::FailureCause::Signal,
@@ -59,7 +59,7 @@ core::RunStats ended() {
   stats.evaluations = {{.at = 5s, .version = 10, .samples = 320, .accuracy = 0.885, .loss = 0.4},
                        {.at = 10s, .version = 19, .samples = 640, .accuracy = 0.89, .loss = 0.3}};
   stats.target_reached = 5s;
-  stats.param_sha256 = "ab12";
+  stats.model.sha256 = "ab12";
   return stats;
 }
 
@@ -69,7 +69,7 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
                    {.run = "a-run",
                     .exit_code = ExitCode::Ok,
                     .setup_seconds = 2.1,
-                    .kept = {.model = "final.safetensors", .left_out = {{"trace.json", 3}}}});
+                    .saved = {.model = "final.safetensors", .left_out = {{"trace.json", 3}}}});
   // As in docs/reference/json.md, in its order; other fields may stand between.
   const Json contract = Json::parse(R"({
     "run": "a-run", "exit": "ok", "policy": "elastic_bsp:15", "code": "none", "seed": 7,
@@ -122,10 +122,10 @@ TEST(SummaryTest, WhatDoesNotApplyIsNullNeverLeftOut) {
 // An evaluation may be answered late, and the last one not at all.
 TEST(SummaryTest, TheAccuracyIsThatOfTheSavedModelIfItWasMeasured) {
   core::RunStats stats = ended();
-  stats.saved = 10;
+  stats.model.saved = 10;
   EXPECT_EQ(summary_json(demo(), stats, {.run = "r"})["test_accuracy"], 0.885);
-  stats.saved = 11;
-  const Json summary = summary_json(demo(), stats, {.run = "r", .kept = {.model = "m"}});
+  stats.model.saved = 11;
+  const Json summary = summary_json(demo(), stats, {.run = "r", .saved = {.model = "m"}});
   EXPECT_EQ(summary["test_accuracy"], 0.89);
   EXPECT_EQ(summary["evaluated_version"], 19);
   EXPECT_EQ(summary["saved_version"], 11);

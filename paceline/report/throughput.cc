@@ -75,7 +75,7 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
   const double batch = batch_size(stats_.start);
   status["samples_per_second"] = batch > 0 ? Json(batch * all) : Json();
   status["sum_of_parts"] = parts > 0 ? Json(std::min(1.0, all / parts)) : Json();
-  status["checkpoint_problem"] = stats_.checkpoint_problem;
+  status["checkpoint_problem"] = stats_.checkpoints.problem;
   status["workers"] = std::move(workers);
   return status;
 }

@@ -210,7 +210,7 @@ std::string ControlService::answer(const std::string& question, const std::strin
   Json status{{"run", store::RunFolder{options_.job.folder}.name()},
               {"protocol", protocol::kProtocolVersion}};
   status.update(throughput_.json(options_.config, hosts_));
-  status["parameter_count"] = throughput_.stats().parameter_count;
+  status["parameter_count"] = throughput_.stats().model.parameter_count;
   if (minority_since_ && !is_stopping_) status["phase"] = "waiting";
   return dump(status);
 }
@@ -227,8 +227,8 @@ Status ControlService::scale(std::uint32_t servers) {
     return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
   }
   const std::uint64_t least =
-      1 + stats.parameter_count * sizeof(float) / protocol::Limits{}.payload_bytes;
-  const std::uint64_t most = std::min<std::uint64_t>(stats.parameter_count, kMaxServers);
+      1 + stats.model.parameter_count * sizeof(float) / protocol::Limits{}.payload_bytes;
+  const std::uint64_t most = std::min<std::uint64_t>(stats.model.parameter_count, kMaxServers);
   if (servers < least || servers > most) {
     return fail(Code::InvalidArgument,
                 cat("a model of this size does not fit on ", servers, " servers"),
@@ -256,9 +256,10 @@ Json ControlService::reconcile(const Json& other, const std::string& from) {
     const core::RunStats& stats = throughput_.stats();
     if (is_stopping_ || !leader_.empty() || stats.phase != core::Phase::Training)
       return Json::object();
-    if (get<std::uint64_t>(other, "samples", 0) <= (minority_since_ ? 0 : stats.samples))
+    if (get<std::uint64_t>(other, "samples", 0) <= (minority_since_ ? 0 : stats.samples.applied))
       return told;
-    alone = stats.samples - std::min(get<std::uint64_t>(other, "begun", 0), stats.samples);
+    alone = stats.samples.applied -
+            std::min(get<std::uint64_t>(other, "begun", 0), stats.samples.applied);
   }
   const bool is_reached = !!net::request({there, options_.job.token}, "{}", kBriefly);
   const MutexLock lock(mutex_);

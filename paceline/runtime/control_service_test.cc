@@ -142,7 +142,7 @@ TEST_F(ControlServiceTest, TheLeaderThatHasTrainedLessStepsDown) {
   control_->update(stats);
   EXPECT_EQ(meets("a-run", 101), Reconciliation::Nobody) << "it does not train yet, or not again";
   stats.phase = core::Phase::Training;
-  stats.samples = 100;
+  stats.samples.applied = 100;
   control_->update(stats);
   EXPECT_EQ(meets("a-run", 100), Reconciliation::ItLeads);
   EXPECT_EQ(meets("another-run", 101), Reconciliation::Nobody);
@@ -227,7 +227,7 @@ TEST(Successor, ListensBeyondThisHostOnlyIfTheRunDid) {
 
 TEST_F(ControlServiceTest, MovesTheParametersWhileTheRunTrains) {
   core::RunStats stats;
-  stats.parameter_count = 5;
+  stats.model.parameter_count = 5;
   control_->update(stats);
   EXPECT_FALSE(ask_to_scale(key_, 3)) << "it does not train yet";
   stats.phase = core::Phase::Training;

@@ -227,11 +227,11 @@ class Cluster {
     core::CoordinatorOptions wanted;
     wanted.workers = options.workers;
     wanted.servers = options.servers;
-    wanted.evaluator = options.evaluator;
+    wanted.evaluation.enabled = options.evaluator;
     wanted.samples = options.samples;
     wanted.batch_size = 4;
     wanted.lr = 0.1;
-    wanted.eval_every_samples = 200;
+    wanted.evaluation.every_samples = 200;
     coordinator_ = std::make_unique<Live>(kCoordinator, Effects{.recorder = &*recorder_});
     auto role = std::make_unique<core::Coordinator>(wanted, *sync::make_policy(options.policy));
     stats_of_ = role.get();
@@ -275,7 +275,7 @@ class Cluster {
     auto& live = servers_.emplace_back(std::make_unique<Live>(server_node(s), Effects{}));
     const std::string address = live->listen(folder_);
     core::ServerOptions options{
-        .index = s, .coordinator = address_, .address = address, .life = s + 1};
+        .index = s, .coordinator = address_, .address = address, .process_id = s + 1};
     live->start(std::make_unique<core::Server>(options, live->pool()));
   }
   void start_worker(std::uint32_t w) {
@@ -284,7 +284,7 @@ class Cluster {
         std::make_unique<Live>(worker_node({w}), Effects{.trainer = &sources_.back()->trainer}));
     core::WorkerOptions options{.id = {w},
                                 .coordinator = address_,
-                                .life = w + 1,
+                                .process_id = w + 1,
                                 .trainer = sources_.back()->trainer.info()};
     live->start(std::make_unique<core::Worker>(options, live->pool()));
   }
@@ -316,9 +316,9 @@ TEST_P(EveryPolicy, ARunAppliesItsBudgetAndEverybodyGoesHome) {
   for (std::size_t s = 0; s < 2; ++s) EXPECT_EQ(run.server(s).stop().exit_code, ExitCode::Ok);
   EXPECT_EQ(run.evaluator().stop().exit_code, ExitCode::Ok);
   const core::RunStats& stats = run.stats();
-  EXPECT_EQ(stats.samples, 600U);
-  EXPECT_EQ(stats.applied, 150U);
-  EXPECT_EQ(stats.param_sha256.size(), 64U);
+  EXPECT_EQ(stats.samples.applied, 600U);
+  EXPECT_EQ(stats.pushes.applied, 150U);
+  EXPECT_EQ(stats.model.sha256.size(), 64U);
   EXPECT_TRUE(stats.failures.empty());
   EXPECT_GT(stats.train_loss, 0);
   ASSERT_FALSE(stats.evaluations.empty());
@@ -359,7 +359,7 @@ TEST(Driver, BspMakesTheVeryBitsOfOneThreadWhateverTheServers) {
     const RunOptions options{.servers = servers};
     Cluster run(options);
     ASSERT_EQ(run.end().exit_code, ExitCode::Ok) << run.coordinator().log();
-    EXPECT_EQ(run.stats().param_sha256, serial_sha256(options)) << servers << " servers";
+    EXPECT_EQ(run.stats().model.sha256, serial_sha256(options)) << servers << " servers";
   }
 }
 
@@ -372,7 +372,7 @@ TEST(Driver, TheRunsFilesAreWholeWhenItEnds) {
     ASSERT_TRUE(decision) << line;
     for (const auto& apply : decision->decision.apply) applied += apply.pushes.size();
   }
-  EXPECT_EQ(applied, run.stats().applied);
+  EXPECT_EQ(applied, run.stats().pushes.applied);
   EXPECT_FALSE(run.lines("metrics.jsonl").empty());
   for (const std::string& line : run.lines("metrics.jsonl")) {
     EXPECT_TRUE(nlohmann::json::accept(line)) << line;
@@ -387,7 +387,7 @@ TEST(Driver, TheRunsFilesAreWholeWhenItEnds) {
     steps += name.starts_with("step ") ? 1 : 0;
     evaluations += name.starts_with("version ") ? 1 : 0;
   }
-  EXPECT_GE(steps, run.stats().applied);
+  EXPECT_GE(steps, run.stats().pushes.applied);
   EXPECT_EQ(evaluations, run.stats().evaluations.size());
 }
 
@@ -403,7 +403,7 @@ TEST(Driver, AVanishedWorkerIsMissedAndTheOthersFinish) {
     EXPECT_EQ(run.end().exit_code, ExitCode::Ok) << run.coordinator().log();
     ASSERT_EQ(run.stats().failures.size(), 1U) << policy;
     EXPECT_EQ(run.stats().failures[0].node, worker_node({1}));
-    EXPECT_EQ(run.stats().samples, 600U);
+    EXPECT_EQ(run.stats().samples.applied, 600U);
   }
 }
 
@@ -562,7 +562,7 @@ TEST(Driver, WhatWasSentBeforeAStopArrives) {
 TEST(Driver, AFullDiskDoesNotEndTheRun) {
   Cluster run({.decisions_file = "/dev/full"});
   EXPECT_EQ(run.end().exit_code, ExitCode::Ok);
-  EXPECT_EQ(run.stats().samples, 600U);
+  EXPECT_EQ(run.stats().samples.applied, 600U);
   EXPECT_THAT(run.coordinator().log(), HasSubstr("cannot write decisions.jsonl any more"));
   EXPECT_FALSE(run.lines("metrics.jsonl").empty()) << "the others are written";
 }

@@ -38,20 +38,24 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Error, code, what, fix, where)
 
 namespace paceline::core {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ProcessDied, node, exit_code, signal, cause, returns)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(StopRequested, exit_code, why, drains, keeps, run_exit_code)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(StopRequested, exit_code, why, drains, saves_cache,
+                                   run_exit_code)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Failure, node, cause, signal, exit_code, text, at, at_step)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(WorkerStats, state, steps, waited, loss, compute, busy)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Skipped, begin, count, worker, step, why)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(EvaluationStats, at, version, samples, accuracy, loss)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(TrainedAgain, worker, coordinator, server)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, phase, training, started, last_applied, now, version,
-                                   samples, samples_budget, lr, train_loss, workers, staleness,
-                                   clock_gap_max, applied, dropped, repeated, failed, cancelled,
-                                   samples_before, samples_leased, again, checkpoints, barriers,
-                                   leases_lost, policy, local_steps, local_steps_reason, start,
-                                   parameter_count, pushed_bytes, pulled_bytes, failures, skipped,
-                                   server_silence, samples_skipped, evaluations, target_reached,
-                                   param_sha256, saved)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SampleCounts, budget, applied, before, leased, skipped, again,
+                                   leases_lost)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PushStats, applied, dropped, repeated, failed, cancelled,
+                                   barriers, staleness, clock_gap_max)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ByteCounts, pushed, pulled)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CheckpointStats, written)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelStats, parameter_count, saved, sha256)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, policy, local_steps, local_steps_reason, start, phase,
+                                   training, started, last_applied, now, version, samples, pushes,
+                                   bytes, checkpoints, model, lr, train_loss, workers,
+                                   server_silence, failures, skipped, evaluations, target_reached)
 }  // namespace paceline::core
 
 namespace paceline::store {
@@ -63,7 +67,7 @@ namespace paceline::runtime {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, proxy, token,
                                    script, term, before, rolls_back, follows)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, proxy, metrics, notice, leader, kept, failed,
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, proxy, metrics, notice, leader, saved, failed,
                                    stopped, is_replicated, asked, servers, hands_over, script_ended)
 
 namespace {

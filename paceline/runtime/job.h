@@ -53,7 +53,7 @@ struct Event {
   std::optional<std::string> leader;         // This host steps down for the leader at this address.
   std::optional<core::StopRequested> asked;  // The user has typed `paceline stop`.
   std::optional<std::uint32_t> servers;      // The user has typed `paceline scale`.
-  std::optional<store::SavedFiles> kept;     // The coordinator has written the last model.
+  std::optional<store::SavedFiles> saved;    // The coordinator has written the last model.
   std::optional<Error> failed;               // The child could not start.
   std::optional<core::StopRequested> stopped;  // The child ends for this reason.
   std::optional<bool> is_replicated;           // This server's replica could take over now.

@@ -140,9 +140,9 @@ class Joiner {
   }
 
   void adopt_the_model() {
-    was_in_the_run_ |= std::filesystem::exists(options_.folder.kept());
+    was_in_the_run_ |= std::filesystem::exists(options_.folder.cached_model());
     const auto adopted =
-        store::adopt_cached_model(options_.folder.kept(), options_.folder.checkpoints());
+        store::adopt_cached_model(options_.folder.cached_model(), options_.folder.checkpoints());
     if (!adopted) {
       options_.on_notice(to_string(adopted.error()));
     } else if (!adopted->empty() && end_ == Standby::End::None) {
@@ -248,13 +248,13 @@ class Joiner {
     if (!has_ended_) options_.on_notice("the run is gone from its first machine");
   }
 
-  void end_workers(ExitCode exit_code, const std::string& why, bool keeps = false) {
+  void end_workers(ExitCode exit_code, const std::string& why, bool saves_cache = false) {
     is_alone_ = false;
     has_ended_them_ = true;
-    deadline_ = Clock::now() + (keeps ? Clock::duration(kWriting) : kScriptGrace);
+    deadline_ = Clock::now() + (saves_cache ? Clock::duration(kWriting) : kScriptGrace);
     for (const Member& member : members_) {
-      send(member, to_line(Command{.stop = core::StopRequested{exit_code, why,
-                                                               leaving_ != ExitCode::Ok, keeps}}));
+      send(member, to_line(Command{.stop = core::StopRequested{
+                                       exit_code, why, leaving_ != ExitCode::Ok, saves_cache}}));
     }
   }
 

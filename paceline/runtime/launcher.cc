@@ -171,7 +171,7 @@ Status Launcher::start(NodeId node) {
     job.before = stats_;
     job.rolls_back = rolls_back_;
     const auto adopted =
-        store::adopt_cached_model(options_.folder.kept(), options_.folder.checkpoints());
+        store::adopt_cached_model(options_.folder.cached_model(), options_.folder.checkpoints());
     if (!adopted) notice(to_string(adopted.error()));
   }
   if (node.role == Role::Replica) job.follows = servers_[node.index];
@@ -277,9 +277,9 @@ void Launcher::handle_event(Member& member, Event event) {
   }
   if (event.servers) {
     moves_to_ = event.servers;
-    checkpoints_then_ = stats_.checkpoints;
+    checkpoints_then_ = stats_.checkpoints.written;
   }
-  if (event.kept) kept_ = std::move(*event.kept);
+  if (event.saved) saved_ = std::move(*event.saved);
   if (event.proxy) announce_proxy(*event.proxy);
   if (event.failed && setup_seconds_) {  // Training has begun, so the others go on.
     member.stop_reason = {exit_code_of(*event.failed), to_string(*event.failed)};
@@ -324,7 +324,7 @@ void Launcher::handle_metrics(core::RunStats stats) {
   if (options_.on_metrics) options_.on_metrics(stats_);
   end_frozen_servers();
   start_replicas();
-  if (moves_to_ && stats_.checkpoints > checkpoints_then_) move_shards();
+  if (moves_to_ && stats_.checkpoints.written > checkpoints_then_) move_shards();
 }
 
 void Launcher::handle_time() {
@@ -373,12 +373,13 @@ void Launcher::handle_time() {
 void Launcher::reconcile_with_former_run() {
   if (!options_.former || has_reconciled_ || stopping_ || stats_.phase != core::Phase::Training)
     return;
-  const Reconciliation outcome = reconcile(*options_.former, stats_.samples, stats_.samples_before);
+  const Reconciliation outcome =
+      reconcile(*options_.former, stats_.samples.applied, stats_.samples.before);
   has_reconciled_ = outcome != Reconciliation::Nobody;
   if (outcome == Reconciliation::ItLeads) {
     stop(ExitCode::Terminated,
          cat("the run's first machine is back, and has trained more. The last ",
-             stats_.samples - stats_.samples_before, " batches here do not count"));
+             stats_.samples.applied - stats_.samples.before, " batches here do not count"));
   } else if (outcome == Reconciliation::ItStepsDown) {
     notice("the run's first machine is back, and follows this one from now on");
   }
@@ -452,16 +453,16 @@ std::string Launcher::why_no_model() const {
 }
 
 LaunchResult Launcher::result() {
-  if (kept_.model.empty() && kept_.problem.empty()) kept_.problem = why_no_model();
-  kept_.left_out["logs"] = log_lines_left_out_;
+  if (saved_.model.empty() && saved_.problem.empty()) saved_.problem = why_no_model();
+  saved_.left_out["logs"] = log_lines_left_out_;
   LaunchResult result{.stats = std::move(stats_),
                       .setup_seconds = setup_seconds_,
-                      .kept = std::move(kept_),
+                      .saved = std::move(saved_),
                       .servers = server_count_};
   constexpr Ending kUnknown{-1, 0};  // The coordinator never started, or was ended with all others.
   const Ending ended = members_.empty() ? kUnknown : coordinator().ended.value_or(kUnknown);
   const bool is_asked = is_asked_to_stop();
-  const bool is_final = result.kept.is_complete && ended.signal != 0 && !is_asked;
+  const bool is_final = result.saved.is_complete && ended.signal != 0 && !is_asked;
   const bool complete = is_final || (ended.exit_code == 0 && ended.signal == 0);
   if (complete && !error_) return result;  // A later stop request changes nothing.
   const bool is_stopped =

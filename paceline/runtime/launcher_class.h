@@ -115,7 +115,7 @@ class Launcher {
   std::optional<Error> server_lost_;
   core::RunStats stats_;
   std::optional<double> setup_seconds_;
-  store::SavedFiles kept_;
+  store::SavedFiles saved_;
   std::uint64_t log_lines_left_out_ = 0;
 };
 

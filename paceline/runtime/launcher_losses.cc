@@ -32,7 +32,7 @@ void Launcher::handle_endings() {
     member.ended = ended->how;
     member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();
-    if (member.node == kMainScript) store::remove_unfinished_model(options_.folder.kept());
+    if (member.node == kMainScript) store::remove_unfinished_model(options_.folder.cached_model());
     handle_ending(member);
   }
 }
@@ -154,7 +154,7 @@ bool Launcher::recover(const Member& lost) {
   const bool has_given_up = lost.stop_reason && !lost.takes_over;
   const bool is_server = lost.node != kCoordinator;
   // The coordinator has the whole last model, and it may be written already.
-  const bool is_safe = !kept_.model.empty() || (is_server && stats_.saved);
+  const bool is_safe = !saved_.model.empty() || (is_server && stats_.model.saved);
   if (lost.ended_well() || has_given_up || is_safe || !setup_seconds_ || error_) return false;
   Restarts& its =
       restarts_.try_emplace(kCoordinator, options_.config.cluster.restarts).first->second;
@@ -223,7 +223,7 @@ void Launcher::end_core() {
 bool Launcher::is_being_saved() const {
   if (!rolls_back_ || Clock::now() > saved_until_) return false;
   std::error_code error;
-  const std::filesystem::directory_iterator files(options_.folder.kept(), error);
+  const std::filesystem::directory_iterator files(options_.folder.cached_model(), error);
   return !error && std::ranges::none_of(begin(files), end(files), [](const auto& each) {
     return each.path().extension() == ".json";
   });

@@ -39,7 +39,7 @@ std::string trains(const std::string& then) {
 // Saves its model when it is told to stop.
 std::string saves_when_told() {
   return trains(cat("while read line; do case \"$line\" in *stop*why*) break;; esac; done\n",
-                    send({.kept = store::SavedFiles{.model = "last.safetensors"}}), "exit 130"));
+                    send({.saved = store::SavedFiles{.model = "last.safetensors"}}), "exit 130"));
 }
 
 class LauncherTest : public testing::Test {
@@ -126,7 +126,7 @@ class LauncherTest : public testing::Test {
         };
         say_it(cat("launcher ", getpid(), "\n"));
         const LaunchResult result = launch(options_);
-        say_it(cat("model '", result.kept.model, "' '", result.kept.problem, "'\n"));
+        say_it(cat("model '", result.saved.model, "' '", result.saved.problem, "'\n"));
         if (result.error) say_it(cat("error ", to_string(*result.error), "\n"));
         return to_int(result.exit_code);
       };
@@ -257,7 +257,7 @@ TEST_F(LauncherTest, TooFewOpenFilesAreNamedWithTheNumberNeeded) {
 TEST_F(LauncherTest, SigtermLeavesTheModelTime) {
   coordinate(
       trains(cat("while read line; do case \"$line\" in *stop*why*) break;; esac; done\nsleep 3\n",
-                 send({.kept = store::SavedFiles{.model = "last.safetensors"}}), "exit 143")));
+                 send({.saved = store::SavedFiles{.model = "last.safetensors"}}), "exit 143")));
   Run run = start();
   ASSERT_TRUE(run.wait_for("training"));
   kill(run.pid, SIGTERM);

@@ -32,11 +32,11 @@ constexpr Duration kThroughputEvery = std::chrono::seconds(10);
 
 // Returns a random id that tells this process from its predecessors. It is never 0.
 std::uint64_t draw_process_id() {
-  std::uint64_t life = 0;
-  while (life == 0) {
-    if (getrandom(&life, sizeof life, 0) != sizeof life) std::abort();
+  std::uint64_t process_id = 0;
+  while (process_id == 0) {
+    if (getrandom(&process_id, sizeof process_id, 0) != sizeof process_id) std::abort();
   }
-  return life;
+  return process_id;
 }
 
 // Runs one role and returns the exit code. If the role cannot start, the launcher gets the error.
@@ -88,7 +88,7 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
 Payload find_saved_optimizer(RunProcess& process) {
   constexpr std::uint64_t kMaxParameters = 10'000'000;
   const auto& before = process.job().before;
-  if (!before || before->local_steps == 1 || before->parameter_count > kMaxParameters)
+  if (!before || before->local_steps == 1 || before->model.parameter_count > kMaxParameters)
     return nullptr;
   const auto found = store::read_newest_checkpoint(
       process.folder().checkpoints(),
@@ -115,16 +115,16 @@ Result<int> coordinate(RunProcess& process) {
   Saver saver(
       process.config(), folder,
       [&](core::Level level, const std::string& text) { process.log(level, text); },
-      [&](const store::SavedFiles& kept) { process.send({.kept = kept}); });
+      [&](const store::SavedFiles& saved) { process.send({.saved = saved}); });
   auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
   if (!made) return fail(made.error());
   core::CoordinatorOptions options = store::coordinator_options(process.config());
   options.codes = &core::coded::library();
-  options.resume = std::move(*checkpoint);
-  if (!options.resume) options.saved_optimizer = find_saved_optimizer(process);
-  options.term = process.job().term;
-  options.before = process.job().before;
-  options.policy_for = [spec = process.config().sync.policy](std::uint64_t local_steps) {
+  options.history.resume = std::move(*checkpoint);
+  if (!options.history.resume) options.history.saved_optimizer = find_saved_optimizer(process);
+  options.history.term = process.job().term;
+  options.history.before = process.job().before;
+  options.tuning.policy_for = [spec = process.config().sync.policy](std::uint64_t local_steps) {
     return std::move(*sync::make_policy(spec, local_steps));
   };
   core::Coordinator coordinator(std::move(options), std::move(*policy));
@@ -164,10 +164,10 @@ Result<int> coordinate(RunProcess& process) {
   }
   const core::Stop stop = process.run(coordinator);
   process.send({.metrics = coordinator.stats()});
-  store::SavedFiles kept = saver.kept();
+  store::SavedFiles saved = saver.saved();
   if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
-  kept.left_out = recorder.left_out();
-  process.send({.kept = std::move(kept)});
+  saved.left_out = recorder.left_out();
+  process.send({.saved = std::move(saved)});
   if (control) control->close(coordinator.stats());
   const net::Counters counters = process.driver().counters();
   process.log(core::Level::Info, cat("connections: ", counters.links, " links, ",
@@ -179,24 +179,25 @@ Result<int> coordinate(RunProcess& process) {
 struct Watched {
   core::Worker& worker;
   const EmbeddedWorker& embedded;
-  std::optional<core::CachedModel> kept;  // Only the first worker of a host keeps the model.
+  std::optional<core::CachedModel> cached;  // Only the first worker of a host caches the model.
   protocol::Lease known = {};
 
   core::Outputs step(Time now, const core::Input& input) {
     core::Outputs outputs = worker.step(now, input);
     if (const auto* received = std::get_if<core::Received>(&input)) {
       embedded.on_message(received->message);
-      if (kept) kept->note(*received);
+      if (cached) cached->note(*received);
     }
     if (auto samples = worker.samples(); samples != known) embedded.on_samples(known = samples);
     const auto* stop = std::get_if<core::StopRequested>(&input);
-    const bool is_asked = std::holds_alternative<core::SaveNow>(input) || (stop && stop->keeps);
-    if (!kept || !is_asked) return outputs;
-    const std::filesystem::path folder = store::RunFolder{embedded.folder}.kept();
+    const bool is_asked =
+        std::holds_alternative<core::SaveNow>(input) || (stop && stop->saves_cache);
+    if (!cached || !is_asked) return outputs;
+    const std::filesystem::path folder = store::RunFolder{embedded.folder}.cached_model();
     std::error_code error;
     // The launcher waits once this folder exists.
     std::filesystem::create_directory(folder, error);
-    if (auto checkpoint = kept->checkpoint()) {  // The driver writes it before the process ends.
+    if (auto checkpoint = cached->checkpoint()) {  // The driver writes it before the process ends.
       outputs.insert(outputs.begin(),
                      core::Save{core::Save::When::Running, std::move(*checkpoint)});
     } else {
@@ -229,7 +230,7 @@ Result<int> serve(RunProcess& process) {
   core::ReplicatedServer server({.index = process.self().index,
                                  .coordinator = process.job().coordinator,
                                  .address = *address,
-                                 .life = process_id,
+                                 .process_id = process_id,
                                  .codes = &core::coded::library(),
                                  .give_up = process.give_up(),
                                  .keeps_journal = journal.has_value()},
@@ -245,18 +246,18 @@ Result<int> serve(RunProcess& process) {
 Result<int> work(RunProcess& process, core::Trainer& trainer,
                  const EmbeddedWorker* embedded = nullptr) {
   const core::TrainerInfo& info = trainer.info();
-  const bool keeps = embedded != nullptr && embedded->local == 0;
+  const bool caches_model = embedded != nullptr && embedded->local == 0;
   core::OptimizerStart start = trainer.optimizer_start();
   const std::size_t state_vectors =
       floats(start.vectors).size() / std::max<std::uint64_t>(info.parameter_count(), 1);
   Effects effects{.trainer = &trainer, .optimizer = std::move(start.vectors)};
-  if (keeps) {
+  if (caches_model) {
     effects.save = [&](const core::Save& save) -> Status {
       const auto path =
-          store::write_checkpoint(process.folder().kept(), save, process.config().unit());
+          store::write_checkpoint(process.folder().cached_model(), save, process.config().unit());
       if (path) return {};
       process.log(core::Level::Warning, to_string(path.error()));
-      store::remove_unfinished_model(process.folder().kept());
+      store::remove_unfinished_model(process.folder().cached_model());
       return fail(path.error());
     };
   }
@@ -265,18 +266,18 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
   core::Worker worker(
       {.id = id,
        .coordinator = process.job().coordinator,
-       .life = draw_process_id(),
+       .process_id = draw_process_id(),
        .trainer = info,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
-       .caches_model = keeps,
+       .caches_model = caches_model,
        .codes = &core::coded::library(),
        .step_floor = store::step_floor(process.config(), embedded ? WorkerId{embedded->local} : id),
        .give_up = process.give_up()},
       process.pool());
   if (embedded == nullptr) return process.end(process.run(worker));
   Watched watched{worker, *embedded, std::nullopt};
-  if (keeps) watched.kept.emplace(info.tensors, info.dataset_size, info.inputs);
+  if (caches_model) watched.cached.emplace(info.tensors, info.dataset_size, info.inputs);
   const core::Stop stop = process.run(watched);
   embedded->on_end(stop);
   return process.end(stop);
@@ -287,7 +288,7 @@ Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
     return fail(made.error());
   }
   core::Evaluator evaluator({.coordinator = process.job().coordinator,
-                             .life = draw_process_id(),
+                             .process_id = draw_process_id(),
                              .parameter_count = evaluation.parameter_count(),
                              .give_up = process.give_up()});
   return process.end(process.run(evaluator));

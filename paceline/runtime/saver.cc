@@ -28,16 +28,16 @@ Status Saver::operator()(const core::Save& save) {
     if (path) {
       const bool is_complete = save.when == core::Save::When::Complete;
       if (is_last)
-        on_kept_(kept_ = {.model = path->filename().string(), .is_complete = is_complete});
+        on_saved_(saved_ = {.model = path->filename().string(), .is_complete = is_complete});
       log_(core::Level::Info,
            cat(is_last ? "the model is in " : "a checkpoint is in ", path->string()));
       return {};
     }
     if (!is_last) return fail(path.error());
-    kept_.problem = to_string(path.error());
+    saved_.problem = to_string(path.error());
     if (tries == 0) {
       log_(core::Level::Warning,
-           cat("cannot save the model: ", kept_.problem, room(), "; trying again ",
+           cat("cannot save the model: ", saved_.problem, room(), "; trying again ",
                is_stopped ? cat("for up to ", config_.run.save_timeout, " s")
                           : "until it works (Ctrl+C twice: give it up)"));
       make_room(save.checkpoint);
@@ -66,7 +66,7 @@ std::string Saver::room() const {
 
 bool Saver::has_room(const core::Checkpoint& checkpoint) const {
   std::uint64_t bytes = 0;
-  for (const auto& shard : checkpoint.shards) bytes += 2 * size_of(shard.numbers);
+  for (const auto& shard : checkpoint.shards) bytes += 2 * size_of(shard.values);
   std::error_code error;
   return std::filesystem::space(folder_.path, error).available > bytes || error;
 }

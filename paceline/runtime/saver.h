@@ -16,13 +16,13 @@ namespace paceline::runtime {
 class Saver {
  public:
   using Log = std::function<void(core::Level, const std::string&)>;
-  // `config` must outlive the saver. It calls `on_kept` once the last model is written.
+  // `config` must outlive the saver. It calls `on_saved` once the last model is written.
   Saver(const store::RunSpec& config, store::RunFolder folder, Log log,
-        std::function<void(const store::SavedFiles&)> on_kept)
+        std::function<void(const store::SavedFiles&)> on_saved)
       : config_(config),
         folder_(std::move(folder)),
         log_(std::move(log)),
-        on_kept_(std::move(on_kept)) {}
+        on_saved_(std::move(on_saved)) {}
 
   // A full disk may get space again, and a network file system may come back. So the saver retries
   // the model of a complete run without end. It retries the model of a stopped run only for
@@ -30,7 +30,7 @@ class Saver {
   Status operator()(const core::Save& save);
 
   // Call these after the role has ended.
-  const store::SavedFiles& kept() const { return kept_; }
+  const store::SavedFiles& saved() const { return saved_; }
   bool has_made_room() const { return has_made_room_; }
 
  private:
@@ -42,8 +42,8 @@ class Saver {
   const store::RunSpec& config_;
   store::RunFolder folder_;
   Log log_;
-  std::function<void(const store::SavedFiles&)> on_kept_;
-  store::SavedFiles kept_;
+  std::function<void(const store::SavedFiles&)> on_saved_;
+  store::SavedFiles saved_;
   bool has_made_room_ = false;
 };
 

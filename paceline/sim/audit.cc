@@ -95,10 +95,11 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
     }
     return updates_.decide(*decide);
   } else if (const auto* welcome = std::get_if<protocol::Welcome>(&send.message)) {
-    if (welcome->incarnation == 0 || welcome->incarnation > core::first_life(scenario_.run.term))
+    if (welcome->incarnation == 0 ||
+        welcome->incarnation > core::first_incarnation(scenario_.run.history.term))
       return {};
     const auto said = in_flight_.find({send.to, welcome->attempt});
-    if (said == in_flight_.end()) return "promise 2: a worker is given a life that is over";
+    if (said == in_flight_.end()) return "promise 2: a worker is given an incarnation that is over";
     updates_.goes_on({send.to.index}, said->second);
   } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
     return updates_.leased({send.to.index}, *lease);

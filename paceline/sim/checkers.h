@@ -39,7 +39,7 @@ class SyncChecker {
     bool waiting = false;
     std::optional<PushId> last;
     std::uint64_t superstep = 0;  // Its step began in this superstep.
-    bool called = false;          // It was asked to push since its release.
+    bool flushed = false;         // It was asked to push since its release.
   };
 
   std::string check_event(const core::DecisionLine& line);

@@ -39,8 +39,8 @@ Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::Grad
     audit_.emplace(scenario_, source, world_, processes_);
     expect_policy();
   } else {
-    scenario_.run.metrics_every = scenario_.limit;  // Nobody reads the metrics.
-    scenario_.run.record_decisions = !!options_.decisions;
+    scenario_.run.recording.metrics_every = scenario_.limit;  // Nobody reads the metrics.
+    scenario_.run.recording.decisions = !!options_.decisions;
   }
   for (std::uint32_t w = 0; w < workers; ++w) {
     const Rng run(scenario_.seed);
@@ -100,16 +100,16 @@ bool Cluster::is_over() const {
 
 void Cluster::give_up(const std::string& why) {
   if (options_.check) return fail(cat("promise 5: ", why));
-  result_.endless = cat(why, ": ", coordinator().stats().applied, " pushes are applied, ",
+  result_.endless = cat(why, ": ", coordinator().stats().pushes.applied, " pushes are applied, ",
                         activity_.computing, " of ", scenario_.run.workers, " workers compute");
 }
 
 void Cluster::give_up_if_stuck() {
   if (options_.check || coordinator_ == nullptr || coordinator_ended_) return;
   const core::RunStats& stats = coordinator().stats();
-  if (stats.dropped / (stats.applied + 1) > kMaxDropped * scenario_.run.workers &&
+  if (stats.pushes.dropped / (stats.pushes.applied + 1) > kMaxDropped * scenario_.run.workers &&
       !scenario_.stop_at) {
-    return give_up(cat("the policy has dropped ", stats.dropped, " pushes"));
+    return give_up(cat("the policy has dropped ", stats.pushes.dropped, " pushes"));
   }
   if (activity_.computing > 0 || world_.now() - activity_.last <= kStill) return;
   give_up(cat("no worker has computed anything since ", fixed(to_seconds(activity_.last), 1),
@@ -123,8 +123,8 @@ double Cluster::share_done() const {
     return std::clamp(to_seconds(world_.now() - stats.started) / to_seconds(*scenario_.stop_at),
                       0.0, 1.0);
   }
-  return static_cast<double>(stats.samples) /
-         static_cast<double>(std::max<std::uint64_t>(stats.samples_budget, 1));
+  return static_cast<double>(stats.samples.applied) /
+         static_cast<double>(std::max<std::uint64_t>(stats.samples.budget, 1));
 }
 
 // Returns true if Scenario::stop_at comes before the next event.
@@ -145,8 +145,8 @@ void Cluster::sum_up() {
     return static_cast<std::uint64_t>(
         std::llround(static_cast<double>(bytes) * scenario_.payload_scale));
   };
-  result_.stats.pushed_bytes = scaled(result_.stats.pushed_bytes);
-  result_.stats.pulled_bytes = scaled(result_.stats.pulled_bytes);
+  result_.stats.bytes.pushed = scaled(result_.stats.bytes.pushed);
+  result_.stats.bytes.pulled = scaled(result_.stats.bytes.pulled);
   std::uint64_t pushes = 0;
   Duration waited{};
   const double seconds =

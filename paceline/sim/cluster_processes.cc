@@ -30,7 +30,7 @@ void Cluster::plan_starts() {
   start(kCoordinator);
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
     world_.plan(soon(), [this, s] {
-      if (!scenario_.rolls_back || scenario_.run.term == 0) start(server_node(s));
+      if (!scenario_.rolls_back || scenario_.run.history.term == 0) start(server_node(s));
     });
     if (scenario_.replicas > 0) {
       world_.plan(scenario_.start_within, [this, s] {
@@ -43,7 +43,7 @@ void Cluster::plan_starts() {
       if (!coordinator_ended_) start(worker_node({w}));
     });
   }
-  if (scenario_.run.evaluator) world_.plan(soon(), [this] { start(kEvaluator); });
+  if (scenario_.run.evaluation.enabled) world_.plan(soon(), [this] { start(kEvaluator); });
 }
 
 void Cluster::start(NodeId node) {
@@ -51,7 +51,7 @@ void Cluster::start(NodeId node) {
   const Pid pid = static_cast<Pid>(processes_.size());
   Process& process = processes_.emplace_back();
   process.node = node;
-  const std::uint64_t life = pid + 1;
+  const std::uint64_t process_id = pid + 1;
   process.progressed = world_.now();
   ++activity_.alive;
   network_.process_started(pid);
@@ -59,14 +59,14 @@ void Cluster::start(NodeId node) {
   const std::string coordinator = to_string(kCoordinator);
   switch (node.role) {
     case Role::Coordinator:
-      scenario_.run.policy_for = [this](std::uint64_t local_steps) {
+      scenario_.run.tuning.policy_for = [this](std::uint64_t local_steps) {
         scenario_.run.local_steps = local_steps;
         expect_policy();
         return make_policy();
       };
       if (coordinator_ != nullptr) {  // The new one takes over.
-        scenario_.run.before = coordinator_->stats();
-        ++scenario_.run.term;
+        scenario_.run.history.before = coordinator_->stats();
+        ++scenario_.run.history.term;
         if (scenario_.launcher) tell_who_is_gone(pid);
         expect_policy();
         if (audit_) audit_->updates().taken_over();
@@ -81,7 +81,7 @@ void Cluster::start(NodeId node) {
           core::ServerOptions{.index = node.index,
                               .coordinator = coordinator,
                               .address = to_string(server_node(node.index)),
-                              .life = life,
+                              .process_id = process_id,
                               .codes = scenario_.run.codes,
                               .retry = scenario_.retry,
                               .give_up = scenario_.give_up},
@@ -93,7 +93,7 @@ void Cluster::start(NodeId node) {
     case Role::Evaluator:
       process.role = std::make_unique<core::Evaluator>(
           core::EvaluatorOptions{.coordinator = coordinator,
-                                 .life = life,
+                                 .process_id = process_id,
                                  .parameter_count = scenario_.parameter_count,
                                  .retry = scenario_.retry,
                                  .give_up = scenario_.give_up});
@@ -122,7 +122,7 @@ void Cluster::start_worker(Pid pid) {
   process.role =
       std::make_unique<core::Worker>(core::WorkerOptions{.id = {process.node.index},
                                                          .coordinator = to_string(kCoordinator),
-                                                         .life = pid + 1,
+                                                         .process_id = pid + 1,
                                                          .trainer = thread.trainer->info(),
                                                          .codes = scenario_.run.codes,
                                                          .step_floor = scenario_.step_floor,
@@ -229,7 +229,7 @@ bool Cluster::replace(NodeId server) {
 // Returns true if the launcher ends the coordinator too, and starts another one.
 bool Cluster::rolls_back(NodeId lost) {
   if (lost.role != Role::Server || !scenario_.rolls_back || coordinator_ended_) return false;
-  if (is_alive(coordinator_pid_) && coordinator().stats().saved) return false;
+  if (is_alive(coordinator_pid_) && coordinator().stats().model.saved) return false;
   world_.plan(world_.now() + kNotice, [this, pid = coordinator_pid_] {
     if (!is_alive(pid)) return;  // Another one comes anyway, or the run has ended.
     end_process(pid, -9, "a server is lost", true);
@@ -245,7 +245,7 @@ void Cluster::begin_anew_if_needed() {
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
     launcher_.begins_anew = launcher_.begins_anew || processes_at(server_node(s)).empty();
   }
-  scenario_.run.resume = launcher_.begins_anew ? launcher_.on_disk : nullptr;
+  scenario_.run.history.resume = launcher_.begins_anew ? launcher_.on_disk : nullptr;
   if (!launcher_.begins_anew) return;
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
     for (const Pid pid : processes_at(server_node(s))) end_process(pid, 0, "all begin anew");
@@ -258,7 +258,7 @@ void Cluster::begin_anew_if_needed() {
 void Cluster::end_frozen_servers() {
   const std::vector<Duration> silence = coordinator().stats().server_silence;
   for (std::uint32_t s = 0; s < silence.size(); ++s) {
-    if (silence[s] <= scenario_.run.silence || !launcher_.replicated.contains(s)) continue;
+    if (silence[s] <= scenario_.run.timeouts.silence || !launcher_.replicated.contains(s)) continue;
     world_.plan(world_.now() + kNotice, [this, s] {
       const std::vector<Pid> found = processes_at(server_node(s));
       if (found.empty() || !processes_[found.back()].is_paused) return;

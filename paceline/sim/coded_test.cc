@@ -34,7 +34,7 @@ TEST(Coded, ASuperstepNeverWaitsForTheOneThatIsStopped) {
   const SimResult undisturbed = run_well(scenario);
   stop_in_turns(scenario, milliseconds(700));
   const SimResult disturbed = run_well(scenario);
-  EXPECT_GE(disturbed.stats.cancelled, 6U);
+  EXPECT_GE(disturbed.stats.pushes.cancelled, 6U);
   EXPECT_LE(disturbed.ended, undisturbed.ended + milliseconds(120)) << "a superstep";
 
   scenario.run.code = "uncoded";
@@ -48,7 +48,7 @@ TEST(Coded, StragglersDoNotChangeABit) {
   Scenario scenario = coded("frc:s=1", 6);
   stop_in_turns(scenario, milliseconds(700));
   const SimResult coded_run = run_well(scenario);
-  EXPECT_EQ(coded_run.stats.param_sha256, plain_run.stats.param_sha256);
+  EXPECT_EQ(coded_run.stats.model.sha256, plain_run.stats.model.sha256);
   EXPECT_EQ(coded_run.stats.version, 40U);
 }
 
@@ -58,7 +58,7 @@ TEST(Coded, WhoeverDiesIsNotMissed) {
                      {.kind = Kind::Kill, .node = worker_node({3}), .step = 7}};
   const SimResult result = run_well(scenario);
   EXPECT_EQ(result.stats.failures.size(), 2U);
-  EXPECT_EQ(result.stats.samples, scenario.run.samples);
+  EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
   EXPECT_LT(result.ended, seconds(8));
 }
 
@@ -82,14 +82,14 @@ TEST(Coded, AGroupThatComesBackInTimeGoesOn) {
                                .step = 3,
                                .restart_after = seconds(2)});
   }
-  EXPECT_EQ(run_well(scenario).stats.samples, scenario.run.samples);
+  EXPECT_EQ(run_well(scenario).stats.samples.applied, scenario.run.samples);
 }
 
 TEST(Coded, TheBudgetMayEndWithinASuperstep) {
   for (const std::uint64_t samples : {1U, 3U, 4U, 5U, 23U, 25U, 47U}) {
     Scenario scenario = coded("frc:s=1", 6);
     scenario.run.samples = samples;
-    EXPECT_EQ(run_well(scenario).stats.samples, samples);
+    EXPECT_EQ(run_well(scenario).stats.samples.applied, samples);
   }
 }
 
@@ -99,7 +99,7 @@ TEST(Coded, TheLateStopBetweenPartitions) {
   scenario.speeds = {{.step = milliseconds(20)}, {.step = milliseconds(60)}};
   scenario.run.samples = 4 * 3 * 10;
   const SimResult result = run_well(scenario);
-  EXPECT_EQ(result.stats.cancelled, 2 * 10U);
+  EXPECT_EQ(result.stats.pushes.cancelled, 2 * 10U);
   EXPECT_LT(result.ended, seconds(2));
 }
 
@@ -107,8 +107,8 @@ TEST(Coded, TheLateStopBetweenPartitions) {
 TEST(KSync, CancelsTheLateAndLosesNoSample) {
   Scenario scenario = plain("k_sync:3");
   const SimResult result = run_well(scenario);
-  EXPECT_GT(result.stats.cancelled, 10U);
-  EXPECT_EQ(result.stats.samples, scenario.run.samples);
+  EXPECT_GT(result.stats.pushes.cancelled, 10U);
+  EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
   EXPECT_LT(result.stats.last_applied - result.stats.started, 20 * milliseconds(75));
 
   scenario.faults = {{.kind = Kind::Pause,
@@ -116,15 +116,15 @@ TEST(KSync, CancelsTheLateAndLosesNoSample) {
                       .at = milliseconds(200),
                       .length = seconds(9)}};
   const SimResult disturbed = run_well(scenario);
-  EXPECT_EQ(disturbed.stats.samples, scenario.run.samples);
+  EXPECT_EQ(disturbed.stats.samples.applied, scenario.run.samples);
   EXPECT_TRUE(disturbed.stats.failures.empty());
 }
 
 TEST(Backup, DropsTheLateAndLosesNoSample) {
   const Scenario scenario = plain("backup:1");
   const SimResult result = run_well(scenario);
-  EXPECT_GT(result.stats.dropped, 4U);
-  EXPECT_EQ(result.stats.samples, scenario.run.samples);
+  EXPECT_GT(result.stats.pushes.dropped, 4U);
+  EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
   EXPECT_LT(result.stats.last_applied - result.stats.started, 20 * milliseconds(75));
 }
 
@@ -139,7 +139,7 @@ TEST(KSync, FollowsTheLiveCount) {
     scenario.faults.push_back({.kind = Kind::Stop, .node = worker_node({w}), .step = 5});
   }
   const SimResult result = run_well(scenario);
-  EXPECT_EQ(result.stats.samples, scenario.run.samples);
+  EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
   EXPECT_TRUE(result.stats.failures.empty());
   EXPECT_LT(result.stats.last_applied - result.stats.started, seconds(5));
 }

@@ -21,7 +21,7 @@ class Drawer {
     scenario_.seed = seed_;
     draw_sizes();
     draw_policy();
-    draw_rule();
+    draw_optimizer();
     draw_layers();
     draw_speeds();
     draw_network();
@@ -53,11 +53,12 @@ class Drawer {
     run.samples = 1 + rng_.below(one_in(4) ? 10 * run.batch_size : 120 * run.batch_size);
     scenario_.parameter_count = run.servers + rng_.below(30);
     scenario_.dataset_size = one_in(3) ? 1 + rng_.below(40) : 50 + rng_.below(1000);
-    run.evaluator = one_in(2);
-    if (run.evaluator && one_in(2)) run.eval_every_samples = 1 + rng_.below(run.samples);
-    if (run.evaluator && one_in(3)) {
-      run.target_accuracy = rng_.unit();
-      run.stop_at_target = one_in(2);
+    run.evaluation.enabled = one_in(2);
+    if (run.evaluation.enabled && one_in(2))
+      run.evaluation.every_samples = 1 + rng_.below(run.samples);
+    if (run.evaluation.enabled && one_in(3)) {
+      run.evaluation.target_accuracy = rng_.unit();
+      run.evaluation.stop_at_target = one_in(2);
     }
     scenario_.start_within = one_in(2) ? seconds(0) : between(milliseconds(1), seconds(5));
     scenario_.evaluation = between(milliseconds(1), seconds(2));
@@ -103,7 +104,7 @@ class Drawer {
     scenario_.may_fail = true;  // Too many workers may be lost for the code.
   }
 
-  void draw_rule() {
+  void draw_optimizer() {
     core::CoordinatorOptions& run = scenario_.run;
     run.lr = 0.01 + rng_.unit() * 0.2;
     if (one_in(3)) run.optimizer.momentum = 0.9;
@@ -150,7 +151,7 @@ class Drawer {
   void draw_checkpoints() {
     Rng rng = Rng(seed_).stream("checkpoints");
     if (rng.chance(1, 2)) {
-      scenario_.run.checkpoint_every_samples = 1 + rng.below(scenario_.run.samples);
+      scenario_.run.checkpoints.every_samples = 1 + rng.below(scenario_.run.samples);
     }
   }
 
@@ -255,7 +256,7 @@ class Drawer {
       const auto server = static_cast<std::uint32_t>(rng.below(scenario_.run.servers));
       cut(server_node(server), replica_node(server));
     }
-    if (scenario_.run.evaluator) cut(kEvaluator, kCoordinator);
+    if (scenario_.run.evaluation.enabled) cut(kEvaluator, kCoordinator);
   }
 
   void when(Fault& fault) {
@@ -301,7 +302,7 @@ class Drawer {
           break;
         default:
           fault.kind = Fault::Kind::Kill;
-          fault.node = scenario_.run.evaluator ? kEvaluator : worker_node(a_worker());
+          fault.node = scenario_.run.evaluation.enabled ? kEvaluator : worker_node(a_worker());
       }
       when(fault);
       scenario_.faults.push_back(fault);

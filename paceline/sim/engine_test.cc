@@ -100,7 +100,7 @@ TEST_P(Unchecked, NothingToWaitForIsTheFirstReleaseAtZero) {
   const SimResult result = run_unchecked(ideal(GetParam(), {seconds(1), seconds(1)}, 8));
   EXPECT_EQ(result.stats.started, Time{});
   EXPECT_EQ(result.stats.last_applied, seconds(4));
-  EXPECT_EQ(result.stats.applied, 8U);
+  EXPECT_EQ(result.stats.pushes.applied, 8U);
 }
 
 TEST(Engine, APolicyOfOnesOwnTakesThePlaceOfTheScenarios) {
@@ -133,7 +133,7 @@ TEST(Engine, TheObserverSeesEachStepOnceWhateverIsLost) {
     std::map<std::string, std::uint64_t> seen;
     for (const std::string& line : recorder.lines) ++seen[line.substr(0, line.find(' '))];
     EXPECT_EQ(result.failure, "");
-    EXPECT_EQ(seen["released"], 60U + result.stats.leases_lost);
+    EXPECT_EQ(seen["released"], 60U + result.stats.samples.leases_lost);
     EXPECT_EQ(seen["pushed"], 60U);
     EXPECT_EQ(seen["updated"], result.stats.version);
   }
@@ -153,8 +153,8 @@ TEST(Engine, AGradientThatFailsIsAnErrorOfTheResult) {
 TEST(Engine, AnEvaluationThatFailsIsAnErrorOfTheResult) {
   Failing failing;
   Scenario scenario = ideal("asp", {seconds(1), seconds(1)}, 8);
-  scenario.run.evaluator = true;
-  scenario.run.eval_every_samples = 2;
+  scenario.run.evaluation.enabled = true;
+  scenario.run.evaluation.every_samples = 2;
   const SimResult result = run_unchecked(scenario, {.source = &failing, .evaluation = &failing});
   EXPECT_THAT(result.error, HasSubstr("evaluator, at 1.0 s of virtual time: no evaluation"));
   EXPECT_THAT(result.error, HasSubstr("no test set"));
@@ -209,7 +209,7 @@ TEST(Engine, TheGapOfTheClocksIsThatOfThePolicy) {
   const auto gap = [](const std::string& policy) {
     Scenario scenario = ideal(policy, {seconds(1), seconds(2)}, 1000);
     scenario.stop_at = milliseconds(11'500);
-    return run_unchecked(scenario).stats.clock_gap_max;
+    return run_unchecked(scenario).stats.pushes.clock_gap_max;
   };
   EXPECT_EQ(gap("bsp"), 1U);
   EXPECT_EQ(gap("ssp:3"), 4U);
@@ -239,7 +239,7 @@ TEST(Engine, AWorkerThatIsStoppedComesBack) {
                         .restart_after = milliseconds(4000)}};
     const SimResult result = run_well(scenario);
     EXPECT_TRUE(result.stats.failures.empty()) << policy;
-    EXPECT_EQ(result.stats.leases_lost, 1U) << policy;
+    EXPECT_EQ(result.stats.samples.leases_lost, 1U) << policy;
     EXPECT_NEAR(static_cast<double>(steps_of(result, 2)), 17, 1) << policy;
   }
 }
@@ -262,10 +262,10 @@ TEST(Engine, PayloadsCountByTheirScale) {
   scenario.payload_scale = 250;  // each of two shards of one float takes a second, each way
   scenario.stop_at = seconds(301);
   const SimResult result = run_unchecked(scenario);
-  EXPECT_NEAR(static_cast<double>(result.stats.applied), 301 / 5.1, 3);
-  EXPECT_EQ(result.stats.pushed_bytes % 2000, 0U);
-  EXPECT_NEAR(static_cast<double>(result.stats.pushed_bytes),
-              2000.0 * static_cast<double>(result.stats.applied), 4000);
+  EXPECT_NEAR(static_cast<double>(result.stats.pushes.applied), 301 / 5.1, 3);
+  EXPECT_EQ(result.stats.bytes.pushed % 2000, 0U);
+  EXPECT_NEAR(static_cast<double>(result.stats.bytes.pushed),
+              2000.0 * static_cast<double>(result.stats.pushes.applied), 4000);
 }
 
 // Ten supersteps with a model that takes a second on a wire.
@@ -277,7 +277,7 @@ double seconds_of(std::uint32_t workers, std::uint32_t servers, std::uint64_t up
   scenario.network.bytes_per_second = 32'000;
   scenario.links = {LinkOptions{.bytes_per_second = 32'000, .upload = upload}};
   const SimResult result = run_unchecked(scenario);
-  EXPECT_EQ(result.stats.applied, 10U * workers);
+  EXPECT_EQ(result.stats.pushes.applied, 10U * workers);
   return to_seconds(result.stats.last_applied - result.stats.started);
 }
 
@@ -319,7 +319,7 @@ TEST(Engine, AQuestionWaitsBehindThePush) {
   Scenario scenario = ideal("asp", {seconds(1), seconds(1), seconds(1), seconds(1)}, 40);
   scenario.service_time = seconds(1);
   const SimResult result = run_well(scenario);
-  EXPECT_EQ(result.stats.repeated, 0U);
+  EXPECT_EQ(result.stats.pushes.repeated, 0U);
   EXPECT_NEAR(result.server_queue_seconds, 2, 0.5);
   EXPECT_THAT(result.server_busy_share[0], DoubleNear(1, 0.05));
 }
@@ -333,7 +333,7 @@ TEST(Engine, ARunIsCutWithItsOpenWaits) {
   EXPECT_EQ(result.failure, "");
   EXPECT_EQ(result.exit_code, -1);
   EXPECT_EQ(result.ended, seconds(16));
-  EXPECT_EQ(result.stats.applied, 2U);
+  EXPECT_EQ(result.stats.pushes.applied, 2U);
   EXPECT_EQ(result.stats.workers[0].waited, seconds(9 + 5));
   EXPECT_EQ(result.stats.now, seconds(16));
 }
@@ -346,7 +346,7 @@ TEST(Engine, TheCutCountsFromTheFirstRelease) {
   const SimResult result = run_unchecked(scenario);
   EXPECT_GT(result.stats.started, Time{});
   EXPECT_EQ(result.ended, result.stats.started + milliseconds(5500));
-  EXPECT_EQ(result.stats.applied, 5U);
+  EXPECT_EQ(result.stats.pushes.applied, 5U);
 }
 
 TEST(Engine, ABudgetThatEndsBeforeTheCutEndsTheRun) {

@@ -20,8 +20,8 @@ TEST_P(Faults, AnyWorkerKilledInMidStepIsLeftBehind) {
     scenario.faults = {{.kind = Kind::Kill, .node = worker_node({worker}), .step = 3}};
     const SimResult result = run_well(scenario);
     EXPECT_EQ(steps_of(result, worker), 3U);
-    EXPECT_EQ(result.stats.leases_lost, 1U);
-    EXPECT_EQ(result.stats.applied, 60U);
+    EXPECT_EQ(result.stats.samples.leases_lost, 1U);
+    EXPECT_EQ(result.stats.pushes.applied, 60U);
     ASSERT_EQ(result.stats.failures.size(), 1U);
     EXPECT_EQ(result.stats.failures[0].signal, 9);
     EXPECT_EQ(result.stats.failures[0].node, worker_node({worker}));
@@ -30,7 +30,7 @@ TEST_P(Faults, AnyWorkerKilledInMidStepIsLeftBehind) {
   }
 }
 
-TEST_P(Faults, ARestartedWorkerTakesItsPlaceAgain) {
+TEST_P(Faults, ARestartedWorkerTakesItsSlotAgain) {
   Scenario scenario = plain(GetParam());
   scenario.faults = {{.kind = Kind::Kill,
                       .node = worker_node({1}),
@@ -45,7 +45,7 @@ TEST_P(Faults, AllButOneWorkerKilled) {
   for (std::uint32_t w = 0; w < 3; ++w) {
     scenario.faults.push_back({.kind = Kind::Kill, .node = worker_node({w}), .step = 2 + w});
   }
-  EXPECT_EQ(run_well(scenario).stats.applied, 60U);
+  EXPECT_EQ(run_well(scenario).stats.pushes.applied, 60U);
 }
 
 TEST_P(Faults, NoWorkerLeftEndsTheRunWithTheReason) {
@@ -78,7 +78,7 @@ TEST_P(Faults, APausedWorkerIsFencedAndComesBack) {
   const bool all_wait = scenario.policy != "asp" && !scenario.policy.starts_with("backup");
   EXPECT_EQ(result.stats.failures[0].at < seconds(4), all_wait);
   EXPECT_GT(steps_of(result, 2), 3U);
-  EXPECT_EQ(result.stats.leases_lost, 1U);
+  EXPECT_EQ(result.stats.samples.leases_lost, 1U);
 }
 
 TEST_P(Faults, OneLeavesWhileAnotherJoins) {
@@ -89,7 +89,7 @@ TEST_P(Faults, OneLeavesWhileAnotherJoins) {
     scenario.start_at = {Duration{}, Duration{}, milliseconds(700)};
     scenario.faults = {{.kind = Kind::Stop, .node = worker_node({1}), .at = milliseconds(at)}};
     const SimResult result = run_well(scenario);
-    EXPECT_EQ(result.stats.samples, 240U) << at;
+    EXPECT_EQ(result.stats.samples.applied, 240U) << at;
     EXPECT_TRUE(result.stats.failures.empty()) << at;
     EXPECT_GT(steps_of(result, 2), 0U) << at;
   }
@@ -100,9 +100,9 @@ TEST_P(Faults, ShrinkingToOneWorkerCountsEachSampleOnce) {
   scenario.run.workers = 2;
   scenario.faults = {{.kind = Kind::Kill, .node = worker_node({1}), .step = 3}};
   const SimResult result = run_well(scenario);
-  EXPECT_EQ(result.stats.samples, 240U);
-  EXPECT_EQ(result.stats.again.worker, 4U) << "the batch that it had";
-  EXPECT_EQ(result.stats.samples_skipped, 0U);
+  EXPECT_EQ(result.stats.samples.applied, 240U);
+  EXPECT_EQ(result.stats.samples.again.worker, 4U) << "the batch that it had";
+  EXPECT_EQ(result.stats.samples.skipped, 0U);
 }
 
 TEST_P(Faults, AShortPauseCostsNothingButTime) {
@@ -113,14 +113,14 @@ TEST_P(Faults, AShortPauseCostsNothingButTime) {
       {.kind = Kind::Pause, .node = server_node(0), .at = milliseconds(700), .length = seconds(8)}};
   const SimResult result = run_well(scenario);
   EXPECT_TRUE(result.stats.failures.empty());
-  EXPECT_EQ(result.stats.leases_lost, 0U);
+  EXPECT_EQ(result.stats.samples.leases_lost, 0U);
 }
 
 // It hears nobody while it is frozen itself, and blames nobody for it. A worker that was frozen for
 // longer than its own patience comes back instead of giving up.
 TEST_P(Faults, WhoeverWasFrozenItselfDoesNotTakeTheOthersForDead) {
   Scenario scenario = plain(GetParam());
-  scenario.run.evaluator = true;
+  scenario.run.evaluation.enabled = true;
   scenario.faults = {
       {.kind = Kind::Pause, .node = kCoordinator, .at = milliseconds(700), .length = seconds(25)}};
   const SimResult result = run_well(scenario);
@@ -172,7 +172,7 @@ TEST_P(Faults, AWorkerCutOffFromOneServerLeaves) {
   ASSERT_EQ(result.stats.failures.size(), 1U);
   EXPECT_EQ(result.stats.failures[0].node, worker_node({1}));
   EXPECT_THAT(result.stats.failures[0].text, HasSubstr("cannot reach server 0"));
-  EXPECT_EQ(result.stats.applied, 60U);
+  EXPECT_EQ(result.stats.pushes.applied, 60U);
 }
 
 TEST_P(Faults, OneWayCutsAreCutsToo) {
@@ -184,7 +184,7 @@ TEST_P(Faults, OneWayCutsAreCutsToo) {
                       .begin = milliseconds(700),
                       .end = std::chrono::hours(48)}};
     const SimResult result = run_well(scenario);
-    EXPECT_EQ(result.stats.applied, 60U);
+    EXPECT_EQ(result.stats.pushes.applied, 60U);
   }
 }
 
@@ -201,8 +201,8 @@ TEST_P(Faults, AShortPartitionHeals) {
 
 TEST_P(Faults, BrokenLinksComeBack) {
   Scenario scenario = plain(GetParam());
-  scenario.run.evaluator = true;
-  scenario.run.eval_every_samples = 20;
+  scenario.run.evaluation.enabled = true;
+  scenario.run.evaluation.every_samples = 20;
   for (std::int64_t n = 1; n < 20; ++n) {
     scenario.faults.push_back({.kind = Kind::BreakLink,
                                .node = worker_node({static_cast<std::uint32_t>(n % 4)}),
@@ -216,8 +216,8 @@ TEST_P(Faults, BrokenLinksComeBack) {
   run_well(scenario);
 }
 
-// Two processes for one place: the later one has it, the other one is refused and ends.
-TEST_P(Faults, OfTwoProcessesForOnePlaceOneStays) {
+// Two processes for one slot: the later one has it, the other one is refused and ends.
+TEST_P(Faults, OfTwoProcessesForOneSlotOneStays) {
   Scenario scenario = plain(GetParam());
   scenario.launcher = false;
   scenario.faults = {{.kind = Kind::Twin, .node = worker_node({1}), .at = milliseconds(700)}};
@@ -305,7 +305,7 @@ TEST(Sketches, MoreLostThanTheCodeCanBearAreNamedAtAnyMoment) {
 
 TEST(Start, GoesOnWithThoseWhoAreThereInTime) {
   Scenario scenario = plain("bsp");
-  scenario.run.start_deadline = seconds(5);
+  scenario.run.timeouts.start = seconds(5);
   scenario.cuts = {{.from = worker_node({3}), .to = kCoordinator, .end = std::chrono::hours(48)}};
   const SimResult result = run_well(scenario);
   ASSERT_FALSE(result.stats.failures.empty());
@@ -362,8 +362,8 @@ TEST_P(LostMessage, IsMadeGood) {
     Scenario scenario = plain(policy);
     scenario.run.workers = 3;
     scenario.run.samples = 120;
-    scenario.run.evaluator = true;
-    scenario.run.eval_every_samples = 40;
+    scenario.run.evaluation.enabled = true;
+    scenario.run.evaluation.every_samples = 40;
     const SimResult calm = run_well(scenario);
     for (std::uint64_t nth = 0; nth < 8; ++nth) {
       scenario.losses = {{GetParam(), nth}};
@@ -371,7 +371,7 @@ TEST_P(LostMessage, IsMadeGood) {
       EXPECT_LT(result.ended, seconds(60)) << policy << ", " << nth;
       EXPECT_TRUE(result.stats.failures.empty());
       if (scenario.policy == "bsp") {
-        EXPECT_EQ(result.stats.param_sha256, calm.stats.param_sha256) << nth;
+        EXPECT_EQ(result.stats.model.sha256, calm.stats.model.sha256) << nth;
       }
       ASSERT_FALSE(result.stats.evaluations.empty());
       EXPECT_EQ(result.stats.evaluations.back().version, result.stats.version);

@@ -12,7 +12,7 @@ using namespace testing;
 // All checkpoints that a run takes.
 std::vector<core::Save> checkpoints_of(Scenario scenario) {
   std::vector<core::Save> all;
-  scenario.run.checkpoint_every_samples = 30;
+  scenario.run.checkpoints.every_samples = 30;
   const SimResult result =
       run(scenario, {.saved = [&](const core::Save& save) { all.push_back(save); }});
   EXPECT_EQ(result.failure, "");
@@ -20,14 +20,14 @@ std::vector<core::Save> checkpoints_of(Scenario scenario) {
 }
 
 SimResult go_on(Scenario scenario, const core::Save& save) {
-  scenario.run.resume = std::make_shared<const core::Checkpoint>(save.checkpoint);
+  scenario.run.history.resume = std::make_shared<const core::Checkpoint>(save.checkpoint);
   return run(scenario, {.check = false});
 }
 
 TEST(Resume, UnderBspARunEndsWithTheSameBitsWhereverItIsTakenUp) {
-  for (const char* const rule : {"sgd", "adamw"}) {
+  for (const char* const optimizer : {"sgd", "adamw"}) {
     Scenario scenario = plain("bsp");
-    scenario.run.optimizer.name = rule;
+    scenario.run.optimizer.name = optimizer;
     if (scenario.run.optimizer.name == "sgd") scenario.run.optimizer.momentum = 0.9;
     scenario.run.schedule.name = optim::ScheduleName::Cosine;
     const SimResult whole = run_well(scenario);
@@ -37,7 +37,7 @@ TEST(Resume, UnderBspARunEndsWithTheSameBitsWhereverItIsTakenUp) {
       if (save.when != core::Save::When::Running) continue;
       scenario.run.servers = 1 + static_cast<std::uint32_t>(save.checkpoint.version % 3);
       const SimResult rest = go_on(scenario, save);
-      EXPECT_EQ(rest.parameters, whole.parameters) << rule << ", " << save.checkpoint.samples;
+      EXPECT_EQ(rest.parameters, whole.parameters) << optimizer << ", " << save.checkpoint.samples;
       EXPECT_EQ(rest.stats.version, whole.stats.version);
     }
   }
@@ -54,7 +54,7 @@ TEST(Resume, EverySampleIsTrainedOnceWhateverThePolicyAndTheNumberOfWorkers) {
         scenario.run.workers = 1 + static_cast<std::uint32_t>(save.checkpoint.version % 5);
         const SimResult rest = go_on(scenario, save);
         EXPECT_EQ(rest.exit_code, 0) << policy << ": " << rest.why << rest.endless;
-        EXPECT_EQ(rest.stats.samples, 240U) << policy;
+        EXPECT_EQ(rest.stats.samples.applied, 240U) << policy;
       }
     }
   }
@@ -72,7 +72,7 @@ TEST(Resume, ThePolicyGoesOnWhereItWas) {
     // Stopped before its first push, the run saves what it began with.
     scenario.speeds = {{.step = seconds(60)}};
     scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
-    scenario.run.resume = std::make_shared<const core::Checkpoint>(then);
+    scenario.run.history.resume = std::make_shared<const core::Checkpoint>(then);
     const auto saved_by = [&](const std::string& policy) {
       scenario.policy = policy;
       protocol::PolicyState state;
@@ -109,8 +109,8 @@ TEST(LastMerge, AStoppedRunSavesTheLocalStepsThatWereMade) {
         for (std::uint32_t w = 0; w < 4; ++w) {
           ASSERT_NEAR(static_cast<double>(steps_of(result, w)), static_cast<double>(steps), 3);
         }
-        ASSERT_EQ(result.stats.samples, 4 * (steps_of(result, 0) + steps_of(result, 1) +
-                                             steps_of(result, 2) + steps_of(result, 3)));
+        ASSERT_EQ(result.stats.samples.applied, 4 * (steps_of(result, 0) + steps_of(result, 1) +
+                                                     steps_of(result, 2) + steps_of(result, 3)));
       }
     }
   }
@@ -127,7 +127,7 @@ TEST(LastMerge, GoesOnWithoutAWorkerThatIsFrozenOrDead) {
           {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
       const SimResult result = run(scenario);
       EXPECT_EQ(result.exit_code, 130) << policy << result.failure;
-      EXPECT_GT(result.stats.samples, 100U) << policy;
+      EXPECT_GT(result.stats.samples.applied, 100U) << policy;
       EXPECT_LT(result.stats.last_applied, seconds(7)) << policy;
     }
   }
@@ -149,7 +149,7 @@ TEST(Takeover, UnderBspTheBitsAreThoseOfARunWithOneCoordinator) {
     EXPECT_EQ(result.failure, "");
     EXPECT_EQ(result.ends.size(), 7U + static_cast<std::size_t>(deaths)) << "all were killed";
     EXPECT_EQ(result.parameters, whole.parameters) << deaths;
-    EXPECT_EQ(result.stats.samples, 1200U);
+    EXPECT_EQ(result.stats.samples.applied, 1200U);
     EXPECT_EQ(result.stats.version, whole.stats.version);
   }
 }
@@ -179,7 +179,7 @@ TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment)
         Scenario scenario = plain(policy);
         scenario.run.local_steps = local_steps;
         scenario.run.background = true;
-        scenario.run.evaluator = true;
+        scenario.run.evaluation.enabled = true;
         scenario.faults = {{.kind = Fault::Kind::Kill,
                             .node = kCoordinator,
                             .at = milliseconds(at),
@@ -188,7 +188,7 @@ TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment)
         const SimResult result = run(scenario, {.source = &source});
         SCOPED_TRACE(::testing::Message() << policy << " " << local_steps << " " << at);
         EXPECT_EQ(result.failure, "");
-        EXPECT_EQ(result.stats.samples, 240U);
+        EXPECT_EQ(result.stats.samples.applied, 240U);
         EXPECT_EQ(source.samples, 240U) << "workers go on with the steps that they have";
       }
     }
@@ -205,7 +205,7 @@ TEST(Takeover, AStopThatComesMeanwhileSavesTheLocalStepsThatWereMade) {
   const SimResult result = run(scenario, {.source = &source});
   EXPECT_EQ(result.exit_code, 130) << result.why;
   EXPECT_GT(source.samples, 0U);
-  EXPECT_EQ(result.stats.samples, source.samples);
+  EXPECT_EQ(result.stats.samples.applied, source.samples);
 }
 
 TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
@@ -213,13 +213,13 @@ TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
   const SimResult whole = run_well(scenario);
   scenario.rolls_back = true;
   scenario.torn = {1, 2};
-  scenario.run.checkpoint_every_samples = 16;
+  scenario.run.checkpoints.every_samples = 16;
   std::uint64_t torn = 0;
   for (int at = 500; at < 2500; at += 97) {
     scenario.faults = {{.node = server_node(1), .at = milliseconds(at)}};
     const SimResult result = run_well(scenario);
     EXPECT_EQ(result.parameters, whole.parameters) << at;
-    EXPECT_GT(result.stats.again.server, 0U) << at;
+    EXPECT_GT(result.stats.samples.again.server, 0U) << at;
     torn += result.torn_checkpoints;
   }
   EXPECT_GT(torn, 0U);
@@ -248,8 +248,8 @@ TEST(Replicas, TakeTheirServersPlaceWhateverThePolicy) {
       scenario.run.samples = 1800;
       scenario.run.local_steps = local_steps;
       scenario.run.background = true;
-      scenario.run.evaluator = true;
-      scenario.run.eval_every_samples = 100;
+      scenario.run.evaluation.enabled = true;
+      scenario.run.evaluation.every_samples = 100;
       const SimResult whole = run_well(scenario);
       scenario.replicas = 1;
       for (std::uint32_t death = 0; death < 30; ++death) {
@@ -287,7 +287,7 @@ TEST(Replicas, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
       const SimResult result = run(scenario);
       EXPECT_EQ(result.failure, "") << policy << ", " << local_steps;
       EXPECT_EQ(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
-      EXPECT_EQ(result.stats.samples, 4800U) << policy << ", " << local_steps;
+      EXPECT_EQ(result.stats.samples.applied, 4800U) << policy << ", " << local_steps;
       if (scenario.policy == "bsp" && local_steps == 1) {
         EXPECT_EQ(result.parameters, whole.parameters);
       }

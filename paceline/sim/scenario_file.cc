@@ -151,7 +151,7 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
       scenario.rolls_back = scenario.launcher = true;
       scenario.replicas = 0;
       scenario.may_fail = scenario.may_fail || is_low_rank;  // The rank may not fit the model.
-      scenario.run.checkpoint_every_samples = 1 + rng.below(1 + scenario.run.samples / 5);
+      scenario.run.checkpoints.every_samples = 1 + rng.below(1 + scenario.run.samples / 5);
     }
     if (all.contains("script")) {
       if (auto ok = known(all["script"], {"reads_ahead", "batches"}); !ok) return fail(ok.error());

@@ -15,18 +15,18 @@ void run_as_script(Scenario& scenario, ScriptOptions script) {
   scenario.script = std::move(script);
   scenario.launcher = true;
   run.stream_unit = core::StreamUnit::Batches;
-  run.first_guess = 8;
-  run.outer_min_workers = 2;
+  run.tuning.first_guess = 8;
+  run.outer.min_workers = 2;
   run.samples = 0;
   run.batch_size = 1;
   run.batch_sizes.clear();
   run.lr = 1;
   run.schedule = {};
-  run.outer.momentum = 0.5;
+  run.outer.optimizer.momentum = 0.5;
   run.code.clear();
-  run.evaluator = run.stop_at_target = false;
-  run.eval_every_samples = 0;
-  run.target_accuracy.reset();
+  run.evaluation.enabled = run.evaluation.stop_at_target = false;
+  run.evaluation.every_samples = 0;
+  run.evaluation.target_accuracy.reset();
 }
 
 Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSource& source)
@@ -35,9 +35,9 @@ Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSourc
       info_(trainer_.info()),
       model_(source.parameter_count()) {
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
-  const protocol::OptimizerConfig optimizer = core::rule_of(options_.optimizer);
+  const protocol::OptimizerConfig optimizer = core::to_protocol(options_.optimizer);
   info_.reads_ahead = options_.reads_ahead;
-  if (scenario.run.local_steps == 1) info_.rules = {optimizer};
+  if (scenario.run.local_steps == 1) info_.optimizer_configs = {optimizer};
   info_.start = R"({"epoch": 0, "step": 0, "schedules": [], "batch_size": null})";
   info_.max_steps = options_.max_steps;
   info_.keeps_optimizer = true;

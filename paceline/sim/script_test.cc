@@ -52,9 +52,10 @@ TEST(Script, TheRunEndsWithTheScriptsLastStep) {
     for (const char* policy : kPolicies) {
       SCOPED_TRACE(::testing::Message() << policy << " with local steps " << local_steps);
       const SimResult epochs = run_well(scripts(policy, local_steps, {.reads_ahead = 3}));
-      EXPECT_EQ(epochs.stats.samples, 50U);
+      EXPECT_EQ(epochs.stats.samples.applied, 50U);
       EXPECT_EQ(epochs.why, "the script has ended");
-      EXPECT_EQ(run_well(scripts(policy, local_steps, {.max_steps = 37})).stats.samples, 37U);
+      EXPECT_EQ(run_well(scripts(policy, local_steps, {.max_steps = 37})).stats.samples.applied,
+                37U);
     }
   }
 }
@@ -63,7 +64,7 @@ TEST(Script, TheOthersTrainTheBatchesOfAScriptThatEndsEarly) {
   for (const std::uint64_t local_steps : {1U, 4U}) {
     const SimResult result =
         run_well(scripts("bsp", local_steps, {.reads_ahead = 2, .breaks_after = {{}, 3}}));
-    EXPECT_EQ(result.stats.samples, 50U);
+    EXPECT_EQ(result.stats.samples.applied, 50U);
     EXPECT_LE(steps_of(result, 1), 3U);
   }
 }
@@ -74,7 +75,7 @@ TEST(Script, TheLastMergeHasEveryLocalStepWhenTheMainScriptEndsEarly) {
     const SimResult result = run(scripts(policy, 4, {.breaks_after = {6}}), {.source = &source});
     EXPECT_EQ(result.failure, "") << policy;
     EXPECT_EQ(steps_of(result, 0), 6U) << policy;
-    EXPECT_EQ(result.stats.samples, source.batches) << policy;
+    EXPECT_EQ(result.stats.samples.applied, source.batches) << policy;
   }
 }
 

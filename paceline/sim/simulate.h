@@ -18,7 +18,7 @@ namespace paceline::sim {
 
 struct ProcessEnd {
   NodeId node;
-  std::uint64_t life = 0;
+  std::uint64_t process_id = 0;
   int exit_code = 0;  // A killed process has -9.
   std::string why;
   Time at{};

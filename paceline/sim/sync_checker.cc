@@ -47,7 +47,7 @@ std::string SyncChecker::check(const core::DecisionLine& line) {
     }
     if (worker->second.released) return cat("promise 1: worker ", id, " is released twice");
     worker->second.released = true;
-    worker->second.called = false;
+    worker->second.flushed = false;
     worker->second.superstep = superstep_;
   }
   return {};
@@ -266,18 +266,18 @@ std::string SyncChecker::check_elastic(const core::DecisionLine& line) {
 }
 
 // Local steps under elastic_bsp: a push waits for the others' and is applied with them. Or it comes
-// after the round for which its worker was called, and is applied alone.
+// after the round for which its worker was flushed, and is applied alone.
 std::string SyncChecker::check_rounds(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
-  for (const WorkerId id : decision.call) {
+  for (const WorkerId id : decision.flush) {
     const auto worker = workers_.find(id);
     if (worker == workers_.end() || !worker->second.released)
-      return "somebody is called who is not at work";
-    if (std::exchange(worker->second.called, true)) return cat("worker ", id, " is called twice");
+      return "somebody is flushed who is not at work";
+    if (std::exchange(worker->second.flushed, true)) return cat("worker ", id, " is flushed twice");
   }
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what)) {
     const Worker& worker = workers_.at(pushed->push.worker);
-    if (worker.called) {
+    if (worker.flushed) {
       const bool is_alone =
           decision.apply.size() == 1 && decision.apply.front().pushes == std::vector{pushed->push};
       const bool goes_on = decision.release == std::vector{pushed->push.worker};

@@ -254,7 +254,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
   if (decide.number <= decides_.size()) {
     return cat("promise 2: decision ", decide.number, " is not what it was");
   }
-  if (!decides_.empty()) skipped_ = decides_.back().standing.samples_skipped;
+  if (!decides_.empty()) skipped_ = decides_.back().progress.samples_skipped;
   decides_.push_back(decide);
   for (const protocol::Update& update : decide.updates) {
     if (std::string wrong = apply(update); !wrong.empty()) return wrong;
@@ -462,7 +462,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
     return {};
   const double done = static_cast<double>(samples_ + skipped_) /
                       static_cast<double>(std::max<std::uint64_t>(scenario_.run.samples, 1));
-  const double base = has_local_steps() ? scenario_.run.outer_lr
+  const double base = has_local_steps() ? scenario_.run.outer.lr
                                         : optim::lr_at(scenario_.run.schedule, scenario_.run.lr,
                                                        std::min(done, 1.0));
   const auto share = static_cast<double>(update.share);
@@ -551,9 +551,10 @@ void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update&
   const bool has_own_rate = scenario_.script && !has_local_steps();
   const float lr = has_own_rate ? update.lr * scenario_.script->lr : update.lr;
   if (adam_ && !has_local_steps()) return adam_->step(parameters_, mean, lr);
-  const optim::OptimizerConfig& rule = has_local_steps() ? scenario_.run.outer : optimizer();
-  const auto momentum = static_cast<float>(rule.momentum);
-  const auto decay = static_cast<float>(rule.weight_decay);
+  const optim::OptimizerConfig& config =
+      has_local_steps() ? scenario_.run.outer.optimizer : optimizer();
+  const auto momentum = static_cast<float>(config.momentum);
+  const auto decay = static_cast<float>(config.weight_decay);
   for (std::size_t i = 0; i < parameters_.size(); ++i) {
     const float d = mean[i] + decay * parameters_[i];
     if (update.momentum) {
@@ -563,7 +564,7 @@ void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update&
       continue;
     }
     velocity_[i] = momentum * velocity_[i] + d;
-    parameters_[i] -= lr * (rule.nesterov ? d + momentum * velocity_[i] : velocity_[i]);
+    parameters_[i] -= lr * (config.nesterov ? d + momentum * velocity_[i] : velocity_[i]);
   }
 }
 
@@ -650,16 +651,16 @@ std::string UpdateChecker::at_end(const core::RunStats& stats,
   if (stats.version != version_) return "promise 2: the version at the end is another";
   const auto applied =
       static_cast<std::uint64_t>(std::ranges::count(sample_states_, SampleState::Applied));
-  if (stats.samples != samples_ || applied != samples_) {
+  if (stats.samples.applied != samples_ || applied != samples_) {
     return "promise 6: the samples are miscounted";
   }
   std::uint64_t stale = 0;
-  for (const auto& [staleness, count] : stats.staleness) stale += count;
-  const bool is_counted = had_takeover_ || (stats.applied == pushes_ && stale == pushes_);
+  for (const auto& [staleness, count] : stats.pushes.staleness) stale += count;
+  const bool is_counted = had_takeover_ || (stats.pushes.applied == pushes_ && stale == pushes_);
   if (!is_counted) return "promise 6: the pushes are miscounted";
   if (scenario_.script) return check_script_end();
-  if (stats.target_reached && scenario_.run.stop_at_target) return {};
-  if (samples_ + stats.samples_skipped == scenario_.run.samples) return {};
+  if (stats.target_reached && scenario_.run.evaluation.stop_at_target) return {};
+  if (samples_ + stats.samples.skipped == scenario_.run.samples) return {};
   return cat("promise 6: ", samples_, " of ", scenario_.run.samples, " samples are applied");
 }
 

@@ -39,7 +39,7 @@ namespace paceline::core {
 // This leaves out the tensors' values.
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, samples_skipped,
                                                 settled, seed, dataset_size, local_steps, inputs,
-                                                start, tensors, rules, scalars, policy,
+                                                start, tensors, optimizer_configs, scalars, policy,
                                                 policy_state)
 }  // namespace paceline::core
 
@@ -546,28 +546,28 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
   return {};
 }
 
-Result<fs::path> adopt_cached_model(const fs::path& kept, const fs::path& to) {
+Result<fs::path> adopt_cached_model(const fs::path& cached, const fs::path& to) {
   const auto ignore = [](const Error&) {};
-  const auto model = read_newest_checkpoint(kept, ignore);
+  const auto model = read_newest_checkpoint(cached, ignore);
   if (!model && model.error().code == Code::NotFound) return fs::path();
   if (!model) return fail(model.error());
   core::Save save{core::Save::When::Running, **model};
   std::error_code error;
   if (const auto last = read_newest_checkpoint(to, ignore)) {
     if ((*last)->samples >= save.checkpoint.samples) {
-      fs::remove_all(kept, error);
+      fs::remove_all(cached, error);
       return fs::path();
     }
     core::take_optimizers(save.checkpoint, **last);
   }
   auto written = write_checkpoint(to, save, "batches");  // Only scripts keep a model.
-  if (written) fs::remove_all(kept, error);
+  if (written) fs::remove_all(cached, error);
   return written;
 }
 
-void remove_unfinished_model(const fs::path& kept) {
+void remove_unfinished_model(const fs::path& cached) {
   std::error_code error;
-  if (newest_checkpoint(kept).empty()) fs::remove_all(kept, error);
+  if (newest_checkpoint(cached).empty()) fs::remove_all(cached, error);
 }
 
 void remove_old_checkpoints(const fs::path& folder, std::size_t keep, const std::string& name) {

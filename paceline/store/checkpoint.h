@@ -46,14 +46,14 @@ std::string newest_checkpoint(const std::filesystem::path& folder);
 // Puts the newest checkpoints of another run into a folder, without a copy where that is possible.
 Status adopt_checkpoints(const std::filesystem::path& from, const std::filesystem::path& to);
 
-// Does the same with the model that a worker has kept (core/worker/cached_model.h), if it is newer
-// than all checkpoints in `to`. The optimizers' state comes from the newest of these. Returns the
-// model's path, or nothing if it took no model.
-Result<std::filesystem::path> adopt_cached_model(const std::filesystem::path& kept,
+// Does the same with the model that a worker has cached (core/worker/cached_model.h), if it is
+// newer than all checkpoints in `to`. The optimizers' state comes from the newest of these. Returns
+// the model's path, or nothing if it took no model.
+Result<std::filesystem::path> adopt_cached_model(const std::filesystem::path& cached,
                                                  const std::filesystem::path& to);
 // Removes a cached model that the worker will not finish. The launcher waits while that folder
 // exists without a whole model.
-void remove_unfinished_model(const std::filesystem::path& kept);
+void remove_unfinished_model(const std::filesystem::path& cached);
 
 // Keeps the newest `keep` checkpoints and the one called `name`. It also removes unfinished files,
 // so nobody may be writing.

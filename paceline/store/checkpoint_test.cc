@@ -41,7 +41,7 @@ class CheckpointTest : public ::testing::Test {
             .tensors = {{.name = "w", .shape = {2}},
                         {.name = "half", .shape = {3}, .saved_as = "F16", .group = 1}},
             .inputs = "as they are",
-            .rules = {{.name = "sgd", .momentum = 0.9}, {.name = "adam", .eps = 1e-8}},
+            .optimizer_configs = {{.name = "sgd", .momentum = 0.9}, {.name = "adam", .eps = 1e-8}},
             .scalars = {0.1F, 3},
             .optimizer = payload_of({7}),
             .seed = ~std::uint64_t{0},
@@ -116,7 +116,7 @@ TEST_F(CheckpointTest, ComesBackAsItWas) {
   EXPECT_THAT(checkpoint.shards[0].parameters(), ElementsAre(1, 2, 3, 4, 5.1F)) << "not as halves";
   EXPECT_THAT(checkpoint.shards[0].vector(1), ElementsAre(10, 20, 30, 40, 50));
   EXPECT_EQ(checkpoint.tensors, before.tensors);
-  EXPECT_EQ(checkpoint.rules, before.rules);
+  EXPECT_EQ(checkpoint.optimizer_configs, before.optimizer_configs);
   EXPECT_EQ(checkpoint.scalars, before.scalars);
   EXPECT_EQ(checkpoint.settled, before.settled);
   EXPECT_EQ(checkpoint.seed, before.seed);
@@ -215,11 +215,11 @@ TEST_F(CheckpointTest, OnlyTheNewestStay) {
 
 // While the folder is there, the launcher waits for the model in it.
 TEST_F(CheckpointTest, ACachedModelThatWasNotFinishedIsRemoved) {
-  const std::filesystem::path kept = folder_ / "kept";
-  std::filesystem::create_directory(kept);
-  std::ofstream(kept / "update-000000002.safetensors.new") << "half";
-  remove_unfinished_model(kept);
-  EXPECT_FALSE(std::filesystem::exists(kept));
+  const std::filesystem::path cached = folder_ / "cached-model";
+  std::filesystem::create_directory(cached);
+  std::ofstream(cached / "update-000000002.safetensors.new") << "half";
+  remove_unfinished_model(cached);
+  EXPECT_FALSE(std::filesystem::exists(cached));
   write(1);
   remove_unfinished_model(folder_);
   EXPECT_TRUE(newest()) << "a whole one stays";
@@ -239,22 +239,22 @@ TEST_F(CheckpointTest, AnotherRunTakesThemOver) {
 
 TEST_F(CheckpointTest, ACachedModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   write(5);
-  const auto kept = folder_ / "kept";
-  std::filesystem::create_directory(kept);
+  const auto cached = folder_ / "cached-model";
+  std::filesystem::create_directory(cached);
   core::Save save = save_of(7);
   save.checkpoint.shards = {{5, payload_of({6, 7, 8, 9, 10})}};
-  save.checkpoint.rules = {};
+  save.checkpoint.optimizer_configs = {};
   save.checkpoint.samples = 7;
   save.checkpoint.settled = {{0, 9}};
-  ASSERT_TRUE(write_checkpoint(kept, save, "samples"));
-  ASSERT_TRUE(adopt_cached_model(kept, folder_));
+  ASSERT_TRUE(write_checkpoint(cached, save, "samples"));
+  ASSERT_TRUE(adopt_cached_model(cached, folder_));
   const auto adopted = newest();
   ASSERT_TRUE(adopted) << to_string(adopted.error());
   EXPECT_EQ((*adopted)->samples, 7U);
   EXPECT_THAT((*adopted)->shards.at(0).parameters(), ElementsAre(6, 7, 8, 9, 10));
   EXPECT_THAT((*adopted)->shards.at(0).vector(1), ElementsAre(10, 20, 30, 40, 50));
-  EXPECT_FALSE(std::filesystem::exists(kept));
-  EXPECT_EQ(adopt_cached_model(kept, folder_).value(), "") << "there is none any more";
+  EXPECT_FALSE(std::filesystem::exists(cached));
+  EXPECT_EQ(adopt_cached_model(cached, folder_).value(), "") << "there is none any more";
 }
 
 TEST_F(CheckpointTest, WhatCannotBeWrittenOrReadIsAnError) {

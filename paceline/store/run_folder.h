@@ -26,7 +26,7 @@ struct RunFolder {
   std::filesystem::path report() const { return path / "report.html"; }
   std::filesystem::path checkpoints() const { return path / "checkpoints"; }
   // A host's first worker writes the newest merged model here when the leader or a server is lost.
-  std::filesystem::path kept() const { return path / "kept"; }
+  std::filesystem::path cached_model() const { return path / "cached-model"; }
   std::filesystem::path join_token() const {
     return path / "join-token";
   }  // This file holds the net::JoinToken while the run lasts.

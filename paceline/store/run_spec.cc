@@ -55,7 +55,7 @@ struct Key {
 template <typename C, typename Visit>
 void each_key(C& config, const Visit& visit) {
   auto& [run, model, data, train, optimizer, sync, outer, code, cluster] = config;
-  const bool is_sgd = optimizer.rule.name == "sgd";
+  const bool is_sgd = optimizer.config.name == "sgd";
   const bool is_step = optimizer.schedule.name == optim::ScheduleName::Step;
   const bool is_local = sync.local_steps.count != 1;
   const bool is_nesterov = is_local && outer.name == "nesterov";
@@ -122,20 +122,20 @@ void each_key(C& config, const Visit& visit) {
       train.eval_every_samples);
   visit(Key{"train.evaluate", "Starts an evaluator; without one nothing is measured."},
         train.evaluate);
-  visit(Key{"optimizer.name", "sgd, adam or adamw."}, optimizer.rule.name);
+  visit(Key{"optimizer.name", "sgd, adam or adamw."}, optimizer.config.name);
   visit(Key{"optimizer.lr", "Learning rate.", {0, std::numeric_limits<float>::max(), true}},
         optimizer.lr);
   visit(Key{"optimizer.momentum", "sgd: at least 0, less than 1.", {}, is_sgd},
-        optimizer.rule.momentum);
+        optimizer.config.momentum);
   visit(Key{"optimizer.nesterov", "sgd: looks ahead along the momentum.", {}, is_sgd},
-        optimizer.rule.nesterov);
+        optimizer.config.nesterov);
   visit(Key{"optimizer.weight_decay", "sgd, adam: added to the gradient; adamw: apart from it."},
-        optimizer.rule.weight_decay);
+        optimizer.config.weight_decay);
   visit(Key{"optimizer.beta1", "adam, adamw: decay of the mean.", {}, !is_sgd},
-        optimizer.rule.beta1);
+        optimizer.config.beta1);
   visit(Key{"optimizer.beta2", "adam, adamw: decay of the mean square.", {}, !is_sgd},
-        optimizer.rule.beta2);
-  visit(Key{"optimizer.eps", "adam, adamw: added to the root.", {}, !is_sgd}, optimizer.rule.eps);
+        optimizer.config.beta2);
+  visit(Key{"optimizer.eps", "adam, adamw: added to the root.", {}, !is_sgd}, optimizer.config.eps);
   visit(Key{"optimizer.lr_scale",
             "per_sample: an update of m samples moves with lr m / M, M being the samples that its "
             "superstep was planned to have; per_update: always with lr."},
@@ -648,7 +648,7 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
     if (auto ok = read_override(override); !ok) return fail(ok.error());
   }
   Status ok = check_train();
-  if (ok) ok = optim::check(config_.optimizer.rule);
+  if (ok) ok = optim::check(config_.optimizer.config);
   if (ok) ok = optim::check(config_.optimizer.schedule);
   if (ok) ok = check_policy();
   if (ok) ok = check_cluster();
@@ -753,40 +753,41 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   core::CoordinatorOptions options;
   options.workers = cluster.workers;
   options.servers = cluster.servers;
-  options.evaluator = config.train.evaluate;
+  options.evaluation.enabled = config.train.evaluate;
   options.seed = config.run.seed;
   options.samples = *config.train.samples;
   options.batch_size = config.train.batch_size;
   options.batch_sizes = cluster.batch_sizes;
-  options.optimizer = config.optimizer.rule;
+  options.optimizer = config.optimizer.config;
   options.lr = config.optimizer.lr;
   options.lr_scale = config.optimizer.lr_scale;
   options.momentum_scale = config.optimizer.momentum_scale;
   options.schedule = config.optimizer.schedule;
-  options.eval_every_samples = config.train.eval_every_samples;
-  options.target_accuracy = config.train.target_accuracy;
-  options.stop_at_target = config.train.stop_at_target;
-  options.start_deadline = from_seconds(cluster.start_timeout);
-  options.silence = from_seconds(cluster.lost_after);
-  options.place_grace = from_seconds(cluster.give_up_after);
-  options.worker_grace = from_seconds(cluster.give_up_after);
+  options.evaluation.every_samples = config.train.eval_every_samples;
+  options.evaluation.target_accuracy = config.train.target_accuracy;
+  options.evaluation.stop_at_target = config.train.stop_at_target;
+  options.timeouts.start = from_seconds(cluster.start_timeout);
+  options.timeouts.silence = from_seconds(cluster.lost_after);
+  options.timeouts.slot = from_seconds(cluster.give_up_after);
+  options.timeouts.workers = from_seconds(cluster.give_up_after);
   // The launcher kills a silent server earlier, and the run goes on from the newest model.
-  options.server_grace = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
-  options.save_deadline = from_seconds(config.run.save_timeout);
+  options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
+  options.timeouts.save = from_seconds(config.run.save_timeout);
   if (config.code.scheme != "none") options.code = config.code.scheme;
   options.local_steps = config.sync.local_steps.count;
   const bool is_average = config.outer.name == "average";
-  options.outer.momentum = is_average ? 0 : config.outer.momentum;
-  options.outer.nesterov = options.outer.momentum > 0;
-  options.outer_lr = is_average ? 1 : config.outer.lr;
+  options.outer.optimizer.momentum = is_average ? 0 : config.outer.momentum;
+  options.outer.optimizer.nesterov = options.outer.optimizer.momentum > 0;
+  options.outer.lr = is_average ? 1 : config.outer.lr;
   options.compression = config.sync.compression;
   options.background = config.sync.background;
-  options.checkpoint_every = from_seconds(config.run.checkpoint_every);
-  options.checkpoint_every_samples = config.run.checkpoint_every_samples;
+  options.checkpoints.every = from_seconds(config.run.checkpoint_every);
+  options.checkpoints.every_samples = config.run.checkpoint_every_samples;
   if (config.is_script()) {
     options.stream_unit = core::StreamUnit::Batches;
-    options.first_guess = 8;  // A script cannot compute a gradient before its training begins.
-    options.outer_min_workers = 2;  // A script that is alone trains as it does without Paceline.
+    options.tuning.first_guess =
+        8;  // A script cannot compute a gradient before its training begins.
+    options.outer.min_workers = 2;  // A script that is alone trains as it does without Paceline.
   }
   return options;
 }

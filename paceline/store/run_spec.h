@@ -77,7 +77,7 @@ struct RunSpec {
     bool operator==(const Train&) const = default;
   } train;
   struct Optimizer {
-    optim::OptimizerConfig rule;
+    optim::OptimizerConfig config;
     double lr = 0.1;
     optim::LrScale lr_scale = optim::LrScale::PerSample;
     optim::MomentumScale momentum_scale = optim::MomentumScale::Backdated;

@@ -246,18 +246,18 @@ double random_number(Rng& rng, double low, double high) {
   return low + (high - low) * std::max(rng.unit(), 1e-9);
 }
 
-optim::OptimizerConfig random_rule(Rng& rng) {
-  optim::OptimizerConfig rule;
-  rule.weight_decay = random_number(rng, 0, 1e21);
+optim::OptimizerConfig random_optimizer(Rng& rng) {
+  optim::OptimizerConfig optimizer;
+  optimizer.weight_decay = random_number(rng, 0, 1e21);
   if (rng.chance(1, 2)) {
-    rule.momentum = random_number(rng, 0, 0.99);
-    rule.nesterov = rng.chance(1, 2);
-    return rule;
+    optimizer.momentum = random_number(rng, 0, 0.99);
+    optimizer.nesterov = rng.chance(1, 2);
+    return optimizer;
   }
-  rule.name = rng.chance(1, 2) ? "adam" : "adamw";
-  rule.beta1 = random_number(rng, 0, 0.99);
-  rule.eps = random_number(rng, 0, 1);
-  return rule;
+  optimizer.name = rng.chance(1, 2) ? "adam" : "adamw";
+  optimizer.beta1 = random_number(rng, 0, 0.99);
+  optimizer.eps = random_number(rng, 0, 1);
+  return optimizer;
 }
 
 optim::Schedule random_schedule(Rng& rng) {
@@ -291,11 +291,11 @@ RunSpec random_config(Rng& rng) {
   }
   config.train.eval_every_samples = rng.below(10000);
   config.optimizer = {
-      .rule = random_rule(rng),
+      .config = random_optimizer(rng),
       .lr = random_number(rng, 0, 1e21),
       .lr_scale = rng.chance(1, 2) ? optim::LrScale::PerSample : optim::LrScale::PerUpdate,
       .schedule = random_schedule(rng)};
-  if (config.optimizer.rule.name == "sgd" && rng.chance(1, 2)) {
+  if (config.optimizer.config.name == "sgd" && rng.chance(1, 2)) {
     config.optimizer.momentum_scale = optim::MomentumScale::Staleness;
   }
   config.sync.policy = kPolicies[rng.below(std::size(kPolicies))];
@@ -362,18 +362,18 @@ TEST(RunSpecTest, TheCoordinatorGetsWhatIsConfigured) {
   EXPECT_EQ(options.samples, 150000U);
   EXPECT_EQ(options.batch_size, 32U);
   EXPECT_THAT(options.batch_sizes, ElementsAre(64, 64, 64, 16));
-  EXPECT_EQ(options.silence, std::chrono::seconds(20));
-  EXPECT_EQ(options.place_grace, std::chrono::milliseconds(90'500));
-  EXPECT_EQ(options.worker_grace, options.place_grace);
-  EXPECT_EQ(options.start_deadline, std::chrono::seconds(600));
-  EXPECT_EQ(options.server_grace, std::chrono::seconds(310));
+  EXPECT_EQ(options.timeouts.silence, std::chrono::seconds(20));
+  EXPECT_EQ(options.timeouts.slot, std::chrono::milliseconds(90'500));
+  EXPECT_EQ(options.timeouts.workers, options.timeouts.slot);
+  EXPECT_EQ(options.timeouts.start, std::chrono::seconds(600));
+  EXPECT_EQ(options.timeouts.server, std::chrono::seconds(310));
   EXPECT_EQ(options.seed, 7U);
   EXPECT_EQ(options.lr, 0.4);
-  EXPECT_EQ(options.optimizer, config.optimizer.rule);
+  EXPECT_EQ(options.optimizer, config.optimizer.config);
   EXPECT_EQ(options.schedule, config.optimizer.schedule);
-  EXPECT_EQ(options.eval_every_samples, 6000U);
-  EXPECT_EQ(options.target_accuracy, 0.88);
-  EXPECT_TRUE(options.evaluator);
+  EXPECT_EQ(options.evaluation.every_samples, 6000U);
+  EXPECT_EQ(options.evaluation.target_accuracy, 0.88);
+  EXPECT_TRUE(options.evaluation.enabled);
   EXPECT_EQ(step_floor(config, WorkerId{3}), std::chrono::milliseconds(180));
   EXPECT_EQ(step_floor(RunSpec{}, WorkerId{3}), Duration{});
 }

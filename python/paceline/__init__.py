@@ -27,7 +27,6 @@ from paceline.errors import (
     InvalidArgument,
     NotFound,
     Refused,
-    StaleGeneration,
     Unavailable,
 )
 from paceline.script import Optimizer, Sampler, epochs, is_main, prepare, rank, save, size, status, steps
@@ -43,7 +42,6 @@ __all__ = [
     "Optimizer",
     "Refused",
     "Sampler",
-    "StaleGeneration",
     "TrainerCallback",
     "Unavailable",
     "codes",

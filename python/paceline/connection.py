@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 __all__ = ["Connection", "Run", "ask_for_status"]
 
 # As paceline/trainers/embedded/exchange.h has them.
-_YES, _NO, _READ, _WRITE, _OVER, _GRADIENT, _LATE, _KEEP, _RESTORE = range(9)
+_YES, _NO, _READ, _WRITE, _OVER, _GRADIENT, _LATE, _FETCH, _RESTORE = range(9)
 
 
 class _ExitCode(enum.IntEnum):
@@ -119,7 +119,7 @@ class Connection:
         self._is_in_batch = is_in_batch
         found = library()
         found.paceline_begun.restype = found.paceline_version.restype = ctypes.c_uint64
-        found.paceline_places.restype = ctypes.c_size_t
+        found.paceline_views.restype = ctypes.c_size_t
         found.paceline_state.restype = ctypes.c_void_p
         vectors, scalars = exchange.start
         problem = ctypes.create_string_buffer(1000)
@@ -130,7 +130,7 @@ class Connection:
             run.reads_from,
             run.writes_to,
             json.dumps(exchange.description).encode(),
-            json.dumps(exchange.rules).encode(),
+            json.dumps(exchange.optimizer_configs).encode(),
             ctypes.c_uint64(length),
             ctypes.c_uint64(reads_ahead),
             exchange.frozen_hash().encode(),
@@ -236,10 +236,10 @@ class Connection:
             answer = question()
             if answer == _OVER:
                 self._end()
-            if answer not in (_READ, _WRITE, _GRADIENT, _KEEP, _RESTORE):
+            if answer not in (_READ, _WRITE, _GRADIENT, _FETCH, _RESTORE):
                 return answer
             rates = []
-            if answer == _KEEP:
+            if answer == _FETCH:
                 state = optimizer_state.pack(self._optimizers, self._schedules)
                 self._library.paceline_give(state, ctypes.c_size_t(len(state)))
             elif answer == _RESTORE:

@@ -11,7 +11,6 @@ __all__ = [
     "InvalidArgument",
     "NotFound",
     "Refused",
-    "StaleGeneration",
     "Unavailable",
 ]
 
@@ -56,10 +55,6 @@ class Unavailable(Error, ConnectionError):
 
 class DeadlineExceeded(Error, TimeoutError):
     """It took too long; try again or raise the deadline."""
-
-
-class StaleGeneration(Error):
-    """Join again."""
 
 
 class Corruption(Error, ValueError):

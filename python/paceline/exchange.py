@@ -55,7 +55,7 @@ class Exchange:
                 f"Paceline cannot merge complex parameters: {', '.join(strange[:5])}",
                 "store real numbers, and call torch.view_as_complex() in forward()",
             )
-        group, self.rules = self._groups(found)
+        group, self.optimizer_configs = self._groups(found)
         # Each group in one piece: the servers keep one state for it.
         self._tensors = dict(sorted(found.items(), key=lambda item: group.get(id(item[1]), -1)))
         self._shapes = {name: each.shape for name, each in self._tensors.items()}
@@ -75,7 +75,7 @@ class Exchange:
             for name, each in self._tensors.items()
         ]
         # What the servers' optimizer begins with.
-        self.start = server_state.give(optimizers[0], self._tensors, self.rules) if pushes else (torch.empty(0), [])
+        self.start = server_state.give(optimizers[0], self._tensors, self.optimizer_configs) if pushes else (torch.empty(0), [])
         self.is_other: bool | None = None  # the first model from the run differed from the script's
         self._is_broken = False  # the model that was read last: something in it is not a number
         self._rounded: dict[str, list[Any]] = {}  # what bf16 or fp16 has taken from the merged model
@@ -160,7 +160,7 @@ class Exchange:
         for name in views.keys() - found.keys():
             views[name].clear()
         groups = self._optimizers[0].param_groups
-        if [_rule_of(self._optimizers[0], group) for group in groups] != self.rules:
+        if [_config_of(self._optimizers[0], group) for group in groups] != self.optimizer_configs:
             raise InvalidArgument(
                 "with local_steps=1 the learning rate may change, and momentum and weight decay may not",
                 "give OneCycleLR cycle_momentum=False, or leave local_steps out",
@@ -169,7 +169,7 @@ class Exchange:
 
     def fetch_state(self, folder: pathlib.Path, version: Callable[[], int], save: Callable[[], str | None]) -> None:
         """Copies the servers' optimizer state into the script's optimizer. See `server_state.fetch`."""
-        server_state.fetch(self._optimizers[0], self._tensors, self.rules, folder, version, save)
+        server_state.fetch(self._optimizers[0], self._tensors, self.optimizer_configs, folder, version, save)
 
     def frozen_hash(self) -> str:
         """Returns a hash of the frozen parameters, which all machines must share. It is empty if there are none.
@@ -265,7 +265,7 @@ class Exchange:
                 f"the optimizer does not train {', '.join(strange[:5])}",
                 "set requires_grad = False for what is not trained, or leave local_steps out",
             )
-        return owner, [_rule_of(self._optimizers[0], group) for group in groups]
+        return owner, [_config_of(self._optimizers[0], group) for group in groups]
 
 
 def _inside(model: Any) -> Any:
@@ -278,7 +278,7 @@ def _inside(model: Any) -> Any:
     return model
 
 
-def _rule_of(optimizer: Any, group: dict[str, Any]) -> dict[str, Any]:
+def _config_of(optimizer: Any, group: dict[str, Any]) -> dict[str, Any]:
     """Returns the group's optimizer config for the servers, with the keys of [optimizer]."""
     import torch
 
@@ -293,8 +293,8 @@ def _rule_of(optimizer: Any, group: dict[str, Any]) -> dict[str, Any]:
         )
     if group.get("decoupled_weight_decay"):
         name = "adamw"
-    rule = {"name": name, "weight_decay": group["weight_decay"]}
+    config = {"name": name, "weight_decay": group["weight_decay"]}
     if name == "sgd":
-        return rule | {"momentum": group["momentum"], "nesterov": group["nesterov"]}
+        return config | {"momentum": group["momentum"], "nesterov": group["nesterov"]}
     beta1, beta2 = group["betas"]
-    return rule | {"beta1": float(beta1), "beta2": float(beta2), "eps": group["eps"]}
+    return config | {"beta1": float(beta1), "beta2": float(beta2), "eps": group["eps"]}

@@ -21,30 +21,30 @@ _SILENCE = 20.0
 _UNREADABLE = (KeyError, OSError, RuntimeError, TypeError, ValueError)  # a file that is damaged or gone
 
 
-def _names(rule: dict[str, Any]) -> list[str]:
-    return [] if rule.get("momentum") == 0 else _KEPT[rule["name"]]
+def _names(config: dict[str, Any]) -> list[str]:
+    return [] if config.get("momentum") == 0 else _KEPT[config["name"]]
 
 
-def give(optimizer: Any, tensors: dict[str, Any], rules: list[dict[str, Any]]) -> tuple[Any, list[float]]:
+def give(optimizer: Any, tensors: dict[str, Any], configs: list[dict[str, Any]]) -> tuple[Any, list[float]]:
     """Returns the state that the servers begin with: vectors over all tensors, one after the other, and scalars.
 
-    tensors: of the model, by name, in the order of the servers. rules: of each group of the optimizer. Both results
+    tensors: of the model, by name, in the order of the servers. configs: of each group of the optimizer. Both results
     are empty if the optimizer has made no step.
     """
     import torch
 
     if not any(optimizer.state.values()):
         return torch.empty(0), []
-    owner = {id(each): rule for rule, group in zip(rules, optimizer.param_groups) for each in group["params"]}
+    owner = {id(each): config for config, group in zip(configs, optimizer.param_groups) for each in group["params"]}
     vectors = [torch.empty(0)]
-    for number in range(max(len(_names(rule)) for rule in rules)):
+    for number in range(max(len(_names(config)) for config in configs)):
         for each in tensors.values():
             names = _names(owner[id(each)]) if id(each) in owner else []
             found = optimizer.state.get(each, {}).get(names[number]) if number < len(names) else None
             vectors.append(torch.zeros(each.numel()) if found is None else found.detach().float().cpu().reshape(-1))
     scalars = []
-    for rule, group in zip(rules, optimizer.param_groups):
-        if rule["name"] != "sgd":  # steps, and weight decay that is owed
+    for config, group in zip(configs, optimizer.param_groups):
+        if config["name"] != "sgd":  # steps, and weight decay that is owed
             steps = (float(optimizer.state.get(each, {}).get("step", 0)) for each in group["params"])
             scalars += [max(steps, default=0.0), 0.0]
     return torch.cat(vectors), scalars
@@ -53,7 +53,7 @@ def give(optimizer: Any, tensors: dict[str, Any], rules: list[dict[str, Any]]) -
 def fetch(
     optimizer: Any,
     tensors: dict[str, Any],
-    rules: list[dict[str, Any]],
+    configs: list[dict[str, Any]],
     folder: pathlib.Path,
     version: Callable[[], int],
     save: Callable[[], str | None],
@@ -65,7 +65,7 @@ def fetch(
     """
     import torch
 
-    if not any(map(_names, rules)):
+    if not any(map(_names, configs)):
         return
     begun = answered = time.monotonic()
     asked, problem = 0.0, ""
@@ -87,35 +87,35 @@ def fetch(
     if found is None:
         return
     scalars, vectors = found
-    if not _fits(scalars, vectors, sum(each.numel() for each in tensors.values()), rules):
+    if not _fits(scalars, vectors, sum(each.numel() for each in tensors.values()), configs):
         print("paceline: the optimizer's state is unknown, because the run's checkpoint does not fit it", file=sys.stderr)
         return
     begins, begin = {}, 0
     for each in tensors.values():
         begins[id(each)] = begin
         begin += each.numel()
-    for rule, group in zip(rules, optimizer.param_groups):
+    for config, group in zip(configs, optimizer.param_groups):
         steps = None
-        if rule["name"] != "sgd":
+        if config["name"] != "sgd":
             steps, scalars = scalars[0], scalars[2:]
         for each in group["params"]:
             if id(each) not in begins:
                 continue
             state = optimizer.state[each]
-            for name, vector in zip(_names(rule), vectors):
+            for name, vector in zip(_names(config), vectors):
                 numbers = vector[begins[id(each)] :][: each.numel()]
                 state[name] = laid_out_as(each, numbers.reshape(each.shape).to(each.dtype))
             if steps is not None:
                 state["step"] = torch.tensor(float(steps))
 
 
-def _fits(scalars: Any, vectors: list[Any], size: int, rules: list[dict[str, Any]]) -> bool:
+def _fits(scalars: Any, vectors: list[Any], size: int, configs: list[dict[str, Any]]) -> bool:
     """Says whether the servers' state has the shapes and types that `give` produces for `size` parameters."""
     return (
-        len(vectors) == max(len(_names(rule)) for rule in rules)
+        len(vectors) == max(len(_names(config)) for config in configs)
         and all(each.shape == (size,) and each.is_floating_point() for each in vectors)
         and isinstance(scalars, list)
-        and len(scalars) == 2 * sum(rule["name"] != "sgd" for rule in rules)
+        and len(scalars) == 2 * sum(config["name"] != "sgd" for config in configs)
         and all(isinstance(each, (int, float)) for each in scalars)
     )
 

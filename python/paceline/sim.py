@@ -147,12 +147,12 @@ class Comparison:
     workers, servers, seed, seeds : int
     policies : list of PolicyOutcome
     failed : dict
-        Why a policy has no figures, by the name that was asked for: a run under it could not go on.
+        Why a policy has no metrics, by the name that was asked for: a run under it could not go on.
     """
 
     def __init__(self, result: Any, asked: Sequence[str]) -> None:
         self._result = result
-        self.failed: dict[str, str] = {asked[place]: why for place, why in result.failed}
+        self.failed: dict[str, str] = {asked[index]: why for index, why in result.failed}
         # The spellings of `policies` as they were given.
         self._asked = [name for name in asked if name not in self.failed]
         self._dict: dict[str, Any] = json.loads(result.json)
@@ -183,7 +183,7 @@ class Comparison:
         return self.policies[self._index(policy)]
 
     def __iter__(self) -> Iterator[str]:
-        """The full spellings of the policies that have figures."""
+        """The full spellings of the policies that have metrics."""
         return (outcome.policy for outcome in self.policies)
 
     def __contains__(self, policy: object) -> bool:

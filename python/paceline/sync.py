@@ -206,7 +206,7 @@ class Policy(SyncPolicy):
     `check_contract` tests whether the decisions are sound.
 
     `spec` is the policy's name in comparisons; without one it is the name of the class. A policy with
-    `keeps_places = True` is told with `away` that a worker may return; for others it has left.
+    `reserves_slots = True` is told with `away` that a worker may return; for others it has left.
 
     Examples
     --------
@@ -221,7 +221,7 @@ class Policy(SyncPolicy):
     >>> check_contract(Never)
     """
 
-    keeps_places = False
+    reserves_slots = False
 
     # So that a derived class need not call super().__init__().
     def __init__(self) -> None:
@@ -244,7 +244,7 @@ class Policy(SyncPolicy):
         raise NotImplementedError(f"{type(self).__name__} has no left(self, worker, now)")
 
     def away(self, worker: int, now: float) -> Decision:
-        """Only with `keeps_places`: the worker is gone but may return.
+        """Only with `reserves_slots`: the worker is gone but may return.
 
         Later comes `joined` when it is back, or `left` when it is given up.
         """

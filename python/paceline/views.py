@@ -27,7 +27,7 @@ class Memory:
         import torch
 
         addresses, counts = (ctypes.c_void_p * _MAX_SHARDS)(), (ctypes.c_uint64 * _MAX_SHARDS)()
-        found = self._library.paceline_places(addresses, counts, ctypes.c_size_t(_MAX_SHARDS))
+        found = self._library.paceline_views(addresses, counts, ctypes.c_size_t(_MAX_SHARDS))
         key = tuple(addresses[:found])
         if key in self._known:
             return self._known[key]

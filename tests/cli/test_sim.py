@@ -273,7 +273,7 @@ def test_a_failure_says_when_and_who(refused, tmp_path):
     assert "server 0" in error["what"] and "latency" in error["fix"]
 
 
-def test_a_policy_that_fails_leaves_the_others_their_figures(paceline, refused, tmp_path):
+def test_a_policy_that_fails_leaves_the_others_their_metrics(paceline, refused, tmp_path):
     """Two workers of one group leave for good, which a code that bears one cannot."""
     (tmp_path / "c.json").write_text(
         '{"workers": [{"step": 1, "count": 2}, {"step": 1, "leaves": 20, "count": 2}]}')
@@ -283,8 +283,8 @@ def test_a_policy_that_fails_leaves_the_others_their_figures(paceline, refused, 
     assert [failed["policy"] for failed in out["failed"]] == ["grouped:s=1,d=2"]
     assert out["failed"][0]["error"]["code"] == 4
     assert "without workers 2, 3" in out["failed"][0]["error"]["what"]
-    assert "No figures of grouped" in (tmp_path / "r.html").read_text()
-    assert "no figures of grouped" in paceline(*words, "bsp,grouped:s=1").out
+    assert "No metrics of grouped" in (tmp_path / "r.html").read_text()
+    assert "no metrics of grouped" in paceline(*words, "bsp,grouped:s=1").out
     refused(4, *words, "grouped:s=1")
     (tmp_path / "c.toml").write_text(CONFIG)
     words = ["advise", "--cluster", "c.json", "--train", "c.toml", "--seeds", 2, "--compare"]

@@ -180,7 +180,7 @@ def test_hosts_join_leave_and_come_back(hosts, tmp_path):
         # An exception ends the only script of a host, and the host starts it again.
         (tmp_path / "seen-3").unlink()
         (tmp_path / "fails-3").touch()
-        wait_for("its next life", lambda: trained(tmp_path, 3) or third.poll() is not None)
+        wait_for("its next incarnation", lambda: trained(tmp_path, 3) or third.poll() is not None)
         assert "no room for this batch; it is started again" in (tmp_path / "2/err").read_text()
 
         # Others on a machine do not see the token.

@@ -34,13 +34,13 @@ int run(std::istream& in, std::ostream& out) {
   in.get();  // the line's end
   auto parameters = read_floats(in, size);
   const auto rates = read_floats(in, steps);
-  const auto rule = paceline::optim::make_optimizer(config, size);
-  if (!rule) {
-    std::cerr << to_string(rule.error()) << '\n';
+  const auto optimizer = paceline::optim::make_optimizer(config, size);
+  if (!optimizer) {
+    std::cerr << to_string(optimizer.error()) << '\n';
     return 2;
   }
   for (const float rate : rates) {
-    (*rule)->step(parameters, read_floats(in, size), rate);
+    (*optimizer)->step(parameters, read_floats(in, size), rate);
     out.write(reinterpret_cast<const char*>(parameters.data()),
               static_cast<std::streamsize>(size * sizeof(float)));
   }

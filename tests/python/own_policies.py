@@ -19,7 +19,7 @@ class ASP(Policy):
 
 class BSP(Policy):
     spec = "bsp"
-    keeps_places = True
+    reserves_slots = True
 
     def __init__(self):
         self.superstep = 1
@@ -56,8 +56,8 @@ class BSP(Policy):
         return self.go_on(f"worker {worker} left")
 
     def batches(self):
-        places = len(self.computing) + len(self.waiting) + len(self.absent)
-        return max(places, len(self.pushes) + len(self.computing))
+        slots = len(self.computing) + len(self.waiting) + len(self.absent)
+        return max(slots, len(self.pushes) + len(self.computing))
 
     def missing(self):
         return self.batches() - len(self.pushes) - len(self.computing)

@@ -74,7 +74,7 @@ def test_its_table():
 
 @pytest.mark.parametrize("policy", ["bsp", "asp", "ssp:3", "elastic_bsp:15"])
 def test_every_push_as_arrays(policy):
-    """They add up to the figures that the run counts itself."""
+    """They add up to the metrics that the run counts itself."""
     result = sim.compare(CLUSTER, [policy], steps=60, seeds=2)
     pushes, told = result.pushes(policy), result.to_dict()["policies"][0]
     assert {len(column) for column in pushes.values()} == {60 * 8}
@@ -208,7 +208,7 @@ def test_a_run_that_cannot_go_on_says_so(tmp_path):
     with pytest.raises(paceline.Unavailable, match="without workers 2, 3"):
         sim.compare(cluster, ["grouped:s=1"], steps=50)
     result = sim.compare(cluster, ["grouped:s=1", "elastic_bsp"], steps=50)
-    assert result["elastic_bsp"].pushes == 200, "the others keep their figures"
+    assert result["elastic_bsp"].pushes == 200, "the others keep their metrics"
     assert "without workers 2, 3" in result.failed["grouped:s=1"] and "grouped" in str(result)
     assert [failed["policy"] for failed in result.to_dict()["failed"]] == ["grouped:s=1,d=2"]
     with pytest.raises(KeyError, match="without workers 2, 3"):

@@ -23,7 +23,7 @@ def event_of(line, now):
         return Joined(int(worker), now)
     if verb in ("leave", "away"):
         return Left(int(worker), now, may_return=verb == "away")
-    return Pushed(int(worker), int(given["step"]), int(given.get("life", 1)), now)
+    return Pushed(int(worker), int(given["step"]), int(given.get("incarnation", 1)), now)
 
 
 @pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)
@@ -57,7 +57,7 @@ def test_a_decision_in_parts():
 
 
 def test_events_and_decisions_as_text():
-    assert str(Pushed(1, step=4, incarnation=2, now=1.5)) == "push 1 step=4 life=2 at=1.5"
+    assert str(Pushed(1, step=4, incarnation=2, now=1.5)) == "push 1 step=4 incarnation=2 at=1.5"
     assert str(Joined(3)) == "join 3"
     assert str(Left(3, now=5.01)) == "leave 3 at=5.01"
     assert str(Left(3, may_return=True)) == "away 3"

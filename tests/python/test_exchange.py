@@ -18,7 +18,7 @@ class Library:
     def __init__(self, count):
         self.shards = [torch.zeros(count // 2), torch.zeros(count - count // 2)]
 
-    def paceline_places(self, addresses, counts, _):
+    def paceline_views(self, addresses, counts, _):
         for i, shard in enumerate(self.shards):
             addresses[i], counts[i] = shard.data_ptr(), len(shard)
         return len(self.shards)
@@ -95,10 +95,10 @@ def test_a_fused_optimizer_goes_on_with_channels_last(monkeypatch, device, sourc
     if source == "a worker":
         optimizer_state.unpack(optimizer_state.pack([first], []), [second], [])
     else:
-        rules = [{"name": "adam"}]
-        vectors, scalars = server_state.give(first, {"weight": weights[0]}, rules)
+        configs = [{"name": "adam"}]
+        vectors, scalars = server_state.give(first, {"weight": weights[0]}, configs)
         monkeypatch.setattr(server_state, "_newest", lambda *_: (scalars, vectors.chunk(2)))
-        server_state.fetch(second, {"weight": weights[1]}, rules, None, lambda: 0, None)
+        server_state.fetch(second, {"weight": weights[1]}, configs, None, lambda: 0, None)
         second.load_state_dict(second.state_dict())  # as a script does with its own checkpoint
     first.step()
     second.step()

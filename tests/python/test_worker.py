@@ -21,7 +21,7 @@ class Library:
     def __init__(self, start, epoch):
         self.start, self.epoch, self.left = start, epoch, 2
         self.begun = 4 * epoch
-        for name in ("paceline_begun", "paceline_places", "paceline_state", "paceline_version"):
+        for name in ("paceline_begun", "paceline_views", "paceline_state", "paceline_version"):
             setattr(self, name, ctypes.CFUNCTYPE(ctypes.c_uint64)(lambda: self.begun))
 
     def paceline_join(self, *_):

@@ -1,5 +1,5 @@
 // Trains one of the catalogue's models in one thread, as `paceline train` with BSP would: each
-// update is the mean of `workers` batches of a run's stream of samples. Prints a line of figures.
+// update is the mean of `workers` batches of a run's stream of samples. Prints a line of metrics.
 //
 //   train_serial MODEL [SEED [LR [MOMENTUM [SAMPLES [WORKERS [BATCH [WARMUP]]]]]]]
 

@@ -88,9 +88,9 @@ TEST(Momentum, AGradientMovesAsFarInTheEndUnderEveryScaleAndAmongAllUpdates) {
             std::move(*make_optimizer({.momentum = momentum, .nesterov = nesterov}, 1));
         std::vector<float> w{0};
         const auto move = [&](float gradient, const UpdateFacts& facts) {
-          const auto rule = scale_momentum(scale, momentum, nesterov, facts);
+          const auto scaled = scale_momentum(scale, momentum, nesterov, facts);
           optimizer->step(w, std::vector<float>{gradient}, static_cast<float>(0.01 * facts.rate),
-                          rule ? &*rule : nullptr);
+                          scaled ? &*scaled : nullptr);
         };
         const UpdateFacts its = draw(n);
         move(1, its);
@@ -125,9 +125,9 @@ TEST(Momentum, AgreesWithTheSum) {
 TEST(Momentum, TheUsualRuleIsASpecialCase) {
   Rng rng(2);
   for (const bool nesterov : {false, true}) {
-    const OptimizerConfig rule{.momentum = 0.9, .nesterov = nesterov, .weight_decay = 0.01};
-    const auto usual = std::move(*make_optimizer(rule, 100));
-    const auto given = std::move(*make_optimizer(rule, 100));
+    const OptimizerConfig config{.momentum = 0.9, .nesterov = nesterov, .weight_decay = 0.01};
+    const auto usual = std::move(*make_optimizer(config, 100));
+    const auto given = std::move(*make_optimizer(config, 100));
     std::vector<float> a(100, 1);
     std::vector<float> b(100, 1);
     const Momentum momentum = nesterov ? Momentum{.carried = 0.81F, .displaced = 1.9F, .kept = 0.9F}

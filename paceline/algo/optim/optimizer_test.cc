@@ -19,7 +19,7 @@ constexpr std::size_t kSize = 1000;
 class EachRule : public ::testing::TestWithParam<OptimizerConfig> {};
 
 INSTANTIATE_TEST_SUITE_P(Rules, EachRule, ::testing::ValuesIn(testing::all_rules()),
-                         [](const auto& rule) { return testing::name_of(rule.param); });
+                         [](const auto& each) { return testing::name_of(each.param); });
 
 float lr_of(int step) { return 0.05F + 0.01F * static_cast<float>(step % 5); }
 
@@ -32,10 +32,10 @@ TEST_P(EachRule, IsTheDumbRuleBitForBit) {
   auto w = testing::some_floats(Rng(2), kSize);
   auto dumb_w = w;
   std::vector dumb(kSize, testing::DumbRule(GetParam()));
-  const auto rule = testing::make(GetParam(), kSize);
+  const auto optimizer = testing::make(GetParam(), kSize);
   for (int step = 0; step < 40; ++step) {
     const auto gradient = gradient_of(step, kSize);
-    rule->step(w, gradient, lr_of(step));
+    optimizer->step(w, gradient, lr_of(step));
     for (std::size_t i = 0; i < kSize; ++i) {
       dumb_w[i] = dumb[i].step(dumb_w[i], gradient[i], lr_of(step));
     }
@@ -46,13 +46,13 @@ TEST_P(EachRule, IsTheDumbRuleBitForBit) {
 TEST_P(EachRule, ShardsOfAnySizeMoveAsTheWholeDoes) {
   auto whole = testing::some_floats(Rng(3), kSize);
   auto cut = whole;
-  const auto rule = testing::make(GetParam(), kSize);
+  const auto optimizer = testing::make(GetParam(), kSize);
   const std::size_t sizes[] = {1, 2, 3, 5, 7, 17, 31, 63, 65, 127, 0, 129, 255, 295};
   std::vector<std::unique_ptr<Optimizer>> shards;
   for (const auto size : sizes) shards.push_back(testing::make(GetParam(), size));
   for (int step = 0; step < 10; ++step) {
     const auto gradient = gradient_of(step, kSize);
-    rule->step(whole, gradient, lr_of(step));
+    optimizer->step(whole, gradient, lr_of(step));
     std::size_t begin = 0;
     for (std::size_t i = 0; i < shards.size(); ++i) {
       shards[i]->step(std::span(cut).subspan(begin, sizes[i]),
@@ -67,11 +67,11 @@ TEST_P(EachRule, ShardsOfAnySizeMoveAsTheWholeDoes) {
 TEST_P(EachRule, AnUpdateInPiecesOfAnyOrderIsTheUpdate) {
   auto whole = testing::some_floats(Rng(5), kSize);
   auto cut = whole;
-  const auto rule = testing::make(GetParam(), kSize);
+  const auto optimizer = testing::make(GetParam(), kSize);
   const auto in_pieces = testing::make(GetParam(), kSize);
   for (int step = 0; step < 10; ++step) {
     const auto gradient = gradient_of(step, kSize);
-    rule->step(whole, gradient, lr_of(step));
+    optimizer->step(whole, gradient, lr_of(step));
     in_pieces->begin(lr_of(step));
     for (const auto& [first, size] : {std::pair{300, 700}, {0, 1}, {1, 299}}) {
       const auto begin = static_cast<std::size_t>(first);
@@ -107,13 +107,13 @@ TEST_P(EachRule, ANumberThatIsNoneSpoilsOnlyItself) {
   for (const std::size_t bad : {std::size_t{0}, std::size_t{17}, kSize - 1}) {
     auto w = testing::some_floats(Rng(5), kSize);
     auto sound = w;
-    const auto rule = testing::make(GetParam(), kSize);
-    const auto sound_rule = testing::make(GetParam(), kSize);
+    const auto optimizer = testing::make(GetParam(), kSize);
+    const auto sound_optimizer = testing::make(GetParam(), kSize);
     for (int step = 0; step < 3; ++step) {
       auto gradient = gradient_of(step, kSize);
-      sound_rule->step(sound, gradient, 0.1F);
+      sound_optimizer->step(sound, gradient, 0.1F);
       if (step == 1) gradient[bad] = std::numeric_limits<float>::quiet_NaN();
-      rule->step(w, gradient, 0.1F);
+      optimizer->step(w, gradient, 0.1F);
     }
     for (std::size_t i = 0; i < kSize; ++i) {
       ASSERT_TRUE(i == bad ? std::isnan(w[i]) : w[i] == sound[i]) << i;
@@ -127,8 +127,8 @@ TEST_P(EachRule, NoGradientAtRestMovesNothingButTheDecay) {
   const std::vector<float> none(kSize);
   auto config = GetParam();
   config.weight_decay = 0;
-  const auto rule = testing::make(config, kSize);
-  for (int step = 0; step < 3; ++step) rule->step(w, none, 0.1F);
+  const auto optimizer = testing::make(config, kSize);
+  for (int step = 0; step < 3; ++step) optimizer->step(w, none, 0.1F);
   EXPECT_EQ(w, before);
 
   config.weight_decay = 0.07;
@@ -202,10 +202,10 @@ TEST(OptimizerDeathTest, AWrongSizeIsABug) {
   std::vector<float> four(4);
   std::vector<float> five(5);
   for (const auto& config : {testing::momentum(), testing::adam()}) {
-    const auto rule = testing::make(config, 4);
-    EXPECT_DEATH(rule->step(five, five, 0.1F), "the optimizer's size");
-    EXPECT_DEATH(rule->step(four, five, 0.1F), "a gradient for each");
-    EXPECT_DEATH(rule->move(1, four, four), "lies in the shard");
+    const auto optimizer = testing::make(config, 4);
+    EXPECT_DEATH(optimizer->step(five, five, 0.1F), "the optimizer's size");
+    EXPECT_DEATH(optimizer->step(four, five, 0.1F), "a gradient for each");
+    EXPECT_DEATH(optimizer->move(1, four, four), "lies in the shard");
   }
 }
 

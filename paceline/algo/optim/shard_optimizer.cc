@@ -8,7 +8,7 @@
 
 namespace paceline::optim {
 
-Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> rules,
+Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> configs,
                                             std::size_t size, std::span<const ShardPart> parts) {
   ShardOptimizer shard;
   std::size_t end = 0;
@@ -21,13 +21,13 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> rul
   }
   if (shard.parts_.empty()) shard.parts_.push_back({size, TensorKind::Trained});
   PACELINE_CHECK(shard.parts_.back().end == size, "the parts are those of the shard");
-  std::vector<std::pair<std::size_t, std::size_t>> ranges(rules.size(), {size, 0});
+  std::vector<std::pair<std::size_t, std::size_t>> ranges(configs.size(), {size, 0});
   std::size_t begin = 0;
   for (const Part& part : shard.parts_) {
     if (part.kind == TensorKind::Trained) {
-      if (part.group >= rules.size()) {
-        return fail(Code::InvalidArgument, cat("no update rule for group ", part.group,
-                                               " of the parameters, there are ", rules.size()));
+      if (part.group >= configs.size()) {
+        return fail(Code::InvalidArgument, cat("no optimizer for group ", part.group,
+                                               " of the parameters, there are ", configs.size()));
       }
       auto& [first, last] = ranges[part.group];
       first = std::min(first, begin);
@@ -35,11 +35,11 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> rul
     }
     begin = part.end;
   }
-  for (std::size_t g = 0; g < rules.size(); ++g) {
+  for (std::size_t g = 0; g < configs.size(); ++g) {
     const auto [first, last] = ranges[g];
-    auto rule = make_optimizer(rules[g], last - std::min(first, last));
-    if (!rule) return fail(rule.error());
-    shard.groups_.push_back({first, std::move(*rule)});
+    auto optimizer = make_optimizer(configs[g], last - std::min(first, last));
+    if (!optimizer) return fail(optimizer.error());
+    shard.groups_.push_back({first, std::move(*optimizer)});
   }
   return shard;
 }
@@ -47,7 +47,7 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> rul
 void ShardOptimizer::begin(float lr, float share, const Momentum* momentum,
                            std::span<const float> rates) {
   for (std::size_t g = 0; g < groups_.size(); ++g) {
-    groups_[g].rule->begin(g < rates.size() ? lr * rates[g] : lr, momentum);
+    groups_[g].optimizer->begin(g < rates.size() ? lr * rates[g] : lr, momentum);
   }
   share_ = share;
 }
@@ -61,7 +61,7 @@ void ShardOptimizer::move(std::size_t first, std::span<float> parameters,
     const std::size_t count = std::min(parameters.size(), part->end - first);
     if (part->kind == TensorKind::Trained) {
       const Group& group = groups_[part->group];
-      group.rule->move(first - group.first, parameters.first(count), mean.first(count));
+      group.optimizer->move(first - group.first, parameters.first(count), mean.first(count));
     } else if (part->kind == TensorKind::Buffer) {
       for (std::size_t i = 0; i < count; ++i) parameters[i] -= share_ * mean[i];
     }
@@ -78,7 +78,7 @@ void ShardOptimizer::each_run(const Visit& visit) {
   for (const Part& part : parts_) {
     if (part.kind == TensorKind::Trained) {
       const Group& group = groups_[part.group];
-      const OptimizerState state = group.rule->state();
+      const OptimizerState state = group.optimizer->state();
       for (std::size_t v = 0; v < state.vectors.size(); ++v) {
         visit(v, begin, state.vectors[v].subspan(begin - group.first, part.end - begin));
       }
@@ -89,7 +89,7 @@ void ShardOptimizer::each_run(const Visit& visit) {
 
 std::size_t ShardOptimizer::state_vectors() {
   std::size_t most = 0;
-  for (const Group& group : groups_) most = std::max(most, group.rule->state().vectors.size());
+  for (const Group& group : groups_) most = std::max(most, group.optimizer->state().vectors.size());
   return most;
 }
 
@@ -105,7 +105,7 @@ void ShardOptimizer::read_state(std::span<float> vectors) {
 std::vector<float> ShardOptimizer::scalars() {
   std::vector<float> all;
   for (const Group& group : groups_) {
-    const std::span<float> its = group.rule->state().scalars;
+    const std::span<float> its = group.optimizer->state().scalars;
     all.insert(all.end(), its.begin(), its.end());
   }
   return all;
@@ -120,7 +120,7 @@ bool ShardOptimizer::write_state(std::span<const float> vectors, std::span<const
     std::ranges::copy(vectors.subspan(v * size + first, numbers.size()), numbers.begin());
   });
   for (const Group& group : groups_) {
-    const std::span<float> its = group.rule->state().scalars;
+    const std::span<float> its = group.optimizer->state().scalars;
     std::ranges::copy(scalars.first(its.size()), its.begin());
     scalars = scalars.subspan(its.size());
   }

@@ -11,16 +11,16 @@
 namespace paceline::optim {
 
 // Moves a shard of a whole model, each part by its kind:
-//   trained: as the update rule of its group says;
+//   trained: as the update optimizer of its group says;
 //   buffer (running statistics): w <- w - share mean, because workers push old - new values;
 //   frozen: never, whatever workers push.
 // The result does not depend on how a model is cut into shards and ranges.
 class ShardOptimizer {
  public:
-  // rules: of each group of parameters, at least one. parts: of the whole shard, in order; their
-  // counts add up to size. None: all is trained, in group 0. Error: a rule that this build does not
-  // know, or a group without one.
-  static Result<ShardOptimizer> make(std::span<const OptimizerConfig> rules, std::size_t size,
+  // configs: of each group of parameters, at least one. parts: of the whole shard, in order; their
+  // counts add up to size. None: all is trained, in group 0. Error: a optimizer that this build
+  // does not know, or a group without one.
+  static Result<ShardOptimizer> make(std::span<const OptimizerConfig> configs, std::size_t size,
                                      std::span<const ShardPart> parts);
 
   // One update: begin(), then each element once, in ranges of any order. share: of the samples that
@@ -32,14 +32,15 @@ class ShardOptimizer {
   void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
 
   // ---- its state, for a checkpoint
-  // How many numbers the rule with the most keeps for a parameter.
+  // How many numbers the optimizer with the most keeps for a parameter.
   std::size_t state_vectors();
-  // [state_vectors() * size]: one vector after the other, 0 where a rule keeps nothing.
+  // [state_vectors() * size]: one vector after the other, 0 where a optimizer keeps nothing.
   void read_state(std::span<float> vectors);
-  // What the rules keep for all parameters, one rule after the other: the same on every shard.
+  // What the configs keep for all parameters, one optimizer after the other: the same on every
+  // shard.
   std::vector<float> scalars();
   // Takes what the functions above gave, perhaps of a shard that was cut in another way. False:
-  // the sizes are not those of these rules, and nothing has changed.
+  // the sizes are not those of these configs, and nothing has changed.
   bool write_state(std::span<const float> vectors, std::span<const float> scalars);
 
  private:
@@ -54,7 +55,7 @@ class ShardOptimizer {
   };
   struct Group {
     std::size_t first = 0;  // its optimizer holds the numbers from there to the group's last one
-    std::unique_ptr<Optimizer> rule;
+    std::unique_ptr<Optimizer> optimizer;
   };
 
   std::vector<Part> parts_;  // neighbours differ

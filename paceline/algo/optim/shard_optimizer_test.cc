@@ -9,9 +9,9 @@ namespace shard_optimizer_test {
 
 using ::testing::ElementsAre;
 
-ShardOptimizer make(const std::vector<OptimizerConfig>& rules, std::size_t size,
+ShardOptimizer make(const std::vector<OptimizerConfig>& configs, std::size_t size,
                     const std::vector<ShardPart>& parts) {
-  auto made = ShardOptimizer::make(rules, size, parts);
+  auto made = ShardOptimizer::make(configs, size, parts);
   EXPECT_TRUE(made) << to_string(made.error());
   return std::move(*made);
 }
@@ -72,16 +72,17 @@ TEST(ShardOptimizer, StateGoesOnInShardsThatAreCutInAnotherWay) {
     return std::span(all).subspan(begin, end - begin);
   };
   for (const OptimizerConfig& config : testing::all_rules()) {
-    const std::vector<OptimizerConfig> rules{config, {.name = "adam"}};
-    ShardOptimizer whole = make(rules, kSize,
+    const std::vector<OptimizerConfig> configs{config, {.name = "adam"}};
+    ShardOptimizer whole = make(configs, kSize,
                                 {{5, TensorKind::Trained, 0},
                                  {4, TensorKind::Buffer, 0},
                                  {6, TensorKind::Trained, 1},
                                  {5, TensorKind::Trained, 0}});
     std::vector<ShardOptimizer> halves;
-    halves.push_back(make(rules, kCut, {{5, TensorKind::Trained, 0}, {2, TensorKind::Buffer, 0}}));
+    halves.push_back(
+        make(configs, kCut, {{5, TensorKind::Trained, 0}, {2, TensorKind::Buffer, 0}}));
     halves.push_back(make(
-        rules, kSize - kCut,
+        configs, kSize - kCut,
         {{2, TensorKind::Buffer, 0}, {6, TensorKind::Trained, 1}, {5, TensorKind::Trained, 0}}));
     std::vector<float> w = testing::some_floats(Rng(1), kSize);
     const auto mean = testing::some_floats(Rng(2), kSize);
@@ -114,15 +115,15 @@ TEST(ShardOptimizer, StateGoesOnInShardsThatAreCutInAnotherWay) {
 
 // As PyTorch does with parameter groups: each moves as if it were alone.
 TEST(ShardOptimizer, MovesEachGroupByItsOwnRule) {
-  const std::vector<OptimizerConfig> rules{{.momentum = 0.9, .weight_decay = 0.5},
-                                           {.name = "adamw"}};
+  const std::vector<OptimizerConfig> configs{{.momentum = 0.9, .weight_decay = 0.5},
+                                             {.name = "adamw"}};
   const std::vector<ShardPart> parts{{2, TensorKind::Trained, 1},
                                      {3, TensorKind::Trained, 0},
                                      {1, TensorKind::Buffer, 0},
                                      {1, TensorKind::Trained, 1}};
-  ShardOptimizer together = make(rules, 7, parts);
-  ShardOptimizer first = make({rules[0]}, 3, {});
-  ShardOptimizer second = make({rules[1]}, 3, {});
+  ShardOptimizer together = make(configs, 7, parts);
+  ShardOptimizer first = make({configs[0]}, 3, {});
+  ShardOptimizer second = make({configs[1]}, 3, {});
   std::vector<float> w{1, 2, 3, 4, 5, 6, 7};
   std::vector<float> a{3, 4, 5};
   std::vector<float> b{1, 2, 7};
@@ -135,7 +136,8 @@ TEST(ShardOptimizer, MovesEachGroupByItsOwnRule) {
     second.move(0, b, std::vector<float>{1, -2, 7});
   }
   EXPECT_THAT(w, ElementsAre(b[0], b[1], a[0], a[1], a[2], 6, b[2]));
-  EXPECT_FALSE(ShardOptimizer::make(rules, 1, std::vector<ShardPart>{{1, TensorKind::Trained, 2}}));
+  EXPECT_FALSE(
+      ShardOptimizer::make(configs, 1, std::vector<ShardPart>{{1, TensorKind::Trained, 2}}));
 }
 
 TEST(ShardOptimizer, WithoutPartsAllIsTrained) {

@@ -32,7 +32,7 @@ namespace paceline::sync {
 class BSP final : public PolicyBase {
  public:
   std::string spec() const override { return "bsp"; }
-  bool keeps_places() const override { return true; }
+  bool reserves_slots() const override { return true; }
 
  private:
   Decision joined(WorkerId worker, Time now) override;

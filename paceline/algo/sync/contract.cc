@@ -32,7 +32,7 @@ class Conversation {
   Status say(const Event& event) {
     const PolicyBase::Answer answer = policy_->try_step(event);
     text_ += exchange_text(to_string(event), answer.decision);
-    if (!answer.kept) return answer.kept;
+    if (!answer.status) return answer.status;
     if (Status progress = policy_->check_progress(); !progress) return progress;
     const Decision again = twin_->try_step(event).decision;
     if (again == answer.decision) return {};
@@ -70,7 +70,7 @@ Status everybody_gets_on(Conversation& conversation, Time now) {
       const PolicyBase::Worker& worker = *conversation.policy().find(id);
       if (worker.in && !worker.released) continue;
       Event event{now, Joined{id}};
-      // In a life after all others, so that the push is new whatever came before.
+      // In an incarnation after all others, so that the push is new whatever came before.
       if (worker.in) event.what = Pushed{{id, 1'000'000, count++}};
       if (Status said = conversation.say(event); !said) return said;
     }

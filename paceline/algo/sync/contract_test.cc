@@ -48,7 +48,7 @@ TEST_P(SyncPolicyContract, JunkGivesAnEmptyDecisionAndChangesNothing) {
   both(push(0, 5, 2));
   junk(push(0, 5, 900));     // repeated
   junk(push(0, 4, 900));     // older
-  junk(push(0, 9, 900, 0));  // of an older life
+  junk(push(0, 9, 900, 0));  // of an older incarnation
   both(push(1, 0, 3));
   both(push(0, 6, 4));
   both(leave(0, 4));
@@ -123,13 +123,14 @@ TEST(ContractTest, TellsWhatIsBrokenWithAShortConversation) {
   const std::string twice = breach("asp", [](const Event&, Decision& decision) {
     if (!decision.apply.empty()) decision.apply.push_back(decision.apply.front());
   });
-  EXPECT_EQ(twice,
-            "policy 'asp' breaks the contract: the push of worker 0, step 0 (life 1) is applied "
-            "although it was decided before\n"
-            "join 0                          -> release 0\n"
-            "    worker 0 joins\n"
-            "push 0 step=0                   -> apply 0#0; apply 0#0; release 0\n"
-            "    worker 0 goes on: asp never waits\n");
+  EXPECT_EQ(
+      twice,
+      "policy 'asp' breaks the contract: the push of worker 0, step 0 (incarnation 1) is applied "
+      "although it was decided before\n"
+      "join 0                          -> release 0\n"
+      "    worker 0 joins\n"
+      "push 0 step=0                   -> apply 0#0; apply 0#0; release 0\n"
+      "    worker 0 goes on: asp never waits\n");
 }
 
 TEST(ContractTest, FindsWhatAWrongDecisionShows) {
@@ -147,7 +148,7 @@ TEST(ContractTest, FindsWhatAWrongDecisionShows) {
              decision.release.push_back(left->worker);
            }
          });
-  expect("bsp", "not sorted by worker, life and step", [](const Event&, Decision& decision) {
+  expect("bsp", "not sorted by worker, incarnation and step", [](const Event&, Decision& decision) {
     for (Apply& apply : decision.apply) std::ranges::reverse(apply.pushes);
   });
   expect("bsp", "decided before", [](const Event&, Decision& decision) {

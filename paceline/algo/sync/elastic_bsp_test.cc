@@ -108,7 +108,7 @@ TEST(ElasticBSPTest, PredictorsDiffer) {
 
 // A process's first step takes long: memory is fetched, caches are empty. It says nothing of the
 // next.
-TEST(ElasticBSPTest, TheFirstStepOfALifePredictsNothingOnceThereIsAnother) {
+TEST(ElasticBSPTest, TheFirstStepOfAnIncarnationPredictsNothingOnceThereIsAnother) {
   ElasticBSP policy(with(1));
   policy.step(join(0));
   policy.step(push(0, 0, 100 * s));
@@ -208,7 +208,7 @@ TEST(ElasticBSPTest, AJoinerWhoseFellowsAllLeftEndsTheSuperstep) {
   EXPECT_EQ(barrier.release, workers({2}));
 }
 
-TEST(ElasticBSPTest, AReturningWorkerCountsWithBothLives) {
+TEST(ElasticBSPTest, AReturningWorkerCountsWithBothIncarnations) {
   ElasticBSP policy(with(4));
   monitor(policy);
   policy.step(push(1, 2, 9 * s));

@@ -42,19 +42,19 @@ Decision ElasticRounds::stepped(const Stepped& event, Time now) {
     worker.step += (took - worker.step) / kNewWeightInverse;
   }
   Decision decision;
-  if (in(State::Late) == workers_.size()) return decision;  // nobody to plan for, or to call
-  if (worker.left > 0 && worker.state == State::Called) {
+  if (in(State::Late) == workers_.size()) return decision;  // nobody to plan for, or to flush
+  if (worker.left > 0 && worker.state == State::Flushing) {
     worker.left = 0;
-    if (--slow_ == 0) call_all(decision, now);
+    if (--slow_ == 0) flush_all(decision, now);
   } else if (worker.left > 0) {
     worker.left -= std::min(made, worker.left - 1);
-    if (worker.left == 1) call(id, worker, decision);
+    if (worker.left == 1) flush(id, worker, decision);
   }
-  if (!all_called_ && made_ / kLongest >= steps_ * workers_.size()) call_all(decision, now);
+  if (!all_flushed_ && made_ / kLongest >= steps_ * workers_.size()) flush_all(decision, now);
   plan_if_due(decision, now);
-  if (!decision.call.empty()) {
-    decision.reason = cat("round ", superstep_, " has ", made_, " steps; ", decision.call.size(),
-                          " workers are called", decision.reason);
+  if (!decision.flush.empty()) {
+    decision.reason = cat("round ", superstep_, " has ", made_, " steps; ", decision.flush.size(),
+                          " workers are flushed", decision.reason);
   }
   return decision;
 }
@@ -79,10 +79,10 @@ Decision ElasticRounds::pushed(const PushId& push, Time now) {
   enter(worker, State::Waits);
   if (std::exchange(worker.left, 0) > 0) --slow_;
   Decision decision;
-  if (!all_called_ && slow_ == 0) call_all(decision, now);
+  if (!all_flushed_ && slow_ == 0) flush_all(decision, now);
   decision.reason = cat("worker ", push.worker, " waits at the end of round ", superstep_, "; ",
-                        in(State::Called), " are still called", decision.reason);
-  if (is_first) wait_for_the_called();
+                        in(State::Flushing), " are still flushing", decision.reason);
+  if (is_first) wait_for_the_flushed();
   settle(decision, now);
   return decision;
 }
@@ -92,9 +92,9 @@ Decision ElasticRounds::left(WorkerId id, Time now) {
   workers_.erase(id);
   --in_[static_cast<std::size_t>(worker.state)];
   Decision decision;
-  if (worker.left > 0 && --slow_ == 0 && !all_called_) call_all(decision, now);
+  if (worker.left > 0 && --slow_ == 0 && !all_flushed_) flush_all(decision, now);
   decision.reason = cat("worker ", id, " left round ", superstep_, decision.reason);
-  if (workers_.empty()) all_called_ = true;
+  if (workers_.empty()) all_flushed_ = true;
   settle(decision, now);
   return decision;
 }
@@ -103,14 +103,14 @@ Decision ElasticRounds::waited(Time now) {
   Decision decision;
   for (auto& [id, worker] : workers_) {
     if (!is_awaited(worker) || late_at(worker) > now) continue;
-    if (worker.state == State::Runs) call(id, worker, decision);
+    if (worker.state == State::Runs) flush(id, worker, decision);
     enter(worker, State::Late);
     if (std::exchange(worker.left, 0) > 0) --slow_;
     decision.reason += cat(decision.reason.empty() ? "" : "; ", "round ", superstep_,
                            " does not wait for worker ", id, " any longer");
   }
-  if (!all_called_ && is_planned_ && slow_ == 0) call_all(decision, now);
-  wait_for_the_called();
+  if (!all_flushed_ && is_planned_ && slow_ == 0) flush_all(decision, now);
+  wait_for_the_flushed();
   settle(decision, now);
   return decision;
 }
@@ -128,7 +128,7 @@ Decision ElasticRounds::planned(std::uint64_t local_steps) {
 // Has the round nearly as many steps as planned? Asked at each step, so it mostly only looks at the
 // clock.
 void ElasticRounds::plan_if_due(Decision& decision, Time now) {
-  if (is_planned_ || all_called_ || now < plan_from_) return;
+  if (is_planned_ || all_flushed_ || now < plan_from_) return;
   double rate = 0;  // steps of all in a nanosecond
   double made = static_cast<double>(made_);
   Duration longest{1};
@@ -167,17 +167,17 @@ void ElasticRounds::plan(Decision& decision, Time target, Duration longest, Time
   }
   is_planned_ = true;
   slow_ = slow.size();
-  if (slow.empty()) return call_all(decision, now);
+  if (slow.empty()) return flush_all(decision, now);
   const Superstep<Time> chosen = zipline(rows);
   for (std::size_t i = 0; i < slow.size(); ++i) {
     Worker& worker = workers_.at(slow[i].first);
     worker.left = slow[i].second + chosen.index[i];
-    if (worker.left == 1) call(slow[i].first, worker, decision);
+    if (worker.left == 1) flush(slow[i].first, worker, decision);
   }
   decision.reason +=
       cat("; round ", superstep_, " is planned to end at ", fixed(to_seconds(chosen.barrier), 3),
           " s, with a step of ", slow_, " slow workers");
-  wait_for_the_called();
+  wait_for_the_flushed();
 }
 
 // ---- the end of a round ----
@@ -188,22 +188,22 @@ void ElasticRounds::enter(Worker& worker, State state) {
   worker.state = state;
 }
 
-void ElasticRounds::call(WorkerId id, Worker& worker, Decision& decision) {
-  enter(worker, State::Called);
-  decision.call.push_back(id);
-  if (in(State::Runs) == 0) all_called_ = true;
+void ElasticRounds::flush(WorkerId id, Worker& worker, Decision& decision) {
+  enter(worker, State::Flushing);
+  decision.flush.push_back(id);
+  if (in(State::Runs) == 0) all_flushed_ = true;
 }
 
-void ElasticRounds::call_all(Decision& decision, Time now) {
-  all_called_ = true;
+void ElasticRounds::flush_all(Decision& decision, Time now) {
+  all_flushed_ = true;
   for (auto& [id, worker] : workers_) {
     if (worker.state != State::Runs) continue;
     // Of one that has not ended a step yet, it is only known how long it takes already.
     if (worker.measured == 0)
       worker.step = std::clamp(now - worker.began, Duration{1}, kMaxInterval);
-    call(id, worker, decision);
+    flush(id, worker, decision);
   }
-  wait_for_the_called();
+  wait_for_the_flushed();
 }
 
 Time ElasticRounds::late_at(const Worker& worker) const {
@@ -211,7 +211,7 @@ Time ElasticRounds::late_at(const Worker& worker) const {
 }
 
 // Until somebody has pushed, nobody knows how long that takes, and nobody is late.
-void ElasticRounds::wait_for_the_called() {
+void ElasticRounds::wait_for_the_flushed() {
   wakes_at_.reset();
   if (transfer_ == Duration{}) return;
   for (const auto& [id, worker] : workers_) {
@@ -222,7 +222,7 @@ void ElasticRounds::wait_for_the_called() {
 
 // Makes the barrier if it is due.
 void ElasticRounds::settle(Decision& decision, Time now) {
-  if (!all_called_ || in(State::Called) > 0) return;
+  if (!all_flushed_ || in(State::Flushing) > 0) return;
   if (!buffer_.empty()) {
     std::ranges::sort(buffer_);
     decision.reason += cat("; barrier of round ", superstep_, ": the mean of ", buffer_.size(),
@@ -238,7 +238,7 @@ void ElasticRounds::settle(Decision& decision, Time now) {
   }
   made_ = 0;
   slow_ = 0;
-  is_planned_ = all_called_ = false;
+  is_planned_ = all_flushed_ = false;
   plan_from_ = Time{};
   wakes_at_.reset();
   ++superstep_;

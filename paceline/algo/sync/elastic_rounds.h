@@ -14,13 +14,13 @@
 namespace paceline::sync {
 
 // What elastic_bsp does with local steps. In a round every worker makes local steps until it is
-// called. Then it ends the step that it is in and pushes what it has changed. The mean of the
+// flushed. Then it ends the step that it is in and pushes what it has changed. The mean of the
 // changes is one update, and the next round starts from it.
 //
 // A worker that is slow compared with the others must not begin a step that nobody waits for. So
 // when the round has nearly as many steps as planned, zipline() chooses a moment at which the slow
-// workers end a step, and each of them is called one step ahead. The fast workers go on until the
-// slow ones have ended their steps, and are called then. A wrong prediction therefore costs one
+// workers end a step, and each of them is flushed one step ahead. The fast workers go on until the
+// slow ones have ended their steps, and are flushed then. A wrong prediction therefore costs one
 // fast step of waiting. Equal workers are all slow in this sense, and make the same number of
 // steps.
 //
@@ -28,12 +28,12 @@ namespace paceline::sync {
 // moment.
 //
 // Invariants:
-//   (1) a released worker makes steps until it is called. A worker that pushes without a call has
-//       nothing left to compute. Then all are called, as soon as the slow ones have ended their
+//   (1) a released worker makes steps until it is flushed. A worker that pushes without a flush has
+//       nothing left to compute. Then all are flushed, as soon as the slow ones have ended their
 //       steps;
 //   (2) a round is planned to have `steps` for each worker that is in. After kLongest times as many
-//       everybody is called;
-//   (3) the round ends when every called worker has pushed, has left or is late. A worker is late
+//       everybody is flushed;
+//   (3) the round ends when every flushed worker has pushed, has left or is late. A worker is late
 //       after kPatience times its usual step and transfer. All waiting pushes become one update,
 //       and their workers go on;
 //   (4) the push of a late worker is applied alone when it comes, and its worker goes on at once.
@@ -46,19 +46,19 @@ class ElasticRounds final : public PolicyBase {
   // spec: as the user spelt elastic_bsp. steps: for each worker, on average; >= 1.
   ElasticRounds(std::string spec, std::uint64_t steps) : spec_(std::move(spec)), steps_(steps) {}
   std::string spec() const override { return spec_; }
-  bool calls() const override { return true; }
+  bool flushes() const override { return true; }
   std::optional<Time> wakes_at() const override { return wakes_at_; }
 
  private:
-  enum class State : std::uint8_t { Runs, Called, Waits, Late };
+  enum class State : std::uint8_t { Runs, Flushing, Waits, Late };
   struct Worker {
     State state = State::Runs;
     Time began{};                // the step that it is in
     Duration step{};             // predicted; 0: none has ended yet
     std::uint64_t measured = 0;  // steps
     std::uint64_t steps = 0;     // since its release
-    std::uint64_t left = 0;      // steps that it still makes in this round; 0: until all are called
-    Duration transfer{};         // from the end of its last step until its push was there
+    std::uint64_t left = 0;  // steps that it still makes in this round; 0: until all are flushed
+    Duration transfer{};     // from the end of its last step until its push was there
   };
 
   Decision joined(WorkerId id, Time now) override;
@@ -72,22 +72,22 @@ class ElasticRounds final : public PolicyBase {
   void plan(Decision& decision, Time target, Duration longest, Time now);
   void enter(Worker& worker, State state);
   std::size_t in(State state) const { return in_[static_cast<std::size_t>(state)]; }
-  void call(WorkerId id, Worker& worker, Decision& decision);
-  void call_all(Decision& decision, Time now);
+  void flush(WorkerId id, Worker& worker, Decision& decision);
+  void flush_all(Decision& decision, Time now);
   void settle(Decision& decision, Time now);
   // The round cannot end without it.
   static bool is_awaited(const Worker& worker) {
-    return worker.state == State::Called || worker.left > 0;
+    return worker.state == State::Flushing || worker.left > 0;
   }
   Time late_at(const Worker& worker) const;
-  void wait_for_the_called();
+  void wait_for_the_flushed();
 
   std::string spec_;
   std::uint64_t steps_;
   std::uint64_t made_ = 0;  // steps of all in this round
   bool is_planned_ = false;
-  bool all_called_ = false;
-  std::size_t slow_ = 0;             // workers that the others wait for before they are called
+  bool all_flushed_ = false;
+  std::size_t slow_ = 0;             // workers that the others wait for before they are flushed
   std::array<std::size_t, 4> in_{};  // workers in each state
   Time plan_from_{};                 // before that no plan is due
   std::optional<Time> wakes_at_;

@@ -50,7 +50,7 @@ class PlainRounds {
     } else if (std::holds_alternative<Waited>(event.what)) {
       stop_waiting();
     }
-    std::ranges::sort(decision_.call);
+    std::ranges::sort(decision_.flush);
     return decision_;
   }
 
@@ -61,7 +61,7 @@ class PlainRounds {
     Duration transfer{};
     std::uint64_t measured = 0, steps = 0;
     std::uint64_t left = 0;  // of a slow one: steps until its push
-    bool is_called = false, is_late = false;
+    bool is_flushed = false, is_late = false;
     std::optional<PushId> push;
   };
   template <typename Is>
@@ -69,22 +69,22 @@ class PlainRounds {
     return static_cast<std::size_t>(
         std::ranges::count_if(workers_, [&](const auto& each) { return is(each.second); }));
   }
-  static bool runs(const Worker& w) { return !w.is_called && !w.is_late && !w.push; }
+  static bool runs(const Worker& w) { return !w.is_flushed && !w.is_late && !w.push; }
   bool has_slow() const {
     return count([](const Worker& w) { return w.left > 0; }) > 0;
   }
 
-  void call(WorkerId id) {
-    workers_.at(id).is_called = true;
-    decision_.call.push_back(id);
+  void flush(WorkerId id) {
+    workers_.at(id).is_flushed = true;
+    decision_.flush.push_back(id);
     is_closing_ = is_closing_ || count(runs) == 0;
   }
-  void call_all() {
+  void flush_all() {
     is_closing_ = true;
     for (auto& [id, worker] : workers_) {
       if (!runs(worker)) continue;
       if (worker.measured == 0) worker.step = std::max(now_ - worker.began, Duration{1});
-      call(id);
+      flush(id);
     }
   }
 
@@ -93,15 +93,15 @@ class PlainRounds {
     made_ += made;
     const Duration took = std::max(now_ - std::exchange(worker.began, now_), Duration{1});
     worker.step = ++worker.measured <= 2 ? took : worker.step + (took - worker.step) / 4;
-    if (worker.left > 0 && worker.is_called) {
+    if (worker.left > 0 && worker.is_flushed) {
       worker.left = 0;
-      if (!has_slow()) call_all();
+      if (!has_slow()) flush_all();
     } else if (worker.left > 0) {
       worker.left -= std::min(made, worker.left - 1);
-      if (worker.left == 1) call(event.worker);
+      if (worker.left == 1) flush(event.worker);
     }
     if (count([](const Worker& w) { return !w.is_late; }) == 0) return;
-    if (!is_closing_ && made_ / ElasticRounds::kLongest >= steps_ * workers_.size()) call_all();
+    if (!is_closing_ && made_ / ElasticRounds::kLongest >= steps_ * workers_.size()) flush_all();
     if (!is_planned_ && !is_closing_ && now_ >= look_again_) plan();
   }
 
@@ -135,13 +135,13 @@ class PlainRounds {
       rows.push_back({end, worker.step, static_cast<std::uint32_t>(1 + room / worker.step)});
       slow.emplace_back(id, before);
     }
-    if (slow.empty()) return call_all();
+    if (slow.empty()) return flush_all();
     const auto chosen = zipline(rows);
     for (std::size_t i = 0; i < slow.size(); ++i) {
       workers_.at(slow[i].first).left = slow[i].second + chosen.index[i];
     }
     for (const auto& [id, before] : slow) {
-      if (workers_.at(id).left == 1) call(id);
+      if (workers_.at(id).left == 1) flush(id);
     }
   }
 
@@ -156,27 +156,27 @@ class PlainRounds {
     }
     worker.push = push;
     worker.left = 0;
-    if (!is_closing_ && !has_slow()) call_all();
+    if (!is_closing_ && !has_slow()) flush_all();
     settle();
   }
 
   void stop_waiting() {
     for (auto& [id, worker] : workers_) {
       const bool is_awaited =
-          !worker.push && !worker.is_late && (worker.is_called || worker.left > 0);
+          !worker.push && !worker.is_late && (worker.is_flushed || worker.left > 0);
       const Duration usual = worker.step + std::max(worker.transfer, longest_transfer_);
       if (!is_awaited || worker.began + ElasticRounds::kPatience * usual > now_) continue;
-      if (!worker.is_called) call(id);
+      if (!worker.is_flushed) flush(id);
       worker.is_late = true;
       worker.left = 0;
     }
-    if (!is_closing_ && is_planned_ && !has_slow()) call_all();
+    if (!is_closing_ && is_planned_ && !has_slow()) flush_all();
     settle();
   }
 
   void begin_round(WorkerId id) {
     Worker& worker = workers_.at(id);
-    worker.is_called = worker.is_late = false;
+    worker.is_flushed = worker.is_late = false;
     worker.push.reset();
     worker.began = now_;
     worker.steps = 0;
@@ -184,7 +184,7 @@ class PlainRounds {
   }
 
   void settle() {
-    const auto is_awaited = [](const Worker& w) { return w.is_called && !w.is_late && !w.push; };
+    const auto is_awaited = [](const Worker& w) { return w.is_flushed && !w.is_late && !w.push; };
     if (!is_closing_ || count(is_awaited) > 0) return;
     std::vector<PushId> together;
     for (auto& [id, worker] : workers_) {
@@ -254,7 +254,7 @@ class Clocks {
   struct Worker {
     std::uint64_t steps = 0;  // since its release
     Step pushes = 0;
-    bool called = false;
+    bool flushed = false;
   };
 
   void plan(double at, std::function<bool(double)> what) {
@@ -272,7 +272,7 @@ class Clocks {
         tell(Stepped{WorkerId{w}, made}, at);
         return false;
       });
-      if (worker.called) {
+      if (worker.flushed) {
         plan(end + kLatency, [this, w](double at) {
           tell(Pushed{id(w, workers_[w].pushes++)}, at);
           return false;
@@ -288,17 +288,17 @@ class Clocks {
     const Event event{from_seconds(now), std::move(what)};
     const Decision decision = policy_.step(event);
     const Decision plain = plain_.step(event);
-    std::vector<WorkerId> call = decision.call;
-    std::ranges::sort(call);
-    ASSERT_EQ(call, plain.call) << now << ": " << decision.reason;
+    std::vector<WorkerId> flush = decision.flush;
+    std::ranges::sort(flush);
+    ASSERT_EQ(flush, plain.flush) << now << ": " << decision.reason;
     ASSERT_EQ(decision.release, plain.release) << now << ": " << decision.reason;
     ASSERT_EQ(decision.apply, plain.apply) << now << ": " << decision.reason;
-    for (const WorkerId id : decision.call) {
-      plan(now + kLatency, [this, id](double) { return workers_[id.value].called = true, false; });
+    for (const WorkerId id : decision.flush) {
+      plan(now + kLatency, [this, id](double) { return workers_[id.value].flushed = true, false; });
     }
     for (const WorkerId id : decision.release) {
       workers_[id.value].steps = 0;
-      workers_[id.value].called = false;
+      workers_[id.value].flushed = false;
       plan(now + kLatency, [this, id](double at) { return begin_step(id.value, at), false; });
     }
     if (const auto at = policy_.wakes_at()) {
@@ -383,12 +383,12 @@ TEST(ElasticRounds, KeepsTheContract) {
   }
 }
 
-TEST(ElasticRounds, APushWithoutACallEndsTheRound) {
+TEST(ElasticRounds, APushWithoutAFlushEndsTheRound) {
   ElasticRounds policy("elastic_bsp", 10);
   policy.step(join(0));
   policy.step(join(1));
   policy.step(step(0, 1, 5));
-  EXPECT_EQ(policy.step(push(1, 0, 6)).call, workers({0}));
+  EXPECT_EQ(policy.step(push(1, 0, 6)).flush, workers({0}));
   const Decision barrier = policy.step(push(0, 0, 9));
   EXPECT_EQ(barrier.apply, (std::vector<Apply>{{{id(0, 0), id(1, 0)}}}));
   EXPECT_EQ(barrier.release, workers({0, 1}));
@@ -399,7 +399,7 @@ TEST(ElasticRounds, ALateChangeStillCountsWhenItComes) {
   policy.step(join(0));
   policy.step(join(1));
   policy.step(step(0, 1, 5));
-  policy.step(push(1, 0, 6));  // worker 0 is called
+  policy.step(push(1, 0, 6));  // worker 0 is flushed
   EXPECT_EQ(policy.step({*policy.wakes_at(), Waited{}}).release, workers({1}));
   const Decision late = policy.step(push(0, 0, 100));
   EXPECT_EQ(late.apply, (std::vector<Apply>{{{id(0, 0)}}}));
@@ -418,7 +418,7 @@ TEST(ElasticRounds, ARoundEndsAlthoughAllWereLateForAWhile) {
     policy.step({Time{95}, Stepped{WorkerId{0}, late_steps + 1, Duration{5}}});
     policy.step(push(0, 0, 100));
     std::uint64_t steps = 0;
-    for (int at = 105; steps < 100 && policy.step(step(0, ++steps, at)).call.empty();) at += 5;
+    for (int at = 105; steps < 100 && policy.step(step(0, ++steps, at)).flush.empty();) at += 5;
     EXPECT_LE(steps, 10U) << late_steps;
   }
 }
@@ -433,10 +433,10 @@ TEST(ElasticRounds, TheLastOneWhoLeavesEndsTheRound) {
 }
 
 TEST(ElasticRounds, IsElasticBspWithLocalSteps) {
-  EXPECT_TRUE((*make_policy("elastic_bsp:20", 8))->calls());
+  EXPECT_TRUE((*make_policy("elastic_bsp:20", 8))->flushes());
   EXPECT_EQ((*make_policy("elastic_bsp:20", 8))->spec(), "elastic_bsp:20");
-  EXPECT_FALSE((*make_policy("elastic_bsp:20"))->calls());
-  EXPECT_FALSE((*make_policy("bsp", 8))->calls());
+  EXPECT_FALSE((*make_policy("elastic_bsp:20"))->flushes());
+  EXPECT_FALSE((*make_policy("bsp", 8))->flushes());
 }
 
 }  // namespace elastic_rounds_test

@@ -39,7 +39,7 @@ class Oracle {
     } else {
       const auto& [worker, may_return] = std::get<Left>(event.what);
       if (!in(worker) && (may_return || !away(worker))) return {};
-      note(may_return && keeps_places() ? 'A' : 'L', {worker});
+      note(may_return && reserves_slots() ? 'A' : 'L', {worker});
       decision = on_change();
     }
     std::sort(decision.release.begin(), decision.release.end());
@@ -55,7 +55,7 @@ class Oracle {
     std::int64_t at;
   };
 
-  virtual bool keeps_places() const { return false; }
+  virtual bool reserves_slots() const { return false; }
   virtual bool on_join(WorkerId) { return true; }  // may it begin at once?
   virtual Decision on_push(const PushId& push) = 0;
   virtual Decision on_change() { return {}; }
@@ -113,7 +113,7 @@ class AspOracle final : public Oracle {
 };
 
 class BspOracle final : public Oracle {
-  bool keeps_places() const override { return true; }
+  bool reserves_slots() const override { return true; }
 
   // Batches that nobody has pushed or computes.
   std::int64_t missing() const {

@@ -35,7 +35,7 @@ struct Left {
   bool operator==(const Left&) const = default;
 };
 
-// Local steps, and only for a policy that calls workers in: the worker has made so many steps since
+// Local steps, and only for a policy that flushes workers: the worker has made so many steps since
 // its release.
 struct Stepped {
   WorkerId worker;
@@ -85,7 +85,7 @@ struct Decision {
   std::vector<Apply> apply;       // each becomes the next version, on every server
   std::vector<PushId> drop;       // never applied; their workers are told
   std::vector<WorkerId> cancel;   // sorted; they must stop their step (see below)
-  std::vector<WorkerId> call;     // sorted; they end the local step that they are in, and push
+  std::vector<WorkerId> flush;    // sorted; they end the local step that they are in, and push
   std::vector<WorkerId> release;  // sorted; they may start their next step from the newest version
   std::string reason;             // for people. Empty: nothing was decided
   bool operator==(const Decision&) const = default;
@@ -106,15 +106,15 @@ class SyncPolicy {
   virtual std::string spec() const = 0;  // as the registry parses it: "ssp:3"
   virtual Decision step(const Event& event) = 0;
   virtual State state() const { return {}; }
-  // Does it keep the place of a worker that may return, so that others compute its batches?
-  virtual bool keeps_places() const { return false; }
+  // Does it reserve the slot of a worker that may return, so that others compute its batches?
+  virtual bool reserves_slots() const { return false; }
   // Does it ever cancel a worker?
   virtual bool cancels() const { return false; }
   // Does it drop a push that was computed before the last update?
   virtual bool drops_late_pushes() const { return false; }
-  // With local steps: does a worker go on until it is called? Else it makes as many steps as the
+  // With local steps: does a worker go on until it is flushed? Else it makes as many steps as the
   // run says, and pushes.
-  virtual bool calls() const { return false; }
+  virtual bool flushes() const { return false; }
   // As of the last event: when the policy wants to be told that it has Waited. Null: never.
   virtual std::optional<Time> wakes_at() const { return std::nullopt; }
 };

@@ -19,7 +19,7 @@ tl::unexpected<Error> broken(const Parts&... parts) {
 
 Decision PolicyBase::step(const Event& event) {
   Answer answer = try_step(event);
-  PACELINE_CHECK(answer.kept.has_value(), answer.kept.error().what);
+  PACELINE_CHECK(answer.status.has_value(), answer.status.error().what);
   return std::move(answer.decision);
 }
 
@@ -35,7 +35,7 @@ PolicyBase::Answer PolicyBase::try_step(const Event& event) {
                              !std::holds_alternative<Left>(event.what);
   if (may_be_silent && *accepted == Decision{}) return {};
   std::ranges::sort(accepted->cancel);
-  std::ranges::sort(accepted->call);
+  std::ranges::sort(accepted->flush);
   std::ranges::sort(accepted->release);
   Status kept = carry_out(*accepted);
   return {*std::move(accepted), std::move(kept)};
@@ -64,13 +64,13 @@ std::optional<Decision> PolicyBase::accept(const Left& event, Time now) {
     return std::nullopt;
   }
   worker->in = worker->released = false;
-  worker->away = event.may_return && keeps_places();
+  worker->away = event.may_return && reserves_slots();
   return worker->away ? away(event.worker, now) : left(event.worker, now);
 }
 
 std::optional<Decision> PolicyBase::accept(const Stepped& event, Time now) {
   Worker* const worker = workers_.find(event.worker);
-  if (!calls() || worker == nullptr || !worker->released) return std::nullopt;
+  if (!flushes() || worker == nullptr || !worker->released) return std::nullopt;
   if (event.steps <= worker->steps) return std::nullopt;
   worker->steps = event.steps;
   return stepped(event, now);
@@ -82,7 +82,7 @@ std::optional<Decision> PolicyBase::accept(const Waited&, Time now) {
 }
 
 std::optional<Decision> PolicyBase::accept(const Planned& event, Time) {
-  if (!calls() || event.local_steps == 0) return std::nullopt;
+  if (!flushes() || event.local_steps == 0) return std::nullopt;
   return planned(event.local_steps);
 }
 
@@ -98,7 +98,7 @@ Status PolicyBase::carry_out(const Decision& decision) {
   for (const Apply& apply : decision.apply) {
     if (apply.pushes.empty()) return broken("an update holds no push");
     if (!std::ranges::is_sorted(apply.pushes)) {
-      return broken("the pushes of an update are not sorted by worker, life and step");
+      return broken("the pushes of an update are not sorted by worker, incarnation and step");
     }
     for (const PushId& push : apply.pushes) {
       if (Status decided = decide(push, "applied"); !decided) return decided;
@@ -114,10 +114,11 @@ Status PolicyBase::carry_out(const Decision& decision) {
     }
     worker->in = worker->released = false;
   }
-  for (const WorkerId id : decision.call) {
+  for (const WorkerId id : decision.flush) {
     Worker* const worker = workers_.find(id);
-    if (worker == nullptr || !worker->released || std::exchange(worker->called, true)) {
-      return broken("worker ", id, " is called although it was not released, or for a second time");
+    if (worker == nullptr || !worker->released || std::exchange(worker->flushed, true)) {
+      return broken("worker ", id,
+                    " is flushed although it was not released, or for a second time");
     }
   }
   for (const WorkerId id : decision.release) {
@@ -129,7 +130,7 @@ Status PolicyBase::carry_out(const Decision& decision) {
       return broken("worker ", id, " is released twice: it has not pushed since");
     }
     worker->released = true;
-    worker->called = false;
+    worker->flushed = false;
     worker->steps = 0;
   }
   return {};

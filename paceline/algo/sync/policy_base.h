@@ -20,13 +20,13 @@ namespace paceline::sync {
 //   (4) it has a reason, unless nothing is decided about a step or a wait;
 //   (5) each push is applied or dropped once; an update holds at least one push, sorted by PushId;
 //   (6) only workers that are in and wait are released; only released workers are cancelled, or
-//       called, once.
+//       flushed, once.
 // Cost: O(1) a worker or push that an event or decision names. Memory: one entry a worker id.
 class PolicyBase : public SyncPolicy {
  public:
   struct Answer {
     Decision decision;
-    Status kept;  // Error: what the decision breaks. The policy must not be used after that
+    Status status;  // An error says what the decision breaks. Do not use the policy after that.
   };
 
   // Aborts if the decision breaks (4) to (6): a live run must not go on with a broken policy.
@@ -43,8 +43,8 @@ class PolicyBase : public SyncPolicy {
   struct Worker {
     bool in = false;
     bool released = false;
-    bool away = false;              // out, but the policy keeps its place
-    bool called = false;            // since its release
+    bool away = false;              // out, but the policy reserves its slot
+    bool flushed = false;           // since its release
     std::uint64_t steps = 0;        // local ones, since its release
     std::optional<PushId> newest;   // push
     std::vector<PushId> undecided;  // neither applied nor dropped yet
@@ -57,11 +57,11 @@ class PolicyBase : public SyncPolicy {
   virtual Decision pushed(const PushId& push, Time now) = 0;
   virtual Decision left(WorkerId worker, Time now) = 0;
 
-  // For a policy that keeps places: the worker is gone but may return. Later comes joined() when it
-  // is back, or left() when it is given up.
+  // For a policy that reserves slots: the worker is gone but may return. Later comes joined() when
+  // it is back, or left() when it is given up.
   virtual Decision away(WorkerId worker, Time now) { return left(worker, now); }
 
-  // For a policy that calls workers in. These may decide nothing. Each time there are more steps.
+  // For a policy that flushes workers. These may decide nothing. Each time there are more steps.
   virtual Decision stepped(const Stepped&, Time) { return {}; }
   virtual Decision waited(Time) { return {}; }
   virtual Decision planned(std::uint64_t) { return {}; }

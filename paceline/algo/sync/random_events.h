@@ -30,7 +30,7 @@ class RandomEvents {
  private:
   decltype(Event::what) choose() {
     const WorkerId anybody{static_cast<std::uint32_t>(rng_.below(workers_))};
-    if (policy_.calls() && rng_.chance(1, 3)) {
+    if (policy_.flushes() && rng_.chance(1, 3)) {
       if (rng_.chance(1, 4)) return Waited{};
       const PolicyBase::Worker* const worker = policy_.find(anybody);
       return Stepped{anybody, rng_.below(3) + (worker == nullptr ? 0 : worker->steps),

@@ -31,7 +31,7 @@ std::span<const PolicyEntry> policies();
 // the nearest known policy.
 //
 // local_steps: that a worker makes between its release and its push, on average. elastic_bsp then
-// calls workers in (elastic_rounds.h). The other policies do not know of them.
+// flushes workers (elastic_rounds.h). The other policies do not know of them.
 Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec,
                                                 std::uint64_t local_steps = 1);
 

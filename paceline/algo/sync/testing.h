@@ -21,11 +21,12 @@ inline Event leave(std::uint32_t worker, std::int64_t at = 0) {
 inline Event away(std::uint32_t worker, std::int64_t at = 0) {
   return {Time{at}, Left{WorkerId{worker}, true}};
 }
-inline PushId id(std::uint32_t worker, Step step, Incarnation life = 1) {
-  return {WorkerId{worker}, life, step};
+inline PushId id(std::uint32_t worker, Step step, Incarnation incarnation = 1) {
+  return {WorkerId{worker}, incarnation, step};
 }
-inline Event push(std::uint32_t worker, Step step, std::int64_t at = 0, Incarnation life = 1) {
-  return {Time{at}, Pushed{id(worker, step, life)}};
+inline Event push(std::uint32_t worker, Step step, std::int64_t at = 0,
+                  Incarnation incarnation = 1) {
+  return {Time{at}, Pushed{id(worker, step, incarnation)}};
 }
 inline std::vector<WorkerId> workers(std::initializer_list<std::uint32_t> ids) {
   std::vector<WorkerId> out;

@@ -11,8 +11,8 @@ namespace {
 constexpr std::size_t kArrowColumn = 32;
 
 std::string shown(const PushId& push) {
-  const std::string life = push.incarnation == 1 ? "" : cat("/", push.incarnation);
-  return cat(push.worker, "#", push.step, life);
+  const std::string incarnation = push.incarnation == 1 ? "" : cat("/", push.incarnation);
+  return cat(push.worker, "#", push.step, incarnation);
 }
 
 std::string shown(const Joined& joined) { return cat("join ", joined.worker); }
@@ -27,8 +27,9 @@ std::string shown(const Planned& planned) { return cat("plan ", planned.local_st
 std::string shown(const Resumed& resumed) { return cat("resume ", resumed.state.superstep); }
 std::string shown(const Pushed& pushed) {
   const PushId& push = pushed.push;
-  const std::string life = push.incarnation == 1 ? "" : cat(" life=", push.incarnation);
-  return cat("push ", push.worker, " step=", push.step, life);
+  const std::string incarnation =
+      push.incarnation == 1 ? "" : cat(" incarnation=", push.incarnation);
+  return cat("push ", push.worker, " step=", push.step, incarnation);
 }
 
 }  // namespace
@@ -55,7 +56,7 @@ std::string to_string(const Decision& decision) {
     parts.push_back(std::move(what));
   };
   add_workers("cancel", decision.cancel);
-  add_workers("call", decision.call);
+  add_workers("flush", decision.flush);
   add_workers("release", decision.release);
   return parts.empty() ? "-" : join(parts, "; ");
 }

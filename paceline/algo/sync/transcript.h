@@ -12,8 +12,9 @@
 //
 // An event is "join 0", "push 0 step=1", "away 0" (it may return), "leave 0" (for good), "step 0
 // steps=3" (local ones, so far) or "wait", with
-// "life=2" (incarnation) and "at=1.5" (seconds) where they are not 1 and 0. An update is "apply
-// 0#1", the mean of several "apply 0#1+1#0"; "0#1/2" is a push of a later life. "-": nothing to do.
+// "incarnation=2" and "at=1.5" (seconds) where they are not 1 and 0. An update is
+// "apply 0#1", the mean of several "apply 0#1+1#0"; "0#1/2" is a push of a later incarnation. "-":
+// nothing to do.
 namespace paceline::sync {
 
 std::string to_string(const Event& event);

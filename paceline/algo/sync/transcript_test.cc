@@ -25,7 +25,7 @@ Event parse_event(std::string_view text, Time now) {
     const std::string_view value = word.substr(word.find('=') + 1);
     if (word.starts_with("at=")) now = from_seconds(*parse_double(value));
     if (word.starts_with("step=")) push.step = *parse_uint(value);
-    if (word.starts_with("life=")) push.incarnation = *parse_uint(value);
+    if (word.starts_with("incarnation=")) push.incarnation = *parse_uint(value);
   }
   if (words[0] == "join") return {now, Joined{push.worker}};
   if (words[0] == "push") return {now, Pushed{push}};
@@ -59,8 +59,8 @@ bool rewrite() {
 }
 
 TEST(TranscriptTest, AnEventIsWrittenAsItIsRead) {
-  for (const std::string text :
-       {"join 0", "leave 3 at=5.01", "away 3", "push 1 step=4", "push 1 step=4 life=2 at=1.5"}) {
+  for (const std::string text : {"join 0", "leave 3 at=5.01", "away 3", "push 1 step=4",
+                                 "push 1 step=4 incarnation=2 at=1.5"}) {
     EXPECT_EQ(to_string(parse_event(text, {})), text);
   }
 }

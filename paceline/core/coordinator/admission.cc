@@ -22,7 +22,7 @@ void Admission::configure(std::uint32_t server) {
   const auto message = roster_.configure(server);
   if (!message) return;
   out_.send(server_node(server), *message);
-  if (options_.resume && !restored_at_[server]) restore(server, *message);
+  if (options_.history.resume && !restored_at_[server]) restore(server, *message);
 }
 
 void Admission::configure_all() {
@@ -31,18 +31,19 @@ void Admission::configure_all() {
 
 void Admission::restore(std::uint32_t server, const protocol::Configure& configure) {
   restored_at_[server] = detector_.last_ping();
-  const Checkpoint& checkpoint = *options_.resume;
-  const Payload part =
-      part_of(checkpoint, roster_.tensors(), configure.begin, configure.count, configure.rules);
+  const Checkpoint& checkpoint = *options_.history.resume;
+  const Payload part = part_of(checkpoint, roster_.tensors(), configure.begin, configure.count,
+                               configure.optimizer_configs);
   const bool has_state = size_of(part) > configure.count * sizeof(float);
-  const bool had_state = !checkpoint.rules.empty();
-  if (had_state && !has_state && configure.rules != checkpoint.rules && server == 0) {
+  const bool had_state = !checkpoint.optimizer_configs.empty();
+  if (had_state && !has_state && configure.optimizer_configs != checkpoint.optimizer_configs &&
+      server == 0) {
     out_.log(Level::Warning, "the optimizer differs from the checkpoint's, and starts afresh");
   }
   out_.send(server_node(server),
             protocol::Initialise{checkpoint.version,
                                  has_state ? checkpoint.scalars : std::vector<float>(),
-                                 checkpoint.standing()},
+                                 checkpoint.progress()},
             part);
 }
 
@@ -58,8 +59,8 @@ void Admission::refuse(NodeId node, const std::string& why) {
 }
 
 Status Admission::check(WorkerId worker, const protocol::Join& join) {
-  if (options_.resume) {
-    if (auto ok = fits(*options_.resume, join.tensors, join.dataset_size); !ok) return ok;
+  if (options_.history.resume) {
+    if (auto ok = fits(*options_.history.resume, join.tensors, join.dataset_size); !ok) return ok;
   }
   if (!roster_.has_model()) {
     const Result<bool> has_changed = plan_.follow(join);
@@ -76,7 +77,7 @@ Status Admission::check(WorkerId worker, const protocol::Join& join) {
 std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const protocol::Join& join) {
   const NodeId node = worker_node(worker);
   const bool is_first = !roster_.has_model();
-  if (is_first && roster_.is_remote(worker) && options_.term == 0) return std::nullopt;
+  if (is_first && roster_.is_remote(worker) && options_.history.term == 0) return std::nullopt;
   if (const Status fits = check(worker, join); !fits) {
     refuse(node, to_string(fits.error()));
     return std::nullopt;

@@ -28,7 +28,8 @@ class Admission {
   explicit Admission(Parts parts);
 
   // ---- servers
-  // Sends the server its shard's configuration, and its part of options.resume, if it lacks them.
+  // Sends the server its shard's configuration, and its part of options.history.resume, if it lacks
+  // them.
   void configure(std::uint32_t server);
   void configure_all();
   // After a new link, or the answer to a later ping, a part of the checkpoint may have been lost.

@@ -61,7 +61,7 @@ class DisjointBatches final : public Assignment {
     Settlement settlement;
     for (const PendingPush& push : pushes) {
       const WorkerId worker = push.id.worker;
-      for (const Batch& batch : push.trained) ledger_.applied(batch, batch.count);
+      for (const Batch& batch : push.trained) ledger_.applied(batch);
       settlement.applied.push_back({worker, count_of(push.trained)});
       for (const Batch& batch : push.failed) {
         if (ledger_.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
@@ -103,7 +103,7 @@ class SharedSuperstep final : public Assignment {
   // Several workers have computed each sample. The statistics credit one of them.
   Settlement settle(std::span<const PendingPush> pushes) override {
     const Batch batch = *std::exchange(superstep_, std::nullopt);
-    ledger_.applied(batch, batch.count);
+    ledger_.applied(batch);
     return {.applied = {{pushes.front().id.worker, batch.count}}};
   }
 

@@ -12,7 +12,7 @@
 
 namespace paceline::core {
 
-// The weights of the pushes of one update, as protocol::Update has them.
+// These weights of one update's pushes go into its protocol::Update.
 struct Weights {
   std::uint64_t total = 0;
   std::uint64_t largest = 0;

@@ -121,7 +121,7 @@ std::optional<Timings> Calibration::advance() {
   for (const auto& [id, probe] : probes_) {
     if (probe.has_left) continue;
     const bool has_computed = probe.computed > Duration{};
-    if (waited < options_.start_deadline && !(has_computed && probe.took)) return std::nullopt;
+    if (waited < options_.timeouts.start && !(has_computed && probe.took)) return std::nullopt;
     if (!has_computed) continue;
     const double seconds = std::max(to_seconds(probe.computed), 1e-6);
     timings.rate += 1 / seconds;

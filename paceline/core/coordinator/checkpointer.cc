@@ -21,8 +21,9 @@ Checkpointer::Checkpointer(const CoordinatorOptions& options, Outbox& out, const
       plan_(plan),
       log_(log),
       stats_(stats),
-      interval_(options.checkpoint_every),
-      optimizer_(options.resume ? options.resume->optimizer : options.saved_optimizer) {}
+      interval_(options.checkpoints.every),
+      optimizer_(options.history.resume ? options.history.resume->optimizer
+                                        : options.history.saved_optimizer) {}
 
 void Checkpointer::start(std::uint64_t samples) {
   last_ = {out_.now(), samples};
@@ -32,19 +33,19 @@ void Checkpointer::start(std::uint64_t samples) {
 bool Checkpointer::is_due(std::uint64_t samples) const {
   if (!is_idle()) return false;
   const Duration interval = std::max(interval_, kMinIntervalOverWriteTime * last_.took);
-  const std::uint64_t every = options_.checkpoint_every_samples;
+  const std::uint64_t every = options_.checkpoints.every_samples;
   return (interval_ > Duration{} && out_.now() - last_.at >= interval) ||
          (every > 0 && samples - last_.samples >= every);
 }
 
 void Checkpointer::begin(protocol::Decide& decide, Version version, protocol::RunProgress progress,
                          WorkerId first_worker) {
-  stats_.checkpoint_problem.clear();
+  stats_.checkpoints.problem.clear();
   collection_ = Collection{.number = ++number_, .decision = log_.last() + 1, .since = out_.now()};
   collection_->checkpoint = {.tensors = roster_.tensors(),
                              .inputs = roster_.inputs(),
                              .start = roster_.start(),
-                             .rules = roster_.rules(),
+                             .optimizer_configs = roster_.optimizer_configs(),
                              .seed = options_.seed,
                              .dataset_size = roster_.dataset_size(),
                              .version = version,
@@ -64,7 +65,7 @@ void Checkpointer::begin(protocol::Decide& decide, Version version, protocol::Ru
     if (!roster_.is_ready(worker)) continue;
     collection_->asked = worker;
     return out_.send(worker_node(worker),
-                     protocol::KeepOptimizer{roster_.incarnation(worker), number_});
+                     protocol::FetchOptimizer{roster_.incarnation(worker), number_});
   }
 }
 
@@ -75,7 +76,7 @@ bool Checkpointer::take(std::uint32_t server, const protocol::Parameters& parame
   Checkpoint::Shard& shard = checkpoint.shards[server];
   if (parameters.version != checkpoint.version) return false;
   if (size_of(payload) < shard.count * sizeof(float)) return false;
-  shard.numbers = payload;
+  shard.values = payload;
   checkpoint.scalars = parameters.scalars;
   return true;
 }
@@ -92,7 +93,7 @@ bool Checkpointer::take(WorkerId worker, const protocol::OptimizerState& state,
 
 // A link keeps its order, so a shard that was sent arrives before the answer to a later ping.
 bool Checkpointer::abandon_if_lost(std::uint32_t server) {
-  if (!collection_ || collection_->checkpoint.shards[server].numbers) return false;
+  if (!collection_ || collection_->checkpoint.shards[server].values) return false;
   if (log_.done(server) < collection_->decision) return false;
   collection_.reset();
   return true;
@@ -100,7 +101,7 @@ bool Checkpointer::abandon_if_lost(std::uint32_t server) {
 
 std::optional<std::uint32_t> Checkpointer::missing_server() const {
   for (std::uint32_t s = 0; collection_ && s < options_.servers; ++s) {
-    if (!collection_->checkpoint.shards[s].numbers) return s;
+    if (!collection_->checkpoint.shards[s].values) return s;
   }
   return std::nullopt;
 }
@@ -123,10 +124,10 @@ void Checkpointer::write(Save::When when, Checkpoint checkpoint) {
 void Checkpointer::written(const Saved& saved, bool is_periodic) {
   if (writing_ > 0) --writing_;
   if (!is_periodic) return;
-  stats_.checkpoint_problem = saved.problem;
+  stats_.checkpoints.problem = saved.problem;
   last_.took = out_.now() - last_.at;
   if (saved.problem.empty()) {
-    ++stats_.checkpoints;
+    ++stats_.checkpoints.written;
   } else {
     out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
   }

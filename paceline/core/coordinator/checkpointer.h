@@ -50,7 +50,9 @@ class Checkpointer {
   // The newest known state of a worker's optimizer, for workers that join. Null: none is known.
   const Payload& worker_optimizer() const { return optimizer_; }
   // True: that state was read from disk, so a worker that has trained has a newer one.
-  bool is_optimizer_old() const { return optimizer_ && optimizer_ == options_.saved_optimizer; }
+  bool is_optimizer_old() const {
+    return optimizer_ && optimizer_ == options_.history.saved_optimizer;
+  }
 
  private:
   struct Collection {

@@ -20,11 +20,11 @@ RosterOptions roster_options(const CoordinatorOptions& options, const Plan& plan
           .optimizers = plan.optimizers(),
           .code = plan.code(),
           .compression = options.compression,
-          .is_resumed = options.resume != nullptr,
-          .after = first_life(options.term),
-          .start = options.before   ? options.before->start
-                   : options.resume ? options.resume->start
-                                    : ""};
+          .is_resumed = options.history.resume != nullptr,
+          .after = first_incarnation(options.history.term),
+          .start = options.history.before   ? options.history.before->start
+                   : options.history.resume ? options.history.resume->start
+                                            : ""};
 }
 
 // Empty: the run is complete, or somebody has stopped it.
@@ -43,7 +43,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       metrics_(options_, out_),
       roster_(roster_options(options_, plan_)),
       log_(options_.servers),
-      evaluations_(options_.eval_every_samples),
+      evaluations_(options_.evaluation.every_samples),
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
       checkpointer_(options_, out_, roster_, plan_, log_, metrics_.stats()),
@@ -53,7 +53,8 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
   startup_.emplace(
       Startup::Parts{options_, out_, roster_, plan_, log_, admission_, metrics_, failures_});
   metrics_.stats().local_steps = plan_.local_steps();
-  evaluations_.begin_after(first_life(options_.term));  // The evaluator may know earlier numbers.
+  evaluations_.begin_after(
+      first_incarnation(options_.history.term));  // The evaluator may know earlier numbers.
   // Other hosts had brought workers to an earlier coordinator. They may come back, or not.
   const auto slots = static_cast<std::uint32_t>(stats().workers.size());
   if (slots > options_.workers) on(SlotsAdded{slots - options_.workers});
@@ -70,7 +71,7 @@ void Coordinator::step(Time now, const Input& input, Outputs& outputs) {
   if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
   advance();
   metrics_.stats().now = now;
-  if (training_) metrics_.stats().samples_leased = training_->ledger().leased_count();
+  if (training_) metrics_.stats().samples.leased = training_->ledger().leased_count();
 }
 
 void Coordinator::on(const Received& received) {
@@ -112,7 +113,7 @@ void Coordinator::follow(Startup::Outcome outcome) {
   RunState* const state = std::get_if<RunState>(&outcome);
   if (state == nullptr) return;
   startup_.reset();
-  options_.resume = nullptr;  // The servers have it now.
+  options_.history.resume = nullptr;  // The servers have it now.
   training_.emplace(
       Training::Parts{options_, out_, roster_, plan_, log_, evaluations_, checkpointer_, metrics_},
       std::move(*state));
@@ -130,7 +131,7 @@ void Coordinator::on(const StopRequested& request) {
   if (shutdown_) return shutdown_->request(stop);
   if (!training_) {  // The servers of an earlier coordinator have a model, which must be saved.
     requested_ = stop;
-    if (options_.term == 0) finish(stop);
+    if (options_.history.term == 0) finish(stop);
     return;
   }
   if (requested_ && is_impatient(*requested_, stop)) return finish(impatient_stop());
@@ -193,9 +194,9 @@ void Coordinator::on(const PeerDown& down) {
     end({ExitCode::Failed, cat(to_string(down.node), " cannot read what it is sent: ", down.why)});
   } else if (down.node == kEvaluator) {
     if (roster_.evaluator().in) remove_evaluator(failure, true);
-  } else if (roster_.servers()[down.node.index].life != 0) {
+  } else if (roster_.servers()[down.node.index].process_id != 0) {
     out_.log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
-                                 seconds_text(options_.server_grace), " for it"));
+                                 seconds_text(options_.timeouts.server), " for it"));
   }
 }
 
@@ -285,7 +286,8 @@ void Coordinator::tick() {
   }
   if (const auto server = detector_.lost_server(metrics_.stats().server_silence)) {
     const NodeId node = server_node(*server);
-    if (!stats().saved) failures_.note(failure_of(node, FailureCause::Silence, "said nothing"));
+    if (!stats().model.saved)
+      failures_.note(failure_of(node, FailureCause::Silence, "said nothing"));
     lose_server(cat(to_string(node), " at ", roster_.servers()[*server].address,
                     " has said nothing for ", seconds_text(stats().server_silence[*server]),
                     "; its part of the parameters is lost with it"));
@@ -293,7 +295,7 @@ void Coordinator::tick() {
   }
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     const Roster::Server& server = roster_.servers()[s];
-    if (server.life != 0 && server.up) log_.send_overdue(s, out_);
+    if (server.process_id != 0 && server.up) log_.send_overdue(s, out_);
   }
   remove_silent();
   if (training_) {
@@ -341,8 +343,8 @@ void Coordinator::on(const SaveNow&) {
 // ---- messages of servers ----
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Register& message) {
-  if (message.life == 0) return;
-  const bool is_new = roster_.servers()[server].life != message.life;
+  if (message.process_id == 0) return;
+  const bool is_new = roster_.servers()[server].process_id != message.process_id;
   if (!roster_.registered(server, message) && (training_ || startup_->is_calibrating())) {
     return lose_server(
         cat(to_string(server_node(server)), " came back without its part of the parameters"));
@@ -399,7 +401,8 @@ bool Coordinator::is_current(WorkerId worker, Incarnation incarnation) {
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
-  if (join.life == 0 || shutdown_) return;  // The worker learns of the end when the model is saved.
+  if (join.process_id == 0 || shutdown_)
+    return;  // The worker learns of the end when the model is saved.
   if (recovery() && recovery()->defer(worker, join)) return;
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
@@ -457,14 +460,14 @@ void Coordinator::from_node(NodeId node, const protocol::Join& join) {
     return admission_.refuse(node,
                              cat("this run has ", roster_.slots(), " workers, counted from 0"));
   }
-  if (node != kEvaluator || join.life == 0) return;
+  if (node != kEvaluator || join.process_id == 0) return;
   if (admission_.admit_evaluator(join) && shutdown_) shutdown_->evaluator_joined();
 }
 
 void Coordinator::from_node(NodeId node, const protocol::Evaluated& evaluated) {
   if (node != kEvaluator) return;
   const std::optional<EvaluationStats> evaluation = evaluations_.answered(evaluated);
-  if (evaluation && metrics_.evaluated(*evaluation) && options_.stop_at_target) {
+  if (evaluation && metrics_.evaluated(*evaluation) && options_.evaluation.stop_at_target) {
     end({ExitCode::Ok, "the target accuracy is reached"});
   }
 }

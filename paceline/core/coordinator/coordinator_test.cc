@@ -51,13 +51,13 @@ class CoordinatorTest : public ::testing::Test {
     step(PeerUp{kEvaluator});
     say(kEvaluator, protocol::Join{7, 1, 10});
   }
-  Outputs join(std::uint32_t worker, std::uint64_t life = 1, std::uint64_t attempt = 1) {
+  Outputs join(std::uint32_t worker, std::uint64_t process_id = 1, std::uint64_t attempt = 1) {
     step(PeerUp{worker_node({worker})});
-    return say(worker_node({worker}), joining(life, attempt));
+    return say(worker_node({worker}), joining(process_id, attempt));
   }
-  static protocol::Join joining(std::uint64_t life, std::uint64_t attempt,
+  static protocol::Join joining(std::uint64_t process_id, std::uint64_t attempt,
                                 std::uint64_t floats = 10, std::uint64_t samples = 100) {
-    return {life, attempt, floats, samples, {{"w", {floats}}}, ""};
+    return {process_id, attempt, floats, samples, {{"w", {floats}}}, ""};
   }
   // All in; the outputs of the start.
   Outputs start() {
@@ -162,7 +162,7 @@ TEST_F(CoordinatorTest, AnotherHostBringsWorkersAtAnyTime) {
   const auto is_refused = [&](const Outputs& answer) {
     return !sent<protocol::Expelled>(answer).empty();
   };
-  EXPECT_TRUE(is_refused(join(1, 9))) << "it has no place";
+  EXPECT_TRUE(is_refused(join(1, 9))) << "it has no slot";
   step(SlotsAdded{2});
   servers_in();
   EXPECT_THAT(join(1, 9), IsEmpty()) << "it comes before the run's own worker, and asks again";
@@ -195,7 +195,7 @@ TEST_F(CoordinatorTest, ASilentWorkerIsNamedWithinThreeSecondsAndStaysIfItWasOnl
   }
   EXPECT_THAT(named, ElementsAre(seconds(3)));
   held({{1}, 2, 0});
-  EXPECT_EQ(stats().applied, 1U);
+  EXPECT_EQ(stats().pushes.applied, 1U);
 }
 
 // Rates of a half, as each push is one of two workers'; the second comes one push late.
@@ -240,23 +240,23 @@ TEST_F(CoordinatorTest, TheGreatestGapOfTheClocks) {
   start();
   held({{0}, 1, 0});
   held({{0}, 1, 1});
-  EXPECT_EQ(stats().clock_gap_max, 2U);
+  EXPECT_EQ(stats().pushes.clock_gap_max, 2U);
   for (Step step = 0; step < 6; ++step) held({{1}, 2, step});  // 6 : 2
-  EXPECT_EQ(stats().clock_gap_max, 6U) << "worker 2 is at 0";
+  EXPECT_EQ(stats().pushes.clock_gap_max, 6U) << "worker 2 is at 0";
   say(worker_node({2}), protocol::Goodbye{});
   join(2, 200);
   say(worker_node({2}), protocol::Ready{4});
   for (Step step = 6; step < 8; ++step) held({{1}, 2, step});  // 8 : 2 : 2
-  EXPECT_EQ(stats().clock_gap_max, 6U);
+  EXPECT_EQ(stats().pushes.clock_gap_max, 6U);
   held({{2}, 4, 0});
   held({{1}, 2, 8});  // 9 : 3 : 2
-  EXPECT_EQ(stats().clock_gap_max, 7U);
+  EXPECT_EQ(stats().pushes.clock_gap_max, 7U);
 }
 
 TEST_F(CoordinatorTest, DecisionsAreRecordedOnlyIfAskedFor) {
   make("asp", 1);
   EXPECT_THAT(all_of<Record>(start()), SizeIs(1));
-  options_.record_decisions = false;
+  options_.recording.decisions = false;
   make("asp", 1);
   EXPECT_THAT(all_of<Record>(start()), IsEmpty());
 }
@@ -297,7 +297,8 @@ TEST_F(CoordinatorTest, APushCountsOnceWhenAllServersHoldIt) {
   EXPECT_EQ(decides[0].updates[0].lr, 0.05F) << "0.1 for one of two";
   EXPECT_THAT(sent<protocol::Decide>(held(push)), IsEmpty());
   EXPECT_EQ(stats().version, 1U);
-  EXPECT_THAT(sent<protocol::Decide>(held({{0}, 7, 0})), IsEmpty()) << "of no life that there is";
+  EXPECT_THAT(sent<protocol::Decide>(held({{0}, 7, 0})), IsEmpty())
+      << "of no incarnation that there is";
 }
 
 TEST_F(CoordinatorTest, TheBarrierIsOneUpdateInRankOrder) {
@@ -311,7 +312,7 @@ TEST_F(CoordinatorTest, TheBarrierIsOneUpdateInRankOrder) {
   EXPECT_EQ(decide.updates.at(0).lr, 0.1F);
   EXPECT_THAT(decide.recipients, SizeIs(2));
   EXPECT_THAT(sent<protocol::Lease>(outputs), SizeIs(2));
-  EXPECT_EQ(stats().barriers, 1U);
+  EXPECT_EQ(stats().pushes.barriers, 1U);
   EXPECT_EQ(stats().workers[1].waited, seconds(2));
   EXPECT_EQ(stats().workers[0].waited, seconds(0));
 }
@@ -341,7 +342,7 @@ TEST_F(CoordinatorTest, RepeatsADecisionUntilItIsDone) {
   say(server_node(1), protocol::Decided{number, 3});
   now_ += seconds(2);
   EXPECT_THAT(sent<protocol::Decide>(step(TimerFired{TimerId::Tick})), IsEmpty());
-  EXPECT_EQ(stats().repeated, 3U);
+  EXPECT_EQ(stats().pushes.repeated, 3U);
 }
 
 TEST_F(CoordinatorTest, ALostWorkersBatchGoesToSomebodyElse) {
@@ -351,7 +352,7 @@ TEST_F(CoordinatorTest, ALostWorkersBatchGoesToSomebodyElse) {
   EXPECT_THAT(sent<protocol::Decide>(outputs).at(0).drop, ElementsAre(PushId{{1}, 2, 0}));
   ASSERT_THAT(stats().failures, SizeIs(1));
   EXPECT_EQ(stats().failures[0].cause, FailureCause::Connection);
-  EXPECT_EQ(stats().leases_lost, 1U);
+  EXPECT_EQ(stats().samples.leases_lost, 1U);
   const Outputs next = held({{0}, 1, 0});
   EXPECT_EQ(first_range(sent<protocol::Lease>(next).at(0)).begin, 2U);
   EXPECT_EQ(sent<protocol::Decide>(next).at(0).updates.at(0).lr, 0.05F) << "planned with the other";
@@ -363,7 +364,7 @@ TEST_F(CoordinatorTest, ACompletePushCountsThoughItsWorkerDied) {
   start();
   held({{1}, 2, 0});
   step(PeerDown{worker_node({1}), "reset"});
-  EXPECT_EQ(stats().leases_lost, 0U);
+  EXPECT_EQ(stats().samples.leases_lost, 0U);
   const auto decide = sent<protocol::Decide>(held({{0}, 1, 0})).at(0);
   EXPECT_THAT(decide.updates.at(0).pushes, SizeIs(2));
 }
@@ -384,7 +385,7 @@ TEST_F(CoordinatorTest, ABrokenLinkAndTheDeathBehindItAreOneFailureTheNextOneAno
   EXPECT_EQ(stats().failures[1].exit_code, 3);
 }
 
-TEST_F(CoordinatorTest, TheEarlierLifeIsToldSoAndChangesNothing) {
+TEST_F(CoordinatorTest, TheEarlierIncarnationIsToldSoAndChangesNothing) {
   make("asp");
   start();
   step(PeerDown{worker_node({1}), "reset"});
@@ -431,11 +432,11 @@ TEST_F(CoordinatorTest, EndsWithTheParametersOfTheLastVersionOnAllShards) {
   EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Ok);
   EXPECT_THAT(all_of<Save>(end).at(0).checkpoint.shards, SizeIs(2));
   EXPECT_THAT(sent<protocol::Finish>(end), SizeIs(3));
-  EXPECT_THAT(stats().param_sha256, SizeIs(64));
+  EXPECT_THAT(stats().model.sha256, SizeIs(64));
 }
 
 TEST_F(CoordinatorTest, ASlowSaveHasItsTime) {
-  options_.save_deadline = seconds(120);
+  options_.timeouts.save = seconds(120);
   make("asp", 1);
   start();
   held({{0}, 1, 0});
@@ -465,7 +466,7 @@ TEST_F(CoordinatorTest, AServerThatIsGoneIsNamedAfterItsGrace) {
   ASSERT_TRUE(stop.has_value());
   EXPECT_EQ(stop->exit_code, ExitCode::Failed);
   EXPECT_THAT(stop->why, HasSubstr("server 1"));
-  EXPECT_NEAR(to_seconds(now_), to_seconds(options_.server_grace), 0.6);
+  EXPECT_NEAR(to_seconds(now_), to_seconds(options_.timeouts.server), 0.6);
 }
 
 TEST_F(CoordinatorTest, AServerThatComesBackEmptyEndsTheRun) {
@@ -618,7 +619,7 @@ TEST_F(CoordinatorTest, ABatchThatFailsOnTwoWorkersIsSkipped) {
   EXPECT_EQ(stats().phase, Phase::Training);
   held({{0}, 1, 2});
   EXPECT_EQ(stats().phase, Phase::Finishing) << "the other samples are applied";
-  EXPECT_EQ(stats().samples, 6U);
+  EXPECT_EQ(stats().samples.applied, 6U);
 }
 
 TEST_F(CoordinatorTest, IfNoGradientComesTheRunEndsWithTheFirstReason) {
@@ -664,7 +665,7 @@ TEST_F(CoordinatorTest, HoweverTheRunEndsTheModelIsSavedFirst) {
     ASSERT_THAT(all_of<Save>(last), SizeIs(1));
     EXPECT_EQ(all_of<Save>(last)[0].when, Save::When::Stopped);
     EXPECT_NE(stop_of(last)->exit_code, ExitCode::Ok);
-    EXPECT_EQ(stats().saved, 1U);
+    EXPECT_EQ(stats().model.saved, 1U);
   }
 }
 
@@ -682,7 +683,7 @@ TEST_F(CoordinatorTest, ASecondStopStillWaitsForTheModel) {
 
 // All samples are trained: the model is as good as ever, but nobody waits for the evaluator.
 TEST_F(CoordinatorTest, AStopWhileTheCompleteModelIsSavedEndsTheRunAfterwards) {
-  options_.evaluator = true;
+  options_.evaluation.enabled = true;
   make("asp", 1, 2);
   evaluator_in();
   start();
@@ -697,8 +698,8 @@ TEST_F(CoordinatorTest, AStopWhileTheCompleteModelIsSavedEndsTheRunAfterwards) {
 
 // A slow evaluator is waited for, and measures the version that was saved.
 TEST_F(CoordinatorTest, TheLastEvaluationIsOfTheSavedModelHoweverLongItTakes) {
-  options_.evaluator = true;
-  options_.eval_every_samples = 2;
+  options_.evaluation.enabled = true;
+  options_.evaluation.every_samples = 2;
   make("asp", 1, 6);
   evaluator_in();
   start();
@@ -718,11 +719,11 @@ TEST_F(CoordinatorTest, TheLastEvaluationIsOfTheSavedModelHoweverLongItTakes) {
   }
   const Outputs end = say(kEvaluator, protocol::Evaluated{question.number, 3, 0.5, 1});
   EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Ok);
-  EXPECT_EQ(stats().evaluations.back().version, stats().saved);
+  EXPECT_EQ(stats().evaluations.back().version, stats().model.saved);
 }
 
 TEST_F(CoordinatorTest, WithoutAServerTheLastEvaluationIsLeftOut) {
-  options_.evaluator = true;
+  options_.evaluation.enabled = true;
   make("asp", 1, 2);
   evaluator_in();
   start();
@@ -730,7 +731,7 @@ TEST_F(CoordinatorTest, WithoutAServerTheLastEvaluationIsLeftOut) {
   give_the_model(1);
   step(PeerDown{server_node(0), "reset"});
   std::optional<Stop> stop;
-  for (Duration waited{}; !stop && waited <= 2 * options_.server_grace; waited += seconds(1)) {
+  for (Duration waited{}; !stop && waited <= 2 * options_.timeouts.server; waited += seconds(1)) {
     now_ += seconds(1);
     say(kEvaluator, protocol::Pong{});
     stop = stop_of(step(TimerFired{TimerId::Tick}));
@@ -743,7 +744,7 @@ TEST_F(CoordinatorTest, WithoutAServerTheLastEvaluationIsLeftOut) {
 
 // The state is that after the update; meanwhile the run goes on.
 TEST_F(CoordinatorTest, ACheckpointIsTakenWhileTrainingGoesOn) {
-  options_.checkpoint_every_samples = 4;
+  options_.checkpoints.every_samples = 4;
   make("asp", 2, 100);
   start();
   EXPECT_THAT(held({{0}, 1, 0}), Not(IsEmpty()));
@@ -758,26 +759,26 @@ TEST_F(CoordinatorTest, ACheckpointIsTakenWhileTrainingGoesOn) {
   EXPECT_EQ(saved[0].when, Save::When::Running);
   EXPECT_EQ(checkpoint.samples, 4U);
   EXPECT_THAT(checkpoint.settled, ElementsAre(protocol::Range{0, 4}));
-  EXPECT_EQ(stats().samples, 8U);
+  EXPECT_EQ(stats().samples.applied, 8U);
   EXPECT_THAT(sent<protocol::Decide>(held({{0}, 1, 2})).at(0).recipients, SizeIs(1))
       << "not another one while that is written";
   step(Saved{});
-  EXPECT_EQ(stats().checkpoints, 1U);
+  EXPECT_EQ(stats().checkpoints.written, 1U);
   EXPECT_THAT(sent<protocol::Decide>(held({{1}, 2, 2})).at(0).recipients, SizeIs(2));
 }
 
 TEST_F(CoordinatorTest, TrainingGoesOnIfACheckpointCannotBeWritten) {
-  options_.checkpoint_every_samples = 2;
+  options_.checkpoints.every_samples = 2;
   make("asp", 1, 100);
   start();
   held({{0}, 1, 0});
   ASSERT_THAT(all_of<Save>(give_the_model(1)), SizeIs(1));
   step(Saved{"no space"});
-  EXPECT_EQ(stats().checkpoints, 0U);
-  EXPECT_EQ(stats().checkpoint_problem, "no space");
+  EXPECT_EQ(stats().checkpoints.written, 0U);
+  EXPECT_EQ(stats().checkpoints.problem, "no space");
   EXPECT_THAT(sent<protocol::Decide>(held({{0}, 1, 1})).at(0).recipients, SizeIs(2))
       << "the next one";
-  EXPECT_EQ(stats().checkpoint_problem, "");
+  EXPECT_EQ(stats().checkpoints.problem, "");
 }
 
 TEST_F(CoordinatorTest, ACheckpointIsTakenAtOnceIfSomebodyWaitsForIt) {
@@ -795,13 +796,13 @@ TEST_F(CoordinatorTest, ARunGoesOnFromACheckpoint) {
   checkpoint->shards = {
       {10, payload_of({0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19})}};
   checkpoint->tensors = {{"w", {10}}};
-  checkpoint->rules = {rule_of({.momentum = 0.9})};
+  checkpoint->optimizer_configs = {to_protocol({.momentum = 0.9})};
   checkpoint->dataset_size = 100;
   checkpoint->version = 7;
   checkpoint->samples = 6;
   checkpoint->settled = {{0, 4}, {6, 2}};
   options_.optimizer.momentum = 0.9;
-  options_.resume = checkpoint;
+  options_.history.resume = checkpoint;
   make("bsp", 1, 12);
   servers_in();
   const Outputs outputs = join(0);
@@ -819,14 +820,14 @@ TEST_F(CoordinatorTest, ARunGoesOnFromACheckpoint) {
   EXPECT_EQ(first_range(first.at(0)).begin, 4U);
   EXPECT_EQ(first_range(sent<protocol::Lease>(held({{0}, 1, 0})).at(0)).begin, 8U);
   EXPECT_EQ(stats().version, 8U);
-  EXPECT_EQ(stats().samples, 8U);
+  EXPECT_EQ(stats().samples.applied, 8U);
 }
 
 TEST_F(CoordinatorTest, ACheckpointOfAnotherModelIsRefused) {
   auto checkpoint = std::make_shared<Checkpoint>();
   checkpoint->tensors = {{"v", {10}}};
   checkpoint->dataset_size = 100;
-  options_.resume = checkpoint;
+  options_.history.resume = checkpoint;
   make("bsp", 1, 12);
   servers_in();
   EXPECT_THAT(sent<protocol::Expelled>(join(0)).at(0).why, HasSubstr("no 'w'"));
@@ -836,7 +837,7 @@ TEST_F(CoordinatorTest, ACheckpointOfAnotherModelIsRefused) {
 
 TEST_F(CoordinatorTest, ACountedRoundIsOneLeaseOfSeveralSteps) {
   options_.local_steps = 3;
-  options_.outer_lr = 0.5;
+  options_.outer.lr = 0.5;
   make("bsp", 2, 100);
   const auto leases = sent<protocol::Lease>(start());
   ASSERT_THAT(leases, SizeIs(2));
@@ -849,7 +850,7 @@ TEST_F(CoordinatorTest, ACountedRoundIsOneLeaseOfSeveralSteps) {
   EXPECT_EQ(update.weight, 4U) << "a batch of each";
   EXPECT_EQ(update.lr, 0.5F);
   EXPECT_EQ(update.share, 1);
-  EXPECT_EQ(stats().samples, 12U);
+  EXPECT_EQ(stats().samples.applied, 12U);
   EXPECT_EQ(stats().workers[0].steps, 3U);
 }
 
@@ -866,7 +867,7 @@ TEST_F(CoordinatorTest, WhatFailsDuringLocalStepsIsForOthers) {
   EXPECT_THAT(again[0].samples.ranges,
               ElementsAre(protocol::Range{0, 2}, protocol::Range{2, 2}, protocol::Range{4, 2}));
   held({{1}, 2, 1}, 6);
-  EXPECT_EQ(stats().samples, 12U);
+  EXPECT_EQ(stats().samples.applied, 12U);
   EXPECT_EQ(coordinator_->training()->ledger().leased_count(), 0U);
 }
 
@@ -882,7 +883,7 @@ TEST_F(CoordinatorTest, AChangeWeighsAsMuchAsOneBatchOfItsWorker) {
   const auto update = sent<protocol::Decide>(held({{1}, 2, 0}, 18)).at(0).updates.at(0);
   EXPECT_EQ(update.weight, 8U);
   EXPECT_EQ(update.largest, 6U);
-  EXPECT_EQ(stats().samples, 24U);
+  EXPECT_EQ(stats().samples.applied, 24U);
 }
 
 TEST_F(CoordinatorTest, InTheBackgroundTheNextRoundIsLeasedAtOnceAndComesBackWithADeadWorker) {
@@ -921,7 +922,7 @@ TEST_F(CoordinatorTest, UnderElasticBspWorkersGetSamplesUntilTheyAreFlushed) {
   }
   EXPECT_EQ(steps, 3U) << "one step ahead";
   held({{0}, 1, 0}, 8);
-  EXPECT_EQ(stats().samples, 8U);
+  EXPECT_EQ(stats().samples.applied, 8U);
   EXPECT_EQ(stats().version, 1U);
 }
 
@@ -938,7 +939,7 @@ TEST_F(CoordinatorTest, WithoutABudgetOneEpochFollowsTheOther) {
     const Outputs first = held({{0}, 1, step}, 4);
     last = sent<protocol::Lease>(is_last ? first : held({{1}, 2, step}, 4));
   }
-  EXPECT_EQ(stats().samples, 100U);
+  EXPECT_EQ(stats().samples.applied, 100U);
   EXPECT_EQ(stats().phase, Phase::Training);
   ASSERT_THAT(last, SizeIs(2)) << "both begin the next epoch, from the same version";
   EXPECT_EQ(std::min(first_range(last[0]).begin, first_range(last[1]).begin), 100U);
@@ -958,7 +959,8 @@ TEST_F(CoordinatorTest, WhoReadsAheadHasMoreSamples) {
   EXPECT_EQ(lease.round.length, 2U);
   say(worker_node({0}), protocol::Progress{.incarnation = 1, .local_steps = 1, .samples = 2});
   step(PeerDown{worker_node({0}), "reset"});
-  EXPECT_EQ(stats().again.worker, 4U) << "what it has trained, and the batch that it was in";
+  EXPECT_EQ(stats().samples.again.worker, 4U)
+      << "what it has trained, and the batch that it was in";
 }
 
 TEST_F(CoordinatorTest, AutoChoosesByWhatPushingTakes) {
@@ -966,7 +968,9 @@ TEST_F(CoordinatorTest, AutoChoosesByWhatPushingTakes) {
     now_ = Time{};
     options_.local_steps = 0;
     options_.background = true;
-    options_.policy_for = [](std::uint64_t steps) { return *sync::make_policy("bsp", steps); };
+    options_.tuning.policy_for = [](std::uint64_t steps) {
+      return *sync::make_policy("bsp", steps);
+    };
     make("bsp", 2, 100'000);
     start();
     for (Step s = 0; s < 2; ++s) {
@@ -981,14 +985,14 @@ TEST_F(CoordinatorTest, AutoChoosesByWhatPushingTakes) {
     EXPECT_EQ(stats().local_steps, exchange == 1 ? 1U : 7U);
     EXPECT_EQ(stats().phase, exchange == 1 ? Phase::Training : Phase::Starting)
         << "else all join anew";
-    EXPECT_EQ(stats().samples, 0U);
+    EXPECT_EQ(stats().samples.applied, 0U);
   }
 }
 
 TEST_F(CoordinatorTest, AutoSaysWhenTheNetworkIsTheLimit) {
   options_.local_steps = 0;
   options_.background = true;
-  options_.policy_for = [](std::uint64_t steps) { return *sync::make_policy("bsp", steps); };
+  options_.tuning.policy_for = [](std::uint64_t steps) { return *sync::make_policy("bsp", steps); };
   make("bsp", 2, 2000);
   start();
   for (Step s = 0; s < 2; ++s) {
@@ -1007,7 +1011,7 @@ TEST_F(CoordinatorTest, AutoSaysWhenTheNetworkIsTheLimit) {
 
 TEST_F(CoordinatorTest, GivesTheSavedOptimizerOnlyToWorkersWithoutOne) {
   options_.local_steps = 2;
-  options_.saved_optimizer = payload_of({1});
+  options_.history.saved_optimizer = payload_of({1});
   make("bsp");
   servers_in();
   protocol::Join survivor = joining(1, 2);
@@ -1021,7 +1025,7 @@ TEST_F(CoordinatorTest, OnlyTheWorkerThatWasAskedGivesTheStateOfTheOptimizer) {
   options_.local_steps = 2;
   make("asp", 2, 100);
   start();
-  EXPECT_THAT(receivers<protocol::KeepOptimizer>(step(SaveNow{})), ElementsAre(worker_node({0})));
+  EXPECT_THAT(receivers<protocol::FetchOptimizer>(step(SaveNow{})), ElementsAre(worker_node({0})));
   const Step number = 1;
   give(0, 0, number);
   give(1, 0, number);
@@ -1066,28 +1070,28 @@ TEST_F(CoordinatorTest, AScriptsOptimizerBecomesThatOfTheServers) {
   servers_in();
   step(PeerUp{worker_node({0})});
   protocol::Join join = joining(7, 1);
-  join.rules = {rule_of({.momentum = 0.9}), rule_of({.name = "adamw"})};
+  join.optimizer_configs = {to_protocol({.momentum = 0.9}), to_protocol({.name = "adamw"})};
   join.reads_ahead = 5;
   const auto configured = sent<protocol::Configure>(say(worker_node({0}), join));
   ASSERT_THAT(configured, SizeIs(2));
-  EXPECT_EQ(configured[0].rules, join.rules);
+  EXPECT_EQ(configured[0].optimizer_configs, join.optimizer_configs);
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   const auto lease = sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})).at(0);
   EXPECT_EQ(lease.round.length, 1U);
   EXPECT_EQ(end_of(lease.samples), 6U) << "1 batch to be trained, and 5 samples read ahead";
   const auto decided = sent<protocol::Decide>(held({{0}, 1, 0}));
   EXPECT_EQ(decided.at(0).updates.at(0).lr, static_cast<float>(options_.lr));
-  EXPECT_EQ(stats().samples, 2U);
-  join.rules = {{.name = "lion"}};
+  EXPECT_EQ(stats().samples.applied, 2U);
+  join.optimizer_configs = {{.name = "lion"}};
   join.attempt = 2;
   EXPECT_THAT(sent<protocol::Expelled>(say(worker_node({0}), join)).at(0).why, HasSubstr("lion"));
 }
 
 TEST_F(CoordinatorTest, AScriptMaySayHowItWantsToTrain) {
-  options_.first_guess = 8;
+  options_.tuning.first_guess = 8;
   options_.local_steps = 0;
   options_.samples = 100;
-  options_.policy_for = [](std::uint64_t steps) {
+  options_.tuning.policy_for = [](std::uint64_t steps) {
     return *sync::make_policy("elastic_bsp", steps);
   };
   make("elastic_bsp", 2, 100);
@@ -1100,7 +1104,8 @@ TEST_F(CoordinatorTest, AScriptMaySayHowItWantsToTrain) {
   join.local_steps = 1;
   const auto configured = sent<protocol::Configure>(say(worker_node({0}), join));
   ASSERT_THAT(configured, SizeIs(2));
-  EXPECT_EQ(configured[0].rules, std::vector{rule_of(options_.optimizer)}) << "not the outer one";
+  EXPECT_EQ(configured[0].optimizer_configs, std::vector{to_protocol(options_.optimizer)})
+      << "not the outer one";
   EXPECT_EQ(stats().policy, "bsp");
   EXPECT_EQ(stats().local_steps, 1U);
   join.local_steps = 16;
@@ -1110,9 +1115,9 @@ TEST_F(CoordinatorTest, AScriptMaySayHowItWantsToTrain) {
 
 // Of a second, workers wait for the network for as long as the test says.
 TEST_F(CoordinatorTest, AutoFollowsTheNetworkWhileTraining) {
-  options_.first_guess = 8;
+  options_.tuning.first_guess = 8;
   options_.local_steps = 0;
-  options_.policy_for = [](std::uint64_t steps) {
+  options_.tuning.policy_for = [](std::uint64_t steps) {
     return *sync::make_policy("elastic_bsp", steps);
   };
   make("elastic_bsp", 1, 1'000'000);
@@ -1158,7 +1163,7 @@ TEST_F(CoordinatorTest, TheEndOfAnEpochIsLoggedWithItsCounts) {
   EXPECT_THAT(lines, Contains(HasSubstr("epoch 1 is over: 100 samples trained once, 0 again")));
 }
 
-TEST_F(CoordinatorTest, AWorkerThatIsGoneIsOutOfTheFigures) {
+TEST_F(CoordinatorTest, AWorkerThatIsGoneIsOutOfTheMetrics) {
   make("asp");
   start();
   say(worker_node({0}), protocol::Progress{.incarnation = 1, .loss = 1});

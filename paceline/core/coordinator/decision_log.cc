@@ -36,7 +36,7 @@ void DecisionLog::done(std::uint32_t index, std::uint64_t number, std::uint64_t 
   while (forgotten_ < kept_.size() && kept_[forgotten_].number <= least) {
     kept_[forgotten_++] = {};
   }
-  if (2 * forgotten_ > kept_.size()) {  // O(1) a decision, amortised
+  if (2 * forgotten_ > kept_.size()) {  // This costs O(1) a decision, amortised.
     kept_.erase(kept_.begin(), kept_.begin() + static_cast<std::ptrdiff_t>(forgotten_));
     forgotten_ = 0;
   }

@@ -10,7 +10,7 @@
 
 namespace paceline::core {
 
-// The numbered decisions of a run. Each is kept until every server has carried it out.
+// The log numbers a run's decisions, and holds each until every server has carried it out.
 //
 // Invariants: (1) a decision once numbered never changes; (2) a server that lacks one gets it
 // again, kRepeat after it was sent, whatever new ones come meanwhile.
@@ -20,22 +20,23 @@ class DecisionLog {
 
   explicit DecisionLog(std::uint32_t servers) : servers_(servers) {}
 
-  // Compression it; it is to be sent to all servers now.
+  // Numbers the decision. The caller must send it to all servers now.
   const protocol::Decide& add(protocol::Decide decide, Time now);
-  std::uint64_t last() const { return last_; }  // number; 0: none yet
+  std::uint64_t last() const { return last_; }  // It is 0 before the first decision.
 
-  // Another coordinator has numbered all up to `last`. done: how far each server is. missing: those
-  // that not every server has carried out.
+  // An earlier coordinator has numbered the decisions up to `last`. `done` has the last decision of
+  // each server, and `missing` has the decisions that some server has not carried out.
   void take_over(std::uint64_t last, const std::vector<std::uint64_t>& done,
                  std::vector<protocol::Decide> missing, Time now);
 
-  // The server has carried out all up to that number, and seen so many pushes twice.
+  // The server has carried out all decisions up to `number`, and seen `repeated` pushes twice.
   void done(std::uint32_t server, std::uint64_t number, std::uint64_t repeated, Time now);
   std::uint64_t done(std::uint32_t server) const { return servers_[server].done; }
-  std::uint64_t done() const;      // by all
-  std::uint64_t repeated() const;  // pushes, of all servers
+  std::uint64_t done() const;      // All servers have carried out this one.
+  std::uint64_t repeated() const;  // This counts the pushes that servers saw twice.
 
-  // Those that the server lacks if it is time to repeat them, or if it has just come (back).
+  // Both return the decisions that the server lacks. overdue() does so only when it is time to
+  // repeat them. Use missing() for a server that has just connected.
   std::span<const protocol::Decide> overdue(std::uint32_t server, Time now);
   std::span<const protocol::Decide> missing(std::uint32_t server, Time now);
 
@@ -48,11 +49,11 @@ class DecisionLog {
   struct Server {
     std::uint64_t done = 0;
     std::uint64_t repeated = 0;
-    Time sent{};  // what it lacks, or when it last carried one out
+    Time sent{};  // It last got its missing decisions, or carried one out, then.
   };
   std::vector<Server> servers_;
-  std::vector<protocol::Decide> kept_;  // the last ones
-  std::size_t forgotten_ = 0;           // of kept_, from the first on
+  std::vector<protocol::Decide> kept_;  // These are the newest decisions.
+  std::size_t forgotten_ = 0;           // So many at the front of kept_ are already cleared.
   std::uint64_t last_ = 0;
 };
 

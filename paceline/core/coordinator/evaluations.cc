@@ -20,7 +20,7 @@ std::optional<EvaluationStats> Evaluations::answered(const protocol::Evaluated& 
   if (open_.empty() || open_.front().question.number != answer.number) return std::nullopt;
   const Open open = std::move(open_.front());
   open_.pop_front();
-  if (answer.version != open.question.version) return std::nullopt;  // the servers no longer had it
+  if (answer.version != open.question.version) return std::nullopt;  // The servers had moved on.
   EvaluationStats stats = open.stats;
   stats.accuracy = answer.accuracy;
   stats.loss = answer.loss;

@@ -10,32 +10,32 @@
 
 namespace paceline::core {
 
-// Which versions the evaluator is to measure, and which of them it has not answered yet.
+// This class decides which versions the evaluator measures, and tracks the open requests.
 //
 // Invariant: at most kWaitingMax are open, and the last one of the run is always among them.
 class Evaluations {
  public:
   static constexpr std::size_t kWaitingMax = 4;
 
-  // every: samples between two evaluations; 0: only the last one.
+  // An evaluation is due after each `every` samples. With 0 only the final model is measured.
   explicit Evaluations(std::uint64_t every) : every_(every), next_at_(every) {}
 
-  // Numbers come after this one.
+  // The numbers of requests come after this one.
   void begin_after(std::uint64_t number) { number_ = number; }
 
-  // Once for each `every` samples that are applied.
+  // Returns true once for each `every` applied samples.
   bool is_due(std::uint64_t samples);
   bool is_full() const { return open_.size() >= kWaitingMax; }
 
-  // what: without its results. last: those that wait before it are skipped.
+  // `what` has no results yet. If `last` is set, the requests that still wait are skipped.
   protocol::Evaluate ask(const EvaluationStats& what, bool last = false);
-  // Nothing if it is not known, was answered before, or is about another version.
+  // Returns null if the request is unknown or answered, or if the answer has another version.
   std::optional<EvaluationStats> answered(const protocol::Evaluated& answer);
-  // The evaluator is gone, and all that it was asked for is lost.
+  // Call it when the evaluator is gone, because its open requests are lost.
   void forget() { open_.clear(); }
-  // To be asked again, as questions and answers may be lost.
+  // Returns the requests to repeat, because requests and answers may be lost.
   std::vector<protocol::Evaluate> open() const;
-  // That of this version if it is open; from now on it is the last one.
+  // If a request for this version is open, this makes it the last one and returns it.
   std::optional<protocol::Evaluate> make_last(Version version);
 
  private:

@@ -44,14 +44,14 @@ std::optional<std::uint32_t> FailureDetector::lost_server(std::vector<Duration>&
   silence.resize(options_.servers);
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     const Roster::Server& server = roster_.servers()[s];
-    if (server.life == 0) continue;
+    if (server.process_id == 0) continue;
     silence[s] = out_.now() - (server.up ? server.heard : std::min(server.heard, server.since));
-    if (silence[s] > options_.server_grace) {
+    if (silence[s] > options_.timeouts.server) {
       lost = lost.value_or(s);
-    } else if (silence[s] > options_.silence && reminder_.is_due(out_.now())) {
-      out_.log(Level::Warning,
-               cat("everybody waits for ", to_string(server_node(s)), ", silent for ",
-                   seconds_text(silence[s]), " (up to ", seconds_text(options_.server_grace), ")"));
+    } else if (silence[s] > options_.timeouts.silence && reminder_.is_due(out_.now())) {
+      out_.log(Level::Warning, cat("everybody waits for ", to_string(server_node(s)),
+                                   ", silent for ", seconds_text(silence[s]), " (up to ",
+                                   seconds_text(options_.timeouts.server), ")"));
     }
   }
   return lost;
@@ -60,26 +60,26 @@ std::optional<std::uint32_t> FailureDetector::lost_server(std::vector<Duration>&
 FailureDetector::SilentWorkers FailureDetector::silent_workers(
     const std::function<bool(std::span<const WorkerId>)>& blocks_others) {
   std::vector<WorkerId> suspects =
-      roster_.silent(out_.now(), std::min(options_.silence, kShortSilence));
+      roster_.silent(out_.now(), std::min(options_.timeouts.silence, kShortSilence));
   if (suspects.empty() || blocks_others(suspects)) return {std::move(suspects), kShortSilence};
   for (const WorkerId worker : suspects) warn_of(worker);
-  return {roster_.silent(out_.now(), options_.silence), options_.silence};
+  return {roster_.silent(out_.now(), options_.timeouts.silence), options_.timeouts.silence};
 }
 
 // The worker stays in the run for now, because its network may only be busy.
 void FailureDetector::warn_of(WorkerId worker) {
-  if (options_.silence <= kShortSilence) return;
+  if (options_.timeouts.silence <= kShortSilence) return;
   const auto [warned, is_first] = warned_.try_emplace(worker, out_.now());
   if (!is_first && out_.now() - warned->second < kWarnEvery) return;
   warned->second = out_.now();
   out_.log(Level::Warning,
            cat("worker ", worker, " has been silent for ", seconds_text(kShortSilence), "; after ",
-               seconds_text(options_.silence), " the others take its ", options_.unit()));
+               seconds_text(options_.timeouts.silence), " the others take its ", options_.unit()));
 }
 
 bool FailureDetector::is_evaluator_silent() {
   const Roster::Evaluator& evaluator = roster_.evaluator();
-  return evaluator.in && out_.now() - evaluator.heard > 4 * options_.silence;
+  return evaluator.in && out_.now() - evaluator.heard > 4 * options_.timeouts.silence;
 }
 
 }  // namespace paceline::core

@@ -57,19 +57,14 @@ void Ledger::end_lease(const Batch& batch) {
 
 void Ledger::give_back(const Batch& batch) {
   end_lease(batch);
-  if (batch.superstep == superstep_) plan_left_ += batch.count;  // it is still wanted there
+  if (batch.superstep == superstep_) plan_left_ += batch.count;  // Its superstep still needs it.
   put_back(batch);
 }
 
-void Ledger::applied(const Batch& batch, std::uint64_t used) {
-  PACELINE_CHECK(used <= batch.count, "a push stands for samples of its lease");
+void Ledger::applied(const Batch& batch) {
   end_lease(batch);
-  applied_ += used;
-  settle(batch.begin, used);
-  Batch rest = batch;
-  rest.begin += used;
-  rest.count -= used;
-  put_back(rest);
+  applied_ += batch.count;
+  settle(batch.begin, batch.count);
 }
 
 bool Ledger::failed(const Batch& batch, WorkerId worker) {

@@ -10,25 +10,25 @@
 
 namespace paceline::core {
 
-// Samples that are computed together: positions of the run's stream (sample_order.h).
+// A batch is a range of positions of the run's stream (sample_order.h) that are computed together.
 struct Batch {
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
-  std::uint64_t planned = 0;       // samples that its superstep was planned to have
-  std::uint64_t superstep = 0;     // that one's number
-  std::optional<WorkerId> failed;  // who could not compute it
+  std::uint64_t planned = 0;       // Its superstep was planned to have so many samples.
+  std::uint64_t superstep = 0;     // This numbers its superstep.
+  std::optional<WorkerId> failed;  // This worker could not compute the batch.
   bool operator==(const Batch&) const = default;
 };
 
 // A run without a budget stops at the end of each epoch until all samples so far are applied. So
 // all workers have the same model there.
 struct Epochs {
-  std::uint64_t size = 0;  // samples; 0: the run has a budget, and does not stop
+  std::uint64_t size = 0;  // An epoch has so many samples. It is 0 if the run has a budget.
   std::uint64_t last = 0;  // The run also stops at this position. 0: nobody has named one.
 };
 
-// Which samples of the run's stream are where (promise 6). Each is free, leased, applied or
-// skipped.
+// The ledger knows whether each sample of the run's stream is free, leased, applied or skipped
+// (promise 6).
 //
 // Invariants:
 //   (1) a sample is in one lease at most, and ends applied or skipped, once;
@@ -43,8 +43,8 @@ class Ledger {
  public:
   explicit Ledger(std::uint64_t samples) : samples_(samples) {}
 
-  // At most `size` samples that follow each other. whole: samples that all workers take at once.
-  // others: is there another worker that could take what this one failed on?
+  // Leases at most `size` consecutive samples. All workers together take `whole` samples at once.
+  // `others` says whether another worker could take a batch on which this one has failed.
   std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
   std::uint64_t free_count() const { return samples_ - next_ + returned_count_; }
   bool has_free() const { return next_ < samples_ || !returned_.empty(); }
@@ -54,19 +54,20 @@ class Ledger {
   // Adds the samples up to the next stop.
   void extend(const Epochs& epochs);
 
-  // Every lease ends in one of three ways. Its push will never be applied: another may have it.
+  // Every lease ends with one of the next three calls. This one frees the batch for another worker,
+  // because its push will never be applied.
   void give_back(const Batch& batch);
-  // The first `used` samples are in the model; the rest comes back.
-  void applied(const Batch& batch, std::uint64_t used);
-  // The worker could not compute it. True: that was the second time, and it is skipped.
+  // The batch is in the model.
+  void applied(const Batch& batch);
+  // The worker could not compute the batch. Returns true if this second failure skips the batch.
   bool failed(const Batch& batch, WorkerId worker);
 
-  // What is applied or skipped. Whoever goes on from there trains all other samples.
+  // Returns what is applied or skipped. A run that goes on from there trains all other samples.
   protocol::RunProgress progress(const protocol::PolicyState& policy) const;
   // The ledger must be new.
   void restore(const protocol::RunProgress& progress, const Epochs& epochs);
-  // For workers that got their samples from an earlier coordinator. False: some are not free, and
-  // nothing has changed.
+  // Leases the samples that a worker got from an earlier coordinator. If some are not free, it
+  // returns false and changes nothing.
   bool lease_these(const std::vector<protocol::Range>& ranges);
   // Begins a superstep that has all samples which are leased. Returns an empty batch of it.
   Batch plan_with_the_leased(std::uint64_t whole);
@@ -86,7 +87,7 @@ class Ledger {
   void settle(std::uint64_t begin, std::uint64_t count);
 
   std::uint64_t samples_;
-  std::uint64_t next_ = 0;  // from here on nothing was ever leased
+  std::uint64_t next_ = 0;  // No sample from here on was ever leased.
   Returned returned_;
   std::uint64_t returned_count_ = 0;  // samples
   // The ranges are sorted and do not touch. Each decision copies them all, so they are not a tree.
@@ -95,8 +96,8 @@ class Ledger {
   std::uint64_t applied_ = 0;
   std::uint64_t skipped_ = 0;
   std::uint64_t superstep_ = 0;
-  std::uint64_t planned_ = 0;    // of that one
-  std::uint64_t plan_left_ = 0;  // of it, not leased yet
+  std::uint64_t planned_ = 0;    // The current superstep has so many samples.
+  std::uint64_t plan_left_ = 0;  // So many of them are not leased yet.
 };
 
 }  // namespace paceline::core

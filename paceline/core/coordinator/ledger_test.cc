@@ -83,9 +83,8 @@ TEST(Ledger, AppliesEverySampleOnce) {
       ledger.give_back(batch);
       continue;
     }
-    const std::uint64_t used = rng.chance(1, 5) ? rng.below(batch.count + 1) : batch.count;
-    for (std::uint64_t i = 0; i < used; ++i) ++applied[batch.begin + i];
-    ledger.applied(batch, used);
+    for (std::uint64_t i = 0; i < batch.count; ++i) ++applied[batch.begin + i];
+    ledger.applied(batch);
   }
   EXPECT_EQ(applied, std::vector<int>(kSamples, 1));
   EXPECT_EQ(ledger.leased_count(), 0U);

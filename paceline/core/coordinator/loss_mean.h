@@ -9,9 +9,9 @@
 
 namespace paceline::core {
 
-// The mean over workers of a running mean of each one's losses (weight 0.05). Cost: O(1) a loss,
-// amortised: the sum is made anew once in as many losses as there are workers, so that what
-// rounding leaves in it stays small, and at each loss while one of them is no number.
+// This is the mean over the workers of a running mean of each one's losses. A loss costs O(1),
+// amortised. The sum is recomputed after as many losses as there are workers, so rounding errors
+// stay small. While the sum is not finite, it is recomputed after each loss.
 class LossMean {
  public:
   explicit LossMean(std::size_t workers) : means_(workers) {}
@@ -28,7 +28,7 @@ class LossMean {
     if (++noted_ >= means_.size() || !std::isfinite(sum_)) sum_up();
   }
 
-  // It is gone, and what it said last does not count any more.
+  // The worker is gone, so its losses no longer count.
   void forget(WorkerId worker) {
     if (worker.value >= means_.size() || means_[worker.value] == 0) return;
     means_[worker.value] = 0;
@@ -36,7 +36,7 @@ class LossMean {
     sum_up();
   }
 
-  // 0: no losses yet.
+  // Returns 0 before the first loss.
   double value() const { return count_ == 0 ? 0 : sum_ / static_cast<double>(count_); }
 
  private:
@@ -46,10 +46,10 @@ class LossMean {
     for (const double mean : means_) sum_ += mean;
   }
 
-  std::vector<double> means_;  // [workers]; 0: none yet
+  std::vector<double> means_;  // [workers] A mean is 0 until the worker's first loss.
   double sum_ = 0;
-  std::size_t count_ = 0;  // of those that are not 0
-  std::size_t noted_ = 0;  // since the sum was made
+  std::size_t count_ = 0;  // So many means are not 0.
+  std::size_t noted_ = 0;  // So many losses came since sum_up().
 };
 
 }  // namespace paceline::core

@@ -4,70 +4,68 @@
 
 namespace paceline::core {
 
-Membership::Admission Membership::admit(WorkerId worker, std::uint64_t life, std::uint64_t attempt,
-                                        Time now) {
-  if (worker.value >= places_.size()) places_.resize(worker.value + std::size_t{1});
-  Place& place = places_[worker.value];
-  if (std::ranges::find(place.replaced, life) != place.replaced.end()) {
+Membership::Admission Membership::admit(WorkerId worker, std::uint64_t process_id,
+                                        std::uint64_t attempt, Time now) {
+  if (worker.value >= slots_.size()) slots_.resize(worker.value + std::size_t{1});
+  Slot& slot = slots_[worker.value];
+  if (std::ranges::find(slot.replaced, process_id) != slot.replaced.end()) {
     return {Verdict::Replaced, 0};
   }
-  if (place.life == life) {
-    if (attempt < place.attempt) return {Verdict::Stale, 0};
-    if (attempt == place.attempt) {
-      if (place.incarnation == 0) return {Verdict::Stale, 0};
-      place.heard = now;
-      return {Verdict::Repeated, place.incarnation};
+  if (slot.process_id == process_id) {
+    if (attempt < slot.attempt) return {Verdict::Stale, 0};
+    if (attempt == slot.attempt) {
+      if (slot.incarnation == 0) return {Verdict::Stale, 0};
+      slot.heard = now;
+      return {Verdict::Repeated, slot.incarnation};
     }
-  } else if (place.life != 0) {
-    place.replaced.push_back(place.life);
-    if (place.replaced.size() > kReplacedKept) place.replaced.erase(place.replaced.begin());
+  } else if (slot.process_id != 0) {
+    slot.replaced.push_back(slot.process_id);
+    if (slot.replaced.size() > kMaxReplaced) slot.replaced.erase(slot.replaced.begin());
   }
-  if (place.incarnation == 0) ++count_;
-  place.incarnation = ++last_incarnation_;
-  place.life = life;
-  place.attempt = attempt;
-  place.heard = now;
-  ++generation_;
-  return {Verdict::Admitted, place.incarnation};
+  if (slot.incarnation == 0) ++count_;
+  slot.incarnation = ++last_incarnation_;
+  slot.process_id = process_id;
+  slot.attempt = attempt;
+  slot.heard = now;
+  return {Verdict::Admitted, slot.incarnation};
 }
 
 bool Membership::leave(WorkerId worker) {
   if (!is_in(worker)) return false;
-  places_[worker.value].incarnation = 0;
+  slots_[worker.value].incarnation = 0;
   --count_;
-  ++generation_;
   return true;
 }
 
 Incarnation Membership::incarnation(WorkerId worker) const {
-  const Place* place = find(worker);
-  return place == nullptr ? 0 : place->incarnation;
+  const Slot* slot = find(worker);
+  return slot == nullptr ? 0 : slot->incarnation;
 }
 
 std::vector<WorkerId> Membership::members() const {
   std::vector<WorkerId> members;
-  for (std::uint32_t w = 0; w < places_.size(); ++w) {
-    if (places_[w].incarnation != 0) members.push_back({w});
+  for (std::uint32_t w = 0; w < slots_.size(); ++w) {
+    if (slots_[w].incarnation != 0) members.push_back({w});
   }
   return members;
 }
 
 void Membership::heard(WorkerId worker, Time now) {
-  if (worker.value < places_.size()) places_[worker.value].heard = now;
+  if (worker.value < slots_.size()) slots_[worker.value].heard = now;
 }
 
 std::vector<WorkerId> Membership::silent(Time now, Duration limit) const {
   std::vector<WorkerId> silent;
-  for (std::uint32_t w = 0; w < places_.size(); ++w) {
-    if (places_[w].incarnation != 0 && now - places_[w].heard > limit) silent.push_back({w});
+  for (std::uint32_t w = 0; w < slots_.size(); ++w) {
+    if (slots_[w].incarnation != 0 && now - slots_[w].heard > limit) silent.push_back({w});
   }
   return silent;
 }
 
 Time Membership::oldest_heard(Time now) const {
   Time oldest = now;
-  for (const Place& place : places_) {
-    if (place.incarnation != 0) oldest = std::min(oldest, place.heard);
+  for (const Slot& slot : slots_) {
+    if (slot.incarnation != 0) oldest = std::min(oldest, slot.heard);
   }
   return oldest;
 }

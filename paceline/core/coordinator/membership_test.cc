@@ -11,7 +11,7 @@ using Verdict = Membership::Verdict;
 constexpr WorkerId kFirst{0};
 constexpr WorkerId kSecond{1};
 
-TEST(Membership, EachLifeHasAnIncarnationOfItsOwn) {
+TEST(Membership, EachAdmissionGivesANewIncarnation) {
   Membership membership;
   EXPECT_EQ(membership.admit(kSecond, 70, 1, 0s).incarnation, 1U);
   EXPECT_EQ(membership.admit(kFirst, 71, 1, 0s).incarnation, 2U);
@@ -19,7 +19,6 @@ TEST(Membership, EachLifeHasAnIncarnationOfItsOwn) {
   EXPECT_EQ(membership.admit(kSecond, 70, 2, 0s).incarnation, 3U);
   EXPECT_FALSE(membership.is_current(kSecond, 1));
   EXPECT_TRUE(membership.is_current(kSecond, 3));
-  EXPECT_EQ(membership.generation(), 4U);
   EXPECT_EQ(membership.members(), (std::vector{kFirst, kSecond}));
 }
 
@@ -28,14 +27,13 @@ TEST(Membership, ARepeatedRequestChangesNothing) {
   membership.admit(kFirst, 70, 2, 0s);
   EXPECT_EQ(membership.admit(kFirst, 70, 2, 0s).verdict, Verdict::Repeated);
   EXPECT_EQ(membership.admit(kFirst, 70, 1, 0s).verdict, Verdict::Stale);
-  EXPECT_EQ(membership.generation(), 1U);
   membership.leave(kFirst);
-  // The request of the life that is over, late: it must not bring that life back.
+  // The request of the incarnation that is over, late: it must not bring that incarnation back.
   EXPECT_EQ(membership.admit(kFirst, 70, 2, 0s).verdict, Verdict::Stale);
   EXPECT_FALSE(membership.is_in(kFirst));
 }
 
-TEST(Membership, AReplacedProcessDoesNotGetItsPlaceBack) {
+TEST(Membership, AReplacedProcessDoesNotGetItsSlotBack) {
   Membership membership;
   membership.admit(kFirst, 70, 1, 0s);
   EXPECT_EQ(membership.admit(kFirst, 71, 1, 0s).verdict, Verdict::Admitted);
@@ -49,7 +47,6 @@ TEST(Membership, LeavingTwiceIsLeavingOnce) {
   membership.admit(kFirst, 70, 1, 0s);
   EXPECT_TRUE(membership.leave(kFirst));
   EXPECT_FALSE(membership.leave(kFirst));
-  EXPECT_EQ(membership.generation(), 2U);
 }
 
 TEST(Membership, TheSilentAreFoundOnlyWhileTheyAreIn) {
@@ -69,7 +66,7 @@ TEST(Membership, CountsAndKnowsWhoWasHeardOfLeastRecently) {
   EXPECT_EQ(membership.oldest_heard(Time{9}), Time{9});
   membership.admit({3}, 1, 1, Time{2});
   membership.admit({0}, 2, 1, Time{4});
-  membership.admit({0}, 2, 2, Time{5});  // the same place again
+  membership.admit({0}, 2, 2, Time{5});  // the same slot again
   EXPECT_EQ(membership.count(), 2U);
   EXPECT_EQ(membership.oldest_heard(Time{9}), Time{2});
   membership.heard({3}, Time{8});

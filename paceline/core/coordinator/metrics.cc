@@ -17,19 +17,19 @@ constexpr std::size_t kMaxListedSkips = 100;
 Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
     : options_(options),
       out_(out),
-      stats_(options.before.value_or(RunStats{.samples_budget = options.samples})),
+      stats_(options.history.before.value_or(RunStats{.samples = {.budget = options.samples}})),
       losses_(options.workers) {
   stats_.phase = Phase::Starting;
   stats_.training = false;
   stats_.server_silence.clear();
-  stats_.saved.reset();
+  stats_.model.saved.reset();
   for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
   resize(std::max(options.workers, static_cast<std::uint32_t>(stats_.workers.size())));
-  const Checkpoint* const checkpoint = options.resume.get();
+  const Checkpoint* const checkpoint = options.history.resume.get();
   stats_.version = checkpoint ? checkpoint->version : 0;
-  stats_.samples = checkpoint ? checkpoint->samples : 0;
-  stats_.samples_skipped = checkpoint ? checkpoint->samples_skipped : 0;
-  if (options.term == 0) stats_.samples_before = stats_.samples;
+  stats_.samples.applied = checkpoint ? checkpoint->samples : 0;
+  stats_.samples.skipped = checkpoint ? checkpoint->samples_skipped : 0;
+  if (options.history.term == 0) stats_.samples.before = stats_.samples.applied;
 }
 
 void Metrics::resize(std::uint32_t workers) {
@@ -48,37 +48,37 @@ RunStats Metrics::stats_at(Time now) const {
 
 void Metrics::set_progress(Version version, const Ledger& ledger) {
   stats_.version = version;
-  stats_.samples = ledger.applied_count();
-  stats_.samples_skipped = ledger.skipped_count();
+  stats_.samples.applied = ledger.applied_count();
+  stats_.samples.skipped = ledger.skipped_count();
   if (stats_.training) log_epoch();
 }
 
 void Metrics::training_began(const Ledger& ledger, std::uint64_t epoch) {
   stats_.phase = Phase::Training;
   stats_.training = true;
-  if (options_.term == 0) stats_.started = stats_.last_applied = out_.now();
+  if (options_.history.term == 0) stats_.started = stats_.last_applied = out_.now();
   recorded_ = out_.now();
   epoch_ = std::max<std::uint64_t>(epoch, 1);
   epochs_ = ledger.applied_count() / epoch_;
 }
 
 void Metrics::log_epoch() {
-  if (stats_.samples / epoch_ <= epochs_) return;
-  epochs_ = stats_.samples / epoch_;
-  const TrainedAgain& again = stats_.again;
+  if (stats_.samples.applied / epoch_ <= epochs_) return;
+  epochs_ = stats_.samples.applied / epoch_;
+  const TrainedAgain& again = stats_.samples.again;
   out_.log(Level::Info,
-           cat("epoch ", epochs_, " is over: ", stats_.samples, " ", options_.unit(),
+           cat("epoch ", epochs_, " is over: ", stats_.samples.applied, " ", options_.unit(),
                " trained once, ", again.all(), " again (a worker was lost: ", again.worker,
                ", the coordinator: ", again.coordinator, ", a server: ", again.server, "), ",
-               stats_.samples_skipped, " not at all"));
+               stats_.samples.skipped, " not at all"));
 }
 
 // ---- workers ----
 
 void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
   if (!progress.problem.empty()) problems_[id] = progress.problem;
-  stats_.pushed_bytes += progress.pushed_bytes;
-  stats_.pulled_bytes += progress.pulled_bytes;
+  stats_.bytes.pushed += progress.pushed_bytes;
+  stats_.bytes.pulled += progress.pulled_bytes;
 }
 
 void Metrics::stepped(WorkerId id, Duration took, std::optional<float> loss) {
@@ -107,7 +107,7 @@ void Metrics::released(WorkerId id, Duration worked) {
 
 void Metrics::cancelled(WorkerId id) {
   gap_.left(id);
-  ++stats_.cancelled;
+  ++stats_.pushes.cancelled;
   stats_.workers[id.value].state = WorkerStats::State::Waiting;
 }
 
@@ -128,16 +128,16 @@ void Metrics::policy_sees(const sync::Event& event) {
   if (const auto* joined = std::get_if<sync::Joined>(&event.what)) gap_.joined(joined->worker);
   if (const auto* pushed = std::get_if<sync::Pushed>(&event.what)) gap_.pushed(pushed->push.worker);
   if (const auto* left = std::get_if<sync::Left>(&event.what)) gap_.left(left->worker);
-  stats_.clock_gap_max = std::max(stats_.clock_gap_max, gap_.max());
+  stats_.pushes.clock_gap_max = std::max(stats_.pushes.clock_gap_max, gap_.max());
 }
 
 void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& settlement,
                       Version version) {
   stats_.last_applied = out_.now();
-  stats_.applied += pushes.size();
-  if (pushes.size() > 1) ++stats_.barriers;
+  stats_.pushes.applied += pushes.size();
+  if (pushes.size() > 1) ++stats_.pushes.barriers;
   for (const PendingPush& push : pushes) {
-    ++stats_.staleness[version - push.version];
+    ++stats_.pushes.staleness[version - push.version];
     ++stats_.workers[push.id.worker.value].applied.pushes;
   }
   for (const Settlement::Applied& applied : settlement.applied) {
@@ -168,7 +168,7 @@ bool Metrics::evaluated(const EvaluationStats& evaluation) {
   line["test_loss"] = evaluation.loss;
   out_.emit(Record{Record::File::Metrics, line.dump()});
 
-  const std::optional<double>& target = options_.target_accuracy;
+  const std::optional<double>& target = options_.evaluation.target_accuracy;
   if (!target || !(evaluation.accuracy >= *target) || stats_.target_reached) return false;
   stats_.target_reached = evaluation.at;
   out_.log(Level::Info,
@@ -179,13 +179,13 @@ bool Metrics::evaluated(const EvaluationStats& evaluation) {
 
 void Metrics::record(std::uint64_t repeated) {
   recorded_ = out_.now();
-  stats_.repeated = repeated;
+  stats_.pushes.repeated = repeated;
   const double seconds = to_seconds(since_start());
   nlohmann::ordered_json line;
   line["seconds"] = seconds;
   line["version"] = stats_.version;
-  line["samples"] = stats_.samples;
-  line["batches"] = (stats_.samples + options_.batch_size - 1) / options_.batch_size;
+  line["samples"] = stats_.samples.applied;
+  line["batches"] = (stats_.samples.applied + options_.batch_size - 1) / options_.batch_size;
   if (!options_.batch_sizes.empty()) line["batches"] = nullptr;
   if (options_.stream_unit == StreamUnit::Batches) line["samples"] = nullptr;
   line["lr"] = stats_.lr;

@@ -23,7 +23,7 @@ inline Duration duration_of(std::uint64_t nanoseconds) {
 // nothing.
 class Metrics {
  public:
-  // The statistics go on from options.before if there are any.
+  // The statistics go on from options.history.before if there are any.
   Metrics(const CoordinatorOptions& options, Outbox& out);
   void resize(std::uint32_t workers);
 
@@ -60,7 +60,7 @@ class Metrics {
 
   // Writes a line of metrics.jsonl. repeated: pushes that reached a server twice.
   void record(std::uint64_t repeated);
-  bool is_record_due() const { return out_.now() - recorded_ >= options_.metrics_every; }
+  bool is_record_due() const { return out_.now() - recorded_ >= options_.recording.metrics_every; }
 
  private:
   void log_epoch();

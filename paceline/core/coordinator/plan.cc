@@ -28,7 +28,8 @@ Plan::Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> 
       policy_(std::move(policy)),
       requested_(options.local_steps),
       local_steps_(first_local_steps()),
-      is_chosen_(!is_auto() || options.first_guess > 0 || options.resume || options.term > 0) {
+      is_chosen_(!is_auto() || options.tuning.first_guess > 0 || options.history.resume ||
+                 options.history.term > 0) {
   PACELINE_CHECK(policy_ != nullptr, "a coordinator has a policy");
   if (code_) {
     PACELINE_CHECK(policy_->spec() == "bsp", "a gradient code goes with bsp");
@@ -40,21 +41,21 @@ Plan::Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> 
 
 std::uint64_t Plan::first_local_steps() const {
   if (!is_auto()) return requested_;
-  const std::uint64_t earlier = options_.before   ? options_.before->local_steps
-                                : options_.resume ? options_.resume->local_steps
-                                                  : 1;
-  return earlier > 1 ? earlier : std::max<std::uint64_t>(options_.first_guess, 1);
+  const std::uint64_t earlier = options_.history.before   ? options_.history.before->local_steps
+                                : options_.history.resume ? options_.history.resume->local_steps
+                                                          : 1;
+  return earlier > 1 ? earlier : std::max<std::uint64_t>(options_.tuning.first_guess, 1);
 }
 
 std::unique_ptr<sync::SyncPolicy> Plan::make_policy() const {
-  if (requested_policy_.empty()) return options_.policy_for(local_steps_);
+  if (requested_policy_.empty()) return options_.tuning.policy_for(local_steps_);
   return std::move(*sync::make_policy(requested_policy_, local_steps_));
 }
 
 Result<bool> Plan::follow(const protocol::Join& join) {
   const std::uint64_t steps = join.local_steps.value_or(requested_);
   if (join.policy.empty() && steps == requested_) return false;
-  if (!options_.policy_for || code_) {
+  if (!options_.tuning.policy_for || code_) {
     return fail(Code::InvalidArgument, "this run trains as its configuration says");
   }
   if (steps > kMaxRequestedLocalSteps) {
@@ -87,7 +88,8 @@ std::uint64_t Plan::superstep_size(const Roster& roster) const {
 }
 
 Optimizers Plan::optimizers() const {
-  if (has_local_steps()) return {.servers = options_.outer, .workers = options_.optimizer};
+  if (has_local_steps())
+    return {.servers = options_.outer.optimizer, .workers = options_.optimizer};
   return {.servers = options_.optimizer};
 }
 

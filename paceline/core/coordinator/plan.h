@@ -23,7 +23,7 @@ class Plan {
   std::uint64_t local_steps() const { return local_steps_; }  // 1: every gradient is pushed
   bool has_local_steps() const { return local_steps_ > 1; }
   // True: a round has no fixed length, and lasts until the policy flushes it.
-  bool has_open_rounds() const { return has_local_steps() && policy_->calls(); }
+  bool has_open_rounds() const { return has_local_steps() && policy_->flushes(); }
   bool is_auto() const { return requested_ == 0; }  // the run chooses the local steps
   bool needs_calibration() const { return !is_chosen_; }
   // The policy that a worker has asked for. Empty: the run uses the configured one.

@@ -26,11 +26,11 @@ bool is_sound(const protocol::InFlight& in_flight, const Plan& plan) {
 
 const protocol::Grant* last_grant(const protocol::Register& server, WorkerId worker,
                                   Incarnation incarnation) {
-  const auto found = std::ranges::find_if(server.given, [&](const protocol::Grant& grant) {
+  const auto found = std::ranges::find_if(server.grants, [&](const protocol::Grant& grant) {
     return grant.recipient.node == worker_node(worker) &&
            grant.recipient.incarnation == incarnation;
   });
-  return found == server.given.end() || found->is_over ? nullptr : &*found;
+  return found == server.grants.end() || found->is_over ? nullptr : &*found;
 }
 
 }  // namespace
@@ -42,17 +42,19 @@ Recovery::Recovery(Parts parts)
       plan_(parts.plan),
       log_(parts.log),
       metrics_(parts.metrics),
-      state_{.ledger = Ledger(options_.samples), .pushes = PushTracker(first_life(options_.term))},
+      state_{.ledger = Ledger(options_.samples),
+             .pushes = PushTracker(first_incarnation(options_.history.term))},
       servers_(options_.servers) {
-  for (std::uint32_t w = 0; options_.before && w < options_.before->workers.size(); ++w) {
-    if (options_.before->workers[w].state != WorkerStats::State::Out) awaited_.insert({w});
+  for (std::uint32_t w = 0; options_.history.before && w < options_.history.before->workers.size();
+       ++w) {
+    if (options_.history.before->workers[w].state != WorkerStats::State::Out) awaited_.insert({w});
   }
 }
 
 // ---- what the servers know ----
 
 void Recovery::take(std::uint32_t server, const protocol::Held& held) {
-  if (options_.term == 0) return;
+  if (options_.history.term == 0) return;
   state_.pushes.orphans().note(held.push);
   state_.pushes.postpone(server, held);
 }
@@ -64,7 +66,7 @@ const protocol::Register& Recovery::furthest_server() const {
 // All servers must have registered, and a worker must have said how long an epoch is.
 void Recovery::read_servers() {
   if (std::exchange(has_read_servers_, true)) return;
-  restore(furthest_server().version, furthest_server().standing, true);
+  restore(furthest_server().version, furthest_server().progress, true);
 }
 
 // with_policy: the run has the same policy as it had then.
@@ -81,9 +83,9 @@ void Recovery::restore(Version version, const protocol::RunProgress& progress, b
 // ---- what the workers know ----
 
 bool Recovery::defer(WorkerId worker, const protocol::Join& join) {
-  if (options_.term == 0 || roster_.all_registered()) return false;
+  if (options_.history.term == 0 || roster_.all_registered()) return false;
   protocol::Join& deferred = deferred_[worker];
-  if (join.life != deferred.life || join.attempt > deferred.attempt) deferred = join;
+  if (join.process_id != deferred.process_id || join.attempt > deferred.attempt) deferred = join;
   return true;
 }
 
@@ -98,7 +100,8 @@ bool Recovery::lease_again(const std::vector<protocol::Range>& samples) {
 }
 
 bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
-  if (options_.term == 0 || !is_sound(in_flight, plan_) || tried_.contains(id)) return false;
+  if (options_.history.term == 0 || !is_sound(in_flight, plan_) || tried_.contains(id))
+    return false;
   const Incarnation incarnation = in_flight.incarnation;
   const protocol::Grant* const grant = last_grant(furthest_server(), id, incarnation);
   if (grant == nullptr) return false;
@@ -180,7 +183,7 @@ bool Recovery::complete_decisions() {
   read_servers();
   out_.log(Level::Info,
            cat("took the run over after ", state_.ledger.applied_count(), " ", options_.unit()));
-  log_.publish({.drop = state_.pushes.orphans().name_all(decided), .standing = state_.progress()},
+  log_.publish({.drop = state_.pushes.orphans().name_all(decided), .progress = state_.progress()},
                out_);
   return true;
 }
@@ -204,14 +207,14 @@ void Recovery::plan_superstep() {
 }
 
 void Recovery::count_lost_samples(bool are_servers_new) {
-  if (!options_.before) return;
+  if (!options_.history.before) return;
   const auto lost = [](std::uint64_t then, std::uint64_t now) {
     return then - std::min(then, now);
   };
-  TrainedAgain& again = metrics_.stats().again;
+  TrainedAgain& again = metrics_.stats().samples.again;
   (are_servers_new ? again.server : again.coordinator) +=
-      lost(options_.before->samples_leased, state_.ledger.leased_count()) +
-      lost(options_.before->samples, state_.ledger.applied_count());
+      lost(options_.history.before->samples.leased, state_.ledger.leased_count()) +
+      lost(options_.history.before->samples.applied, state_.ledger.applied_count());
   if (!are_servers_new) return;
   out_.log(Level::Warning,
            cat("the run goes on after ", state_.ledger.applied_count(), " ", options_.unit(), ". ",
@@ -220,7 +223,7 @@ void Recovery::count_lost_samples(bool are_servers_new) {
 
 std::optional<RunState> Recovery::finish() {
   const protocol::Register& furthest = furthest_server();
-  const Checkpoint* const checkpoint = options_.resume.get();
+  const Checkpoint* const checkpoint = options_.history.resume.get();
   const bool are_servers_new = furthest.decided == 0 && (checkpoint || furthest.version == 0);
   if (!are_servers_new) {
     if (!complete_decisions()) return std::nullopt;
@@ -228,7 +231,7 @@ std::optional<RunState> Recovery::finish() {
     state_.pushes.orphans().forget_known();  // Training drops each when it is reported.
     if (checkpoint) {
       const std::string& policy = checkpoint->policy;
-      restore(checkpoint->version, checkpoint->standing(),
+      restore(checkpoint->version, checkpoint->progress(),
               policy.empty() || policy == plan_.policy().spec());
       out_.log(Level::Info, cat("it goes on after ", checkpoint->samples, " ", options_.unit()));
     } else {

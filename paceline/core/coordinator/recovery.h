@@ -13,9 +13,9 @@
 namespace paceline::core {
 
 // Finds out where the run stands, before anything is trained. The best source is the servers, if an
-// earlier coordinator has led them. The next is the checkpoint options.resume. Without both the run
-// is new. Workers say what they were computing, and are adopted with those rounds unless a round
-// was decided or its samples went to another worker.
+// earlier coordinator has led them. The next is the checkpoint options.history.resume. Without both
+// the run is new. Workers say what they were computing, and are adopted with those rounds unless a
+// round was decided or its samples went to another worker.
 //
 // Invariants:
 //   (1) a decision that one server has carried out reaches all servers before any new one;

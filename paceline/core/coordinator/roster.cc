@@ -11,11 +11,11 @@
 namespace paceline::core {
 namespace {
 
-constexpr std::uint64_t kMaxSamples = std::uint64_t{1} << 48U;  // more than any training set has
+constexpr std::uint64_t kMaxSamples = std::uint64_t{1} << 48U;  // No training set has so many.
 
 constexpr std::uint64_t kMaxReadAhead = 1U << 20U;  // samples
 
-// start: as protocol::Join has it.
+// `start` is the JSON text of protocol::Join::start.
 std::uint64_t first_step(const std::string& start) {
   const auto said = parse_json_or_null(start, kPeerJson);
   const auto step = said.find("step");
@@ -114,8 +114,8 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
                       join.parameter_count));
   }
   if (auto ok = fits(join.tensors); !ok) return ok;
-  for (const protocol::OptimizerConfig& rule : join.rules) {
-    if (auto ok = optim::check(config_of(rule)); !ok) return ok;
+  for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
+    if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
   }
   if (!tensors_.empty() && join.untrained != untrained_) {
     return fail(Code::InvalidArgument,
@@ -128,7 +128,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
                 "call paceline.prepare() in the same way on all workers");
   }
   if (tensors_.empty()) {
-    rules_ = join.rules;
+    optimizer_configs_ = join.optimizer_configs;
     start_ = options_.start.empty() ? join.start : options_.start;
     last_position_ = join.max_steps - std::min(join.max_steps, first_step(start_));
   }
@@ -167,8 +167,9 @@ std::vector<std::uint64_t> Roster::cuts() const {
              : cut_anywhere(parameter_count_, options_.servers);
 }
 
-std::vector<protocol::OptimizerConfig> Roster::rules() const {
-  return rules_.empty() ? std::vector{rule_of(options_.optimizers.servers)} : rules_;
+std::vector<protocol::OptimizerConfig> Roster::optimizer_configs() const {
+  return optimizer_configs_.empty() ? std::vector{to_protocol(options_.optimizers.servers)}
+                                    : optimizer_configs_;
 }
 
 std::uint64_t Roster::shard_size(std::uint32_t server) const {
@@ -180,15 +181,15 @@ std::uint64_t Roster::shard_size(std::uint32_t server) const {
 
 bool Roster::registered(std::uint32_t index, const protocol::Register& message) {
   Server& server = servers_[index];
-  const bool is_other = server.life != 0 && server.life != message.life;
+  const bool is_other = server.process_id != 0 && server.process_id != message.process_id;
   if (is_other) server.initialised = false;
-  server.life = message.life;
+  server.process_id = message.process_id;
   server.address = message.address;
   return !is_other;
 }
 
 bool Roster::all_registered() const {
-  return std::ranges::all_of(servers_, [](const Server& server) { return server.life != 0; });
+  return std::ranges::all_of(servers_, [](const Server& server) { return server.process_id != 0; });
 }
 
 bool Roster::all_have_parameters() const {
@@ -196,18 +197,18 @@ bool Roster::all_have_parameters() const {
 }
 
 bool Roster::all_initialised() const {
-  return all_have_parameters() && std::ranges::none_of(servers_, &Server::changes_rule);
+  return all_have_parameters() && std::ranges::none_of(servers_, &Server::changes_optimizer);
 }
 
 std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const {
-  if (tensors_.empty() || servers_[index].life == 0) return {};
-  if (servers_[index].initialised && !servers_[index].changes_rule) return {};
+  if (tensors_.empty() || servers_[index].process_id == 0) return {};
+  if (servers_[index].initialised && !servers_[index].changes_optimizer) return {};
   const auto cut = cuts();
   const std::uint64_t begin = cut[index];
   const std::uint64_t end = cut[index + 1];
   protocol::Configure configure{.begin = begin,
                                 .count = end - begin,
-                                .rules = rules(),
+                                .optimizer_configs = optimizer_configs(),
                                 .parts = parts_in(tensors_, begin, end),
                                 .compression = options_.compression};
   if (compression::needs_matrices(options_.compression)) {
@@ -225,15 +226,15 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
 
 bool Roster::initialised(std::uint32_t index) {
   Server& server = servers_[index];
-  const bool is_news = !server.initialised || server.changes_rule;
+  const bool is_news = !server.initialised || server.changes_optimizer;
   server.initialised = true;
-  server.changes_rule = false;
+  server.changes_optimizer = false;
   return is_news;
 }
 
 void Roster::use(const Optimizers& optimizers) {
   options_.optimizers = optimizers;
-  for (Server& server : servers_) server.changes_rule = true;
+  for (Server& server : servers_) server.changes_optimizer = true;
 }
 
 // ---- workers ----
@@ -248,7 +249,7 @@ void Roster::set_state(Worker& worker, bool ready, bool ended) {
 }
 
 Membership::Admission Roster::admit(WorkerId id, const protocol::Join& join, Time now) {
-  const auto admission = members_.admit(id, join.life, join.attempt, now);
+  const auto admission = members_.admit(id, join.process_id, join.attempt, now);
   if (admission.verdict == Verdict::Admitted) {
     Worker& worker = workers_[id.value];
     set_state(worker, false, false);
@@ -260,13 +261,13 @@ Membership::Admission Roster::admit(WorkerId id, const protocol::Join& join, Tim
 }
 
 void Roster::adopt(WorkerId worker, Incarnation earlier) {
-  members_.keep(worker, earlier);
+  members_.adopt(worker, earlier);
   ready(worker);
 }
 
 bool Roster::leave(WorkerId worker, Time now) {
   Worker& state = workers_[worker.value];
-  set_state(state, false, state.ended || is_remote(worker));  // nobody waits for its return
+  set_state(state, false, state.ended || is_remote(worker));  // Nobody waits for its return.
   if (!members_.leave(worker)) return false;
   empty_since_ = now;
   return true;
@@ -296,10 +297,10 @@ std::vector<WorkerId> Roster::silent(Time now, Duration limit) {
   return silent;
 }
 
-// ---- the way in ----
+// ---- joining ----
 
 std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
-  if (!all_registered() || tensors_.empty()) return {};  // it asks again, or is told once they are
+  if (!all_registered() || tensors_.empty()) return {};  // The node gets its answer later.
   const bool is_worker = node.role == Role::Worker;
   protocol::Welcome welcome{
       .attempt = is_worker ? workers_[node.index].attempt : evaluator_.attempt,
@@ -309,7 +310,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
       .compression = options_.compression,
       .start = start_};
   if (options_.code) welcome.coding = {options_.code->spec(), options_.workers, options_.seed};
-  if (options_.optimizers.workers) welcome.local = rule_of(*options_.optimizers.workers);
+  if (options_.optimizers.workers) welcome.local = to_protocol(*options_.optimizers.workers);
   const auto cut = cuts();
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     welcome.shards.push_back({s, servers_[s].address, cut[s], cut[s + 1] - cut[s]});
@@ -317,7 +318,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
   return welcome;
 }
 
-// All models begin alike, so any worker will do: the lowest that is there.
+// All models begin alike, so any worker will do. This takes the one with the lowest id.
 std::optional<WorkerId> Roster::choose_initialiser() {
   if (all_have_parameters() || !all_registered() || options_.is_resumed) return {};
   if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
@@ -329,7 +330,7 @@ std::optional<WorkerId> Roster::choose_initialiser() {
 std::string Roster::missing() const {
   std::vector<std::string> names;
   for (std::uint32_t s = 0; s < servers_.size(); ++s) {
-    if (servers_[s].life == 0) names.push_back(to_string(server_node(s)));
+    if (servers_[s].process_id == 0) names.push_back(to_string(server_node(s)));
   }
   for (std::uint32_t w = 0; w < workers_.size(); ++w) {
     if (!workers_[w].ready && !workers_[w].ended) names.push_back(to_string(worker_node({w})));

@@ -15,8 +15,8 @@ const std::vector<Tensor> kTensors = {
     {.name = "frozen", .shape = {1}, .kind = TensorKind::Frozen},
 };
 
-protocol::Join join(std::uint64_t life, const std::vector<Tensor>& tensors = kTensors) {
-  return {life, 1, 10, 100, tensors, "pixels / 255"};
+protocol::Join join(std::uint64_t process_id, const std::vector<Tensor>& tensors = kTensors) {
+  return {process_id, 1, 10, 100, tensors, "pixels / 255"};
 }
 
 class RosterTest : public ::testing::Test {

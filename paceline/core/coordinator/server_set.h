@@ -5,13 +5,13 @@
 
 namespace paceline::core {
 
-// Which of a run's servers; up to 64 of them without memory of its own.
+// This is a subset of a run's servers. It allocates no memory for up to 64 servers.
 class ServerSet {
  public:
   explicit ServerSet(std::size_t servers)
       : missing_(servers), more_(servers > kFirst ? servers - kFirst : 0) {}
 
-  // index: below the number of servers.
+  // `index` must be below the number of servers.
   void insert(std::uint32_t index) {
     if (index >= kFirst) {
       missing_ -= more_[index - kFirst] ? 0 : 1;

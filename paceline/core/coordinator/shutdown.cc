@@ -41,8 +41,8 @@ void Shutdown::save(Checkpoint model) {
   Sha256 hash;
   for (const Checkpoint::Shard& shard : model.shards)
     hash.update(std::as_bytes(shard.parameters()));
-  stats_.param_sha256 = hash.hex();
-  stats_.saved = model.version;
+  stats_.model.sha256 = hash.hex();
+  stats_.model.saved = model.version;
   has_model_ = true;
   since_ = out_.now();
   const bool is_complete = reason_.exit_code == ExitCode::Ok;
@@ -67,13 +67,14 @@ void Shutdown::evaluator_left() {
 
 bool Shutdown::is_evaluated() const {
   return std::ranges::any_of(stats_.evaluations, [&](const EvaluationStats& evaluation) {
-    return evaluation.version == stats_.saved;
+    return evaluation.version == stats_.model.saved;
   });
 }
 
 // The evaluator skips the versions that wait before the saved one.
 void Shutdown::ask_for_evaluation() {
-  if (const auto open = evaluations_.make_last(*stats_.saved)) return out_.send(kEvaluator, *open);
+  if (const auto open = evaluations_.make_last(*stats_.model.saved))
+    return out_.send(kEvaluator, *open);
   if (roster_.evaluator().in && !is_evaluated()) training_.evaluate_last();
 }
 
@@ -82,7 +83,7 @@ void Shutdown::ask_for_evaluation() {
 bool Shutdown::awaits_evaluator() {
   if (roster_.evaluator().is_gone) return false;
   const Duration waited = out_.now() - since_;
-  if (!roster_.evaluator().in) return waited <= options_.finish_deadline;
+  if (!roster_.evaluator().in) return waited <= options_.timeouts.evaluator;
   if (reminder_.is_due(out_.now())) {
     out_.log(Level::Info, cat("waiting for the last evaluation, for ", seconds_text(waited)));
   }
@@ -93,15 +94,15 @@ std::optional<Stop> Shutdown::outcome() {
   if (is_abandoned_) return impatient_stop();
   const bool is_complete = reason_.exit_code == ExitCode::Ok;
   if (const auto server = checkpointer_.missing_server()) {
-    if (out_.now() - since_ <= options_.save_deadline) return std::nullopt;
+    if (out_.now() - since_ <= options_.timeouts.save) return std::nullopt;
     return Stop{is_complete ? ExitCode::Failed : reason_.exit_code,
                 cat(reason_.why, "; the model is not saved: ", to_string(server_node(*server)),
-                    " did not send its part within ", seconds_text(options_.save_deadline))};
+                    " did not send its part within ", seconds_text(options_.timeouts.save))};
   }
   if (!has_model_ || checkpointer_.is_writing()) return std::nullopt;
   if (!is_complete) return reason_;
   if (requested_) return requested_;
-  if (!options_.evaluator || is_evaluated()) return reason_;
+  if (!options_.evaluation.enabled || is_evaluated()) return reason_;
   if (awaits_evaluator()) return std::nullopt;
   out_.log(Level::Warning, "the saved model was not evaluated: the evaluator or a server is gone");
   return reason_;

@@ -27,7 +27,7 @@ Startup::Startup(Parts parts)
 void Startup::start() {
   waits_since_ = out_.now();
   reminder_ = Reminder(out_.now());
-  if (options_.term == 0) metrics_.stats().started = out_.now();
+  if (options_.history.term == 0) metrics_.stats().started = out_.now();
 }
 
 void Startup::take(std::uint32_t server, const protocol::Held& held) {
@@ -89,7 +89,7 @@ void Startup::choose(const Timings& timings) {
                                                .epoch = roster_.dataset_size(),
                                                .superstep = plan_.superstep_size(roster_)});
   LocalStepChoice choice =
-      choose_local_steps(timings, limit, options_.policy_for(2)->calls(), options_);
+      choose_local_steps(timings, limit, options_.tuning.policy_for(2)->flushes(), options_);
   out_.log(choice.is_limited ? Level::Warning : Level::Info,
            cat("local steps between two merges: ", choice.local_steps, "; ", choice.reason));
   metrics_.stats().local_steps = choice.local_steps;
@@ -112,17 +112,17 @@ Startup::Outcome Startup::tick(bool is_stopping) {
   if (reminder_.is_due(out_.now())) {
     out_.log(Level::Warning,
              cat("still waiting for ", roster_.missing(), " after ", seconds_text(waited),
-                 " (up to ", seconds_text(options_.start_deadline), ")"));
+                 " (up to ", seconds_text(options_.timeouts.start), ")"));
   }
   // After another coordinator the workers are running already, or are being started again. With
   // local steps the result does not depend on who is there, so the wait is short.
-  const bool is_first = options_.term == 0;
-  const Duration rejoin = plan_.has_local_steps() ? kRejoin : options_.silence;
-  if (waited < (is_first ? options_.start_deadline : rejoin)) return Waiting{};
+  const bool is_first = options_.history.term == 0;
+  const Duration rejoin = plan_.has_local_steps() ? kRejoin : options_.timeouts.silence;
+  if (waited < (is_first ? options_.timeouts.start : rejoin)) return Waiting{};
   if (!roster_.all_initialised() || (roster_.ready_count() == 0 && !is_stopping)) {
-    if (waited < options_.start_deadline) return Waiting{};
+    if (waited < options_.timeouts.start) return Waiting{};
     return Stop{ExitCode::Failed,
-                cat("not all were there after ", seconds_text(options_.start_deadline), ": ",
+                cat("not all were there after ", seconds_text(options_.timeouts.start), ": ",
                     roster_.missing(), " missing; see logs/ of the run")};
   }
   for (std::uint32_t w = 0; is_first && options_.start_workers == 0 && w < roster_.slots(); ++w) {

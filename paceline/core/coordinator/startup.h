@@ -13,7 +13,7 @@ namespace paceline::core {
 // The first stage of a coordinator. It waits for the servers and for enough workers, recovers the
 // run's state, and calibrates if the plan needs that. Then it hands the state over.
 //
-// Invariant: it gives a state or a reason to stop within options.start_deadline of each wait.
+// Invariant: it gives a state or a reason to stop within options.timeouts.start of each wait.
 class Startup {
  public:
   struct Parts {

@@ -37,7 +37,7 @@ Training::Training(Parts parts, RunState state)
       pushes_(std::move(state.pushes)),
       rule_(options_),
       owed_at_(out_.now()) {
-  metrics_.stats().parameter_count = roster_.parameter_count();
+  metrics_.stats().model.parameter_count = roster_.parameter_count();
   metrics_.training_began(ledger_, roster_.dataset_size());
   checkpointer_.start(ledger_.applied_count());
   out_.log(Level::Info, cat("training begins: ", roster_.ready_count(), " workers, ",
@@ -56,7 +56,7 @@ Training::Training(Parts parts, RunState state)
 void Training::start(const std::optional<Stop>& stop) {
   const bool has_unmerged_steps = plan_.has_local_steps() && ledger_.leased_count() > 0;
   if (stop && !has_unmerged_steps) return end(*stop);
-  if (options_.stop_at_target && metrics_.stats().target_reached) {
+  if (options_.evaluation.stop_at_target && metrics_.stats().target_reached) {
     return end({ExitCode::Ok, "the target accuracy is reached"});
   }
   // The workers join by id, so the batches of the first superstep go out in that order.
@@ -103,7 +103,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
   note_contributions(decision);
   for (const PushId& push : decision.drop) {
     drop(push, decide);
-    ++metrics_.stats().dropped;
+    ++metrics_.stats().pushes.dropped;
     out_.send(worker_node(push.worker), protocol::Dropped{push});
   }
   for (const WorkerId worker : decision.cancel) cancel(worker, decide);
@@ -116,7 +116,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
   if (has_updates && checkpointer_.is_due(ledger_.applied_count())) {
     checkpointer_.begin(decide, version_, progress());
   }
-  if (options_.record_decisions) {
+  if (options_.recording.decisions) {
     out_.emit(Record{Record::File::Decisions, to_json(event, decision, version_)});
   }
   publish(std::move(decide));
@@ -124,7 +124,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
   for (const WorkerId worker : decision.release) {
     if (slots_[worker] == SlotState::Computing) rounds_.send_lease(worker);
   }
-  for (const WorkerId worker : decision.call) flush(worker);
+  for (const WorkerId worker : decision.flush) flush(worker);
   // After an open round, the next one is offered with the flush.
   for (const WorkerId worker : decision.release) {
     if (slots_[worker] == SlotState::Computing && !plan_.has_open_rounds() && !last_merge_) {
@@ -262,11 +262,11 @@ protocol::RunProgress Training::progress() const {
 
 void Training::publish(protocol::Decide decide) {
   if (decide.updates.empty() && decide.drop.empty() && decide.recipients.empty()) return;
-  decide.standing = progress();
+  decide.progress = progress();
   const protocol::Decide& numbered = log_.publish(std::move(decide), out_);
   for (const protocol::Recipient& each : numbered.recipients) {
     if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
-    out_.send(each.node, protocol::CommitMarker{version_, numbered.standing, plan_.local_steps()});
+    out_.send(each.node, protocol::CommitMarker{version_, numbered.progress, plan_.local_steps()});
   }
 }
 
@@ -327,7 +327,7 @@ void Training::count_postponed() {
 void Training::note_empty(const PushId& push) {
   std::string problem = metrics_.last_problem(push.worker);
   if (problem.empty()) problem = "it did not say why";
-  ++metrics_.stats().failed;
+  ++metrics_.stats().pushes.failed;
   out_.log(Level::Warning,
            cat("worker ", push.worker, " has no gradient at its step ", push.step, ": ", problem));
   if (empty_.count++ == 0) empty_.first_problem = std::move(problem);
@@ -441,7 +441,7 @@ void Training::leave(WorkerId id, Departure departure) {
   const bool is_in_batch = departure == Departure::Lost && rounds_.is_in_round(id);
   const bool is_in_policy = state == SlotState::Computing || state == SlotState::Waiting;
   const bool keeps_slot =
-      is_in_policy && departure == Departure::Lost && plan_.policy().keeps_places();
+      is_in_policy && departure == Departure::Lost && plan_.policy().reserves_slots();
   slots_.apply(id, keeps_slot ? SlotEvent::Lose : SlotEvent::Leave, out_.now());
   metrics_.left(id, roster_.count() > 0);
   if (ending_) return;
@@ -456,8 +456,8 @@ void Training::leave(WorkerId id, Departure departure) {
   ++push.step;  // It may have pushed the round that it began in the background.
   if (rounds_.take_back(id) && state != SlotState::Computing) decide.drop.push_back(push);
   if (const std::uint64_t freed = leased - ledger_.leased_count(); has_begun && freed > 0) {
-    metrics_.stats().again.worker += std::min(freed, begun);
-    if (owes_push) ++metrics_.stats().leases_lost;
+    metrics_.stats().samples.again.worker += std::min(freed, begun);
+    if (owes_push) ++metrics_.stats().samples.leases_lost;
   }
   publish(std::move(decide));
   if (is_in_policy && !keeps_slot) ledger_.begin_superstep();
@@ -493,10 +493,10 @@ void Training::tick(ExitCode failure) {
   }
   if (ending_) return;
   for (const auto& [id, since] : std::map(slots_.away())) {
-    if (now - since > options_.place_grace) give_up(id);
+    if (now - since > options_.timeouts.slot) give_up(id);
   }
   if (const Duration alone = now - roster_.empty_since();
-      roster_.count() == 0 && alone > options_.worker_grace) {
+      roster_.count() == 0 && alone > options_.timeouts.workers) {
     end({failure, cat("no worker is left since ", seconds_text(alone))});
   }
   if (plan_.code()) watch_the_code(failure);
@@ -508,12 +508,12 @@ void Training::tick(ExitCode failure) {
 void Training::watch_the_code(ExitCode failure) {
   if (slots_.count(SlotState::Computing) + slots_.count(SlotState::Cancelled) > 0)
     owed_at_ = out_.now();
-  if (out_.now() - owed_at_ <= options_.worker_grace) return;
+  if (out_.now() - owed_at_ <= options_.timeouts.workers) return;
   std::vector<std::string> gone;
   for (const WorkerId id : slots_.all(SlotState::Out)) gone.push_back(cat(id));
   end({failure, cat("no superstep can be decoded without worker", gone.size() == 1 ? " " : "s ",
-                    paceline::join(gone), ", gone for ", seconds_text(options_.worker_grace), ": ",
-                    plan_.code()->spec(), " of ", options_.workers, " promises it with ",
+                    paceline::join(gone), ", gone for ", seconds_text(options_.timeouts.workers),
+                    ": ", plan_.code()->spec(), " of ", options_.workers, " promises it with ",
                     plan_.code()->stragglers(), " missing")});
 }
 

@@ -27,7 +27,7 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
   protocol::Update update{
       .weight = weights.total,
       .largest = weights.largest,
-      .lr = static_cast<float>((run.is_outer ? options_.outer_lr : run.lr) * rate),
+      .lr = static_cast<float>((run.is_outer ? options_.outer.lr : run.lr) * rate),
       .share = static_cast<float>(share)};
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
@@ -36,10 +36,11 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
                  static_cast<double>(push.first.planned));
   }
 
-  const optim::OptimizerConfig& optimizer = run.is_outer ? options_.outer : options_.optimizer;
+  const optim::OptimizerConfig& optimizer =
+      run.is_outer ? options_.outer.optimizer : options_.optimizer;
   if (optimizer.name != "sgd" || share == 0 || run.has_workers_optimizers) return update;
   if (run.is_outer &&
-      std::max<std::size_t>(pushes.size(), run.workers) < options_.outer_min_workers) {
+      std::max<std::size_t>(pushes.size(), run.workers) < options_.outer.min_workers) {
     // The outer optimizer makes up for the mean. Without a mean, the change is taken as it is.
     update.lr = 1;
     update.momentum = {.carried = 0, .displaced = 1, .kept = 0, .entered = 0};

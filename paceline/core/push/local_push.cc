@@ -21,7 +21,7 @@ class LocalMaker final : public PushMaker {
                         const std::atomic<bool>& cancelled) override {
     GradientComputed computed{.step = compute.step};
     if (!prepare(trainer)) return {.step = compute.step, .error = to_string(prepared_->error())};
-    if (!compute.parameters.empty()) load(trainer, compute.parameters, compute.keeps);
+    if (!compute.parameters.empty()) load(trainer, compute.parameters, compute.rebases);
     if (compute.count > 0) {
       const float fraction = static_cast<float>(static_cast<double>(compute.count) /
                                                 static_cast<double>(compute.batch));
@@ -63,10 +63,10 @@ class LocalMaker final : public PushMaker {
     return prepared_->has_value();
   }
 
-  // With `keeps`, the steps since the last push stay on top of the merged parameters.
-  void load(Trainer& trainer, const std::vector<Payload>& parameters, bool keeps) {
-    if (keeps) trainer.read_model(model_);
-    if (!keeps) samples_ = 0;
+  // With `rebases`, the steps since the last push stay on top of the merged parameters.
+  void load(Trainer& trainer, const std::vector<Payload>& parameters, bool rebases) {
+    if (rebases) trainer.read_model(model_);
+    if (!rebases) samples_ = 0;
     model_.clear();
     for (std::size_t s = 0; s < shards_.size(); ++s) {
       Shard& shard = shards_[s];
@@ -74,7 +74,7 @@ class LocalMaker final : public PushMaker {
       if (!shard.model) shard.model = pool_.take(size_of(shard.merged));
       const std::span<float> model = floats(shard.model);
       const std::span<const float> merged = floats(shard.merged);
-      if (keeps) {
+      if (rebases) {
         const std::span<const float> old = floats(before);
         const std::span<const float> pushed = floats(shard.pushed);
         for (std::size_t i = 0; i < model.size(); ++i) {

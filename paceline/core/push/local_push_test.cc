@@ -24,11 +24,11 @@ constexpr std::uint64_t kFloats = 10;
 
 class LocalPushTest : public ::testing::Test {
  protected:
-  std::shared_ptr<PushMaker> maker(const optim::OptimizerConfig& rule) {
+  std::shared_ptr<PushMaker> maker(const optim::OptimizerConfig& optimizer) {
     return make_local_maker({.seed = 3,
                              .shards = {{0, "", 0, 4}, {1, "", 4, 6}},
                              .tensors = kModel,
-                             .local = rule_of(rule),
+                             .local = to_protocol(optimizer),
                              .pool = &pool_});
   }
   static std::vector<Payload> parameters(const std::vector<float>& all) {

@@ -47,7 +47,7 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
 }
 
 Status ModelTrainer::reset_optimizer(const LocalOptimizer& optimizer) {
-  const optim::OptimizerConfig config = config_of(optimizer.config);
+  const optim::OptimizerConfig config = from_protocol(optimizer.config);
   shards_.clear();
   for (const protocol::Shard& shard : optimizer.shards) {
     auto made = optim::ShardOptimizer::make(

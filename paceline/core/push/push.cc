@@ -23,14 +23,14 @@ Error no_codes(const protocol::Coding& coding) {
 
 }  // namespace
 
-protocol::OptimizerConfig rule_of(const optim::OptimizerConfig& config) {
+protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config) {
   return {config.name,  config.momentum, config.nesterov, config.weight_decay,
           config.beta1, config.beta2,    config.eps};
 }
 
-optim::OptimizerConfig config_of(const protocol::OptimizerConfig& rule) {
-  return {rule.name,  rule.momentum, rule.nesterov, rule.weight_decay,
-          rule.beta1, rule.beta2,    rule.eps};
+optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer) {
+  return {optimizer.name,  optimizer.momentum, optimizer.nesterov, optimizer.weight_decay,
+          optimizer.beta1, optimizer.beta2,    optimizer.eps};
 }
 
 std::uint32_t PushMaker::gradients(std::uint64_t, std::uint64_t) const { return 1; }

@@ -43,8 +43,8 @@ struct MakerOptions {
   BufferPool* pool = nullptr;  // It outlives the maker.
 };
 
-protocol::OptimizerConfig rule_of(const optim::OptimizerConfig& config);
-optim::OptimizerConfig config_of(const protocol::OptimizerConfig& rule);
+protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config);
+optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer);
 
 // A maker makes the pushes of one incarnation of a worker.
 class PushMaker {

@@ -21,18 +21,18 @@ std::vector<Tensor> mixed_model() {
 }
 
 protocol::OptimizerConfig momentum_and_decay() {
-  protocol::OptimizerConfig rule = SmallRun::Options().rule;
-  rule.momentum = 0.5;
-  rule.weight_decay = 0.01;
-  return rule;
+  protocol::OptimizerConfig optimizer = SmallRun::Options().optimizer;
+  optimizer.momentum = 0.5;
+  optimizer.weight_decay = 0.01;
+  return optimizer;
 }
 
 // 33 samples as batches of 32 and 1, or as one, give the same model; and only its trained part
 // feels momentum and decay.
 TEST(PlainPush, EverySampleCountsTheSameWhoeverComputesIt) {
   PullSource source(mixed_model());
-  SmallRun two(source, {.workers = 2, .servers = 3, .rule = momentum_and_decay()});
-  SmallRun one(source, {.rule = momentum_and_decay()});
+  SmallRun two(source, {.workers = 2, .servers = 3, .optimizer = momentum_and_decay()});
+  SmallRun one(source, {.optimizer = momentum_and_decay()});
   for (int i = 0; i < 5; ++i) {
     two.superstep({32, 1});
     one.superstep({33});

@@ -23,7 +23,7 @@ struct TrainerInfo {
   std::string inputs = {};
   std::uint64_t reads_ahead = 0;
   std::string untrained = {};
-  std::vector<protocol::OptimizerConfig> rules = {};
+  std::vector<protocol::OptimizerConfig> optimizer_configs = {};
   std::string policy = {};
   std::optional<std::uint64_t> local_steps = {};
   std::string start = {};

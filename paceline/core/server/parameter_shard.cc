@@ -23,7 +23,7 @@ std::vector<float> rates_of(std::span<const HeldPush* const> pushes) {
 
 Status ParameterShard::configure(const protocol::Configure& configure) {
   std::vector<optim::OptimizerConfig> configs;
-  for (const auto& each : configure.rules) configs.push_back(config_of(each));
+  for (const auto& each : configure.optimizer_configs) configs.push_back(from_protocol(each));
   auto optimizer = optim::ShardOptimizer::make(configs, configure.count, configure.parts);
   if (!optimizer) return fail(optimizer.error());
   optimizer_ = std::move(*optimizer);

@@ -72,7 +72,8 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   if (from != kCoordinator) return;
   // The optimizer may change before training begins. The parameters stay.
   const bool is_known =
-      shard_.is_configured() && (configure.rules == configure_.rules || version_ > 0);
+      shard_.is_configured() &&
+      (configure.optimizer_configs == configure_.optimizer_configs || version_ > 0);
   if (is_known && initialised_) send(kCoordinator, protocol::Initialised{});
   if (is_known) return;
   std::uint64_t floats = 0;
@@ -115,7 +116,7 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
     shard_.set_parameters(values);
     if (is_checkpoint) {
       version_ = initialise.version;
-      first_progress_ = initialise.standing;
+      first_progress_ = initialise.progress;
     }
     initialised_ = true;
   }
@@ -284,17 +285,17 @@ void Server::introduce() {
 }
 
 protocol::Register Server::registration() const {
-  protocol::Register server{.life = options_.life,
+  protocol::Register server{.process_id = options_.process_id,
                             .address = options_.address,
                             .decided = decided_,
                             .version = version_,
-                            .standing = last_.empty() ? first_progress_ : last_.back().standing};
+                            .progress = last_.empty() ? first_progress_ : last_.back().progress};
   workers_.for_each([&](const WorkerPushes& worker) {
     if (!worker.released) return;
-    server.given.push_back({*worker.released, worker.version,
-                            worker.is_decided(push_of(*worker.released)), worker.is_over});
+    server.grants.push_back({*worker.released, worker.version,
+                             worker.is_decided(push_of(*worker.released)), worker.is_over});
   });
-  for (const auto& [node, reader] : readers_) server.given.push_back({reader.recipient});
+  for (const auto& [node, reader] : readers_) server.grants.push_back({reader.recipient});
   return server;
 }
 
@@ -386,24 +387,24 @@ void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payloa
   unreported_.clear();
   readers_.clear();
   take(kCoordinator, copy.configure);
-  take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.standing},
+  take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.progress},
        payload);
   if (!initialised_) return fail(ExitCode::Bug, "the copy of its server does not fit together");
-  options_.life = copy.server.life;
+  options_.process_id = copy.server.process_id;
   options_.address = copy.server.address;
   decided_ = told_ = copy.server.decided;
   last_ = {copy.last.begin(), copy.last.end()};
-  for (const protocol::Grant& given : copy.server.given) {
-    const protocol::Recipient& recipient = given.recipient;
+  for (const protocol::Grant& grant : copy.server.grants) {
+    const protocol::Recipient& recipient = grant.recipient;
     if (recipient.node.role != Role::Worker) {
       readers_[recipient.node].recipient = recipient;
       continue;
     }
     WorkerPushes& worker = workers_[{recipient.node.index}];
     worker.released = recipient;
-    worker.version = given.version;
-    worker.is_over = given.is_over;
-    if (given.is_decided) worker.last_decided = push_of(recipient);
+    worker.version = grant.version;
+    worker.is_over = grant.is_over;
+    if (grant.is_decided) worker.last_decided = push_of(recipient);
   }
 }
 

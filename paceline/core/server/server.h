@@ -22,7 +22,7 @@ struct ServerOptions {
   std::uint32_t index = 0;
   std::string coordinator;             // This is the coordinator's address.
   std::string address;                 // Others reach this server here.
-  std::uint64_t life = 1;              // Each process draws this id, which is not 0.
+  std::uint64_t process_id = 1;        // Each process draws this id, which is not 0.
   const CodeLibrary* codes = nullptr;  // With null, the server refuses a run with a code.
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);  // It waits this long for the coordinator.

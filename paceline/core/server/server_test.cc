@@ -11,8 +11,8 @@ using ::testing::HasSubstr;
 using ::testing::IsEmpty;
 using ::testing::SizeIs;
 
-PushId id(std::uint32_t worker, Step step, Incarnation life = 1) {
-  return {WorkerId{worker}, life, step};
+PushId id(std::uint32_t worker, Step step, Incarnation incarnation = 1) {
+  return {WorkerId{worker}, incarnation, step};
 }
 protocol::Recipient recipient(const PushId& push) {
   return {worker_node(push.worker), push.incarnation, push.step};
@@ -26,13 +26,13 @@ protocol::Update update(std::vector<PushId> pushes, float lr) {
 // A server of two floats, {1, 2}, with plain SGD, at second 0.
 class ServerTest : public ::testing::Test {
  protected:
-  ServerTest() : server_({.coordinator = "c", .address = "s", .life = 5}, pool_) {
+  ServerTest() : server_({.coordinator = "c", .address = "s", .process_id = 5}, pool_) {
     step(Started{});
     step(PeerUp{kCoordinator});
-    step(from(
-        kCoordinator,
-        protocol::Configure{
-            .count = 2, .rules = {{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}}}));
+    step(from(kCoordinator, protocol::Configure{
+                                .count = 2,
+                                .optimizer_configs = {
+                                    {.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}}}));
     step(from(worker_node({0}), protocol::Initialise{}, payload_of({1, 2})));
   }
   Outputs step(const Input& input) { return server_.step(now_, input); }
@@ -103,10 +103,10 @@ TEST_F(ServerTest, SaysWhatIsDecidedOnlyWhenNoPushDoes) {
 // One worker may compute a whole superstep, and push, die and come back as often as it likes.
 TEST_F(ServerTest, HoldsEveryPushOfAStepThatBegan) {
   protocol::Update all = update({}, 1);
-  for (Incarnation life = 1; life <= 9; ++life) {
-    begin({id(0, 0, life)});
-    EXPECT_THAT(sent<protocol::Held>(give(id(0, 0, life), {9, 0})), SizeIs(1));
-    all.pushes.push_back(id(0, 0, life));
+  for (Incarnation incarnation = 1; incarnation <= 9; ++incarnation) {
+    begin({id(0, 0, incarnation)});
+    EXPECT_THAT(sent<protocol::Held>(give(id(0, 0, incarnation), {9, 0})), SizeIs(1));
+    all.pushes.push_back(id(0, 0, incarnation));
   }
   EXPECT_EQ(server_.held(), 9U);
   all.weight = 9 * 8;
@@ -155,7 +155,7 @@ TEST_F(ServerTest, AnswersWhetherItHasAPush) {
   decide({.updates = {update({id(0, 0, 2)}, 1)}});
   EXPECT_TRUE(ask(id(0, 0, 2))) << "it is decided";
   decide({.updates = {update({id(0, 9, 1)}, 1)}});
-  EXPECT_EQ(server_.version(), 2U) << "of an earlier life, but held: not taken for decided";
+  EXPECT_EQ(server_.version(), 2U) << "of an earlier incarnation, but held: not taken for decided";
 }
 
 TEST_F(ServerTest, ServesThoseWhoBeginAndThoseWhoAskAgain) {
@@ -198,9 +198,10 @@ TEST_F(ServerTest, OnlyTheFirstParametersCountAndOnlyTheCoordinatorDecides) {
 TEST_F(ServerTest, BeginsWithTheStateOfAScriptsOptimizerIfItFits) {
   const protocol::Configure configure{
       .count = 2,
-      .rules = {{.name = "sgd", .momentum = 0.9, .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}}};
+      .optimizer_configs = {
+          {.name = "sgd", .momentum = 0.9, .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}}};
   for (const std::vector<float>& sent_state : {std::vector<float>{3, 4}, {5}}) {
-    Server server({.coordinator = "c", .address = "s", .life = 5}, pool_);
+    Server server({.coordinator = "c", .address = "s", .process_id = 5}, pool_);
     server.step(now_, Started{});
     server.step(now_, from(kCoordinator, configure));
     std::vector<float> all{1, 2};

@@ -44,7 +44,7 @@ void CachedModel::note(const Received& received) {
 
 std::optional<Checkpoint> CachedModel::checkpoint() const {
   if (!cached_) return std::nullopt;
-  const protocol::RunProgress& progress = cached_->marker.standing;
+  const protocol::RunProgress& progress = cached_->marker.progress;
   Checkpoint checkpoint{.tensors = tensors_,
                         .inputs = inputs_,
                         .start = cached_->welcome.start,

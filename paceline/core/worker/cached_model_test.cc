@@ -14,8 +14,8 @@ class CachedModelTest : public ::testing::Test {
   void say(NodeId node, protocol::Message message, Payload payload = nullptr) {
     cached_.note({node, std::move(message), std::move(payload)});
   }
-  void welcome(Incarnation life, Compression compression = Compression::Float32) {
-    say(kCoordinator, protocol::Welcome{.incarnation = life,
+  void welcome(Incarnation incarnation, Compression compression = Compression::Float32) {
+    say(kCoordinator, protocol::Welcome{.incarnation = incarnation,
                                         .shards = {{1, "b", 2, 1}, {0, "a", 0, 2}},
                                         .seed = 7,
                                         .compression = compression});
@@ -69,13 +69,13 @@ TEST_F(CachedModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
   Checkpoint checkpoint = cached_.checkpoint().value();
   Checkpoint earlier{.shards = {{3, payload_of({9, 9, 9, 4, 5, 6})}},
                      .tensors = {{"w", {3}}},
-                     .rules = {{"sgd", 0.9}},
+                     .optimizer_configs = {{"sgd", 0.9}},
                      .scalars = {8},
                      .dataset_size = 100};
   take_optimizers(checkpoint, earlier);
   EXPECT_THAT(checkpoint.shards.at(0).parameters(), ElementsAre(1, 2, 3));
   EXPECT_THAT(checkpoint.shards.at(0).vector(1), ElementsAre(4, 5, 6));
-  EXPECT_EQ(checkpoint.rules, earlier.rules);
+  EXPECT_EQ(checkpoint.optimizer_configs, earlier.optimizer_configs);
   earlier.tensors = {{"other", {3}}};
   earlier.scalars = {1};
   take_optimizers(checkpoint, earlier);

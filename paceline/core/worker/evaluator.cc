@@ -48,7 +48,7 @@ void Evaluator::on(const Started&) {
 
 void Evaluator::join() {
   asked_ = now_;
-  send(kCoordinator, protocol::Join{options_.life, attempt_, options_.parameter_count, 0});
+  send(kCoordinator, protocol::Join{options_.process_id, attempt_, options_.parameter_count, 0});
 }
 
 void Evaluator::on(const PeerUp& up) {

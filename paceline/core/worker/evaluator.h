@@ -11,8 +11,8 @@
 namespace paceline::core {
 
 struct EvaluatorOptions {
-  std::string coordinator;  // This is the coordinator's address.
-  std::uint64_t life = 1;   // Each process draws this id, which is not 0.
+  std::string coordinator;       // This is the coordinator's address.
+  std::uint64_t process_id = 1;  // Each process draws this id, which is not 0.
   std::uint64_t parameter_count = 0;
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);  // It waits this long for the coordinator.

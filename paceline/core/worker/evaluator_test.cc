@@ -13,7 +13,7 @@ using ::testing::SizeIs;
 // An evaluator of a run with two servers of one float each, welcomed.
 class EvaluatorTest : public ::testing::Test {
  protected:
-  EvaluatorTest() : evaluator_({.coordinator = "c", .life = 3, .parameter_count = 2}) {
+  EvaluatorTest() : evaluator_({.coordinator = "c", .process_id = 3, .parameter_count = 2}) {
     step(Started{});
     step(PeerUp{kCoordinator});
     step(from(kCoordinator,

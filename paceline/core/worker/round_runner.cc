@@ -79,7 +79,7 @@ std::optional<RoundRunner::Task> RoundRunner::continue_round(bool has_parameters
     const bool is_due = is_over || (round.length > 0 && open_->steps == round.merge_after);
     if (is_due && !has_parameters) return std::nullopt;
     open_->is_merged = has_parameters && (is_due || round.length == 0);
-    task.takes_parameters = task.compute.keeps = open_->is_merged;
+    task.takes_parameters = task.compute.rebases = open_->is_merged;
   }
   if (is_over) return task;
   const protocol::Range batch = use_batch(round);

@@ -109,7 +109,7 @@ void Worker::join() {
 void Worker::send_join() {
   const TrainerInfo& trainer = options_.trainer;
   out_.send(kCoordinator,
-            protocol::Join{.life = options_.life,
+            protocol::Join{.process_id = options_.process_id,
                            .attempt = session_.attempt(),
                            .parameter_count = trainer.parameter_count(),
                            .dataset_size = trainer.dataset_size,
@@ -117,7 +117,7 @@ void Worker::send_join() {
                            .inputs = trainer.inputs,
                            .reads_ahead = trainer.reads_ahead,
                            .untrained = trainer.untrained,
-                           .rules = trainer.rules,
+                           .optimizer_configs = trainer.optimizer_configs,
                            .policy = trainer.policy,
                            .local_steps = trainer.local_steps,
                            .start = trainer.start,
@@ -348,9 +348,9 @@ void Worker::on(const MoreComputed& computed) {
 
 // ---- the state of the optimizer, with local steps ----
 
-void Worker::from_coordinator(const protocol::KeepOptimizer& keep) {
-  if (!is_current(keep.incarnation)) return;
-  stay_->checkpoint = keep.number;
+void Worker::from_coordinator(const protocol::FetchOptimizer& fetch) {
+  if (!is_current(fetch.incarnation)) return;
+  stay_->checkpoint = fetch.number;
   compute_next();
 }
 

@@ -18,8 +18,8 @@ namespace paceline::core {
 
 struct WorkerOptions {
   WorkerId id;
-  std::string coordinator;  // its address
-  std::uint64_t life = 1;   // The process draws this id once. It is not 0.
+  std::string coordinator;       // its address
+  std::uint64_t process_id = 1;  // The process draws this id once. It is not 0.
   TrainerInfo trainer;
   // The servers' optimizer begins with so many vectors and these scalars (OptimizerStart).
   std::size_t state_vectors = 0;
@@ -88,7 +88,7 @@ class Worker {
   void from_coordinator(const protocol::Lease& lease);
   void from_coordinator(const protocol::Flush& flush);
   void from_coordinator(const protocol::Dropped& dropped);
-  void from_coordinator(const protocol::KeepOptimizer& keep);
+  void from_coordinator(const protocol::FetchOptimizer& fetch);
   void from_coordinator(const protocol::OptimizerState& state, const Payload& payload);
   void from_coordinator(const protocol::Finish& finish);
   // The worker has an incarnation when it takes these.

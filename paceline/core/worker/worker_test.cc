@@ -22,13 +22,14 @@ class WorkerTest : public ::testing::Test {
     joined_ = step(PeerUp{kCoordinator});
   }
   static WorkerOptions options() {
-    return {
-        .coordinator = "c", .life = 9, .trainer = {.tensors = {{"w", {2}}}, .dataset_size = 10}};
+    return {.coordinator = "c",
+            .process_id = 9,
+            .trainer = {.tensors = {{"w", {2}}}, .dataset_size = 10}};
   }
   Outputs step(const Input& input) { return worker_->step(now_, input); }
-  Outputs welcome(Incarnation life, bool initialise = false, std::uint64_t attempt = 1) {
+  Outputs welcome(Incarnation incarnation, bool initialise = false, std::uint64_t attempt = 1) {
     return step(from(kCoordinator, protocol::Welcome{.attempt = attempt,
-                                                     .incarnation = life,
+                                                     .incarnation = incarnation,
                                                      .shards = {{0, "s0", 0, 1}, {1, "s1", 1, 1}},
                                                      .initialise = initialise}));
   }
@@ -36,16 +37,17 @@ class WorkerTest : public ::testing::Test {
     step(PeerUp{server_node(0)});
     return step(PeerUp{server_node(1)});
   }
-  Outputs lease(Step s, Incarnation life = 1) {
-    return step(from(kCoordinator, protocol::Lease{life, {s, 8}, {8 * s, {{8 * s, 8}}}}));
+  Outputs lease(Step s, Incarnation incarnation = 1) {
+    return step(from(kCoordinator, protocol::Lease{incarnation, {s, 8}, {8 * s, {{8 * s, 8}}}}));
   }
-  Outputs parameters(std::uint32_t server, Step s, Incarnation life = 1) {
-    return step(from(server_node(server), protocol::Parameters{life, s, s}, payload_of({1})));
+  Outputs parameters(std::uint32_t server, Step s, Incarnation incarnation = 1) {
+    return step(
+        from(server_node(server), protocol::Parameters{incarnation, s, s}, payload_of({1})));
   }
-  Outputs begin(Step s, Incarnation life = 1) {
-    lease(s, life);
-    parameters(0, s, life);
-    return parameters(1, s, life);
+  Outputs begin(Step s, Incarnation incarnation = 1) {
+    lease(s, incarnation);
+    parameters(0, s, incarnation);
+    return parameters(1, s, incarnation);
   }
   // Up to the gradient of step 0 asked for.
   Outputs computing() {
@@ -100,7 +102,7 @@ TEST_F(WorkerTest, ReadyOnlyWhenItsFirstParametersAreAcknowledged) {
               SizeIs(1));
 }
 
-// Its gradient, its push and its lease belong to the life before.
+// Its gradient, its push and its lease belong to the incarnation before.
 TEST_F(WorkerTest, ExpelledItJoinsAnewAndForgetsAll) {
   computing();
   computed(0);
@@ -115,7 +117,7 @@ TEST_F(WorkerTest, ExpelledItJoinsAnewAndForgetsAll) {
   EXPECT_THAT(all_of<Compute>(begin(0, 4)), SizeIs(1));
 }
 
-TEST_F(WorkerTest, ANewLifeWaitsForTheGradientThatIsStillBeingComputed) {
+TEST_F(WorkerTest, ANewIncarnationWaitsForTheGradientThatIsStillBeingComputed) {
   computing();
   step(PeerDown{kCoordinator, "reset"});
   step(PeerUp{kCoordinator});
@@ -137,7 +139,7 @@ TEST_F(WorkerTest, EndsWithTheRightCodeAndOnlyWhenTheCoordinatorSaysSo) {
   EXPECT_THAT(tick(), IsEmpty()) << "nothing after the end";
 }
 
-// ---- the life of a gradient ----
+// ---- the lifetime of a gradient ----
 
 TEST_F(WorkerTest, BeginsWhenLeaseAndAllShardsAreThereInAnyOrder) {
   welcome(1);
@@ -328,7 +330,7 @@ TEST_F(AskedWorkerTest, AQuestionAboutTheNextStepWaitsForIt) {
   EXPECT_THAT(all_of<ComputeMore>(computed(1)), SizeIs(1));
 }
 
-TEST_F(AskedWorkerTest, ALifeThatEndedTellsNothing) {
+TEST_F(AskedWorkerTest, AnIncarnationThatEndedTellsNothing) {
   begin(0);
   computed(0);
   ask(0, 0);
@@ -353,7 +355,7 @@ class LocalWorkerTest : public WorkerTest {
     step(from(kCoordinator, protocol::Welcome{.attempt = 1,
                                               .incarnation = 1,
                                               .shards = {{0, "s0", 0, 1}, {1, "s1", 1, 1}},
-                                              .local = rule_of({})}));
+                                              .local = to_protocol({})}));
     servers_up();
   }
   // The stream has the samples from 100 on, in batches of 8.
@@ -433,7 +435,7 @@ TEST_F(LocalWorkerTest, GoesOnInTheBackgroundAndTakesTheMergedModelInWhenItComes
   const auto merged = all_of<Compute>(stepped(1));
   ASSERT_THAT(merged, SizeIs(1));
   EXPECT_THAT(merged[0].parameters, SizeIs(2));
-  EXPECT_TRUE(merged[0].keeps);
+  EXPECT_TRUE(merged[0].rebases);
   EXPECT_EQ(merged[0].begin, 124U);
 }
 

@@ -26,7 +26,7 @@ std::optional<Exchange::Answer> Exchange::urgent() {
   if (task_ == Task::Read) return Answer::Read;
   if (task_ == Task::Write) return Answer::Write;
   if (task_ == Task::Gradient) return Answer::Gradient;
-  if (task_ == Task::Keep) return Answer::Keep;
+  if (task_ == Task::Fetch) return Answer::Fetch;
   if (task_ == Task::Restore) return Answer::Restore;
   return std::nullopt;
 }
@@ -271,7 +271,7 @@ Result<core::BatchResult> Exchange::compute_gradient(const core::BatchRequest& b
 Payload Exchange::read_optimizer() {
   const MutexLock lock(mutex_);
   state_ = nullptr;
-  ask(Task::Keep);
+  ask(Task::Fetch);
   return std::exchange(state_, nullptr);
 }
 

@@ -35,9 +35,9 @@ class Exchange final : public core::Trainer {
   // ---- for the script's thread ----
 
   // After Read or Gradient, the script copies its model or gradient to views(). After Write, it
-  // copies the model from there. After Keep, it calls give() with its optimizer's state. After
+  // copies the model from there. After Fetch, it calls give() with its optimizer's state. After
   // Restore, it takes that state from state(). Then it calls copied(), and asks again.
-  enum class Answer : std::uint8_t { Yes, No, Read, Write, Over, Gradient, Late, Keep, Restore };
+  enum class Answer : std::uint8_t { Yes, No, Read, Write, Over, Gradient, Late, Fetch, Restore };
 
   // Gives the position of the next batch for the loader, which may read far ahead of the training.
   // No means that the epoch has no more batches for this worker. Late means that the script must
@@ -100,7 +100,7 @@ class Exchange final : public core::Trainer {
 
  private:
   using Clock = std::chrono::steady_clock;
-  enum class Task : std::uint8_t { None, Step, Read, Write, Gradient, Keep, Restore };
+  enum class Task : std::uint8_t { None, Step, Read, Write, Gradient, Fetch, Restore };
 
   // Returns what the script must do before anything else.
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);

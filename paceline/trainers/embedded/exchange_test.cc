@@ -131,7 +131,7 @@ TEST_F(ExchangeTest, AnEpochGoesOnWhileTheCoordinatorIsGone) {
   EXPECT_EQ(exchange_.next_batch(0, false, batch), Answer::Yes);
   exchange_.leased({});
   EXPECT_EQ(exchange_.next_batch(0, false, batch), Answer::Late) << "not the end";
-  exchange_.leased({.incarnation = 2, .begin = 4, .count = 3, .more = true});
+  exchange_.leased({.incarnation = 2, .samples = {0, {{4, 3}}}, .more = true});
   EXPECT_EQ(exchange_.next_batch(0, false, batch), Answer::Yes);
   EXPECT_EQ(batch, 4U);
   exchange_.end({ExitCode::Ok, "over"});

@@ -42,19 +42,20 @@ std::vector<Tensor> tensors_of(const nlohmann::json& list) {
 }
 
 // [{"name": "sgd", "momentum": 0.9}, ...]: of each group of parameters
-std::vector<protocol::OptimizerConfig> rules_of(const nlohmann::json& list) {
-  std::vector<protocol::OptimizerConfig> rules;
+std::vector<protocol::OptimizerConfig> optimizer_configs_of(const nlohmann::json& list) {
+  std::vector<protocol::OptimizerConfig> optimizer_configs;
   for (const nlohmann::json& each : list) {
     const optim::OptimizerConfig usual;
-    rules.push_back(core::rule_of({.name = each.at("name"),
-                                   .momentum = each.value("momentum", usual.momentum),
-                                   .nesterov = each.value("nesterov", usual.nesterov),
-                                   .weight_decay = each.value("weight_decay", usual.weight_decay),
-                                   .beta1 = each.value("beta1", usual.beta1),
-                                   .beta2 = each.value("beta2", usual.beta2),
-                                   .eps = each.value("eps", usual.eps)}));
+    optimizer_configs.push_back(
+        core::to_protocol({.name = each.at("name"),
+                           .momentum = each.value("momentum", usual.momentum),
+                           .nesterov = each.value("nesterov", usual.nesterov),
+                           .weight_decay = each.value("weight_decay", usual.weight_decay),
+                           .beta1 = each.value("beta1", usual.beta1),
+                           .beta2 = each.value("beta2", usual.beta2),
+                           .eps = each.value("eps", usual.eps)}));
   }
-  return rules;
+  return optimizer_configs;
 }
 
 class Member {
@@ -120,16 +121,16 @@ void put(const std::string& text, char* to, std::size_t size) {
 
 extern "C" {
 
-// Makes this process a worker of the run in `folder`. `tensors` and `rules` are JSON as above, and
-// `rules` is empty for local steps. core::TrainerInfo has most other arguments, and a negative
-// `local_steps` leaves the choice to the run. `vectors` and `scalars` are a core::OptimizerStart.
-// Returns 0, or 1 with a message in `error`.
+// Makes this process a worker of the run in `folder`. `tensors` and `optimizer_configs` are JSON as
+// above, and `optimizer_configs` is empty for local steps. core::TrainerInfo has most other
+// arguments, and a negative `local_steps` leaves the choice to the run. `vectors` and `scalars` are
+// a core::OptimizerStart. Returns 0, or 1 with a message in `error`.
 int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, int from_launcher,
-                  int to_launcher, const char* tensors, const char* rules, std::uint64_t batches,
-                  std::uint64_t reads_ahead, const char* untrained, const char* policy,
-                  std::int64_t local_steps, const char* start, std::uint64_t max_steps,
-                  const float* vectors, std::size_t vector_count, const float* scalars,
-                  std::size_t scalar_count, char* error, std::size_t size) {
+                  int to_launcher, const char* tensors, const char* optimizer_configs,
+                  std::uint64_t batches, std::uint64_t reads_ahead, const char* untrained,
+                  const char* policy, std::int64_t local_steps, const char* start,
+                  std::uint64_t max_steps, const float* vectors, std::size_t vector_count,
+                  const float* scalars, std::size_t scalar_count, char* error, std::size_t size) {
   try {
     const auto exchange = std::make_shared<script::Exchange>(
         core::TrainerInfo{
@@ -137,7 +138,8 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
             .dataset_size = batches,
             .reads_ahead = reads_ahead,
             .untrained = untrained,
-            .rules = rules_of(parse_json<nlohmann::json>(rules, kLocalJson).value()),
+            .optimizer_configs = optimizer_configs_of(
+                parse_json<nlohmann::json>(optimizer_configs, kLocalJson).value()),
             .policy = policy,
             .local_steps =
                 local_steps < 0 ? std::nullopt : std::optional<std::uint64_t>(local_steps),
@@ -167,7 +169,7 @@ int paceline_next_step(std::uint64_t* epoch) {
   return static_cast<int>(member->exchange().next_step(*epoch));
 }
 // Writes the addresses and sizes of at most `most` views (Exchange::views). Returns how many exist.
-std::size_t paceline_places(float** at, std::uint64_t* counts, std::size_t most) {
+std::size_t paceline_views(float** at, std::uint64_t* counts, std::size_t most) {
   const auto views = member->exchange().views();
   for (std::size_t i = 0; i < std::min(most, views.size()); ++i) {
     at[i] = views[i].data();

@@ -38,15 +38,15 @@ class RandomSource final : public GradientSource {
 class SketchedPushTest : public ::testing::Test {
  protected:
   SketchedPushTest()
-      : server_({.coordinator = "c", .address = "s", .life = 5, .codes = &library()}, pool_) {
+      : server_({.coordinator = "c", .address = "s", .process_id = 5, .codes = &library()}, pool_) {
     step(Started{});
     step(PeerUp{kCoordinator});
-    step(from(
-        kCoordinator,
-        protocol::Configure{.count = 323,
-                            .rules = {{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}},
-                            .coding = kCoding,
-                            .tensors = {{20, 16}, {3}}}));
+    step(from(kCoordinator,
+              protocol::Configure{
+                  .count = 323,
+                  .optimizer_configs = {{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8}},
+                  .coding = kCoding,
+                  .tensors = {{20, 16}, {3}}}));
     step(from(worker_node({0}), protocol::Initialise{}, payload_of(std::vector<float>(323))));
     const auto begun = decide({.recipients = {{worker_node({0}), 1, 0}, {worker_node({1}), 2, 0}}});
     for (std::uint32_t w = 0; w < 2; ++w) {
@@ -147,7 +147,7 @@ TEST_F(SketchedPushTest, AsksAgainThoseWhoDoNotAnswerAndGivesUpOnceNobodyCompute
   const Outputs tick = step(TimerFired{TimerId::Tick});
   EXPECT_THAT(receivers<protocol::Extend>(tick), ElementsAre(worker_node({1})));
   EXPECT_THAT(sent<protocol::Held>(tick), SizeIs(1)) << "the first push again, not the second";
-  // Rounds and lives that are not asked for, and the wrong size, change nothing.
+  // Rounds and incarnations that are not asked for, and the wrong size, change nothing.
   step(from(worker_node({1}), protocol::Extension{asked[1].push, 2}, payload_of({1})));
   step(from(worker_node({1}), protocol::Extension{{{1}, 9, 0}, 1}, payload_of({1})));
   step(from(worker_node({0}), protocol::Extension{asked[1].push, 1}, payload_of({1})));
