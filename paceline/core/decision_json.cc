@@ -15,12 +15,12 @@ namespace {
 using nlohmann::ordered_json;
 
 template <typename... Parts>
-void append(std::string& out, const Parts&... parts) {
+void add_text(std::string& out, const Parts&... parts) {
   (detail::append(out, parts), ...);
 }
 
 void write(std::string& out, const PushId& push) {
-  append(out, "[", push.worker.value, ",", push.incarnation, ",", push.step, "]");
+  add_text(out, "[", push.worker.value, ",", push.incarnation, ",", push.step, "]");
 }
 
 void write(std::string& out, const std::vector<PushId>& pushes) {
@@ -36,7 +36,7 @@ void write(std::string& out, const std::vector<WorkerId>& workers) {
   out += '[';
   for (const WorkerId worker : workers) {
     if (out.back() != '[') out += ',';
-    append(out, worker.value);
+    add_text(out, worker.value);
   }
   out += ']';
 }
@@ -45,7 +45,7 @@ bool is_plain(char c) { return c >= ' ' && c <= '~' && c != '"' && c != '\\'; }
 
 void write(std::string& out, const std::string& text) {
   if (std::ranges::all_of(text, is_plain)) {
-    append(out, "\"", text, "\"");
+    add_text(out, "\"", text, "\"");
   } else {
     out += ordered_json(text).dump(-1, ' ', false, ordered_json::error_handler_t::replace);
   }
@@ -89,27 +89,27 @@ std::vector<WorkerId> workers_of(const ordered_json& json) {
 std::string to_json(const sync::Event& event, const sync::Decision& decision, Version version) {
   std::string out;
   out.reserve(160 + decision.reason.size());
-  append(out, "{\"now\":", event.now.count());
+  add_text(out, "{\"now\":", event.now.count());
   if (const auto* joined = std::get_if<sync::Joined>(&event.what)) {
-    append(out, ",\"event\":\"joined\",\"worker\":", joined->worker.value);
+    add_text(out, ",\"event\":\"joined\",\"worker\":", joined->worker.value);
   } else if (const auto* left = std::get_if<sync::Left>(&event.what)) {
-    append(out, ",\"event\":\"left\",\"worker\":", left->worker.value,
-           ",\"may_return\":", left->may_return ? "true" : "false");
+    add_text(out, ",\"event\":\"left\",\"worker\":", left->worker.value,
+             ",\"may_return\":", left->may_return ? "true" : "false");
   } else if (const auto* stepped = std::get_if<sync::Stepped>(&event.what)) {
-    append(out, ",\"event\":\"stepped\",\"worker\":", stepped->worker.value,
-           ",\"steps\":", stepped->steps, ",\"took\":", stepped->took.count());
+    add_text(out, ",\"event\":\"stepped\",\"worker\":", stepped->worker.value,
+             ",\"steps\":", stepped->steps, ",\"took\":", stepped->took.count());
   } else if (std::holds_alternative<sync::Waited>(event.what)) {
     out += ",\"event\":\"waited\"";
   } else if (const auto* planned = std::get_if<sync::Planned>(&event.what)) {
-    append(out, ",\"event\":\"planned\",\"local_steps\":", planned->local_steps);
+    add_text(out, ",\"event\":\"planned\",\"local_steps\":", planned->local_steps);
   } else if (const auto* resumed = std::get_if<sync::Resumed>(&event.what)) {
-    append(out, ",\"event\":\"resumed\",\"superstep\":", resumed->state.superstep,
-           ",\"transfer\":", resumed->state.transfer.count());
+    add_text(out, ",\"event\":\"resumed\",\"superstep\":", resumed->state.superstep,
+             ",\"transfer\":", resumed->state.transfer.count());
   } else {
     out += ",\"event\":\"pushed\",\"push\":";
     write(out, std::get<sync::Pushed>(event.what).push);
   }
-  append(out, ",\"version\":", version, ",\"apply\":[");
+  add_text(out, ",\"version\":", version, ",\"apply\":[");
   for (std::size_t i = 0; i < decision.apply.size(); ++i) {
     if (i > 0) out += ',';
     write(out, decision.apply[i].pushes);
