@@ -49,7 +49,7 @@ optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360)
 model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
 assert len(loader) == 120
-assert paceline.status()["samples"] is None
+assert not (status := paceline.status()) or status["samples"] is None  # A script alone has no status.
 
 with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
     for epoch in range(3):
