@@ -136,6 +136,8 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       Lease{.samples = {0, {{kMaxSamples, 1}}}},
       Lease{.samples = {kMaxSamples, {{0, 1}}}},
       Lease{.round = {.batch = 0}},
+      CommitMarker{1, {20, 0, {{0, 10}, {0, 10}}}},
+      CommitMarker{1, {0, 11, {{0, 10}}}},
       Lease{.round = {.lr = std::numeric_limits<float>::infinity()}},
       Push{.rates = {std::numeric_limits<float>::infinity()}},
       Configure{.compression = static_cast<Compression>(4)},

@@ -50,6 +50,8 @@ struct Round {
   // It then takes the parameters in after exactly so many steps, or at once if the length is 0.
   std::uint64_t merge_after = 0;
   std::uint32_t partitions = 1;  // Under a gradient code one step covers so many batches.
+
+  bool is_plain_step() const { return length == 1 && merge_after == 0; }
   bool operator==(const Round&) const = default;
 };
 
@@ -492,8 +494,8 @@ struct OptimizerState {
 
 // ---- a run whose first host is lost ----
 
-// The coordinator tells a worker on another host the run's progress at `version`. The servers send
-// that version to the worker now, so its host can resume the run from there.
+// The coordinator tells a worker that caches the model the run's progress at `version`. The servers
+// send that version to the worker now, so its host can resume the run from there.
 struct CommitMarker {
   Version version = 0;
   RunProgress progress;

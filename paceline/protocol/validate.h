@@ -73,6 +73,16 @@ inline std::string_view validate(const SampleStream& stream) {
 inline std::string_view validate(const PolicyState& state) {
   return require(state.staleness >= 0 && state.behind >= 0, "a negative staleness");
 }
+inline std::string_view validate(const RunProgress& progress) {
+  std::uint64_t end = 0;
+  std::uint64_t settled = 0;
+  for (const Range& range : progress.settled) {
+    if (range.begin < end) return "settled samples that overlap or are out of order";
+    end = range.begin + range.count;
+    settled += range.count;
+  }
+  return require(progress.samples_skipped <= settled, "more skipped samples than settled ones");
+}
 inline std::string_view validate(const Tensor& tensor) {
   std::uint64_t size = 1;
   for (const std::uint64_t side : tensor.shape) {

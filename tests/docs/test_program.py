@@ -126,7 +126,7 @@ def test_exit_codes_are_those_of_the_program():
 def test_every_setting_is_read():
     """Outside the file that parses it: a setting without an effect must not exist."""
     files = [path for path in (docs.ROOT / "paceline").rglob("*.cc") if not path.name.endswith("_test.cc")]
-    text = "\n".join(path.read_text().split("\nroles::CoordinatorOptions coordinator_options(")[-1] for path in files)
+    text = "\n".join(path.read_text().split("\ncore::CoordinatorOptions coordinator_options(")[-1] for path in files)
     for key in json.loads(docs.paceline("check", "--keys", "--json")):
         section, *_, name = key["key"].split(".")
         if section != "optimizer":  # read as a whole

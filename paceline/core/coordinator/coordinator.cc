@@ -142,6 +142,7 @@ void Coordinator::on(const StopRequested& request) {
 
 void Coordinator::advance() {
   if (is_finished_ || !training_) return;
+  training_->advance_last_merge();
   if (!shutdown_ && training_->ending()) {
     const Stop reason = *training_->ending();
     metrics_.stats().phase = Phase::Finishing;

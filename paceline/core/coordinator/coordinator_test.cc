@@ -823,6 +823,25 @@ TEST_F(CoordinatorTest, ARunGoesOnFromACheckpoint) {
   EXPECT_EQ(stats().samples.applied, 8U);
 }
 
+TEST_F(CoordinatorTest, ANewCoordinatorDoesNotTrainOnServersThatLostWhatTheyHadSaid) {
+  options_.history.term = 1;
+  make("bsp", 1);
+  const protocol::Grant grant{{worker_node({0}), 5, 0}};
+  for (std::uint32_t s = 0; s < 2; ++s) {
+    step(PeerUp{server_node(s)});
+    say(server_node(s), protocol::Register{10 + s, "s", 1, 0, {}, {grant}});
+  }
+  protocol::Join join = joining(7, 2);
+  join.in_flight = {5, {{{.batch = 2}, 0}}, {0, {{0, 2}}}};
+  EXPECT_EQ(sent<protocol::Welcome>(say(worker_node({0}), join)).at(0).incarnation, 5U)
+      << "adopted";
+  for (std::uint32_t s = 0; s < 2; ++s) {
+    say(server_node(s), protocol::Register{20 + s, "s"});
+    say(server_node(s), protocol::Initialised{});
+  }
+  EXPECT_EQ(stats().phase, Phase::Starting);
+}
+
 TEST_F(CoordinatorTest, ACheckpointOfAnotherModelIsRefused) {
   auto checkpoint = std::make_shared<Checkpoint>();
   checkpoint->tensors = {{"v", {10}}};
@@ -1054,14 +1073,14 @@ TEST_F(CoordinatorTest, AFlushedWorkerStillGetsWhatItReadsAhead) {
       end_of(sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})).back().samples);
   const auto report = [&](std::uint64_t used) {
     const protocol::Progress progress{.incarnation = 1, .local_steps = used, .samples = used};
-    for (const auto& lease : sent<protocol::Lease>(say(worker_node({0}), progress))) {
-      end = end_of(lease.samples);
-    }
+    const Outputs outputs = say(worker_node({0}), progress);
+    for (const auto& lease : sent<protocol::Lease>(outputs)) end = end_of(lease.samples);
+    return outputs;
   };
   report(1);
   EXPECT_THAT(sent<protocol::Flush>(step(StopRequested{ExitCode::Interrupted})), SizeIs(1));
   const std::uint64_t used = end - 5;
-  report(used);
+  EXPECT_THAT(sent<protocol::Flush>(report(used)), SizeIs(1)) << "it may have missed the first one";
   EXPECT_EQ(end, used + 1 + 5);
 }
 

@@ -117,7 +117,10 @@ void Ledger::restore(const protocol::RunProgress& progress, const Epochs& epochs
   }
   skipped_ = progress.samples_skipped;
   applied_ -= skipped_;
-  while (epochs.size > 0 && (samples_ < next_ || is_done())) extend(epochs);
+  if (epochs.size > 0) {
+    samples_ = next_ - next_ % epochs.size;
+    while (samples_ < next_ || is_done()) extend(epochs);
+  }
   samples_ = std::max(samples_, next_);
 }
 

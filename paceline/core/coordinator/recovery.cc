@@ -16,9 +16,8 @@ bool is_sound(const protocol::InFlight& in_flight, const Plan& plan) {
   const std::vector<protocol::BegunRound>& rounds = in_flight.rounds;
   if (rounds.empty() || rounds.size() > 2) return false;
   const auto fits = [&](const protocol::BegunRound& begun) {
-    const protocol::Round& round = begun.round;
     return begun.first >= in_flight.samples.first &&
-           (plan.has_local_steps() || (round.length == 1 && round.merge_after == 0));
+           (plan.has_local_steps() || begun.round.is_plain_step());
   };
   return std::ranges::all_of(rounds, fits) &&
          rounds.back().round.step == rounds.front().round.step + (rounds.size() - 1);
@@ -225,6 +224,7 @@ std::optional<RunState> Recovery::finish() {
   const protocol::Register& furthest = furthest_server();
   const Checkpoint* const checkpoint = options_.history.resume.get();
   const bool are_servers_new = furthest.decided == 0 && (checkpoint || furthest.version == 0);
+  if (are_servers_new && has_read_servers_) return std::nullopt;  // They have lost what they said.
   if (!are_servers_new) {
     if (!complete_decisions()) return std::nullopt;
   } else {

@@ -51,8 +51,8 @@ class Recovery {
   bool awaits_workers() const { return !awaited_.empty(); }
   void stop_awaiting(WorkerId worker) { awaited_.erase(worker); }
 
-  // Call it when all servers have parameters. Null: a decision that only some servers have carried
-  // out has not arrived yet. After a result the object is spent.
+  // Call it when all servers have parameters. Null: the servers disagree, or a decision that only
+  // some servers have carried out has not arrived yet. After a result the object is spent.
   std::optional<RunState> finish();
 
  private:

@@ -11,7 +11,7 @@
 namespace paceline::core {
 namespace {
 
-constexpr std::uint64_t kMaxSamples = std::uint64_t{1} << 48U;  // No training set has so many.
+constexpr std::uint64_t kMaxDatasetSize = std::uint64_t{1} << 48U;  // No data set is larger.
 
 constexpr std::uint64_t kMaxReadAhead = 1U << 20U;  // samples
 
@@ -100,7 +100,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
     parameter_count_ = join.parameter_count;
     return {};
   }
-  if (join.dataset_size == 0 || join.dataset_size > kMaxSamples ||
+  if (join.dataset_size == 0 || join.dataset_size > kMaxDatasetSize ||
       (dataset_size_ != 0 && join.dataset_size != dataset_size_)) {
     return misfit(cat("its training set has ", join.dataset_size, " samples",
                       dataset_size_ == 0 ? "" : cat(", the run's has ", dataset_size_)));
@@ -114,6 +114,10 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
                       join.parameter_count));
   }
   if (auto ok = fits(join.tensors); !ok) return ok;
+  if (options_.code && join.reads_ahead > 0) {
+    return fail(Code::InvalidArgument,
+                "it reads ahead, but a gradient code leases one step at a time");
+  }
   for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
     if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
   }

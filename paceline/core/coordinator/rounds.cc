@@ -186,7 +186,8 @@ void Rounds::take_pushed(PendingPush& push, const protocol::Held& held) {
   WorkerRounds& worker = (*this)[push.id.worker];
   ++worker.next_step;
   push.trained = worker.samples.take(held.samples);
-  push.failed = worker.samples.take(held.failed);
+  // Under a code nothing of a superstep may stay for the next one, whatever the push says.
+  push.failed = worker.samples.take(plan_.code() ? worker.samples.size() : held.failed);
   const std::vector<Batch>& first = push.trained.empty() ? push.failed : push.trained;
   if (!first.empty()) push.first = first.front();
 }

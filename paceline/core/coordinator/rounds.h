@@ -14,9 +14,9 @@ namespace paceline::core {
 // it is open and lasts until the coordinator flushes it.
 //
 // Invariants:
-//   (1) a worker uses its samples in the order of their leases, so a push stands for the first
-//   ones; (2) in an open round a worker has samples for about half a second, or is flushed; (3) a
-//   worker has one round in the background at most.
+//   (1) a worker uses its samples in order, so a push stands for the first ones;
+//   (2) in an open round a worker has samples for about half a second, or is flushed;
+//   (3) a worker has one round in the background at most.
 class Rounds {
  public:
   struct Parts {

@@ -54,7 +54,7 @@ void Shutdown::save(Checkpoint model) {
 void Shutdown::request(const Stop& stop) {
   const bool is_saving = !has_model_ || checkpointer_.is_writing();
   is_abandoned_ = is_abandoned_ || (is_saving && is_impatient(reason_, stop));
-  if (!has_model_ || !requested_) requested_ = stop;
+  if (!has_model_ || !requested_ || requested_->exit_code == ExitCode::Ok) requested_ = stop;
 }
 
 void Shutdown::evaluator_joined() {

@@ -370,7 +370,7 @@ bool Training::note_steps(WorkerId id, Step round, std::uint64_t steps, std::uin
   if (is_current && plan_.has_open_rounds()) feed(sync::Stepped{id, steps, took});
   if (!rounds_.top_up(id)) return true;
   // A worker that has missed its flush never runs out of samples, so it would never ask.
-  if (is_current && worker.next) rounds_.repeat_flush(id);
+  if (is_current) rounds_.repeat_flush(id);
   rounds_.send_lease(id);
   return true;
 }
@@ -545,7 +545,7 @@ bool Training::has_unpushed_steps(WorkerId id) const {
 // Workers that have nothing to push, or are late, leave the policy. Then the policy applies the
 // pushes of the others.
 void Training::advance_last_merge() {
-  while (!ending_) {
+  while (last_merge_ && !ending_) {
     if (slots_.count(SlotState::Computing) + slots_.count(SlotState::Away) == 0)
       return end(last_merge_->reason);
     for (const WorkerId id : slots_.all(SlotState::Computing)) {
@@ -573,11 +573,6 @@ void Training::advance_last_merge() {
     out_.send(worker_node(id), protocol::Dropped{push});
     drain(id);
   }
-}
-
-const std::optional<Stop>& Training::ending() {
-  if (last_merge_) advance_last_merge();
-  return ending_;
 }
 
 }  // namespace paceline::core

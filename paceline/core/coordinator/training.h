@@ -27,9 +27,9 @@ enum class Departure : std::uint8_t {
 //
 // Invariants:
 //   (1) the policy learns of a push once, when every server holds it;
-//   (2) the samples of a worker that leaves go back to the ledger, but a complete push still
-//   counts; (3) the policy gets one event at a time, and each decision is carried out before the
-//   next event; (4) once ending() is set, the model does not change any more.
+//   (2) a worker that leaves gives its samples back, but its complete push still counts;
+//   (3) the policy gets the next event only when its last decision is carried out;
+//   (4) once ending() is set, the model does not change any more.
 class Training {
  public:
   struct Parts {
@@ -78,8 +78,8 @@ class Training {
   void end(Stop reason);
   // The same, but with local steps the workers first push what they have.
   void end_after_merge(Stop reason);
-  // Call it after each input. Null: training goes on.
-  const std::optional<Stop>& ending();
+  void advance_last_merge();                                     // Call it after each input.
+  const std::optional<Stop>& ending() const { return ending_; }  // null: training goes on
 
   const Ledger& ledger() const { return ledger_; }
   std::size_t undecided() const { return pushes_.size(); }
@@ -121,7 +121,6 @@ class Training {
   void note_empty(const PushId& push);
   void watch_the_code(ExitCode failure);
   bool has_unpushed_steps(WorkerId worker) const;
-  void advance_last_merge();
 
   const CoordinatorOptions& options_;
   Outbox& out_;

@@ -13,6 +13,7 @@ const protocol::Round* RoundRunner::find(Step step) const {
 }
 
 void RoundRunner::take(const protocol::Lease& lease) {
+  if (!has_local_steps_ && !lease.round.is_plain_step()) return;
   const Step oldest = next_step_ - (open_ ? 1 : 0);
   std::erase_if(rounds_, [&](const protocol::Round& round) {
     return round.step == lease.round.step || round.step < oldest;

@@ -14,12 +14,14 @@ namespace paceline::core {
 //
 // Invariants:
 //   (1) rounds begin in order, each with one batch at least, and one is open at most;
-//   (2) samples are used in the order of the stream, and a push accounts for all since the last
-//   push; (3) a round pushes only after it has taken in its parameters; (4) leases and flushes may
-//   be lost, repeated or late.
+//   (2) samples are used in order, and a push accounts for all since the last push;
+//   (3) a round pushes only after it has taken in its parameters;
+//   (4) without local steps every round is one step that waits for its parameters.
+// Leases and flushes may be lost, repeated or late.
 class RoundRunner {
  public:
-  explicit RoundRunner(Incarnation incarnation) : incarnation_(incarnation) {}
+  RoundRunner(Incarnation incarnation, bool has_local_steps)
+      : incarnation_(incarnation), has_local_steps_(has_local_steps) {}
 
   void take(const protocol::Lease& lease);
   void flush(Step step) { flushed_before_ = std::max(flushed_before_, step + 1); }
@@ -74,6 +76,7 @@ class RoundRunner {
   protocol::Range use_batch(const protocol::Round& round);
 
   Incarnation incarnation_;
+  bool has_local_steps_;
   std::vector<protocol::Round> rounds_;  // the open one and later ones
   Step next_step_ = 0;
   Step flushed_before_ = 0;

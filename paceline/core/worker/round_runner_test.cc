@@ -11,7 +11,7 @@ protocol::Lease lease_of(protocol::Round round, std::uint64_t first, protocol::R
 }
 
 TEST(RoundRunner, APlainStepIsARoundOfLengthOne) {
-  RoundRunner rounds(1);
+  RoundRunner rounds(1, false);
   rounds.take(lease_of({.batch = 4, .partitions = 3}, 0, {100, 30}));
   EXPECT_FALSE(rounds.next(false, false)) << "it has no parameters";
   const auto task = rounds.next(true, false);
@@ -22,8 +22,15 @@ TEST(RoundRunner, APlainStepIsARoundOfLengthOne) {
   EXPECT_FALSE(rounds.next(true, false)) << "it has samples, but no round";
 }
 
+// A second step would have no parameters to compute with.
+TEST(RoundRunner, WithoutLocalStepsItIgnoresALongerRound) {
+  RoundRunner rounds(1, false);
+  rounds.take(lease_of({.batch = 4, .length = 2}, 0, {100, 8}));
+  EXPECT_FALSE(rounds.next(true, false));
+}
+
 TEST(RoundRunner, AFlushThatOvertakesItsLeaseLeavesOneStep) {
-  RoundRunner rounds(1);
+  RoundRunner rounds(1, true);
   rounds.flush(0);
   rounds.take(lease_of({.batch = 4, .length = 0}, 0, {100, 400}));
   EXPECT_TRUE(rounds.next(true, false)->compute.is_last);
@@ -33,7 +40,7 @@ TEST(RoundRunner, AFlushThatOvertakesItsLeaseLeavesOneStep) {
 }
 
 TEST(RoundRunner, SkipsWhatTheRunHasTakenBackWhateverComesLate) {
-  RoundRunner rounds(1);
+  RoundRunner rounds(1, false);
   const protocol::Lease cancelled = lease_of({.batch = 4}, 0, {100, 4});
   rounds.take(cancelled);
   EXPECT_EQ(rounds.cancel(0), RoundRunner::Cancelled::NextRound);

@@ -44,9 +44,8 @@ Result<std::vector<std::size_t>> shard_sizes(std::span<const protocol::Shard> sh
 // parameters come down. Any message may be lost.
 //
 // Invariants:
-//   (1) one push is unanswered at most. It is kept until every server has it, or until the
-//   parameters
-//       of the next step prove that the run has moved past it;
+//   (1) one push is unanswered at most. It is kept until every server has it, or until the next
+//       parameters prove that the run has moved past it;
 //   (2) a large payload is sent again only when it is known to be lost.
 class ShardClient {
  public:

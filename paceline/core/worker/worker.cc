@@ -161,7 +161,8 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
   backoff_.reset(out_.now());
   links_.connect(welcome.shards, out_);
-  stay_.emplace(Stay{welcome.incarnation, std::move(*maker), RoundRunner(welcome.incarnation),
+  stay_.emplace(Stay{welcome.incarnation, std::move(*maker),
+                     RoundRunner(welcome.incarnation, !welcome.local.name.empty()),
                      ShardClient(out_, links_, welcome.incarnation, welcome.shards, *sizes)});
   return {};
 }
