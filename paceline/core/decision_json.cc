@@ -124,6 +124,7 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
   }
   out += ",\"release\":";
   write(out, decision.release);
+  if (!decision.plan.empty()) add_text(out, ",\"plan\":", ordered_json(decision.plan).dump());
   out += ",\"reason\":";
   write(out, decision.reason);
   out += '}';
@@ -173,6 +174,9 @@ Result<DecisionLine> parse_decision(std::string_view text) {
     if (json.contains("cancel")) line.decision.cancel = workers_of(json["cancel"]);
     if (json.contains("flush")) line.decision.flush = workers_of(json["flush"]);
     line.decision.release = workers_of(json.at("release"));
+    for (const ordered_json& pushes : json.value("plan", ordered_json::array())) {
+      line.decision.plan.push_back(whole<std::uint32_t>(pushes));
+    }
     line.decision.reason = json.at("reason").get<std::string>();
     return line;
   } catch (const ordered_json::exception& error) {

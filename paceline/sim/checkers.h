@@ -52,7 +52,7 @@ class SyncChecker {
   std::string check_elastic(const core::DecisionLine& line);
   std::string check_rounds(const core::DecisionLine& line);
   std::string check_gap(const core::DecisionLine& line);
-  std::string read_quotas(const std::string& reason);
+  std::string take_plan(const std::vector<std::uint32_t>& plan);
   Step min_clock() const;
 
   std::string name_;

@@ -252,13 +252,13 @@ std::string SyncChecker::check_elastic(const core::DecisionLine& line) {
   const bool all_monitored = !workers_.empty() && std::ranges::all_of(workers_, [](const auto& w) {
     return w.second.pushes >= 2;
   });
-  const bool has_plan = decision.reason.find("pushes to make:") != std::string::npos;
+  const bool has_plan = !decision.plan.empty();
   if (!planned_ && has_plan != all_monitored)
     return cat("a plan too early or late: ", decision.reason);
   if (planned_ && has_plan) return "a plan in the middle of a superstep";
   if (has_plan) {
     planned_ = true;
-    if (std::string wrong = read_quotas(decision.reason); !wrong.empty()) return wrong;
+    if (std::string wrong = take_plan(decision.plan); !wrong.empty()) return wrong;
   }
   const std::string wrong = check_barrier(decision);
   if (workers_.empty()) planned_ = false;
@@ -306,18 +306,12 @@ std::string SyncChecker::check_rounds(const core::DecisionLine& line) {
   return {};
 }
 
-std::string SyncChecker::read_quotas(const std::string& reason) {
-  std::size_t at = reason.find("pushes to make:");
+std::string SyncChecker::take_plan(const std::vector<std::uint32_t>& plan) {
+  if (plan.size() != workers_.size()) return "a plan for other workers than those that are in";
+  auto pushes = plan.begin();
   for (auto& [id, worker] : workers_) {
-    const std::string name = cat(" worker ", id, " ");
-    const std::size_t begin = reason.find(name, at);
-    if (begin == std::string::npos) return cat("no quota for worker ", id);
-    const std::size_t digits = begin + name.size();
-    const std::size_t end = reason.find_first_not_of("0123456789", digits);
-    const auto quota = parse_uint(std::string_view(reason).substr(
-        digits, (end == std::string::npos ? reason.size() : end) - digits));
-    if (!quota || *quota == 0) return cat("the quota of worker ", id, " is none");
-    worker.quota = worker.pushes + *quota;
+    if (*pushes == 0) return cat("the quota of worker ", id, " is none");
+    worker.quota = worker.pushes + *pushes++;
   }
   return {};
 }

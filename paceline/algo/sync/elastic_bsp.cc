@@ -121,6 +121,7 @@ void ElasticBSP::make_plan(Decision& decision, Time now) {
     const std::uint32_t made = options_.points == Points::Paper ? 1 : 0;
     const std::uint32_t to_make = std::max(plan.index[row] - made, 1U);
     worker.quota = worker.pushes + to_make;
+    decision.plan.push_back(to_make);
     if (row < kNamedWorkers) decision.reason += cat(" worker ", id, " ", to_make, ";");
     ++row;
   }

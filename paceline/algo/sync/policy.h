@@ -88,6 +88,9 @@ struct Decision {
   std::vector<WorkerId> flush;    // sorted; they end the local step that they are in, and push
   std::vector<WorkerId> release;  // sorted; they may start their next step from the newest version
   std::string reason;             // for people. Empty: nothing was decided
+  // A policy that plans a superstep lists the pushes that each of its workers is still to make, by
+  // worker id. The caller only records the plan.
+  std::vector<std::uint32_t> plan;
   bool operator==(const Decision&) const = default;
 };
 
