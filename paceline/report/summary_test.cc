@@ -182,7 +182,7 @@ TEST(SummaryTest, ErrorsHaveTheExitCodeThatScriptsKeyOn) {
 
 TEST(SummaryTest, NeverCallsTheBatchesOfAScriptSamples) {
   store::RunSpec script = store::script_defaults();
-  script.model.script = {"train.py"};
+  script.model.script = "train.py";
   const Json summary = summary_json(script, ended(), {});
   Throughput throughput;
   throughput.update(ended());

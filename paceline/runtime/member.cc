@@ -63,12 +63,14 @@ bool Restarts::is_due(Clock::time_point now) {
 ProcessSpec worker_process(const store::RunSpec& spec, const store::RunFolder& folder, NodeId node,
                            std::uint32_t local, std::uint32_t size) {
   const std::string path = store::absolute_path(folder.path);
-  ProcessSpec process{spec.model.program, spec.model.script, folder.log(node).string()};
+  ProcessSpec process{spec.model.program, {}, folder.log(node).string()};
   if (node == kEvaluator) {
     process.arguments = {path, "--evaluate"};
   } else if (!spec.is_script()) {
     process.arguments = {path, "--index", cat(node.index)};
   } else {
+    process.arguments = spec.model.arguments;
+    process.arguments.insert(process.arguments.begin(), spec.model.script);
     process.embedded = cat(node.index, " ", size, " ", spec.run.seed, " ", local, " ",
                            spec.sync.local_steps.count, " ", path);
     process.gpu = gpu_of(local);

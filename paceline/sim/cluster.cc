@@ -290,7 +290,7 @@ void Cluster::carry_out(Pid pid, core::Send& send) {
 // The event captures 16 bytes, which std::function stores without an allocation.
 void Cluster::carry_out(Pid pid, const core::SetTimer& timer) {
   const auto id = static_cast<std::uint32_t>(timer.id);
-  constexpr std::uint32_t kIds = std::bit_ceil(core::kTimers);
+  constexpr auto kIds = static_cast<std::uint32_t>(std::bit_ceil(core::kTimers));
   const std::uint32_t ticket = (processes_[pid].timers.at(id) += kIds) + id;
   world_.plan(std::max(timer.at, world_.now()), [this, pid, ticket] {
     const std::uint32_t which = ticket % kIds;

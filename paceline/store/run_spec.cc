@@ -91,7 +91,7 @@ void each_key(C& config, const Visit& visit) {
             "not looked up. Empty: paceline-worker. For a script this is the Python interpreter."},
         model.program);
   visit(Key{"model.script",
-            "The script and its arguments. `paceline run` and `paceline join` set it.",
+            "The script, without its arguments. `paceline run` and `paceline join` set it.",
             {},
             false},
         model.script);
@@ -336,7 +336,6 @@ std::string_view type_of(const T&) {
   if (std::same_as<Type, LocalSteps> || std::same_as<Type, Replicas>) {
     return "a whole number, or \"auto\"";
   }
-  if (std::same_as<Type, std::vector<std::string>>) return "a list of texts";
   if (std::same_as<Type, bool>) return "true or false";
   if (std::integral<Type>) return "a whole number";
   if (std::floating_point<Type>) return "a number";

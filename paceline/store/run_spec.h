@@ -55,9 +55,11 @@ struct RunSpec {
   } run;
   struct Model {
     std::string name = "cnn";
-    // These two are the workers' command. An empty program means paceline-worker.
+    // These three are the workers' command. An empty program means paceline-worker.
     std::string program;
-    std::vector<std::string> script;  // If this is not empty, `program` is its interpreter.
+    std::string script;  // If this is not empty, `program` is its interpreter.
+    // The script's arguments may hold secrets, so they are never saved or sent to another host.
+    std::vector<std::string> arguments;
     bool operator==(const Model&) const = default;
   } model;
   struct Data {

@@ -268,7 +268,7 @@ class _Machine:
         words = self._output.read_text(errors="replace") if self._process else ""
         lines = self._reports / "reports.jsonl"
         reports = lines.read_text().splitlines()[seen:] if lines.exists() else []
-        print(words[self._shown :], end="", flush=True)  # Ray in_dummy_batch it to the user
+        print(words[self._shown :], end="", flush=True)  # Ray shows it to the user.
         self._shown = len(words)
         return {
             "has_begun": self._process is not None,

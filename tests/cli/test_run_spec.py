@@ -52,7 +52,8 @@ def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     options = [word for key, value in settings.items() for word in ("--set", f"{key}={json.dumps(value)}")]
     paceline("run", "-np", 2, *options, "train.sh", "--epochs", 3, env=SHELL)
     first, folder = newest_spec(runs), (runs / "latest").resolve()
-    assert first.items() >= (settings | {"cluster.workers": 2, "model.script": ["train.sh", "--epochs", "3"]}).items()
+    assert first.items() >= (settings | {"cluster.workers": 2, "model.script": "train.sh"}).items()
+    assert "--epochs" not in (folder / "config.toml").read_text(), "arguments may hold secrets"
     assert first["outer.momentum"] == settings.get("outer.momentum", 0.5)
 
     paceline("run", "--resume", folder, "train.sh", "--epochs", 3, env=SHELL)

@@ -18,7 +18,7 @@ namespace paceline::optim {
 class ShardOptimizer {
  public:
   // configs: of each group of parameters, at least one. parts: of the whole shard, in order; their
-  // counts add up to size. None: all is trained, in group 0. Error: a optimizer that this build
+  // counts add up to size. None: all is trained, in group 0. Error: an optimizer that this build
   // does not know, or a group without one.
   static Result<ShardOptimizer> make(std::span<const OptimizerConfig> configs, std::size_t size,
                                      std::span<const ShardPart> parts);
@@ -34,13 +34,13 @@ class ShardOptimizer {
   // ---- its state, for a checkpoint
   // How many numbers the optimizer with the most keeps for a parameter.
   std::size_t state_vectors();
-  // [state_vectors() * size]: one vector after the other, 0 where a optimizer keeps nothing.
+  // [state_vectors() * size]: one vector after the other, 0 where an optimizer keeps nothing.
   void read_state(std::span<float> vectors);
-  // What the configs keep for all parameters, one optimizer after the other: the same on every
+  // What the optimizers keep for all parameters, one optimizer after the other: the same on every
   // shard.
   std::vector<float> scalars();
   // Takes what the functions above gave, perhaps of a shard that was cut in another way. False:
-  // the sizes are not those of these configs, and nothing has changed.
+  // the sizes are not those of these optimizers, and nothing has changed.
   bool write_state(std::span<const float> vectors, std::span<const float> scalars);
 
  private:
