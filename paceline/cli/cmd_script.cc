@@ -79,7 +79,10 @@ Result<Script> look_at(const ScriptArgs& args) {
 // Puts this host's command and workers into the spec, and applies the options.
 Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
                                     const Script& script) {
-  spec.model = {.name = args.script.front(), .program = script.python, .script = args.script.front(), .arguments = {args.script.begin() + 1, args.script.end()}};
+  spec.model = {.name = args.script.front(),
+                .program = script.python,
+                .script = args.script.front(),
+                .arguments = {args.script.begin() + 1, args.script.end()}};
   if (std::exchange(spec.cluster.workers, script.workers) != script.workers) {
     spec.cluster.step_floor_ms.clear();
     spec.cluster.batch_sizes.clear();
