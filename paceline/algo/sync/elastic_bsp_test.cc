@@ -246,7 +246,7 @@ TEST(ElasticBSPTest, AnIntervalCountsAs100HoursAtMost) {
   EXPECT_THAT(policy.step(push(0, 1, 400 * hour)).reason, HasSubstr("barrier at 1800000.000 s"));
 }
 
-// Pushes in 3,000 units with 5 % jitter, against figures of two independent simulations.
+// Pushes in 3,000 units with 5 % jitter, against the results of two independent simulations.
 TEST(ElasticBSPTest, ThroughputOnAnUnevenCluster) {
   const std::vector<std::int64_t> speeds{1'000'000, 1'100'000, 1'300'000, 2'000'000};
   const auto mean_total = [&](ElasticBSP::Options options) {

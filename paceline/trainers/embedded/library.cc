@@ -60,17 +60,17 @@ std::vector<protocol::OptimizerConfig> optimizer_configs_of(const nlohmann::json
 
 class Member {
  public:
-  Member(runtime::EmbeddedWorker guest, std::shared_ptr<script::Exchange> exchange)
+  Member(runtime::EmbeddedWorker worker, std::shared_ptr<script::Exchange> exchange)
       : exchange_(std::move(exchange)) {
-    guest.leave = leave_.get();
-    guest.drain = drain_.get();
-    guest.script_ended = script_ended_.get();
-    guest.retire = retire_.get();
-    guest.on_samples = [this](const protocol::Lease& samples) { exchange_->leased(samples); };
-    guest.on_message = [this](const protocol::Message& message) { exchange_->heard(message); };
-    guest.on_end = [this](const core::Stop& stop) { exchange_->end(stop); };
+    worker.leave = leave_.get();
+    worker.drain = drain_.get();
+    worker.script_ended = script_ended_.get();
+    worker.retire = retire_.get();
+    worker.on_samples = [this](const protocol::Lease& samples) { exchange_->leased(samples); };
+    worker.on_message = [this](const protocol::Message& message) { exchange_->heard(message); };
+    worker.on_end = [this](const core::Stop& stop) { exchange_->end(stop); };
     thread_ = std::thread(
-        [this, guest = std::move(guest)] { runtime::run_embedded_worker(guest, *exchange_); });
+        [this, worker = std::move(worker)] { runtime::run_embedded_worker(worker, *exchange_); });
   }
   ~Member() {
     signal(leave_);

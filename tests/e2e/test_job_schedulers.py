@@ -1,4 +1,4 @@
-"""Real engines start `paceline run` several times, and it becomes one run."""
+"""Real job schedulers start `paceline run` several times, and it becomes one run."""
 
 import contextlib
 import os
@@ -10,7 +10,7 @@ import sys
 import pytest
 from conftest import BIN, wait_for
 
-# Under an engine the first process opens the default port, so these tests run one after the other.
+# Under a job scheduler the first process opens the default port, so these tests run one after the other.
 pytestmark = pytest.mark.xdist_group("default port")
 
 SCRIPT = """
