@@ -172,8 +172,8 @@ std::string Audit::check_progress(const core::Coordinator& coordinator, Pid coor
     }
   }
   // As published, DSSP lets a worker run ahead without bound; then it waits until the slowest has
-  // made as many steps. And ElasticBSP plans so many steps that one who becomes slower keeps the
-  // others waiting.
+  // made as many steps. ElasticBSP with points=paper plans so many steps that a worker that slows
+  // down keeps the others waiting.
   const bool is_literal = scenario_.policy.starts_with("dssp_literal") ||
                           scenario_.policy.find("points=paper") != std::string::npos;
   // A round has this many steps.

@@ -26,7 +26,8 @@ class Audit {
   Audit(const Scenario& scenario, core::GradientSource& source, const World& world,
         std::vector<Process>& processes);
 
-  // A new policy of this spelling begins. Without this call, decisions are not checked against one.
+  // Starts to check decisions against a new policy with this spec. Without this call, no policy is
+  // checked.
   void expect_policy(const std::string& spec);
   UpdateChecker& updates() { return updates_; }
 

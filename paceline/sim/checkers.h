@@ -34,8 +34,8 @@ class SyncChecker {
   struct Worker {
     Step clock = 0;
     bool released = false;
-    std::uint64_t pushes = 0;  // It counts this superstep only.
-    std::uint64_t quota = 0;   // It is 0 without a plan.
+    std::uint64_t pushes = 0;  // in this superstep
+    std::uint64_t quota = 0;   // 0 without a plan
     bool waiting = false;
     std::optional<PushId> last;
     std::uint64_t superstep = 0;  // Its step began in this superstep.
@@ -86,11 +86,11 @@ class UpdateChecker {
   void arrived(std::uint32_t server, const PushId& push);
   std::string complete(const PushId& push) const;  // Checks that all servers hold the push.
   std::string told(const PushId& push);            // The policy has heard of the push.
-  void lost_a_worker() { is_calm_ = false; }       // Lost answers count too.
+  void lost_a_worker() { is_calm_ = false; }       // A lost answer also counts as a lost worker.
   std::string served(std::uint32_t server, const protocol::Parameters& head,
                      const Payload& payload);
   std::string stepped(const core::Server& server, std::uint32_t index);
-  // Its replica has taken its place, and may be a decision behind.
+  // The server's replica has taken over, and may be one decision behind.
   void replaced(std::uint32_t server) { decided_[server] = 0; }
   // Another coordinator leads the run. A decision that no server has carried out is void. A worker
   // begins its step again, unless goes_on() names it.
@@ -110,18 +110,18 @@ class UpdateChecker {
 
  private:
   struct Step {
-    protocol::Range superstep;           // Under a code, it has these samples.
+    protocol::Range superstep;           // samples of its superstep, under a code
     std::optional<std::uint64_t> first;  // Its samples begin here in Stream::positions.
     Version version = 0;                 // This was the newest version at its lease.
-    std::uint64_t samples = 0;           // The push named this many.
-    std::uint64_t taken = 0;             // It used this many, with those that failed.
-    std::uint64_t weight = 0;            // It had this weight in its update.
+    std::uint64_t samples = 0;           // sample count in the push
+    std::uint64_t taken = 0;             // samples used, including failed ones
+    std::uint64_t weight = 0;            // its weight in the update
     std::vector<Payload> gradient;       // Each server got one part.
     std::vector<bool> arrived;
     bool is_told = false;    // The policy has heard of its push.
-    Version applied_in = 0;  // It made this version, or none with 0.
+    Version applied_in = 0;  // version that the step made; 0: none
     bool is_pushed = false;
-    bool is_void = false;  // The run has rolled back to before it.
+    bool is_void = false;  // A rollback has undone this step.
     bool is_dropped = false;
   };
   struct Moment {  // The model had this state after a decision.
@@ -177,9 +177,9 @@ class UpdateChecker {
   std::vector<float> velocity_;
   std::unique_ptr<optim::Optimizer> adam_;
   Version version_ = 0;
-  std::uint64_t samples_ = 0;  // This many are applied.
-  std::uint64_t skipped_ = 0;  // The run skipped this many before the last decision.
-  std::uint64_t pushes_ = 0;   // This many are applied.
+  std::uint64_t samples_ = 0;  // samples applied
+  std::uint64_t skipped_ = 0;  // samples skipped before the last decision
+  std::uint64_t pushes_ = 0;   // pushes applied
   std::map<Version, std::vector<float>> versions_;
   std::vector<Moment> moments_;  // The index is the decision's number.
   std::map<Version, Moment> saved_;
@@ -190,7 +190,7 @@ class UpdateChecker {
   std::vector<SampleState> sample_states_;  // The index is the position in the run's stream.
   std::set<PushId> dropped_;
   std::vector<std::uint64_t> decided_;  // Each server has carried out this many decisions.
-  bool is_new_coordinator_ = false;     // It has decided nothing yet.
+  bool is_new_coordinator_ = false;     // The coordinator has decided nothing yet.
   bool had_takeover_ = false;
 };
 

@@ -17,7 +17,7 @@ namespace paceline::sim {
 namespace {
 
 constexpr std::uint64_t kMaxEvents = 20'000'000;
-constexpr std::uint64_t kTellEvery = 256;  // It counts events.
+constexpr std::uint64_t kTellEvery = 256;  // events
 // An unchecked run is stuck if nobody computes for this long.
 constexpr Duration kStill = std::chrono::hours(1);
 // It is also stuck if its policy drops this many pushes of each worker for one that it applies.

@@ -64,7 +64,7 @@ void Cluster::start(NodeId node) {
         expect_policy();
         return make_policy();
       };
-      if (coordinator_ != nullptr) {  // The new one takes over.
+      if (coordinator_ != nullptr) {  // The new coordinator takes over.
         scenario_.run.history.before = coordinator_->stats();
         ++scenario_.run.history.term;
         if (scenario_.launcher) tell_who_is_gone(pid);
@@ -131,9 +131,9 @@ void Cluster::start_worker(Pid pid) {
                                      pool_);
 }
 
-// This follows Connection._end_script in the Python package. The worker and the launcher hear the
-// news on different ways, so either may be first. The main script's worker stays until the run
-// ends.
+// This follows Connection._end_script in the Python package. The worker and the launcher learn of
+// the script's end by different paths, so either may be first. The main script's worker stays until
+// the run ends.
 void Cluster::end_script(Pid pid) {
   processes_[pid].thread.script->end();
   log(pid, "its script has ended");
@@ -203,7 +203,7 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
   } else if (process.node.role == Role::Replica) {
     launcher_.replicated.erase(process.node.index);
   } else if (rolls_back(process.node)) {
-    // The coordinator ends too, so it need not know.
+    // The launcher ends the coordinator too, so it does not report the lost server.
   } else if (const bool is_replaced = exit_code < 0 && replace(process.node);
              is_replaced || scenario_.launcher) {
     core::ProcessDied died{.node = process.node,
@@ -231,7 +231,7 @@ bool Cluster::rolls_back(NodeId lost) {
   if (lost.role != Role::Server || !scenario_.rolls_back || coordinator_ended_) return false;
   if (is_alive(coordinator_pid_) && coordinator().stats().model.saved) return false;
   world_.plan(world_.now() + kNotice, [this, pid = coordinator_pid_] {
-    if (!is_alive(pid)) return;  // Another one comes anyway, or the run has ended.
+    if (!is_alive(pid)) return;  // A new coordinator starts anyway, or the run has ended.
     end_process(pid, -9, "a server is lost", true);
     restart({.node = kCoordinator, .restart_after = kNotice});
   });

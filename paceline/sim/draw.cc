@@ -5,8 +5,8 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/scenario.h"
 
-// Scenarios from a seed. What is drawn here is what the roles promise to survive; the rest (a
-// server that dies) may end the run, and then must end it with a reason.
+// This file draws scenarios from a seed. The roles promise to survive most of the drawn faults. The
+// other faults, such as a server that dies, may end the run. The run must then give a reason.
 namespace paceline::sim {
 namespace {
 
@@ -135,7 +135,8 @@ class Drawer {
       scenario_.tensors.push_back({1 + rng_.below(24), is_vector ? 1 : 1 + rng_.below(24)});
       scenario_.parameter_count += scenario_.tensors.back().size();
     }
-    // Rules that make much of little: a gradient of 1e-9 instead of 0 moves as far as any.
+    // Use only SGD here. Adam amplifies tiny errors: a gradient of 1e-9 instead of 0 moves a weight
+    // as far as any other gradient.
     if (run.optimizer.name != "sgd") run.optimizer = {};
     run.momentum_scale = optim::MomentumScale::None;
   }
@@ -218,7 +219,8 @@ class Drawer {
     if (one_in(3)) draw_cuts();
   }
 
-  // Those to a server end before it counts as silent; others may last until links break.
+  // A cut to a server ends before the server counts as silent. Other cuts may last until links
+  // break.
   void draw_cuts() {
     for (std::uint64_t n = 1 + rng_.below(4); n > 0; --n) {
       Cut cut{.both_ways = one_in(2), .begin = between(seconds(0), seconds(40))};
@@ -332,8 +334,8 @@ class Drawer {
     }
   }
 
-  // All workers may be gone for longer than the run waits for one, a server for longer than it
-  // waits for that.
+  // Decides whether the run may fail. It may fail if all workers, or a server, can be gone for
+  // longer than the run waits for them.
   void judge() {
     std::set<NodeId> troubled;
     std::uint64_t servers_troubled = 0;

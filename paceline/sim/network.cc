@@ -10,12 +10,13 @@
 namespace paceline::sim {
 namespace {
 
-// As net/ does: the pause doubles, and begins anew only after a link that has lasted.
+// As in net/, the pause between dials doubles. It resets only after a link has stayed up a while.
 constexpr Duration kPauseFirst = std::chrono::milliseconds(50);
 constexpr Duration kPauseLast = std::chrono::seconds(1);
 constexpr std::size_t kFrameBytes = 16;
 
-// About what the message takes on the wire: the same whether it is encoded or not.
+// Estimates the size of the message on the wire. The result does not depend on whether the
+// simulation encodes messages.
 std::size_t head_bytes(const protocol::Message& message) {
   if (const auto* decide = std::get_if<protocol::Decide>(&message)) {
     std::size_t pushes = decide->drop.size();
@@ -71,7 +72,7 @@ std::uint32_t Network::options_between(NodeId a, NodeId b) const {
   return 0;
 }
 
-// ---- who is linked to whom ----
+// ---- link lookup ----
 
 void Network::process_started(Pid pid) {
   PACELINE_CHECK(pid == links_.size(), "processes start in the order of their pids");
@@ -179,7 +180,8 @@ void Network::establish(Pid pid, NodeId node, Pid target) {
   host_.deliver(pid, core::PeerUp{node});
 }
 
-// What was sent goes out, then the other side sees the end; this one is told nothing.
+// The peer gets the messages already sent, and then sees the link close. The closing process gets
+// no event.
 void Network::disconnect(Pid pid, NodeId node) {
   dials_.erase({pid, node});
   const LinkPointer link = link_of(pid, node);
@@ -227,7 +229,7 @@ void Network::process_ended(Pid pid) {
   for (const LinkPointer& link : links_[pid].all()) put_end(link, pid);
 }
 
-// ---- carrying ----
+// ---- message delivery ----
 
 bool Network::is_lost(const protocol::Message& message) {
   const std::uint32_t type = protocol::type_of(message);
@@ -275,7 +277,7 @@ void Network::put(const LinkPointer& link, int way, PacketPointer packet) {
   const NodeId to = host_.node_of(direction.to);
   const bool there = is_open(from, to);
   const bool back = is_open(to, from);
-  // Without the way back nothing is acknowledged: the sender sees a link that does not carry.
+  // If the way back is cut, no acknowledgement arrives, so the sender sees a stuck link.
   if ((!there || !back) && !link->stuck_since) {
     link->stuck_since = world_.now();
     world_.plan(world_.now() + core::kLinkTimeout, [this, link] { watch(link); });
@@ -291,8 +293,8 @@ double Network::bytes_of(const Packet& packet) const {
          static_cast<double>(size_of(received->payload)) * scenario_.payload_scale;
 }
 
-// A worker is at the end of a link of its own. The others have the network's bandwidth, each or
-// together.
+// A worker has the bandwidth of its own link. The other processes have the network's bandwidth,
+// either each for itself or shared on one machine.
 Transfers::End Network::end_of(const Link& link, Pid pid, bool is_receiver) const {
   if (link.options == options_.size() - 1) return {};
   if (is_at_first(host_.node_of(pid))) pid = 0;
@@ -303,8 +305,8 @@ Transfers::End Network::end_of(const Link& link, Pid pid, bool is_receiver) cons
   return {2 * pid + (is_receiver ? 1 : 0), static_cast<double>(rate)};
 }
 
-// Payloads share the bandwidth. What has none is small, and does not wait for other links; but on a
-// link everything keeps its order.
+// Payloads share the bandwidth. A message without a payload is small and does not wait for other
+// links. On one link, all messages keep their order.
 void Network::launch(const LinkPointer& link, int way, PacketPointer packet) {
   if (!has_bandwidth_) return depart(link, way, std::move(packet), {});
   Direction& direction = link->ways[way];
@@ -335,7 +337,7 @@ void Network::launch(const LinkPointer& link, int way, PacketPointer packet) {
       });
 }
 
-// takes: until its last byte has left.
+// `takes` is the time until the packet's last byte has left.
 void Network::depart(const LinkPointer& link, int way, PacketPointer packet, Duration takes) {
   const NetworkOptions& options = scenario_.network;
   Direction& direction = link->ways[way];

@@ -63,7 +63,7 @@ class Network {
   // Packets wait here only on a network with cuts or a bandwidth.
   struct Backlog {
     std::vector<PacketPointer> waiting;  // They wait for a cut to heal.
-    Transfers::Id transfer = 0;          // This payload is on its way, or none with 0.
+    Transfers::Id transfer = 0;          // the payload in transit; 0: none
     std::list<PacketPointer> behind;     // They wait for that payload, in order.
   };
   // The fields that every message needs come first. Way 0 starts at the side that dialled.
@@ -128,7 +128,7 @@ class Network {
   Rng shares_;                        // It draws the weights of transfers.
   std::vector<Peers> links_;          // Each process has one entry.
   std::vector<LinkOptions> options_;  // These are the network's, each worker's, and one machine's.
-  bool has_bandwidth_;                // Some link has a bound.
+  bool has_bandwidth_;                // Some link has a bandwidth limit.
   Transfers transfers_;
   std::map<std::pair<Pid, NodeId>, Dial> dials_;
   std::map<std::uint32_t, std::uint64_t> sent_of_type_;

@@ -135,8 +135,8 @@ struct Scenario {
   bool rolls_back = false;
   Ratio torn;  // This share of the checkpoints is damaged, unknown to their writer.
 
-  // The faults may be such that no run survives them. Otherwise one that ends with a code other
-  // than 0 breaks promise 5.
+  // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
+  // code other than 0 breaks promise 5.
   bool may_fail = false;
   Time limit = std::chrono::hours(24);
   std::optional<Time> stop_at;  // The run is cut this long after its first release.

@@ -9,7 +9,7 @@
 #include "paceline/sim/scenario.h"
 #include "paceline/sim/script.h"
 
-// Scenarios as files (tests/scenarios): all is drawn from the seed but what the file says.
+// This file reads scenario files (tests/scenarios). The seed decides whatever a file leaves open.
 namespace paceline::sim {
 namespace {
 
@@ -35,7 +35,7 @@ Duration drawn(Rng& rng, double most) {
   return Duration{rng.between(0, from_seconds(most).count())};
 }
 
-// "worker": any of them.
+// Picks a random node of the given role, such as any worker for "worker".
 NodeId node_of(std::string_view role, const Scenario& scenario, Rng& rng) {
   const auto one_of = [&](std::uint32_t count) {
     return static_cast<std::uint32_t>(rng.below(std::max(count, 1U)));

@@ -46,7 +46,7 @@ class Script final : public core::Trainer {
   core::ModelTrainer trainer_;
   core::TrainerInfo info_;
   std::vector<float> model_;
-  std::uint64_t trained_ = 0;  // This counts batches.
+  std::uint64_t trained_ = 0;  // batches
   bool has_ended_ = false;
 };
 

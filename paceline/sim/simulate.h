@@ -33,10 +33,10 @@ struct SimResult {
   // This says why an unchecked run was given up: it was stuck, or reached Scenario::limit.
   std::string endless;
   std::uint64_t hash = 0;    // The same scenario gives the same hash of all events.
-  std::uint64_t events = 0;  // It counts messages, timers and computations.
+  std::uint64_t events = 0;  // counts messages, timers and computations
   Time ended{};              // This is virtual time.
 
-  int exit_code = -1;  // The coordinator ended with it. It is -1 in a run that was cut.
+  int exit_code = -1;  // the coordinator's exit code; -1 if the run was cut
   std::string why;
   // Bytes are multiplied by Scenario::payload_scale. A run that was cut includes its open waits.
   core::RunStats stats;
@@ -83,8 +83,8 @@ struct SimOptions {
   std::function<void(double share)> progress;    // It hears how much of the run is done.
 };
 
-// Runs the roles on virtual time; with the checkers (checkers.h) after every event, it stops at the
-// first broken promise.
+// Runs the roles on virtual time. A checked run calls the checkers (checkers.h) after every event,
+// and stops at the first broken promise.
 SimResult run(const Scenario& scenario, const SimOptions& options = {});
 
 }  // namespace paceline::sim

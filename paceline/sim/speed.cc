@@ -17,7 +17,7 @@ Duration bounded(double nanoseconds, Duration most) {
   return Duration{static_cast<std::int64_t>(nanoseconds + 0.5)};
 }
 
-// -ln of a uniform number in (0, 1]: exponential with mean 1.
+// Draws an exponential number with mean 1, as -ln of a uniform number in (0, 1].
 double standard_exponential(Rng& rng) { return -std::log(1 - rng.unit()); }
 
 struct Mean {
@@ -61,7 +61,7 @@ Duration StepClock::next(Time now) {
     if (now >= phase.from && now < phase.until) took *= phase.factor;
   }
   ++steps_;
-  // The time left on the clock is never used up: each step takes at most half of it.
+  // Each step takes at most half of the remaining range of Time, so the time never overflows.
   return std::max(Duration{1}, bounded(took, std::min(kLongestStep, (Time::max() - now) / 2)));
 }
 
@@ -102,7 +102,7 @@ double StepClock::draw(const Trace& trace) {
   return nanoseconds_of((*trace.steps)[i]);
 }
 
-// Marsaglia and Bray's polar method; the second number that it gives is not used.
+// This is Marsaglia and Bray's polar method. The second number that it gives is not used.
 double StepClock::standard_normal() {
   while (true) {
     const double u = 2 * rng_.unit() - 1;

@@ -85,8 +85,8 @@ struct Straggler {
   bool operator==(const Straggler&) const = default;
 };
 
-// The machine's speed wanders: the logarithm of its factor is an Ornstein-Uhlenbeck process with
-// that standard deviation, which forgets itself over that time. Its factor has a mean of 1.
+// The machine's speed drifts by a factor with mean 1. The logarithm of the factor is an
+// Ornstein-Uhlenbeck process with the given standard deviation and correlation time.
 struct Drift {
   double sigma = 0;
   Duration over = std::chrono::minutes(10);
@@ -113,7 +113,7 @@ struct Speed {
   bool operator==(const Speed&) const = default;
 };
 
-// No step is longer, whatever is drawn: 116 days.
+// Every drawn step is capped at this length, 116 days.
 inline constexpr Duration kLongestStep{10'000'000'000'000'000};
 
 // A clock draws one worker's steps in order. The speed outlives the clock.

@@ -1,8 +1,8 @@
-// paceline-swarm: many simulated runs, each drawn from its seed.
+// paceline-swarm runs many simulations, and draws each from its seed.
 //
-//   paceline-swarm --seeds 1-1000         all of them; the first broken promise of each is printed
-//   paceline-swarm --seed 17 --verbose    one, with every message
-//   paceline-swarm tests/scenarios/fast --seeds 1-200    the scenarios of a file or folder
+//   paceline-swarm --seeds 1-1000         runs all seeds, and prints each first broken promise
+//   paceline-swarm --seed 17 --verbose    runs one seed, and prints every message
+//   paceline-swarm tests/scenarios/fast --seeds 1-200    runs the scenarios of a file or folder
 #include <algorithm>
 #include <chrono>
 #include <cstdio>
@@ -64,7 +64,7 @@ struct Sum {
   std::uint64_t events = 0;
 };
 
-// how: what else repeats it, beside the seed.
+// `how` holds the arguments, besides the seed, that repeat this run.
 void run_one(std::uint64_t seed, const Scenario& scenario, const std::string& how, bool verbose,
              Sum& sum) {
   const SimResult result = run(scenario, {.keep_log = verbose});

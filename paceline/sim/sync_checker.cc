@@ -64,8 +64,8 @@ std::string SyncChecker::check_cancel(const sync::Decision& decision) {
   return {};
 }
 
-// k_sync and backup: the superstep's pushes are one update as soon as there are enough; k_sync lets
-// nobody compute on, backup drops what comes later.
+// Checks k_sync and backup. The superstep's pushes become one update as soon as there are enough.
+// k_sync cancels the late workers, and backup drops their pushes.
 std::string SyncChecker::check_quorum(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
@@ -98,12 +98,12 @@ std::string SyncChecker::check_quorum(const core::DecisionLine& line) {
 }
 
 bool SyncChecker::can_decode(const std::set<PushId>& pushes) const {
-  std::vector<std::uint32_t> workers;  // by id, as pushes are sorted
+  std::vector<std::uint32_t> workers;  // sorted by id, because the pushes are sorted
   for (const PushId& push : pushes) workers.push_back(push.worker.value);
   return code_->can_decode(workers);
 }
 
-// A superstep closes with the push that makes it decodable; the late are cancelled.
+// A superstep closes with the push that makes it decodable. The late workers are cancelled.
 std::string SyncChecker::check_coded(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
@@ -170,7 +170,8 @@ Step SyncChecker::min_clock() const {
       ->second.clock;
 }
 
-// The waiting pushes become one update, in rank order, and everybody goes on: now, or not at all.
+// Checks that a barrier happens exactly when it is due. The waiting pushes become one update, in
+// order of worker id, and every worker goes on.
 std::string SyncChecker::check_barrier(const sync::Decision& decision) {
   const bool is_due = !buffer_.empty() && std::ranges::all_of(workers_, [](const auto& worker) {
     return worker.second.waiting;
@@ -195,8 +196,9 @@ std::string SyncChecker::check_barrier(const sync::Decision& decision) {
   return {};
 }
 
-// A superstep has a batch for each worker that is in or may come back. Whoever waits takes one that
-// is missing; when none is, and nobody computes, the pushes are one update and everybody goes on.
+// A superstep has a batch for each worker that is in the run or may come back. A waiting worker
+// takes a missing batch. When no batch is missing and nobody computes, the pushes become one update
+// and every worker goes on.
 std::string SyncChecker::check_bsp(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what))
@@ -265,8 +267,8 @@ std::string SyncChecker::check_elastic(const core::DecisionLine& line) {
   return wrong;
 }
 
-// Local steps under elastic_bsp: a push waits for the others' and is applied with them. Or it comes
-// after the round for which its worker was flushed, and is applied alone.
+// Checks local steps under elastic_bsp. A push waits for the other pushes and is applied with them.
+// A push that arrives after the round for which its worker was flushed is applied alone.
 std::string SyncChecker::check_rounds(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   for (const WorkerId id : decision.flush) {
@@ -316,7 +318,8 @@ std::string SyncChecker::take_plan(const std::vector<std::uint32_t>& plan) {
   return {};
 }
 
-// asp, ssp, dssp: each push is an update of its own, and what counts is the gap to the slowest.
+// Under asp, ssp and dssp, each push is its own update. The gap to the slowest worker decides who
+// may go on.
 std::string SyncChecker::check_gap(const core::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);

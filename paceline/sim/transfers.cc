@@ -31,7 +31,7 @@ void Transfers::cancel(Id id) {
   }
 }
 
-// Once for all that begin and end at this time.
+// Plans one call of settle() for all transfers that begin or end at this time.
 void Transfers::settle_soon() {
   if (std::exchange(is_settling_, true)) return;
   world_.plan(world_.now(), [this] {
@@ -67,7 +67,8 @@ void Transfers::advance() {
   for (Transfer& each : transfers_) each.left -= each.rate * seconds;
 }
 
-// Finds the end whose transfers get least, gives them their part of it, and goes on with the rest.
+// Finds the end whose transfers get the lowest rate per weight, and gives them their shares. It
+// then repeats this for the other transfers.
 void Transfers::share() {
   constexpr double kUnbounded = 1e18;
   std::vector<Transfer*> open;
@@ -88,7 +89,7 @@ void Transfers::share() {
     double least = kUnbounded;
     for (std::size_t i = 0; i < loads_.size(); ++i) {
       if (loads_[i].count == 0) continue;
-      const double part = loads_[i].free / loads_[i].weight;  // of a weight of 1
+      const double part = loads_[i].free / loads_[i].weight;  // rate per unit of weight
       if (part < least) least = part, narrow = i;
     }
     if (narrow == loads_.size()) return;  // The other transfers have no bound.

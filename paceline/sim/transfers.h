@@ -20,7 +20,7 @@ class Transfers {
   // An End is one direction of a process's connection to the network.
   struct End {
     std::uint32_t index = 0;  // It indexes a vector, so it must be small.
-    double rate = 0;          // The unit is bytes a second. 0 sets no bound.
+    double rate = 0;          // bytes per second; 0: no limit
   };
 
   explicit Transfers(World& world) : world_(world) {}
@@ -34,9 +34,9 @@ class Transfers {
   struct Transfer {
     Id id = 0;
     End ends[2];
-    double left = 0;  // The unit is bytes.
+    double left = 0;  // bytes
     double weight = 1;
-    double rate = 0;  // The unit is bytes a second.
+    double rate = 0;  // bytes per second
     std::function<void()> done;
   };
   struct Load {

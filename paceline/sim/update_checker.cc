@@ -121,8 +121,8 @@ void UpdateChecker::put(const PushId& push, std::uint64_t begin, std::uint64_t e
   for (std::uint64_t i = begin; i < end; ++i) sample_states_[positions[i]] = state;
 }
 
-// It is dropped. If the policy has decided so, the worker goes on; else everything that it has goes
-// to others.
+// Frees the samples of a dropped push. If the policy dropped the push, the worker goes on.
+// Otherwise all of the worker's remaining samples go to other workers.
 void UpdateChecker::give_back(const PushId& push, const Step& step) {
   Stream& stream = streams_[{push.worker, push.incarnation}];
   if (step.first && step.is_told) {
@@ -132,7 +132,8 @@ void UpdateChecker::give_back(const PushId& push, const Step& step) {
   stream.pushed = stream.positions.size();
 }
 
-// Under a code all workers get the same superstep. A repeated lease may name none, if it is used.
+// Under a code, all workers get the same superstep. A repeated lease may name no superstep if the
+// worker has already used it.
 std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Lease& lease,
                                           Step& step) {
   const std::uint64_t batch = scenario_.run.batch_size;
@@ -261,7 +262,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
   }
   for (const protocol::Recipient& recipient : decide.recipients) {
     if (recipient.node.role != Role::Worker) continue;
-    // It may have its lease for a while already.
+    // The worker may have received its lease before this decision.
     const auto step = steps_.find({{recipient.node.index}, recipient.incarnation, recipient.step});
     if (step != steps_.end()) step->second.version = version_;
   }
@@ -307,7 +308,7 @@ void UpdateChecker::rolled_back(Version version) {
   for (auto& [push, step] : steps_) step.is_void = true;
 }
 
-// It keeps those of its steps that the servers have neither decided nor moved past, with their
+// The worker keeps the steps that the servers have neither decided nor moved past, and their
 // samples.
 std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& in_flight) {
   const Incarnation incarnation = in_flight.incarnation;
@@ -454,8 +455,9 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
   return {};
 }
 
-// An update of m samples moves by m/M of a step: M is what its superstep was planned to have, so at
-// most a batch of each worker. Under bsp and codes an undisturbed superstep is a whole step.
+// An update of m samples moves by m/M of a step. M is the planned number of samples of its
+// superstep, at most one batch per worker. Under bsp and codes, an undisturbed superstep is a whole
+// step.
 std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   // A script that is alone gets its own model back, without the outer optimizer.
   if (scenario_.script && has_local_steps() && update.pushes.size() == 1 && update.lr == 1)
@@ -481,7 +483,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
              share);
 }
 
-// The server's arithmetic, one number after the other.
+// This repeats the server's arithmetic, one number at a time.
 std::string UpdateChecker::decode(const protocol::Update& update, std::vector<float>& mean) {
   std::vector<std::uint32_t> survivors;
   for (const PushId& push : update.pushes) survivors.push_back(push.worker.value);
@@ -511,7 +513,7 @@ std::string UpdateChecker::decode(const protocol::Update& update, std::vector<fl
   return {};
 }
 
-// Promise 7: the plain mean over the superstep's samples, computed anew.
+// For promise 7, this recomputes the plain mean over the superstep's samples.
 std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector<float>& mean) {
   const Step& step = steps_.at(update.pushes.front());
   const std::vector<float>& parameters = versions_.at(step.version);
@@ -602,8 +604,8 @@ std::string UpdateChecker::stepped(const core::Server& server, std::uint32_t ind
   return {};
 }
 
-// Promise 7 of sketches: what the server has is near what the plain sum makes, and is what counts
-// from here on.
+// Checks promise 7 for sketches: the server's parameters must be close to the result of the plain
+// sum. The checker then continues from the server's parameters.
 std::string UpdateChecker::adopt(const core::Server& server, std::uint32_t index, Moment& moment) {
   const auto there = server.parameters();
   const auto here = shard_of(moment.parameters, index);

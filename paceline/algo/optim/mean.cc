@@ -9,11 +9,11 @@
 namespace paceline::optim {
 namespace {
 
-// Summed in blocks that stay in the innermost cache (1 KiB): each gradient is read from memory
-// once, each mean written once.
+// The sum works on blocks (1 KiB) that stay in the L1 cache. So it reads each gradient from memory
+// once and writes each mean once.
 constexpr std::size_t kBlockFloats = 256;
 
-// out[begin, begin + size), size <= kBlockFloats.
+// Computes out[begin, begin + size). Requires size <= kBlockFloats.
 [[gnu::always_inline]] inline void mean_of_block(float* __restrict out,
                                                  std::span<const Weighted> gradients, float divisor,
                                                  std::size_t begin, std::size_t size) {
@@ -33,7 +33,7 @@ void mean_of_all(float* __restrict out, std::span<const Weighted> gradients, flo
                  std::size_t size) {
   std::size_t begin = 0;
   for (; begin + kBlockFloats <= size; begin += kBlockFloats) {
-    mean_of_block(out, gradients, divisor, begin, kBlockFloats);  // a size that the compiler knows
+    mean_of_block(out, gradients, divisor, begin, kBlockFloats);  // The compiler knows this size.
   }
   mean_of_block(out, gradients, divisor, begin, size - begin);
 }

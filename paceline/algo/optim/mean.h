@@ -5,9 +5,9 @@
 
 namespace paceline::optim {
 
-// What a batch weighs beside the largest one of its update: 1 if it is as large. A sum of gradients
-// that were weighted so is divided by weight_of(the samples of all) to be their mean: where all
-// batches are equal, gradients are added up and divided by their number.
+// Returns the weight of a batch relative to the largest batch of its update, which has weight 1. To
+// get the mean, divide the weighted sum of the gradients by weight_of(total samples). With equal
+// batches, this adds the gradients and divides by their number.
 inline float weight_of(std::uint64_t samples, std::uint64_t largest) {
   return static_cast<float>(static_cast<double>(samples) / static_cast<double>(largest));
 }
@@ -17,9 +17,9 @@ struct Weighted {
   float weight = 1;
 };
 
-// out <- ((w0 g0 + w1 g1) + w2 g2 + ...) / divisor, elementwise in float. Always added in the order
-// given, so that the same gradients give the same bits in every run. gradients: at least one, all
-// of out's size; out overlaps none of them.
+// Computes out <- ((w0 g0 + w1 g1) + w2 g2 + ...) / divisor, elementwise in float. It adds in the
+// given order, so the same gradients give the same bits in every run. It needs at least one
+// gradient. Each gradient must have the size of `out` and must not overlap `out`.
 void mean_into(std::span<float> out, std::span<const Weighted> gradients, float divisor);
 
 }  // namespace paceline::optim

@@ -9,7 +9,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/text.h"
 
-// Words of the [optimizer] table and what they mean.
+// Maps a word of the [optimizer] table to its value.
 namespace paceline::optim {
 
 template <typename T>

@@ -22,7 +22,7 @@ tl::unexpected<Error> not_of(std::string_view key, std::string_view name,
                  cat("leave it out, or set optimizer.name to ", of_others));
 }
 
-// The shards compute in float, so the range must hold after rounding too: 1 - 1e-12 is 1 there.
+// The shards compute in float, so the range must also hold after rounding: 1 - 1e-12 rounds to 1.
 bool is_decay(double value) { return value >= 0 && static_cast<float>(value) < 1; }
 
 Status check_name(const std::string& name) {

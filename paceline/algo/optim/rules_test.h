@@ -12,10 +12,10 @@
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 
-// What the tests of all update rules share.
+// The tests of all update rules share these helpers.
 namespace paceline::optim::testing {
 
-// Nothing here is 1, 0 or a power of two: a factor left out or used twice must show.
+// No value here is 1, 0 or a power of two, so a missing or repeated factor changes the result.
 inline OptimizerConfig plain_sgd() { return {.name = "sgd"}; }
 inline OptimizerConfig decayed_sgd() { return {.name = "sgd", .weight_decay = 0.07}; }
 inline OptimizerConfig momentum() {
@@ -45,15 +45,15 @@ inline std::unique_ptr<Optimizer> make(const OptimizerConfig& config, std::size_
   return std::move(*made);
 }
 
-// Uniform in [-1, 1).
+// Returns floats that are uniform in [-1, 1).
 inline std::vector<float> some_floats(Rng rng, std::size_t size) {
   std::vector<float> out(size);
   for (float& value : out) value = static_cast<float>(2 * rng.unit() - 1);
   return out;
 }
 
-// The rules once more, one number at a time as the papers write them.
-// Rounded to float after each operation, in the order that the headers give; an operation a
+// Implements the rules a second time, one number at a time, as the papers write them. It rounds to
+// float after each operation, in the order that the headers give. Each operation has its own
 // statement, so that no compiler may fuse two.
 class DumbRule {
  public:
@@ -102,7 +102,7 @@ class DumbRule {
     return w - moved;
   }
 
-  // Decay is gathered until it is worth it.
+  // Accumulates the decay until it is large enough to apply.
   float shrink(float lr) {
     const double decay = owed_ + lr * config_.weight_decay;
     const float factor = decay < 1.0 / 65536 ? 1 : f(1 - decay);
@@ -121,7 +121,7 @@ class DumbRule {
 
 namespace paceline::optim {
 
-// For GoogleTest, which else prints the bytes.
+// Without this function, GoogleTest prints the raw bytes.
 inline void PrintTo(const OptimizerConfig& config, std::ostream* out) {  // NOLINT: its name
   *out << testing::name_of(config);
 }

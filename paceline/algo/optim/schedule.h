@@ -7,8 +7,8 @@
 
 #include "paceline/base/result.h"
 
-// The learning rate of a run. It depends on the share of the sample budget that has been applied,
-// 0..1, and on nothing else: it is the same for every policy and any number of workers.
+// The learning rate of a run depends only on the applied share of the sample budget (0 to 1). So it
+// is the same for every policy and any number of workers.
 namespace paceline::optim {
 
 enum class ScheduleName { Constant, Step, Cosine };
@@ -16,30 +16,31 @@ enum class ScheduleName { Constant, Step, Cosine };
 struct Schedule {
   ScheduleName name = ScheduleName::Constant;
   std::vector<double> at = {};  // step: shares where the rate falls; rising, within (0, 1)
-  double factor = 0.1;          // step: what it is multiplied by there; > 0
-  // Share of the budget over which the rate rises linearly to what it would be without, from a
-  // tenth of it (not from 0, so that the first update moves too). 0 <= warmup < 1.
+  double factor = 0.1;          // step: multiplies the rate at each of these shares; > 0
+  // Over this share of the budget, the rate rises linearly from a tenth of its scheduled value to
+  // the full value. It does not start at 0, so that the first update also moves the parameters.
+  // 0 <= warmup < 1.
   double warmup = 0;
 
   bool operator==(const Schedule&) const = default;
 };
 
-// "constant", "step", "cosine". Errors name the key and the nearest known name.
+// Accepts "constant", "step" and "cosine". Errors name the key and the nearest known name.
 Result<ScheduleName> parse_schedule_name(std::string_view name);
 std::string_view to_string(ScheduleName name);
 Status check(const Schedule& schedule);
 
-// schedule: checked. The cosine runs from base_lr at the end of the warm-up to 0 at the end of the
-// budget. A share outside 0..1 is taken as the nearer end.
+// `schedule` must have passed check(). The cosine runs from base_lr at the end of the warm-up to 0
+// at the end of the budget. The share is clamped to 0..1.
 double lr_at(const Schedule& schedule, double base_lr, double share_applied);
 
-// What an update of m samples moves with, if its superstep was planned to have M.
+// Selects the learning rate for an update of m samples whose superstep was planned to have M.
 enum class LrScale {
   PerSample,  // lr m / M: equal samples move equally far, under every policy
-  PerUpdate,  // lr, whatever is in the update: the papers' rule
+  PerUpdate,  // lr for an update of any size, as in the papers
 };
 
-// "per_sample", "per_update".
+// Accepts "per_sample" and "per_update".
 Result<LrScale> parse_lr_scale(std::string_view name);
 std::string_view to_string(LrScale scale);
 

@@ -84,7 +84,7 @@ void SGD::move(std::size_t first, std::span<float> parameters, std::span<const f
 
 OptimizerState SGD::state() {
   if (momentum_ == 0) return {};
-  return {{velocity_}, {}};  // of a shard without trained parameters it has no numbers
+  return {{velocity_}, {}};  // The velocity is empty if the shard has no trained parameters.
 }
 
 }  // namespace paceline::optim

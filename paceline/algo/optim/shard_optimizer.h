@@ -10,41 +10,41 @@
 
 namespace paceline::optim {
 
-// Moves a shard of a whole model, each part by its kind:
-//   trained: as the update optimizer of its group says;
+// Updates one shard of a model. The rule for each part depends on its kind:
+//   trained: the optimizer of its group updates it;
 //   buffer (running statistics): w <- w - share mean, because workers push old - new values;
-//   frozen: never, whatever workers push.
+//   frozen: it never changes, whatever workers push.
 // The result does not depend on how a model is cut into shards and ranges.
 class ShardOptimizer {
  public:
-  // configs: of each group of parameters, at least one. parts: of the whole shard, in order; their
-  // counts add up to size. None: all is trained, in group 0. Error: an optimizer that this build
-  // does not know, or a group without one.
+  // `configs` has one entry for each parameter group, and at least one. `parts` covers the shard in
+  // order, so its counts add up to `size`. If `parts` is empty, all parameters are trained in group
+  // 0. Fails if this build does not know an optimizer, or if a group has none.
   static Result<ShardOptimizer> make(std::span<const OptimizerConfig> configs, std::size_t size,
                                      std::span<const ShardPart> parts);
 
-  // One update: begin(), then each element once, in ranges of any order. share: of the samples that
-  // the update was planned to have, 0 to 1. momentum: as Optimizer::begin(). rates: lr is
-  // multiplied by that of each group; those that are missing are 1.
+  // Starts one update. Then move() each element once, in ranges of any order. `share` (0 to 1) is
+  // the share of its planned samples that the update has. `momentum` goes to Optimizer::begin().
+  // rates[g] multiplies lr for group g, and a missing rate counts as 1.
   void begin(float lr, float share, const Momentum* momentum = nullptr,
              std::span<const float> rates = {});
-  // parameters, mean: those from the `first` on.
+  // Both spans start at element `first` of the shard.
   void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
 
-  // ---- its state, for a checkpoint
-  // How many numbers the optimizer with the most keeps for a parameter.
+  // ---- state for checkpoints
+  // Returns the largest number of state vectors that any of the optimizers keeps.
   std::size_t state_vectors();
-  // [state_vectors() * size]: one vector after the other, 0 where an optimizer keeps nothing.
+  // Fills `vectors`, [state_vectors() * size], with one vector after the other. It writes 0 where
+  // an optimizer keeps no state.
   void read_state(std::span<float> vectors);
-  // What the optimizers keep for all parameters, one optimizer after the other: the same on every
-  // shard.
+  // Returns the scalars of all optimizers, concatenated. They are the same on every shard.
   std::vector<float> scalars();
-  // Takes what the functions above gave, perhaps of a shard that was cut in another way. False:
-  // the sizes are not those of these optimizers, and nothing has changed.
+  // Restores the state that the functions above gave, which may come from a different sharding.
+  // Returns false and changes nothing if the sizes do not fit these optimizers.
   bool write_state(std::span<const float> vectors, std::span<const float> scalars);
 
  private:
-  // Calls visit(vector, first, numbers) for each run of them.
+  // Calls visit(vector, first, numbers) for each state vector of each trained part.
   template <typename Visit>
   void each_run(const Visit& visit);
 
@@ -54,11 +54,11 @@ class ShardOptimizer {
     std::uint32_t group = 0;
   };
   struct Group {
-    std::size_t first = 0;  // its optimizer holds the numbers from there to the group's last one
+    std::size_t first = 0;  // The optimizer spans from here to the group's last parameter.
     std::unique_ptr<Optimizer> optimizer;
   };
 
-  std::vector<Part> parts_;  // neighbours differ
+  std::vector<Part> parts_;  // Neighbouring parts differ in kind or group.
   std::vector<Group> groups_;
   float share_ = 1;
 };

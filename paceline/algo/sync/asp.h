@@ -11,7 +11,7 @@ namespace paceline::sync {
 // Source: Dean et al., "Large Scale Distributed Deep Networks" (Downpour SGD), NIPS 2012.
 //
 // Invariant: (1) no worker ever waits. So nothing limits how far apart two workers are.
-// Cost: O(log n) an event.
+// Cost: O(log n) per event.
 class ASP final : public PolicyBase {
  public:
   std::string spec() const override { return "asp"; }

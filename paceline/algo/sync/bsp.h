@@ -11,24 +11,24 @@
 
 namespace paceline::sync {
 
-// Bulk Synchronous Parallel: a superstep is a list of batches, one for each worker. When all are
-// computed, their mean is one update, and everybody starts the next superstep from it.
+// Bulk Synchronous Parallel: a superstep is a list of batches, one for each worker. When all
+// batches are computed, the mean of their gradients is one update. Every worker starts the next
+// superstep from that update.
 //
 // Source: Valiant, "A Bridging Model for Parallel Computation", CACM 1990.
-// Deviation: workers come and go. While a worker is away, the others compute its batch too, so that
-// a death which is repaired changes no superstep.
+// Deviation: workers come and go. While a worker is away, the others compute its batch too. So a
+// worker that dies and returns changes no superstep.
 //
 // Invariants:
-//   (1) a superstep has as many batches as there are workers that are in or may come back, and
-//   keeps
-//       those that were given out to workers that have left for good since;
-//   (2) a worker starts only if a batch is missing: one that nobody has pushed or computes now;
+//   (1) a superstep has one batch for each worker that is in the run or may come back. It also
+//       keeps the batches that it gave to workers that have since left for good;
+//   (2) a worker starts only if a batch is missing, which means nobody has pushed or computes it;
 //   (3) if a batch is missing, nobody waits: the waiting worker with the lowest id takes it;
-//   (4) the barrier falls when no batch is missing and nobody computes. Its update holds every push
-//       of the superstep. Nothing is applied between barriers;
-//   (5) if the last worker that is in leaves for good, the barrier falls with the pushes so far.
-// Who computes which batch is up to the caller: it must give out those that came back first.
-// Cost: O(log n) an event, O(n log n) a barrier.
+//   (4) the barrier happens when no batch is missing and nobody computes. Its update holds every
+//       push of the superstep. Nothing is applied between barriers;
+//   (5) if the last worker in the run leaves for good, the barrier applies the pushes so far.
+// The caller decides who computes which batch. It must give out returned batches first.
+// Cost: O(log n) per event, O(n log n) per barrier.
 class BSP final : public PolicyBase {
  public:
   std::string spec() const override { return "bsp"; }
@@ -50,7 +50,7 @@ class BSP final : public PolicyBase {
 
   std::set<WorkerId> computing_;
   std::set<WorkerId> waiting_;
-  std::set<WorkerId> away_;     // may come back
+  std::set<WorkerId> away_;     // These workers may come back.
   std::vector<PushId> pushes_;  // of this superstep
 };
 

@@ -24,7 +24,7 @@ tl::unexpected<Error> violation(std::string what) {
   return fail(Code::InvalidArgument, std::move(what));
 }
 
-// A policy, and a twin that is told the same.
+// Sends each event to a policy and to a twin, and checks that both decide the same.
 class Conversation {
  public:
   explicit Conversation(const Make& make) : policy_(make()), twin_(make()) {}
@@ -49,9 +49,9 @@ class Conversation {
   std::string text_;
 };
 
-// After the events: whoever is released pushes, and whoever is cancelled comes back, until
-// everybody has pushed twice. Each round begins with another worker, so that none is always the
-// last.
+// Checks that every worker makes progress after the events. Released workers push and cancelled
+// workers rejoin until every worker has pushed twice. Each round begins with a different worker, so
+// that no worker is always last.
 Status everybody_gets_on(Conversation& conversation, Time now) {
   constexpr std::size_t kRounds = 400;
   std::vector<std::pair<WorkerId, Step>> pushes;
@@ -70,7 +70,7 @@ Status everybody_gets_on(Conversation& conversation, Time now) {
       const PolicyBase::Worker& worker = *conversation.policy().find(id);
       if (worker.in && !worker.released) continue;
       Event event{now, Joined{id}};
-      // In an incarnation after all others, so that the push is new whatever came before.
+      // The incarnation is higher than all earlier ones, so the push always counts as new.
       if (worker.in) event.what = Pushed{{id, 1'000'000, count++}};
       if (Status said = conversation.say(event); !said) return said;
     }
@@ -85,7 +85,8 @@ struct Breach {
   std::vector<Event> events;
 };
 
-// What a list of events shows. gets_on: everybody_gets_on() follows the list.
+// Replays the events and returns the breach, if any. With `gets_on`, it then also runs
+// everybody_gets_on().
 std::optional<Breach> replay(const Make& make, std::vector<Event> events, bool gets_on) {
   Conversation conversation(make);
   Time now{};
@@ -100,7 +101,7 @@ std::optional<Breach> replay(const Make& make, std::vector<Event> events, bool g
   const std::size_t before = conversation.text().size();
   const Status got_on = everybody_gets_on(conversation, now);
   if (got_on) return std::nullopt;
-  // The rounds are long and all alike: show how they begin.
+  // The rounds are long and all alike, so the error shows only their beginning.
   constexpr std::size_t kShown = 400;
   std::string text = conversation.text();
   if (text.size() > before + kShown) {
@@ -110,9 +111,10 @@ std::optional<Breach> replay(const Make& make, std::vector<Event> events, bool g
   return Breach{got_on.error(), std::move(text), std::move(events)};
 }
 
-// All at one time, nobody to return, workers and steps numbered as they appear.
+// Simplifies the events. It sets all times to 0, makes every leave final, and renumbers workers and
+// steps in order of appearance.
 std::vector<Event> plain(std::vector<Event> events) {
-  std::map<WorkerId, std::pair<WorkerId, Step>> seen;  // its new name and next step
+  std::map<WorkerId, std::pair<WorkerId, Step>> seen;  // old id -> new id and next step
   const auto rename = [&](WorkerId& worker) -> Step& {
     const WorkerId next{static_cast<std::uint32_t>(seen.size())};
     auto& [name, step] = seen.try_emplace(worker, next, 0).first->second;
@@ -136,7 +138,7 @@ std::vector<Event> plain(std::vector<Event> events) {
   return events;
 }
 
-// Leaves out one event after the other as long as the contract stays broken.
+// Removes one event after the other as long as the contract stays broken.
 Breach shortest(const Make& make, Breach found, bool gets_on) {
   const auto is_broken_by = [&](std::vector<Event> events) {
     std::optional<Breach> still = replay(make, std::move(events), gets_on);
@@ -156,7 +158,8 @@ Breach shortest(const Make& make, Breach found, bool gets_on) {
   return found;
 }
 
-// Any time there is. The greatest comes late only: after it time stands still.
+// Returns an extreme time. The maximum appears only in late events, because time cannot advance
+// after it.
 Time hostile_time(Rng& rng, std::size_t number) {
   const auto i = static_cast<std::int64_t>(number);
   const std::int64_t times[] = {std::numeric_limits<std::int64_t>::min(), 0, i, i << 55,
@@ -164,8 +167,9 @@ Time hostile_time(Rng& rng, std::size_t number) {
   return Time{times[rng.below(number < 60 ? 4 : 5)]};
 }
 
-// One random conversation; nothing if the contract was kept. It ends with everybody leaving, or
-// with everybody getting on, or, if times are hostile, at once: then there is no pace to plan by.
+// Selects how a random conversation in talk() ends: all workers leave, or all must make progress.
+// With hostile times it ends at once, because a policy then has no pace to plan by. talk() returns
+// nothing if the policy kept the contract.
 enum class End { AllLeave, AllGetOn, Hostile };
 std::optional<Breach> talk(const Make& make, Rng rng, std::uint32_t workers, std::size_t length,
                            End end) {

@@ -9,7 +9,7 @@
 namespace paceline::sync {
 namespace {
 
-// When the slow worker pushes next. If it is overdue, now.
+// Predicts the slow worker's next push. An overdue push is expected now.
 Time next_push(const Pace& fast, const Pace& slow) {
   return std::max(fast.last, slow.last + slow.interval);
 }
@@ -39,7 +39,7 @@ void DSSP::let_go(WorkerId worker, Time now) {
   workers_[worker].extra = 0;
 }
 
-// Algorithm 1, lines 4 to 14.
+// This implements lines 4 to 14 of Algorithm 1.
 bool DSSP::runs_ahead(WorkerId worker, Time now, std::string& why) {
   Worker& state = workers_[worker];
   const bool is_above = gap(worker) > staleness();
@@ -58,7 +58,7 @@ bool DSSP::runs_ahead(WorkerId worker, Time now, std::string& why) {
 }
 
 Step DSSP::grant(WorkerId worker, std::string& why) {
-  // The slowest one whose last push is oldest.
+  // Among the slowest workers, pick the one whose last push is oldest.
   std::pair<Time, WorkerId> slowest{Time::max(), {}};
   for (const auto& [clock, id] : order()) {
     if (clock > order().begin()->first) break;
@@ -79,7 +79,7 @@ Step DSSP::grant(WorkerId worker, std::string& why) {
   }
   const Step ahead = gap(worker);
   const Step r = dssp_extra_steps(fast, slow, std::min(range, high_ - ahead + 1));
-  // After r more steps it takes r + ahead - low more pushes of the slowest worker to free this one.
+  // After r more steps, this worker waits for r + ahead - low more pushes of the slowest worker.
   const auto pushes = static_cast<std::int64_t>(r + ahead - staleness());
   const Duration wait = next_push(fast, slow) + (pushes - 1) * slow.interval - fast.last -
                         static_cast<std::int64_t>(r) * fast.interval;
@@ -94,7 +94,7 @@ Step dssp_extra_steps(const Pace& fast, const Pace& slow, Step most) {
   std::pair<Duration, std::int64_t> best{Duration::max(), 0};  // distance, extra steps
   for (std::int64_t r = 0; r <= last; ++r) {
     const Time stop = fast.last + r * fast.interval;
-    // The slow worker's push at or before `stop`, and the one after.
+    // Try the slow worker's push at or before `stop`, and the push after it.
     const auto k = stop > next ? (stop - next) / std::max(slow.interval, Duration{1}) : 0;
     for (const std::int64_t push : {std::min(k, last), std::min(k + 1, last)}) {
       best = std::min(best, {std::chrono::abs(next + push * slow.interval - stop), r});

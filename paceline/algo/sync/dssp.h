@@ -7,52 +7,55 @@
 
 namespace paceline::sync {
 
-// When a worker pushed last, and how long it is predicted to need for each next step.
+// Holds the time of a worker's last push and the predicted duration of its next steps.
 struct Pace {
   Time last{};
   Duration interval{};
 };
 
-// The paper's Algorithm 2: how many extra steps, at most `most`, should the fast worker make, so
-// that it stops as close as possible to one of the slow one's next most + 1 pushes? Now is
-// fast.last. Cost: O(most). most: at most kMaxAhead.
+// Implements the paper's Algorithm 2. Returns the number of extra steps, at most `most`, that stops
+// the fast worker as close as possible to one of the slow worker's next most + 1 pushes. The
+// current time is fast.last. Requires most <= kMaxAhead. Cost: O(most).
 Step dssp_extra_steps(const Pace& fast, const Pace& slow, Step most);
 
-// Dynamic Stale Synchronous Parallel: SSP(low), but the fastest worker may be granted extra steps
-// above `low`: as many as let it stop about when the slowest worker pushes.
+// Dynamic Stale Synchronous Parallel works like SSP(low), but it may grant the fastest worker extra
+// steps above `low`. It chooses their number so that the worker stops about when the slowest worker
+// pushes.
 //
 // Source: Zhao, An, Liu, Chen, "Dynamic Stale Synchronous Parallel Distributed Training for Deep
 // Learning", ICDCS 2019, Algorithms 1 and 2.
 //
-// As printed (`dssp_literal`), a grant of r gives r + 1 steps, and a worker that has used them up
-// asks again. So nothing limits how far ahead it gets, against the premise of the paper's
-// Theorem 2. This form is only there to reproduce the paper. Where the paper leaves something open:
-//   - push times are noted at every push; a worker's start counts as one;
-//   - of several slowest workers, the one whose last push is oldest counts, then the lowest id;
-//   - of several equally good numbers of extra steps the smallest is taken;
-//   - a slowest worker that is overdue is expected now, not in the past.
+// In the printed algorithm (`dssp_literal`), a grant of r gives r + 1 steps, and a worker that has
+// used them asks again. So nothing limits how far ahead it gets, which contradicts the premise of
+// the paper's Theorem 2. This form exists only to reproduce the paper. Where the paper leaves a
+// choice, the policy does this:
+//   - it records the time of every push, and counts a worker's start as a push;
+//   - among several slowest workers, it picks the one whose last push is oldest, then the lowest
+//     id;
+//   - among equally good numbers of extra steps, it picks the smallest;
+//   - it expects an overdue push of the slowest worker now, not in the past.
 //
 // Deviation of Bounded: no worker starts above `high`, a grant of r gives r steps, and intervals
 // are measured from the release, so that a worker that had to wait does not look slow.
 //
-// Invariants of Bounded, for every worker that is in (gap: its clock less the slowest one):
+// Invariants of Bounded, for every worker in the run (gap = its clock minus the slowest clock):
 //   (1) gap <= high + 1; no worker with gap > high is released;
-//   (2) it is released if gap <= low, at its push or as soon as the gap has shrunk to that;
-//   (3) only a fastest worker is granted extra steps, and none while the slowest worker has not
-//       pushed since it joined: nothing predicts it;
-//   (4) with low == high it decides as SSP(low) does.
-// Cost: as SSP; and O(n + high - low) where extra steps are worked out.
+//   (2) the worker is released if gap <= low, at its push or as soon as the gap shrinks to low;
+//   (3) only a fastest worker gets extra steps. It gets none until the slowest worker has pushed
+//       since joining, because there is no prediction before that;
+//   (4) with low == high, the policy decides as SSP(low) does.
+// Cost: as for SSP, plus O(n + high - low) each time it computes extra steps.
 class DSSP final : public SSP {
  public:
   enum class Form { Bounded, AsPrinted };
-  // low <= high <= kMaxAhead.
+  // Requires low <= high <= kMaxAhead.
   DSSP(Step low, Step high, Form form = Form::Bounded) : SSP(low), high_(high), form_(form) {}
   std::string spec() const override;
 
  private:
   struct Worker {
     Time released{};
-    Time last{};                       // push, or start
+    Time last{};                       // time of the last push, or of the start
     std::optional<Duration> interval;  // of the last push; none before the first
     Step extra = 0;                    // granted steps left
   };

@@ -12,7 +12,7 @@ namespace {
 
 constexpr std::uint64_t kMonitoredPushes = 2;
 constexpr int kMeanWeightInverse = 10;    // a new interval has weight 0.1
-constexpr std::size_t kNamedWorkers = 8;  // in a reason
+constexpr std::size_t kNamedWorkers = 8;  // A reason names at most this many workers.
 
 std::string seconds(Duration duration) { return cat(fixed(to_seconds(duration), 3), " s"); }
 
@@ -73,7 +73,7 @@ Decision ElasticBSP::left(WorkerId id, Time now) {
 
 void ElasticBSP::note_interval(Worker& worker, Time now) const {
   const Duration interval = std::clamp(now - worker.released, Duration{1}, kMaxInterval);
-  constexpr std::uint64_t kCold = 2;  // the second replaces the first
+  constexpr std::uint64_t kCold = 2;  // The second interval replaces the first.
   if (++worker.intervals <= kCold || options_.predictor == Predictor::Last) {
     worker.interval = interval;
   } else {

@@ -8,13 +8,14 @@
 
 namespace paceline::sync {
 
-// Elastic Bulk Synchronous Parallel: BSP whose supersteps give fast workers more steps than slow
-// ones, so that all arrive at the barrier at about the same time.
+// Elastic Bulk Synchronous Parallel works like BSP, but a superstep gives fast workers more steps
+// than slow ones. So all workers reach the barrier at about the same time.
 //
-// A superstep has two phases. First, each push is applied at once until every worker has made two:
-// this measures how long its steps take. Then zipline() chooses the barrier, and each worker gets a
-// quota: how many pushes it still makes. All but the last are applied at once. The last ones wait
-// for the barrier, which applies their mean as one update and releases everybody.
+// A superstep has two phases. In the first, each push is applied at once until every worker has
+// made two pushes. This measures how long each worker's steps take. Then zipline() chooses the
+// barrier, and each worker gets a quota of further pushes. All pushes but a worker's last are
+// applied at once. The barrier applies the mean of the last pushes as one update and releases every
+// worker.
 //
 // Source: Zhao, Papagelis, An, Chen, Liu, Hu, "Elastic Bulk Synchronous Parallel Model for
 // Distributed Deep Learning", ICDM 2019, section III.
@@ -27,28 +28,24 @@ namespace paceline::sync {
 //   - A step is measured from the release to the push, without the time that a worker waits.
 //   - Predictions begin with the next push; if it is overdue, it is expected now. The authors'
 //     published code begins with the last push (Points::Paper).
-//   - Worker p is predicted R_p = max(R, ceil(2 max I / I_p)) steps ahead (I: time of a step),
-//   enough
-//     for two steps of the slowest worker. With R alone, fast workers wait.
+//   - The policy predicts R_p = max(R, ceil(2 max I / I_p)) steps of worker p (I: time of a step).
+//     That covers two steps of the slowest worker. With R alone, fast workers wait.
 //   - Workers come and go.
 //
 // Invariants:
 //   (1) a push is applied once: when it comes, or at the next barrier;
-//   (2) a barrier's update holds the last push of each worker that met its quota, also if the
-//   worker
-//       has left since;
-//   (3) no worker waits in the first phase. It ends as soon as all workers that are in have made
-//   two
-//       pushes, also when that is because a worker leaves;
+//   (2) a barrier's update holds the last push of each worker that met its quota, even if the
+//       worker has left since;
+//   (3) no worker waits in the first phase. The phase ends as soon as all workers in the run have
+//       made two pushes. A worker that leaves can also cause this;
 //   (4) a quota is 1 to kMaxAhead more pushes, however long the steps are (limits.h);
-//   (5) the barrier falls as soon as every worker that is in waits for it, also when that is
-//   because a
-//       worker leaves;
+//   (5) the barrier happens as soon as every worker in the run waits for it. A worker that leaves
+//       can also cause this;
 //   (6) a worker that joins in the second phase has no quota. It runs until all workers with a
-//   quota
-//       wait; then its next push is its last. So it delays the barrier by one step at most;
-//   (7) when no worker is in, the superstep is over. The next worker begins a new one.
-// Cost: O(log n) a push, O(n log n) a barrier, O(sum R_p log n) time and O(n) memory a plan.
+//       quota wait, and then its next push is its last. So it delays the barrier by one step at
+//       most;
+//   (7) when no worker is in the run, the superstep is over. The next worker begins a new one.
+// Cost: O(log n) per push, O(n log n) per barrier, O(sum R_p log n) time and O(n) memory per plan.
 class ElasticBSP final : public PolicyBase {
  public:
   enum class Predictor { Mean, Last };
@@ -79,7 +76,7 @@ class ElasticBSP final : public PolicyBase {
 
   void note_interval(Worker& worker, Time now) const;
   bool was_last(const Worker& worker) const;
-  void settle(Decision& decision, Time now);  // makes the plan or the barrier if it is due
+  void settle(Decision& decision, Time now);  // Makes the plan or the barrier if it is due.
   void make_plan(Decision& decision, Time now);
   void make_barrier(Decision& decision, Time now);
 
@@ -88,7 +85,7 @@ class ElasticBSP final : public PolicyBase {
   std::map<WorkerId, Worker> workers_;
   std::vector<PushId> buffer_;
 
-  // Numbers of workers, so that no event has to count them.
+  // These fields count workers, so that no event has to loop over them.
   std::size_t monitored_ = 0;   // with two pushes or more
   std::size_t waiting_ = 0;     // at the barrier
   std::size_t quota_open_ = 0;  // with a quota not met yet

@@ -35,14 +35,14 @@ Decision ElasticRounds::stepped(const Stepped& event, Time now) {
   const Duration since = now - std::exchange(worker.began, now);
   const Duration took =
       std::clamp(event.took > Duration{} ? event.took : since, Duration{1}, kMaxInterval);
-  constexpr std::uint64_t kCold = 2;  // the first step of a process is slow: the second replaces it
+  constexpr std::uint64_t kCold = 2;  // A process's first step is slow, so the second replaces it.
   if (++worker.measured <= kCold) {
     worker.step = took;
   } else {
     worker.step += (took - worker.step) / kNewWeightInverse;
   }
   Decision decision;
-  if (in(State::Late) == workers_.size()) return decision;  // nobody to plan for, or to flush
+  if (in(State::Late) == workers_.size()) return decision;  // There is nobody to plan for or flush.
   if (worker.left > 0 && worker.state == State::Flushing) {
     worker.left = 0;
     if (--slow_ == 0) flush_all(decision, now);
@@ -63,7 +63,7 @@ Decision ElasticRounds::pushed(const PushId& push, Time now) {
   Worker& worker = workers_.at(push.worker);
   worker.transfer = std::clamp(now - worker.began, Duration{1}, kMaxInterval);
   const bool is_first = transfer_ == Duration{};
-  // The whole run may have stood still meanwhile.
+  // Limit the measurement, because the whole run may have been paused during the transfer.
   const Duration credible = std::max<Duration>(4 * transfer_, std::chrono::minutes(1));
   transfer_ = std::max(std::min(worker.transfer, credible), transfer_ - transfer_ / 16);
   if (worker.state == State::Late) {
@@ -115,7 +115,7 @@ Decision ElasticRounds::waited(Time now) {
   return decision;
 }
 
-// A round that has its plan already keeps it.
+// A round that already has a plan keeps it.
 Decision ElasticRounds::planned(std::uint64_t local_steps) {
   if (local_steps == steps_) return {};
   steps_ = local_steps;
@@ -125,11 +125,11 @@ Decision ElasticRounds::planned(std::uint64_t local_steps) {
 
 // ---- the plan ----
 
-// Has the round nearly as many steps as planned? Asked at each step, so it mostly only looks at the
-// clock.
+// Makes the plan when the round has nearly as many steps as planned. It runs at each step, so most
+// calls only compare the time.
 void ElasticRounds::plan_if_due(Decision& decision, Time now) {
   if (is_planned_ || all_flushed_ || now < plan_from_) return;
-  double rate = 0;  // steps of all in a nanosecond
+  double rate = 0;  // steps per nanosecond, over all workers
   double made = static_cast<double>(made_);
   Duration longest{1};
   for (const auto& [id, worker] : workers_) {
@@ -141,7 +141,7 @@ void ElasticRounds::plan_if_due(Decision& decision, Time now) {
   }
   const double planned = static_cast<double>(steps_) * static_cast<double>(workers_.size());
   const Duration until = bounded((planned - made) / rate);
-  // The slowest begins its last step at most so long before the round has all its steps.
+  // The slowest worker begins its last step at most this long before the round has all its steps.
   const Duration ahead = longest + longest / 2;
   if (until > ahead) {
     plan_from_ = now + (until - ahead) * 3 / 4;
@@ -150,11 +150,11 @@ void ElasticRounds::plan_if_due(Decision& decision, Time now) {
   }
 }
 
-// Chooses the step at whose end each slow worker pushes: a moment within half a step of `target` at
-// which they end one together.
+// Chooses the step after which each slow worker pushes. These steps end as close together as
+// possible, within half a step of `target`.
 void ElasticRounds::plan(Decision& decision, Time target, Duration longest, Time now) {
   std::vector<RunProgress> rows;
-  std::vector<std::pair<WorkerId, std::uint64_t>> slow;  // and its steps before the row begins
+  std::vector<std::pair<WorkerId, std::uint64_t>> slow;  // worker, its steps before its row begins
   for (const auto& [id, worker] : workers_) {
     if (worker.state != State::Runs || 2 * worker.step <= longest) continue;
     const Time first = std::max(worker.began + worker.step, now);
@@ -198,7 +198,7 @@ void ElasticRounds::flush_all(Decision& decision, Time now) {
   all_flushed_ = true;
   for (auto& [id, worker] : workers_) {
     if (worker.state != State::Runs) continue;
-    // Of one that has not ended a step yet, it is only known how long it takes already.
+    // If a worker has not finished a step yet, the time so far is the only estimate.
     if (worker.measured == 0)
       worker.step = std::clamp(now - worker.began, Duration{1}, kMaxInterval);
     flush(id, worker, decision);
@@ -210,7 +210,8 @@ Time ElasticRounds::late_at(const Worker& worker) const {
   return worker.began + kPatience * (worker.step + std::max(worker.transfer, transfer_));
 }
 
-// Until somebody has pushed, nobody knows how long that takes, and nobody is late.
+// Sets the time at which the next awaited worker becomes late. Before the first push, the transfer
+// time is unknown, so no worker is late.
 void ElasticRounds::wait_for_the_flushed() {
   wakes_at_.reset();
   if (transfer_ == Duration{}) return;

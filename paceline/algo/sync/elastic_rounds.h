@@ -13,37 +13,36 @@
 
 namespace paceline::sync {
 
-// What elastic_bsp does with local steps. In a round every worker makes local steps until it is
-// flushed. Then it ends the step that it is in and pushes what it has changed. The mean of the
-// changes is one update, and the next round starts from it.
+// Implements elastic_bsp for local steps. In a round, every worker makes local steps until it is
+// flushed. Then it finishes its current step and pushes its change of the parameters. The mean of
+// the changes is one update, and the next round starts from it.
 //
-// A worker that is slow compared with the others must not begin a step that nobody waits for. So
-// when the round has nearly as many steps as planned, zipline() chooses a moment at which the slow
-// workers end a step, and each of them is flushed one step ahead. The fast workers go on until the
-// slow ones have ended their steps, and are flushed then. A wrong prediction therefore costs one
-// fast step of waiting. Equal workers are all slow in this sense, and make the same number of
-// steps.
+// A slow worker must not begin a step that the round will not wait for. So when the round has
+// nearly as many steps as planned, zipline() chooses a moment at which the slow workers finish a
+// step. The policy flushes each slow worker one step before that moment. It flushes the fast
+// workers when the slow ones have finished their steps. A wrong prediction therefore costs one fast
+// step of waiting. Workers of equal speed all count as slow, and make the same number of steps.
 //
 // Source: DiLoCo (Douillard et al., arXiv 2311.08105) for rounds; ZipLine (zipline.h) for the
 // moment.
 //
 // Invariants:
 //   (1) a released worker makes steps until it is flushed. A worker that pushes without a flush has
-//       nothing left to compute. Then all are flushed, as soon as the slow ones have ended their
-//       steps;
-//   (2) a round is planned to have `steps` for each worker that is in. After kLongest times as many
-//       everybody is flushed;
+//       nothing left to compute. The policy then flushes all workers as soon as the slow ones have
+//       finished their steps;
+//   (2) the policy plans `steps` steps per round for each worker in the run. After kLongest times
+//       as many steps, it flushes every worker;
 //   (3) the round ends when every flushed worker has pushed, has left or is late. A worker is late
 //       after kPatience times its usual step and transfer. All waiting pushes become one update,
 //       and their workers go on;
 //   (4) the push of a late worker is applied alone when it comes, and its worker goes on at once.
-// Cost: O(log n) a step, O(n log n) a plan or barrier.
+// Cost: O(log n) per step, O(n log n) per plan or barrier.
 class ElasticRounds final : public PolicyBase {
  public:
   static constexpr std::uint64_t kLongest = 4;
   static constexpr int kPatience = 3;
 
-  // spec: as the user spelt elastic_bsp. steps: for each worker, on average; >= 1.
+  // `spec` is the user's spelling of elastic_bsp. `steps` (>= 1) is the mean per worker and round.
   ElasticRounds(std::string spec, std::uint64_t steps) : spec_(std::move(spec)), steps_(steps) {}
   std::string spec() const override { return spec_; }
   bool flushes() const override { return true; }
@@ -53,12 +52,12 @@ class ElasticRounds final : public PolicyBase {
   enum class State : std::uint8_t { Runs, Flushing, Waits, Late };
   struct Worker {
     State state = State::Runs;
-    Time began{};                // the step that it is in
+    Time began{};                // start of its current step
     Duration step{};             // predicted; 0: none has ended yet
     std::uint64_t measured = 0;  // steps
     std::uint64_t steps = 0;     // since its release
     std::uint64_t left = 0;  // steps that it still makes in this round; 0: until all are flushed
-    Duration transfer{};     // from the end of its last step until its push was there
+    Duration transfer{};     // from the end of its last step until its push arrived
   };
 
   Decision joined(WorkerId id, Time now) override;
@@ -75,7 +74,7 @@ class ElasticRounds final : public PolicyBase {
   void flush(WorkerId id, Worker& worker, Decision& decision);
   void flush_all(Decision& decision, Time now);
   void settle(Decision& decision, Time now);
-  // The round cannot end without it.
+  // Returns whether the round must wait for this worker.
   static bool is_awaited(const Worker& worker) {
     return worker.state == State::Flushing || worker.left > 0;
   }
@@ -84,12 +83,12 @@ class ElasticRounds final : public PolicyBase {
 
   std::string spec_;
   std::uint64_t steps_;
-  std::uint64_t made_ = 0;  // steps of all in this round
+  std::uint64_t made_ = 0;  // steps of all workers in this round
   bool is_planned_ = false;
   bool all_flushed_ = false;
   std::size_t slow_ = 0;             // workers that the others wait for before they are flushed
   std::array<std::size_t, 4> in_{};  // workers in each state
-  Time plan_from_{};                 // before that no plan is due
+  Time plan_from_{};                 // No plan is due before this time.
   std::optional<Time> wakes_at_;
   std::map<WorkerId, Worker> workers_;
   std::vector<PushId> buffer_;

@@ -18,11 +18,11 @@ namespace paceline::sync {
 //
 // Invariants:
 //   (1) an update holds pushes of one superstep, all computed from the version that it began with;
-//   (2) the barrier falls as soon as K pushes are there or all workers that are in have pushed,
-//       also when that is because a worker leaves;
-//   (3) after a barrier nobody computes from an older version: workers that waited are released,
-//       the others are cancelled.
-// Cost: O(log n) a push, O(n) a barrier.
+//   (2) the barrier happens as soon as K pushes have arrived or all workers in the run have pushed.
+//       A worker that leaves can also cause this;
+//   (3) after a barrier, no worker computes from an older version. The policy releases the workers
+//       that waited and cancels the others.
+// Cost: O(log n) per push, O(n) per barrier.
 class KSync final : public PolicyBase {
  public:
   explicit KSync(std::uint32_t k) : k_(k) {}  // k: >= 1
@@ -37,8 +37,8 @@ class KSync final : public PolicyBase {
   Decision close_if_due(std::string reason);
 
   std::uint32_t k_;
-  std::map<WorkerId, bool> waits_;  // workers that are in: has it pushed in this superstep?
-  std::size_t waiting_ = 0;         // how many have
+  std::map<WorkerId, bool> waits_;  // Has this worker in the run pushed in this superstep?
+  std::size_t waiting_ = 0;         // number of true entries in waits_
   std::set<PushId> pushes_;         // of this superstep, also of workers that have left since
 };
 

@@ -13,7 +13,7 @@
 
 namespace paceline::sync {
 
-// A worker comes in, or comes back.
+// A worker joins or rejoins the run.
 struct Joined {
   WorkerId worker;
   bool operator==(const Joined&) const = default;
@@ -29,63 +29,65 @@ struct Pushed {
 // counts.
 struct Left {
   WorkerId worker;
-  // Its process may start again; then it comes back as Joined. If it is given up instead, it leaves
-  // once more, for good.
+  // If true, the worker's process may restart, and then Joined follows. If the run gives the worker
+  // up instead, a second, final Left follows.
   bool may_return = false;
   bool operator==(const Left&) const = default;
 };
 
-// Local steps, and only for a policy that flushes workers: the worker has made so many steps since
-// its release.
+// The worker has made `steps` local steps since its release. Only a policy that flushes workers
+// uses this event.
 struct Stepped {
   WorkerId worker;
   std::uint64_t steps = 0;
-  Duration took{};  // the last one; 0: not known
+  Duration took{};  // duration of the last step; 0: not known
   bool operator==(const Stepped&) const = default;
 };
 
-// The time has come that the policy asked for (SyncPolicy::wakes_at).
+// The time that the policy asked for (SyncPolicy::wakes_at) has come.
 struct Waited {
   bool operator==(const Waited&) const = default;
 };
 
-// The same: from now on a round is to have so many local steps for each worker, on average.
+// From now on, a round should have `local_steps` steps per worker on average. Only a policy that
+// flushes workers uses this event.
 struct Planned {
   std::uint64_t local_steps = 0;
   bool operator==(const Planned&) const = default;
 };
 
-// What a policy keeps in a checkpoint. It measures each worker anew, as they may be others.
+// A policy keeps this in a checkpoint. It measures the workers again, because they may differ.
 struct State {
-  std::uint64_t superstep = 1;  // or round: the number of the one that is not over
-  Duration transfer{};          // of a push with local steps, the longest of late; 0: not known
+  std::uint64_t superstep = 1;  // number of the current superstep or round
+  Duration transfer{};          // longest recent transfer of a push with local steps; 0: not known
   bool operator==(const State&) const = default;
 };
 
-// Before the first worker joins: the run goes on from a checkpoint, or after another coordinator.
+// The run continues from a checkpoint or under a new coordinator. This event comes before the first
+// worker joins.
 struct Resumed {
   State state;
   bool operator==(const Resumed&) const = default;
 };
 
 struct Event {
-  Time now{};  // from the caller: a policy never reads a clock
+  Time now{};  // The caller sets the time. A policy never reads a clock.
   std::variant<Joined, Pushed, Left, Stepped, Waited, Planned, Resumed> what;
   bool operator==(const Event&) const = default;
 };
 
-// One update: one push, or the mean of several, sorted by PushId.
+// An update applies one push or the mean of several. The pushes are sorted by PushId.
 struct Apply {
   std::vector<PushId> pushes;
   bool operator==(const Apply&) const = default;
 };
 
-// What the caller must do now, in this order.
+// Lists what the caller must do now, in this order.
 struct Decision {
   std::vector<Apply> apply;       // each becomes the next version, on every server
   std::vector<PushId> drop;       // never applied; their workers are told
   std::vector<WorkerId> cancel;   // sorted; they must stop their step (see below)
-  std::vector<WorkerId> flush;    // sorted; they end the local step that they are in, and push
+  std::vector<WorkerId> flush;    // sorted; they finish their current local step and push
   std::vector<WorkerId> release;  // sorted; they may start their next step from the newest version
   std::string reason;             // for people. Empty: nothing was decided
   // A policy that plans a superstep lists the pushes that each of its workers is still to make, by
@@ -94,12 +96,12 @@ struct Decision {
   bool operator==(const Decision&) const = default;
 };
 
-// When may a worker start its next step, and which gradients are applied? A policy is a pure state
-// machine: the same events give the same decisions, on any machine, live or simulated.
+// A policy decides when a worker may start its next step and which gradients are applied. It is a
+// pure state machine: the same events give the same decisions, on any machine, live or simulated.
 //
-// A worker pushes once for each release: the gradient of one step, or, with local steps, what it
-// has changed in several. Cancelling a worker ends its release: the worker is out, as after Left,
-// gives its samples back, and comes back as Joined when it has answered.
+// A worker pushes once for each release. It pushes the gradient of one step or, with local steps,
+// its change over several steps. Cancelling a worker ends its release. The worker is then out of
+// the run, as after Left. It gives its samples back, and returns with Joined when it has answered.
 //
 // Any event may come at any time. An event that makes no sense (a push without a release, a second
 // Joined) changes nothing and gives an empty decision.
@@ -115,10 +117,10 @@ class SyncPolicy {
   virtual bool cancels() const { return false; }
   // Does it drop a push that was computed before the last update?
   virtual bool drops_late_pushes() const { return false; }
-  // With local steps: does a worker go on until it is flushed? Else it makes as many steps as the
-  // run says, and pushes.
+  // With local steps, does a worker continue until it is flushed? Otherwise it makes as many steps
+  // as the run specifies, and pushes.
   virtual bool flushes() const { return false; }
-  // As of the last event: when the policy wants to be told that it has Waited. Null: never.
+  // Returns when the policy wants a Waited event, or null for never. Each event may change this.
   virtual std::optional<Time> wakes_at() const { return std::nullopt; }
 };
 

@@ -9,12 +9,13 @@
 
 namespace paceline::sync {
 
-// Random events for a policy: mostly what a good cluster sends, with workers that join, die, return
-// and leave for good. Among them is everything that makes no sense: repeated events, pushes without
-// a release, old pushes, second joins and leaves, time that stands still or goes back.
+// Generates random events for a policy. Most are what a healthy cluster sends: workers join, die,
+// return and leave for good. The rest make no sense: repeated events, pushes without a release, old
+// pushes, second joins and leaves, and time that stands still or goes back.
 class RandomEvents {
  public:
-  // workers: 0 to workers - 1; at least one. policy: is told of each event before the next one.
+  // Worker ids run from 0 to workers - 1, and workers >= 1. The caller must pass each event to
+  // `policy` before it asks for the next one.
   RandomEvents(Rng rng, std::uint32_t workers, const PolicyBase& policy)
       : rng_(rng), workers_(workers), policy_(policy) {}
 

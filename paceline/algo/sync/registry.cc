@@ -28,7 +28,7 @@ Made make_plain(std::string_view name, std::string_view options) {
               cat("write '", name, "'"));
 }
 
-// what: names the number in an error.
+// `what` names the number in an error.
 Result<std::uint32_t> parse_number(std::string_view spec, std::string_view what,
                                    std::string_view text, std::uint32_t low, std::uint32_t high,
                                    std::string_view fix) {
@@ -40,7 +40,7 @@ Result<std::uint32_t> parse_number(std::string_view spec, std::string_view what,
               std::string(fix));
 }
 
-// A policy whose only option is a number.
+// Makes a policy whose only option is a number.
 template <typename Policy>
 Made make_counted(std::string_view name, std::string_view what, std::string_view options,
                   std::uint32_t low, std::string_view fix) {

@@ -13,7 +13,7 @@
 
 namespace paceline::sync {
 
-// What the command line, the configuration, the docs and the tests know of a policy.
+// Describes a policy for the command line, the configuration, the docs and the tests.
 struct PolicyEntry {
   std::string name;     // "ssp"
   std::string spec;     // "ssp:S"
@@ -21,25 +21,25 @@ struct PolicyEntry {
   std::string doc;      // what it does, in one or two sentences, then its options
   std::string source;   // "Ho et al. 2013"
   std::string file;     // "paceline/algo/sync/ssp.cc"
-  // options: the text after the colon, empty without one.
+  // `options` is the text after the colon. It is empty if there is no colon.
   std::function<Result<std::unique_ptr<PolicyBase>>(std::string_view options)> make;
 };
 
 std::span<const PolicyEntry> policies();
 
-// "bsp", "ssp:3", "dssp:3-15", "elastic_bsp:15,predictor=last". Errors say what is allowed and name
-// the nearest known policy.
+// Makes a policy from a spec such as "bsp", "ssp:3", "dssp:3-15" or
+// "elastic_bsp:15,predictor=last". Errors say what is allowed and name the nearest known policy.
 //
-// local_steps: that a worker makes between its release and its push, on average. elastic_bsp then
-// flushes workers (elastic_rounds.h). The other policies do not know of them.
+// `local_steps` is the mean number of steps that a worker makes between its release and its push.
+// If it is above 1, elastic_bsp flushes workers (elastic_rounds.h). The other policies ignore it.
 Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec,
                                                 std::uint64_t local_steps = 1);
 
-// backup:4 would wait for none of four workers.
+// Fails if the policy would wait for no worker, such as backup:4 with four workers.
 Status check_workers(std::string_view spec, std::uint64_t workers);
 
 // Splits a list of policies: "bsp,elastic_bsp:15,predictor=last,ssp:3" has three. Options contain
-// commas too, so only a known name starts a new entry. also: names beside those of policies.
+// commas too, so only a known name starts a new entry. `also` lists further names to accept.
 Result<std::vector<std::string>> split_policies(std::string_view list,
                                                 std::span<const std::string> also = {});
 

@@ -12,16 +12,16 @@ namespace paceline::sync {
 // `staleness` steps ahead of the slowest one.
 //
 // Source: Ho et al., "More Effective Distributed ML via a Stale Synchronous Parallel Parameter
-// Server", NIPS 2013, section 2; in steps, as line 8 of DSSP's Algorithm 1 counts.
+// Server", NIPS 2013, section 2. The bound counts steps, as line 8 of DSSP's Algorithm 1 does.
 // Deviation: workers come and go. A worker that joins starts at the slowest clock; one that left no
 // longer counts.
 //
-// Invariants for every worker that is in (its clock: the pushes that it made):
+// Invariants for every worker in the run (its clock counts its pushes):
 //   (1) clock <= least clock + staleness + 1;
 //   (2) it is released if and only if clock <= least clock + staleness;
 //   (3) between its release and its push, at most (n - 1)(2 staleness + 1) updates are applied.
 // With staleness 0 workers wait as under BSP, but each push is applied on its own.
-// Cost: O(log n) an event, and O(log n) for each worker that it releases.
+// Cost: O(log n) per event, and O(log n) for each worker that the event releases.
 class SSP : public PolicyBase {
  public:
   explicit SSP(Step staleness) : staleness_(staleness) {}
@@ -32,14 +32,14 @@ class SSP : public PolicyBase {
   Decision pushed(const PushId& push, Time now) override;
   Decision left(WorkerId worker, Time now) final;
 
-  // What DSSP does differently. May a worker that has just pushed go on whatever its clock is?
+  // DSSP overrides these three. May a worker that has just pushed go on, whatever its clock is?
   virtual bool runs_ahead(WorkerId, Time, std::string& /*why*/) { return false; }
-  virtual void let_go(WorkerId, Time) {}  // it waited, or could have
+  virtual void let_go(WorkerId, Time) {}  // SSP's own rule has released the worker.
   virtual std::string bound() const;
 
   Step staleness() const { return staleness_; }
   Step gap(WorkerId worker) const { return *clocks_.find(worker) - order_.begin()->first; }
-  // By clock, then id; not empty while a worker is in.
+  // Returns the workers sorted by clock, then id. It is not empty while a worker is in the run.
   const std::set<std::pair<Step, WorkerId>>& order() const { return order_; }
 
  private:
@@ -47,8 +47,8 @@ class SSP : public PolicyBase {
 
   Step staleness_;
   WorkerTable<Step> clocks_;
-  std::set<std::pair<Step, WorkerId>> order_;  // of all that are in
-  std::set<std::pair<Step, WorkerId>> held_;   // of those that wait
+  std::set<std::pair<Step, WorkerId>> order_;  // all workers in the run
+  std::set<std::pair<Step, WorkerId>> held_;   // the workers that wait
 };
 
 }  // namespace paceline::sync

@@ -9,7 +9,7 @@
 
 #include "paceline/algo/sync/policy.h"
 
-// For tests only: events in short, and a cluster without a network.
+// Tests use these short forms of events, and a cluster without a network.
 namespace paceline::sync::testing {
 
 inline Event join(std::uint32_t worker, std::int64_t at = 0) {
@@ -34,12 +34,12 @@ inline std::vector<WorkerId> workers(std::initializer_list<std::uint32_t> ids) {
   return out;
 }
 
-// Runs n workers that all join at 0; a step of worker w takes length(w). Events at one time go by
-// worker. What the policy says is done at once.
+// Runs n workers that all join at time 0. A step of worker w takes length(w). Simultaneous events
+// come in order of worker id. Each decision takes effect at once.
 struct Drive {
   std::vector<std::uint64_t> pushes;
   std::vector<std::int64_t> held;  // time from push to release, by worker
-  std::uint64_t gap_max = 0;       // of pushes made, after each push
+  std::uint64_t gap_max = 0;       // largest gap between the push counts of two workers
   std::uint64_t staleness_max = 0;
   std::uint64_t barriers = 0;  // updates of more than one push
 

@@ -36,7 +36,7 @@ std::string shown(const Pushed& pushed) {
 
 std::string to_string(const Event& event) {
   std::string text = std::visit([](const auto& what) { return shown(what); }, event.what);
-  // Divided, not multiplied by 1e-9: 5.01 and not 5.010000000000001.
+  // Dividing by 1e9 gives 5.01, where multiplying by 1e-9 gives 5.010000000000001.
   const double seconds = static_cast<double>(event.now.count()) / 1e9;
   if (event.now != Time{}) text += cat(" at=", to_text(seconds));
   return text;

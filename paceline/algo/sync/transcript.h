@@ -4,22 +4,21 @@
 
 #include "paceline/algo/sync/policy.h"
 
-// Conversations with a policy as text. Each line has an event and, after the arrow, what the policy
-// answers; the line below says why.
+// These functions print a conversation with a policy. Each line has an event and, after the arrow,
+// the policy's decision. The line below it gives the reason.
 //
 //   push 1 step=0 at=3              -> apply 0#0+1#0; release 0 1
 //       barrier of superstep 1: the mean of 2 pushes, 2 workers go on
 //
-// An event is "join 0", "push 0 step=1", "away 0" (it may return), "leave 0" (for good), "step 0
-// steps=3" (local ones, so far) or "wait", with
-// "incarnation=2" and "at=1.5" (seconds) where they are not 1 and 0. An update is
-// "apply 0#1", the mean of several "apply 0#1+1#0"; "0#1/2" is a push of a later incarnation. "-":
-// nothing to do.
+// An event is "join 0", "push 0 step=1", "away 0" (it may return), "leave 0" (for good),
+// "step 0 steps=3" (local steps so far) or "wait". "incarnation=2" and "at=1.5" (seconds) appear
+// only if they differ from 1 and 0. "apply 0#1" applies one push, and "apply 0#1+1#0" applies the
+// mean of several. "0#1/2" is a push of a later incarnation. "-" means that there is nothing to do.
 namespace paceline::sync {
 
 std::string to_string(const Event& event);
 std::string to_string(const Decision& decision);
-// event: as to_string() gives it, or as a person wrote it.
+// `event` is the text from to_string(), or text that a person wrote.
 std::string exchange_text(std::string event, const Decision& decision);
 
 }  // namespace paceline::sync

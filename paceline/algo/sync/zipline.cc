@@ -17,21 +17,22 @@ template <typename Row>
 auto solve(std::span<const Row> rows) {
   using T = std::remove_cvref_t<decltype(rows[0][0])>;
   PACELINE_CHECK(!rows.empty(), "zipline: at least one row");
-  std::vector<T> ends;  // [n] where each row is
+  std::vector<T> ends;  // [n] current end of each row
   for (const Row& row : rows) {
     PACELINE_CHECK(row.size() > 0, "zipline: no row is empty");
     ends.push_back(row[0]);
   }
-  // By first end: equal workers then move on in one pass, each made to by the one before it.
+  // Sort by first end. Equal workers then all advance in one pass, because each one moves the
+  // barrier for the next.
   std::vector<std::size_t> order(rows.size());
   std::iota(order.begin(), order.end(), std::size_t{0});
   std::ranges::sort(order, {}, [&](std::size_t p) { return ends[p]; });
   T barrier = std::ranges::max(ends);
-  std::vector<std::uint32_t> steps(rows.size(), 1);  // [n] up to there
+  std::vector<std::uint32_t> steps(rows.size(), 1);  // [n] steps up to the current end
   Superstep<T> best;
   while (true) {
-    // Each row goes to its latest end not after the barrier: no window with this barrier is
-    // narrower.
+    // Each row advances to its latest end that is not after the barrier. This gives the narrowest
+    // window for this barrier.
     best = {.barrier = barrier};
     for (std::size_t p = 0; p < rows.size(); ++p) {
       while (steps[p] < rows[p].size() && rows[p][steps[p]] <= barrier) {

@@ -9,9 +9,9 @@
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
 
-// ZipLine chooses the barrier of the next superstep. For each worker it is given the times at which
-// its steps are predicted to end. It chooses one of them for each worker, so that the first and the
-// last lie as close together as possible: no worker then waits longer than that.
+// ZipLine chooses the barrier of the next superstep. It gets the predicted end times of each
+// worker's steps. It chooses one end for each worker, so that the first and the last chosen end lie
+// as close together as possible. No worker waits longer than that distance.
 //
 // Source: Zhao et al., "Elastic Bulk Synchronous Parallel Model for Distributed Deep Learning",
 // ICDM 2019, section IV (problem and proof of what is optimal).
@@ -19,13 +19,13 @@
 // that lie too long before it, so whole rows move on at once, without sorting.
 //
 // Invariants:
-//   (1) `wait` is the least there is; of several barriers with it the earliest is chosen;
+//   (1) `wait` is minimal. Among several barriers with that wait, ZipLine chooses the earliest;
 //   (2) index[p] is the latest end of worker p that is not after the barrier.
 // Cost for n workers with R ends each: about O(n R); with nearly equal workers up to O(n^2 R) (14
 // ms for 1,000 workers with 150 ends). Memory beyond the input: O(n).
 namespace paceline::sync {
 
-// The ends of one worker: first, first + interval, ... `count` of them.
+// Describes the `count` step ends of one worker: first, first + interval, ...
 struct RunProgress {
   Time first{};
   Duration interval{};  // >= 1 ns
@@ -45,17 +45,17 @@ struct Superstep {
   bool operator==(const Superstep&) const = default;
 };
 
-// rows: at least one, none empty, the last end of each within the range of Time.
+// Needs at least one row. No row may be empty, and each row's last end must fit in Time.
 Superstep<Time> zipline(std::span<const RunProgress> rows);
-// rows: as check_ends() wants them.
+// `rows` must pass check_ends().
 Superstep<double> zipline(std::span<const std::vector<double>> rows);
 
-// At least one row, none empty; ends are finite, at least 0 and strictly rising. The error names
-// row and value, from 1.
+// Checks that there is at least one row, that no row is empty, and that the ends are finite, at
+// least 0 and strictly rising. The error names the row and the value, counting from 1.
 Status check_ends(std::span<const std::vector<double>> rows);
 
-// Reads such rows from text: a line a worker, commas or blanks between the times, as the published
-// ZipLine generators write it. Errors name `file` with line and value.
+// Reads such rows from text, in the format of the published ZipLine generators: one line per
+// worker, with commas or blanks between the times. Errors name `file`, the line and the value.
 Result<std::vector<std::vector<double>>> parse_end_times(std::string_view text,
                                                          const std::string& file);
 
