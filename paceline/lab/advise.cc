@@ -18,8 +18,8 @@ constexpr double kTie = 1.01;    // Closer times count as equal.
 constexpr double kAlike = 1.02;  // Nobody minds a loss of this size.
 constexpr double kNearlyAlike = 1.05;
 constexpr double kBetweenSeeds = 1.15;  // Seeds differ this much by chance.
-// bsp may take so much longer than the fastest: it learns as one process does, and repeats its
-// bits.
+// bsp may take this many times as long as the fastest policy and still win. It learns as one
+// process does, and its results are reproducible bit for bit.
 constexpr double kWorthOfBsp = kNearlyAlike;
 constexpr double kSlowTransfer =
     0.1;                            // Above this share of a step, saving transfers is worth a try.
@@ -33,7 +33,7 @@ const std::string kBsp = "bsp";
 
 double infinity() { return std::numeric_limits<double>::infinity(); }
 
-// Half the width of a 95 % interval is that times the standard error.
+// Half the width of a 95 % interval is this factor times the standard error.
 double students_t(std::size_t values) {
   constexpr double kQuantiles[] = {12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365,
                                    2.306,  2.262, 2.228, 2.201, 2.179, 2.160, 2.145,
@@ -85,7 +85,7 @@ class Race {
     }
   }
 
-  // other's time over one's, on the seeds that both have.
+  // Returns the time of `other` divided by the time of `one`, on the seeds that both have run.
   Ratio ratio(const std::string& other, const std::string& one) const {
     const std::vector<Outcome>& a = outcomes_.at(other).outcomes;
     const std::vector<Outcome>& b = outcomes_.at(one).outcomes;
@@ -105,7 +105,7 @@ class Race {
     return {std::exp(mean), std::exp(mean - width), std::exp(mean + width)};
   }
 
-  // Those that are still tried. Never empty, but if all have failed.
+  // Returns the candidates that are still in the race. The list is empty only if all have failed.
   std::vector<std::string> alive() const {
     std::vector<std::string> names;
     for (const Candidate& each : experiment_.candidates) names.push_back(each.policy);
@@ -116,9 +116,9 @@ class Race {
     std::erase_if(experiment_.candidates, [&](const auto& each) { return each.policy == policy; });
   }
 
-  // Of those that are surely as fast as the fastest, the one with the least staleness: it learns
-  // most like one process. Among equals that is the one that was named first. If nobody reaches the
-  // target, the most accurate one.
+  // Among the candidates that are surely as fast as the fastest, returns the one with the least
+  // staleness, because it learns most like one process. A tie goes to the one that was named first.
+  // bsp wins if it is nearly as fast. If no candidate reaches the target, the most accurate wins.
   std::string leader() const {
     std::vector<std::string> names = alive();
     const auto reaches = [&](const std::string& name) {
@@ -161,7 +161,7 @@ class Race {
     }
   }
 
-  // How much faster another one may be, at the far end of its interval.
+  // Returns how much faster another candidate may be, at the far end of its interval.
   double risk(const std::string& leader) const {
     double most = 1;
     for (const std::string& name : alive()) {
@@ -172,14 +172,14 @@ class Race {
     return most;
   }
 
-  // More seeds would change nothing. The leader may be a little slower than the fastest one on
-  // purpose; so the risk is measured from there.
+  // Returns whether more seeds would change nothing. The leader may be a little slower than the
+  // fastest candidate on purpose, so we measure the risk from the fastest.
   bool is_clear(const std::string& leader) const {
     return outcomes_.at(leader).outcomes.size() >= kFewest &&
            risk(leader) <= slack(leader) * kAlike;
   }
 
-  // How much faster the fastest one is, in the mean.
+  // Returns how much faster than the leader the fastest candidate is, on average.
   double slack(const std::string& leader) const {
     double most = 1;
     for (const std::string& name : alive()) most = std::max(most, 1 / ratio(name, leader).mean);
@@ -267,8 +267,8 @@ std::string gain_text(const Advice& advice, const Ranked* other, const Training&
   return cat(first, "; ", times_text(*other), is_older ? ", with older gradients." : ".");
 }
 
-// The time to the target is the samples that a policy needs, over its samples a second. Names what
-// explains most of the difference.
+// The time to the target is the samples that a policy needs, divided by its samples per second. The
+// text names the cause that explains most of the difference.
 std::string reason_text(const Ranked& best, const Ranked* other) {
   const std::string waits =
       cat("With ", best.policy, " the workers wait ", percent(best.wait_share), " of the time");
@@ -296,8 +296,8 @@ std::string reason_text(const Ranked& best, const Ranked* other) {
   return cat("It learns more from the same samples than ", other->policy, ".");
 }
 
-// The example is so small that the network hardly had a say: most workers have pushed once or
-// twice.
+// Returns whether the example is too small for the network to matter: at least half of the workers
+// have pushed fewer than three times.
 bool is_too_short(const PolicyOutcome& best) {
   const Outcome& first = best.outcomes.front();
   const double share = first.seconds_to_target.value_or(first.seconds) / first.seconds /
@@ -353,8 +353,8 @@ bool has_several_machines(const ClusterSpec& cluster) {
          });
 }
 
-// Some worker's gradient and model need a share of its step for the way, or the servers need it
-// for those of all workers.
+// Returns whether transfers take more than kSlowTransfer of some worker's step. It considers both
+// the worker's own gradient and model, and the time that the servers need for all workers.
 bool has_slow_transfers(const ClusterSpec& cluster) {
   const auto bytes = static_cast<double>(cluster.parameters * sizeof(float));
   const LinkSpec& first = cluster.workers.front().link.value_or(cluster.network);
@@ -389,7 +389,7 @@ std::vector<std::string> usual_candidates(const ClusterSpec& cluster) {
   if (workers < 3) return usual;  // With two workers, ignoring one leaves the other alone.
   usual.emplace_back("backup:1");
   usual.push_back(cat("k_sync:", workers - 1));
-  if (!has_several_machines(cluster)) {  // `paceline run` has no codes
+  if (!has_several_machines(cluster)) {  // `paceline run` has no codes.
     usual.emplace_back("grouped:s=1");
     usual.emplace_back("ye_abbe:s=1,d=3");
   }

@@ -10,7 +10,7 @@ namespace {
 
 using Superstep = sync::Superstep<double>;
 
-// choice: [n] the end that each worker makes, from 0.
+// `choice` [n] holds the index of each worker's chosen end, counted from 0.
 Superstep superstep_of(Ends rows, const std::vector<std::uint32_t>& choice) {
   Superstep step{.index = choice};
   double first = rows[0][choice[0]];
@@ -38,8 +38,8 @@ struct Point {
 };
 std::pair<double, std::uint32_t> place(const Point& point) { return {point.end, point.worker}; }
 
-// How a worker's old end is found in the set: ZipLine looks through it each time, ZipLineOpt not if
-// the set has just lost that worker, and ZipLineOptBS by bisection.
+// Selects how to find a worker's old end in the set. ZipLine always scans the set. ZipLineOpt skips
+// the scan if the set has just lost that worker. ZipLineOptBS also replaces the scan by bisection.
 enum class Old : std::uint8_t { Scan, ScanUnlessLost, BisectUnlessLost };
 
 // Slides a set with one end of each worker along the timeline.
@@ -50,7 +50,7 @@ Superstep slide(Ends rows) {
     for (std::uint32_t i = 0; i < rows[p].size(); ++i) timeline.push_back({rows[p][i], p, i});
   }
   std::ranges::stable_sort(timeline, {}, &Point::end);
-  std::vector<Point> set;  // They are in order of time, from `first` on.
+  std::vector<Point> set;  // The points are in order of time, from `first` on.
   set.reserve(timeline.size());
   std::ptrdiff_t first = 0;
   std::vector<Point> best;

@@ -1,4 +1,4 @@
-// Reads a cluster file: from JSON to ClusterSpec. docs/reference/cluster-file.md is its reference.
+// This file reads a JSON cluster file into a ClusterSpec. See docs/reference/cluster-file.md.
 
 #include <algorithm>
 #include <cmath>
@@ -16,10 +16,10 @@ namespace {
 
 using FileJson = nlohmann::json;
 
-// Each object keeps the lines of its fields under this name. No field is called so.
+// Each object keeps the line numbers of its fields under this key. No real field has this name.
 constexpr const char* kLines = "\n";
 
-// Thrown by what follows, caught by parse_cluster().
+// The code below throws this, and parse_cluster() catches it.
 struct Refused {
   Error error;
 };
@@ -86,7 +86,7 @@ class Fields {
     for (const FileJson& each : *value) all.push_back(from_seconds(checked(name, each, range)));
     return all;
   }
-  // The elements of a list. One object alone is a list of one.
+  // Returns the elements of a list. A single object counts as a list of one.
   std::vector<Fields> objects(const char* name) {
     const FileJson* value = find(name);
     std::vector<Fields> all;
@@ -132,7 +132,7 @@ class Fields {
   std::string path_of(const std::string& name) const {
     return path_.empty() ? name : cat(path_, ".", name);
   }
-  // "my.json:7", of the field, or of the object that should have it.
+  // Returns the location of the field, such as "my.json:7", or of the object that should have it.
   std::string line_of(const std::string& name) const {
     const FileJson& lines = object_.at(kLines);
     const auto line = lines.find(name);
@@ -276,8 +276,8 @@ std::vector<PresenceSpec> presence_of(Fields& worker) {
   return presence;
 }
 
-// Workers of a group draw the same random numbers. Only with the same means do they get the same
-// times.
+// Workers of a group draw the same random numbers. They get the same times only if they also have
+// the same means.
 class Groups {
  public:
   void add(const Fields& fields, const std::string& group, double every, double lasts) {

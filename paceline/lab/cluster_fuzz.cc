@@ -1,5 +1,5 @@
-// Each byte string is read as a cluster file and as a run. What is accepted can be
-// simulated.
+// The fuzzer reads each byte string as a cluster file and as a run. Every accepted cluster must be
+// valid for the simulator.
 
 #include <cmath>
 #include <cstddef>

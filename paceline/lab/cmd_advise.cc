@@ -1,4 +1,4 @@
-// advise: which policy for this cluster, and why.
+// The `advise` command says which policy suits a cluster, and why.
 
 #include <chrono>
 #include <cmath>
@@ -75,7 +75,7 @@ Result<Advised> advised(const AdviseArgs& args, const Laboratory& laboratory) {
 
 constexpr std::string_view kLocal = "local_steps=";
 
-// Returns the command that uses the advice.
+// Returns the command-line options that select the policy.
 std::string options_of(const std::string& policy) {
   if (is_code(policy)) return cat("--sync bsp --code '", policy, "'");
   const std::size_t local = policy.find(kLocal);
@@ -111,7 +111,8 @@ std::string command_of(const AdviseArgs& args, const Advised& advice) {
     return cat("paceline train ", cli::quoted(config), " ", options_of(policy),
                settings_of(args, advice));
   }
-  const bool has_steps = policy.find(kLocal) != std::string::npos;  // `run` would choose a number
+  // Without --local-steps, `run` would choose the number itself.
+  const bool has_steps = policy.find(kLocal) != std::string::npos;
   return cat("paceline run --open ", options_of(policy), has_steps ? "" : " --local-steps 1",
              " SCRIPT.py");
 }

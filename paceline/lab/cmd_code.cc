@@ -1,4 +1,4 @@
-// code: a gradient code: who computes what, what travels, how exact and how fast it is.
+// The `code` command shows who computes and sends what under a code, and its accuracy and speed.
 
 #include <algorithm>
 #include <chrono>
@@ -37,7 +37,7 @@ struct Speed {
   double copy = 0;
 };
 
-// Workers that compute the partition that the fewest compute.
+// Returns the smallest number of workers that compute any one partition.
 std::uint32_t fewest_holders(const GradientCode& code) {
   std::vector<std::uint32_t> holders(code.shape().partitions);
   for (std::uint32_t w = 0; w < code.shape().workers; ++w) {
@@ -46,9 +46,10 @@ std::uint32_t fewest_holders(const GradientCode& code) {
   return std::ranges::min(holders);
 }
 
-// The least that a linear scheme can send where each worker computes what it does here: if the `s`
-// that send most are missing, the other holders of a partition still tell its gradient
-// (docs/explanation/low-rank.md, proposition 1). Null: an approximate code owes no exact sum.
+// Returns the fewest numbers that a linear scheme can send with this assignment. If the `s` workers
+// that send most are missing, the other holders of a partition must still determine its gradient
+// (docs/explanation/low-rank.md, proposition 1). Returns null for an approximate code, which need
+// not give the exact sum.
 std::optional<std::uint64_t> lower_bound(const CodeQuestion& question) {
   if (question.code->is_approximate()) return std::nullopt;
   std::uint64_t numbers = question.size;
@@ -70,7 +71,7 @@ std::uint64_t numbers_sent(const CodeQuestion& question) {
   return coding::component_length(numbers, question.code->shape().components);
 }
 
-// A dump wants vectors of the whole size. To find the worst error fewer numbers do.
+// A dump needs vectors of the full size. Shorter vectors are enough to find the worst error.
 std::optional<coding::Trial> try_out(const CodeQuestion& question, const CodeArgs& args) {
   if (question.ranks) {
     return coding::try_low_rank(*question.code, *question.layer, question.low_rank, kSets,
@@ -94,7 +95,8 @@ double median(std::vector<double> values) {
   return values[values.size() / 2];
 }
 
-// Encoding, decoding and copying what decoding reads, in turns, float32, medians of five.
+// Times encoding, decoding, and a plain copy of what decoding reads. They take turns, in float32,
+// and each result is the median of five runs.
 Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uint32_t>& survivors) {
   const CodeShape& shape = code.shape();
   std::uint32_t worker = 0;  // This worker has the highest load.
@@ -112,7 +114,7 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
   const std::vector<std::span<const float>> payloads(sent.begin(), sent.end());
   const auto decoding = code.decoding_of(survivors);
   if (!decoding) return {};
-  std::vector<std::size_t> used;  // whose payload is read, once for each time that it is
+  std::vector<std::size_t> used;  // It lists a payload once for each time that decoding reads it.
   for (std::size_t c = 0; c < shape.components; ++c) {
     for (std::size_t i = 0; i < survivors.size(); ++i) {
       if ((*decoding)->at(c, i) != 0) used.push_back(i);

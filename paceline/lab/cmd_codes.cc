@@ -1,4 +1,4 @@
-// codes: what code.scheme may name.
+// The `codes` command lists the values that code.scheme accepts.
 
 #include <vector>
 

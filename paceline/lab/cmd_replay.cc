@@ -1,4 +1,4 @@
-// replay: the simulator meets a live run.
+// The `replay` command checks that the policy repeats the recorded decisions of a live run.
 
 #include <fstream>
 #include <string>
@@ -33,7 +33,7 @@ Result<Json> replayed(const ReplayArgs& args) {
   const core::CoordinatorOptions options = store::coordinator_options(*config);
   std::uint64_t local_steps = options.local_steps;
   std::string spec = config->sync.policy;
-  // The run may have chosen its local steps, and its script the policy.
+  // The run may have chosen its local steps, and its script may have chosen the policy.
   const auto summary = report::read_summary(*folder);
   if (summary) {
     local_steps = summary->value("local_steps", std::uint64_t{1});

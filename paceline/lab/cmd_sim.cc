@@ -1,4 +1,4 @@
-// sim: the same cluster under several policies, on virtual time.
+// The `sim` command runs the same cluster under several policies, in virtual time.
 
 #include <algorithm>
 #include <cctype>
@@ -31,7 +31,7 @@ Error in_compare(Error error) {
   return error;
 }
 
-// The file that was asked for. With several policies each has its own: d.bsp.jsonl, d.ssp_3.jsonl.
+// Returns `file`, or one file per policy if there are several: d.bsp.jsonl, d.ssp_3.jsonl.
 std::vector<std::string> decision_files(const std::string& file,
                                         const std::vector<std::string>& policies) {
   if (file.empty()) return {};

@@ -1,4 +1,4 @@
-// zipline FILE.csv: the next barrier for a matrix of predicted ends.
+// The command `zipline FILE.csv` finds the next barrier for a matrix of predicted end times.
 
 #include <algorithm>
 #include <chrono>
@@ -71,8 +71,8 @@ Json barrier_json(const Answer& answer) {
           {"total_wait", answer.superstep.total_wait}, {"compute_seconds", answer.compute_seconds}};
 }
 
-// Every algorithm on the same ends. The first is exact, and so tells of the others whether they
-// found the best barrier.
+// Runs every algorithm on the same end times. The first algorithm is exact, so it shows whether the
+// others found the best barrier.
 int compare_all(const std::vector<std::vector<double>>& rows, bool json) {
   using Align = Table::Align;
   Table table({{"algorithm"},

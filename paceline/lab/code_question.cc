@@ -29,7 +29,7 @@ Result<TensorShape> parse_shape(const std::string& text) {
                       "write --shape 512,256, at most 2^24 a side and 2^32 numbers");
 }
 
-// "ye_abbe" with -s 1 -d 3: "ye_abbe:s=1,d=3".
+// Adds the options to the scheme: "ye_abbe" with -s 1 -d 3 becomes "ye_abbe:s=1,d=3".
 std::string spelling(std::string scheme, const CodeArgs& args) {
   const auto add = [&](const char* key, std::optional<std::uint32_t> value) {
     if (!value) return;

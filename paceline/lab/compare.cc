@@ -22,15 +22,15 @@ constexpr std::uint64_t kDataset = 4096;
 constexpr std::uint64_t kUnbounded = std::uint64_t{1} << 62U;
 constexpr std::size_t kLongestList =
     200;  // The list of lost processes has at most this many characters.
-// Virtual seconds that a run may take: even one that only waits is simulated beat by beat.
+// A run may take this much virtual time. Even a run that only waits costs simulation time.
 constexpr Duration kLimit = std::chrono::seconds(10'000'000);
 
 struct Spelling {
   std::string policy;
-  std::optional<std::uint64_t> local_steps;  // 0: auto; null: as the configuration has it
+  std::optional<std::uint64_t> local_steps;  // 0 means auto; null keeps the configured value.
 };
 
-// "elastic_bsp:15,local_steps=16", "bsp:local_steps=16" or "bsp,local_steps=16"
+// Parses "elastic_bsp:15,local_steps=16", "bsp:local_steps=16" or "bsp,local_steps=16".
 Result<Spelling> read_spelling(std::string_view text) {
   constexpr std::string_view kOption = "local_steps=";
   Spelling spelling;
@@ -95,7 +95,7 @@ class Recorder final : public sim::Observer {
     ++version_;
   }
 
-  // What was never applied comes last: it was dropped, or the run ended first.
+  // Appends the pushes that were never applied, because they were dropped or the run ended first.
   void finish() {
     if (pushes_ == nullptr) return;
     const auto applied = static_cast<std::ptrdiff_t>(pushes_->size());

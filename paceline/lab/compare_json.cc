@@ -13,7 +13,7 @@ namespace {
 using Json = nlohmann::ordered_json;
 using Metric = std::function<std::optional<double>(const Outcome&)>;
 
-// Whole numbers are printed as such.
+// Whole numbers become JSON integers.
 Json number(double value) {
   constexpr double kExact = 9007199254740992.0;  // 2^53
   if (std::trunc(value) == value && std::abs(value) < kExact) {
@@ -38,7 +38,7 @@ Metric quantile(double share) {
   };
 }
 
-// A time to target stands for a policy only if every seed has one.
+// A policy has a time to target only if every seed reached the target.
 Json seconds_to_target(const PolicyOutcome& policy) {
   const bool all = std::ranges::all_of(policy.outcomes, [](const Outcome& outcome) {
     return outcome.seconds_to_target.has_value();
@@ -94,7 +94,7 @@ Metric bytes(std::uint64_t Outcome::*which) {
   return [which](const Outcome& o) { return static_cast<double>(o.*which); };
 }
 
-// The metrics of which the spread is told too.
+// Returns the metrics whose spread the JSON also reports.
 std::vector<Named> metrics() {
   return {
       {"seconds", [](const Outcome& o) { return o.seconds; }},

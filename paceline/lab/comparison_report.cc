@@ -42,7 +42,7 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
 // Shows what each worker does in the first `until` seconds of the first seed.
 std::string timeline_of(const PolicyOutcome& policy, std::uint32_t workers, double until) {
   constexpr double kWidth = 960;
-  constexpr double kLeft = 92;  // "worker 999999"
+  constexpr double kLeft = 92;  // It leaves room for "worker 999999".
   constexpr double kRow = 17;
   constexpr const char* kKinds[] = {"pull", "compute", "push", "wait"};
   const auto x_at = [&](double seconds) {
@@ -70,7 +70,7 @@ std::string timeline_of(const PolicyOutcome& policy, std::uint32_t workers, doub
   return out + "</svg>\n";
 }
 
-// All show the same time, so that they compare at a glance.
+// All timelines show the same time span, so that they are easy to compare.
 std::string timelines_of(const Comparison& comparison) {
   double until = 1e300;
   for (const PolicyOutcome& policy : comparison.policies) {

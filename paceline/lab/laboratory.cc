@@ -36,7 +36,8 @@ constexpr double kMaxSeconds = 1e8;
 
 Result<ClusterSpec> cluster_of_folder(const fs::path& path) {
   std::error_code error;
-  const fs::path there = fs::canonical(path, error);  // `latest` is a link; a run has a name
+  // Resolve a link such as `latest` to get the run's name.
+  const fs::path there = fs::canonical(path, error);
   const store::RunFolder folder{error ? path : there};
   std::ifstream decisions(folder.decisions());
   if (!decisions) {
@@ -111,7 +112,7 @@ Result<ClusterSpec> load_cluster(const LabArgs& args, const store::RunSpec* conf
 
 // ---- training ----
 
-// Becomes paceline-lab-torch, with the same words.
+// Replaces this process with paceline-lab-torch, with the same arguments.
 Error hand_over(const Laboratory& laboratory) {
   const std::string program = runtime::program_folder() + "/paceline-lab-torch";
   std::vector<std::string> words{program};
@@ -128,7 +129,7 @@ Error hand_over(const Laboratory& laboratory) {
           .where = "model.name"};
 }
 
-// ---- the words ----
+// ---- the arguments ----
 
 Status wrong(std::string what, std::string fix, std::string where) {
   return fail(Code::InvalidArgument, std::move(what), std::move(fix), std::move(where));

@@ -13,7 +13,7 @@ constexpr const char* kFiles[] = {
         "workers": [{"step": 1, "jitter": 0.05, "count": 2}, {"step": 1.9, "jitter": 0.05, "count": 2}]})",
     R"({"name": "one_slow_of_eight", "doc": "One of eight takes four times as long.",
         "workers": [{"step": 1, "jitter": 0.05, "count": 7}, {"step": 4, "jitter": 0.05}]})",
-    // alpha 2: infinite variance; the longest of 1,000 steps is about 16 s.
+    // With alpha 2 the variance is infinite. The longest of 1,000 steps is about 16 s.
     R"({"name": "heavy_tail",
         "doc": "Eight alike whose steps have a Pareto tail: mean 1 s, at least 0.5 s.",
         "workers": [{"step": {"distribution": "pareto", "scale": 0.5, "alpha": 2}, "count": 8}]})",
@@ -31,13 +31,14 @@ constexpr const char* kFiles[] = {
                     {"step": {"distribution": "lognormal", "mean": 0.26, "sigma": 0.08}, "count": 2},
                     {"step": {"distribution": "lognormal", "mean": 0.23, "sigma": 0.12}, "count": 2,
                      "together": {"group": "other jobs", "factor": 3.8, "every": 300, "lasts": 50}}]})",
-    // They were there for 4.2 h and away for 0.95 h, on average.
+    // On average, the instances were available for 4.2 h and away for 0.95 h.
     R"({"name": "spot",
         "doc": "One that stays, and four spot instances (AWS us-west-2c, 2023).",
         "workers": [{"step": 30, "jitter": 0.05},
                     {"step": 30, "jitter": 0.05, "count": 4,
                      "preempted": {"every": 15100, "lasts": 3400, "group": "zone"}}]})",
-    // Images a second with ResNet-50, of which a batch has 32: 275, 196, 136. 19 ms there and back.
+    // The GPUs train ResNet-50 at 275, 196 and 136 images a second, in batches of 32. The round
+    // trip takes 19 ms.
     R"({"name": "homes",
         "doc": "Four GPUs at home over the internet, with ResNet-50.",
         "server_host": "first", "parameters": 25557032,

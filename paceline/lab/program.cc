@@ -1,4 +1,4 @@
-// The commands of paceline-lab and their options.
+// This file defines the commands of paceline-lab and their options.
 
 #include <string>
 #include <utility>

@@ -13,18 +13,18 @@ namespace paceline::lab {
 namespace {
 
 std::string name_of(const std::string& file) {
-  // A run is known by its folder.
+  // A run takes its name from its folder.
   const std::string_view folder = folder_of(file);
   const bool is_run = file.ends_with("/decisions.jsonl") && !folder.empty();
   return std::string(is_run ? folder.substr(folder.rfind('/') + 1) : stem_of(file));
 }
 
-// One worker did this in the run.
+// Holds what one worker did in the run.
 struct Recorded {
   std::vector<Duration> steps;
   std::optional<Time> released;  // It is set from the release to the push.
   bool was_cancelled = false;
-  bool told_its_steps = false;  // It counts the local steps since the release.
+  bool told_its_steps = false;  // The worker has reported local steps since its last push.
   std::vector<PresenceSpec> presence;
 };
 
@@ -39,8 +39,8 @@ class Recording {
   }
 
   std::map<std::uint32_t, Recorded> workers_;
-  std::optional<Time> start_;  // of the first release
-  Time last_begun_{};          // of the steps that were pushed
+  std::optional<Time> start_;  // time of the first release
+  Time last_begun_{};          // latest start of a recorded step
   Time last_{};
 };
 
@@ -71,7 +71,7 @@ Status Recording::add(const core::DecisionLine& line) {
     }
     worker.released.reset();
   }
-  // How long a cancelled step would have taken nobody knows.
+  // Nobody knows how long a cancelled step would have taken.
   for (const WorkerId cancelled : line.decision.cancel) {
     workers_[cancelled.value].released.reset();
     workers_[cancelled.value].was_cancelled = true;
@@ -83,8 +83,8 @@ Status Recording::add(const core::DecisionLine& line) {
   return {};
 }
 
-// In order, none without length. Who left when nobody began a step any more had no more data: it
-// stayed to the end.
+// Returns the stays in order, without empty ones. A worker that left after the last step had begun
+// only ran out of data, so it counts as present to the end.
 std::vector<PresenceSpec> tidy(const std::vector<PresenceSpec>& recorded, double end) {
   std::vector<PresenceSpec> presence;
   for (PresenceSpec stay : recorded) {
@@ -112,7 +112,7 @@ Result<ClusterSpec> Recording::cluster(const std::string& where) && {
                   "give one under bsp, asp or ssp", where);
     }
     if (worker.steps.empty()) continue;
-    // A process's first step takes long (memory is fetched, caches are empty), once.
+    // Only a process's first step is slow, because it allocates memory and the caches are empty.
     const std::size_t cold = worker.steps.size() > 1 ? 1 : 0;
     cluster.workers.push_back({.speed = {.step = sim::trace_of(std::move(worker.steps), cold)},
                                .presence = tidy(worker.presence, since_start(last_begun_))});

@@ -44,7 +44,7 @@ Result<core::SourcesFactory> sources_of(const store::RunSpec& config, const Torc
   return train::native_sources(config.model.name, config.data.name, config.data.path);
 }
 
-// key: also a table, such as "model".
+// Returns whether --set changes `key`, which may also be a table such as "model".
 bool sets(const cli::ConfigArgs& args, std::string_view key) {
   return std::ranges::any_of(args.set, [&](const std::string& each) {
     const auto read = store::parse_override(each);

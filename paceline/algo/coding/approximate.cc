@@ -27,7 +27,7 @@ class Approximate : public GradientCode {
   }
 
  private:
-  // Is the sum in the span of what they sent?
+  // Returns whether the sum is in the span of the survivors' payloads.
   virtual bool is_exact(Survivors survivors) const = 0;
 
   std::string spec_;
@@ -45,7 +45,7 @@ class ScaledGroups final : public Approximate {
                                 [](const auto& members) { return members.empty(); });
   }
 
-  // The lowest survivor of each group speaks for it.
+  // The decoder uses the lowest survivor of each group.
   Result<Coefficients> solve(Survivors survivors) const override {
     const auto there = survivors_of_groups(groups_, survivors);
     const auto heard =
@@ -68,8 +68,8 @@ class LeastSquares final : public Approximate {
   using Approximate::Approximate;
 
  private:
-  // Weights a count every partition alike if a_w = a_(w - d) for all w, around the circle: they are
-  // equal on every g-th worker.
+  // Weights a count every partition equally if a_w = a_(w - d) for all w, around the circle. So the
+  // weights are equal on every g-th worker, where g = gcd(n, d).
   bool is_exact(Survivors survivors) const override {
     const std::uint32_t apart = std::gcd(shape().workers, shape().load);
     std::vector<std::uint32_t> answered(apart);
@@ -103,7 +103,7 @@ Made make_approximate(Options& options, std::uint32_t workers, std::uint64_t) {
                 cat("approximate: the placement '", placement, "' is unknown"),
                 "known: groups, cyclic");
   }
-  // Exactness is not asked for: s may pass d.
+  // This code need not be exact, so s may exceed d.
   if (auto status = check_load("approximate", workers, 0, load); !status) {
     return fail(status.error());
   }

@@ -11,19 +11,20 @@
 namespace paceline::coding {
 namespace {
 
-// Random kernels have heavy tails (a second draw moves the worst case a hundredfold): many draws,
-// as long as they are cheap.
+// Random kernels have heavy tails: a second draw can change the worst case a hundredfold. So we
+// make many draws when they are cheap.
 std::uint32_t draws_for(std::uint32_t workers) {
   return workers <= 24 ? 128 : workers <= 64 ? 32 : workers <= 128 ? 8 : 1;
 }
 
-// Null: singular.
+// Returns null if the draw is singular.
 std::unique_ptr<LinearCode> draw_crc(std::uint32_t workers, std::uint32_t stragglers, Rng rng) {
   Eigen::MatrixXd kernel_of = gaussian(stragglers, workers, rng);
-  kernel_of.colwise() -= kernel_of.rowwise().mean();  // better than to charge one column with it
+  // Subtracting the mean is better than correcting only one column.
+  kernel_of.colwise() -= kernel_of.rowwise().mean();
   Eigen::MatrixXd matrix = crc_matrix(kernel_of);
   if (!matrix.allFinite()) return nullptr;
-  matrix.rowwise().normalize();  // no payload dwarfs another; decoding takes it back
+  matrix.rowwise().normalize();  // This keeps payloads similar in size. Decoding undoes it.
   const auto assignment = cyclic_assignment(workers, stragglers + 1);
   std::vector<std::vector<double>> encoding(workers);
   for (std::uint32_t w = 0; w < workers; ++w) {
@@ -58,7 +59,7 @@ Made make_crc(Options& options, std::uint32_t workers, std::uint64_t seed) {
   if (auto status = check_load("crc", workers, stragglers, stragglers + 1); !status) {
     return fail(status.error());
   }
-  // Of its dual, and of its rows.
+  // The two terms are the costs of the dual and of the rows.
   const double work = 8 * std::pow(workers, 3) + workers * std::pow(stragglers + 1, 3);
   const CodeShape shape{workers, workers, stragglers, stragglers + 1, 1};
   if (auto status = check_work(cat("crc:s=", stragglers), shape, work); !status) {

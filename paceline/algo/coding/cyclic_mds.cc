@@ -16,8 +16,9 @@ double angle(std::uint32_t exponent, std::uint32_t workers) {
   return 2 * std::numbers::pi * exponent / workers;
 }
 
-// The coefficients, ascending, of prod (x - w^e) over the s consecutive exponents e in the middle
-// of 1 .. n - 1, w = exp(2 pi i / n): symmetric under e -> n - e, and so real.
+// Returns the coefficients, in ascending order, of prod (x - w^e), where w = exp(2 pi i / n) and e
+// runs over the s consecutive exponents in the middle of 1 .. n - 1. These exponents are symmetric
+// under e -> n - e, so the coefficients are real.
 std::vector<double> codeword(std::uint32_t workers, std::uint32_t stragglers,
                              std::uint32_t first_exponent) {
   std::vector<std::complex<double>> product{1};
@@ -34,7 +35,7 @@ std::vector<double> codeword(std::uint32_t workers, std::uint32_t stragglers,
   return real;
 }
 
-// What is sent vanishes where the polynomial does: at these frequencies.
+// The payloads vanish at the frequencies where the polynomial vanishes.
 Dual dual(std::uint32_t workers, std::uint32_t stragglers, std::uint32_t first_exponent,
           double sum) {
   Dual out{Eigen::MatrixXd(workers, stragglers), Eigen::MatrixXd::Constant(1, workers, 1 / sum)};
@@ -55,7 +56,8 @@ Dual dual(std::uint32_t workers, std::uint32_t stragglers, std::uint32_t first_e
 Made make(std::uint32_t workers, std::uint32_t stragglers) {
   const std::string spec = cat("cyclic_mds:s=", stragglers);
   const CodeShape shape{workers, workers, stragglers, stragglers + 1, 1};
-  const double work = workers * std::pow(stragglers + 1, 3);  // of the sets that it is tried on
+  // This is the cost of checking the survivor sets.
+  const double work = workers * std::pow(stragglers + 1, 3);
   if (auto status = check_work(spec, shape, work); !status) return fail(status.error());
   const std::uint32_t first_exponent = (workers - stragglers + 1) / 2;
   const std::vector<double> word = codeword(workers, stragglers, first_exponent);
@@ -75,14 +77,14 @@ Made make(std::uint32_t workers, std::uint32_t stragglers) {
   }));
 }
 
-// Names those neighbours that can be made.
+// Returns an error that suggests the nearby values of n and s that work.
 Error refuse_even(std::uint32_t workers, std::uint32_t stragglers) {
   std::vector<std::string> sizes;
   for (const std::uint32_t n : {workers - 1, workers + 1}) {
     if (n > stragglers && n <= kMaxWorkers && make(n, stragglers)) sizes.push_back(cat(n));
   }
   std::vector<std::string> others;
-  for (const std::uint32_t s : {stragglers - 1, stragglers + 1}) {  // below 0: far above
+  for (const std::uint32_t s : {stragglers - 1, stragglers + 1}) {  // 0 - 1 wraps to a huge number.
     if (s < workers && make(workers, s)) others.push_back(cat("s=", s));
   }
   std::string known;

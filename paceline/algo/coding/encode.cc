@@ -9,7 +9,7 @@
 namespace paceline::coding {
 namespace {
 
-// Component c of a vector; shorter, or empty, where the padding begins.
+// Returns component c of a vector. The result omits the padding, so it may be shorter or empty.
 template <typename T>
 std::span<T> component(std::span<T> vector, std::size_t c, std::size_t length) {
   const std::size_t begin = std::min(c * length, vector.size());

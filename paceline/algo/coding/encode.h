@@ -10,34 +10,34 @@
 
 namespace paceline::coding {
 
-// Numbers of one component, and so of one payload, of a vector of `size` numbers: size / m, rounded
-// up; the last component is padded with zeros.
+// Returns the length of one component, and so of one payload, of a vector of `size` numbers:
+// size / m, rounded up. The last component is padded with zeros.
 constexpr std::size_t component_length(std::size_t size, std::uint32_t components) {
   return (size + components - 1) / components;
 }
 
-// payload <- what that worker sends. gradients: of partitions_of(worker), in that order, all of one
-// size; payload: component_length(size, m). Instances: float, double.
+// Writes what `worker` sends into `payload`, which has component_length(size, m) numbers.
+// `gradients` follow the order of partitions_of(worker) and have equal sizes. T is float or double.
 template <typename T>
 void encode(const GradientCode& code, std::uint32_t worker,
             std::span<const std::span<const T>> gradients, std::span<T> payload);
 
-// The same with that worker's weights, encoding_of(worker), for who has no code at hand. A gradient
-// may be empty: zeros.
+// Does the same for a caller that has only the weights, encoding_of(worker). An empty gradient
+// counts as zeros.
 template <typename T>
 void encode(std::span<const double> weights, std::uint32_t components,
             std::span<const std::span<const T>> gradients, std::span<T> payload);
 
-// sum <- the sum over all partitions, without the padding. decoding: decoding_of() the survivors;
-// payloads: theirs, in their order. Instances: float, double.
+// Writes the sum over all partitions into `sum`, without the padding. `decoding` comes from
+// decoding_of(survivors), and `payloads` follow the order of the survivors. T is float or double.
 template <typename T>
 void decode(const Coefficients& decoding, std::span<const std::span<const T>> payloads,
             std::span<T> sum);
 
 inline constexpr std::size_t kDecodeBlock = 4096;  // floats
 
-// The same, block after block: each is handed over as (index of its first number, its numbers) and
-// may be changed. size: numbers of the sum.
+// Decodes a sum of `size` numbers block by block. Calls take(index of the first number, numbers)
+// for each block. `take` may change the numbers.
 template <typename Take>
 void decode_in_blocks(const Coefficients& decoding,
                       std::span<const std::span<const float>> payloads, std::size_t size,

@@ -7,7 +7,7 @@ namespace paceline::coding {
 
 Eigen::MatrixXd gaussian(Eigen::Index rows, Eigen::Index columns, Rng& rng) {
   Eigen::MatrixXd out(rows, columns);
-  for (double& value : out.reshaped()) {  // Box and Muller 1958; one of each pair
+  for (double& value : out.reshaped()) {  // Box and Muller 1958. We use one value of each pair.
     const double radius = std::sqrt(-2 * std::log(1 - rng.unit()));
     value = radius * std::cos(2 * std::numbers::pi * rng.unit());
   }
@@ -26,7 +26,8 @@ Eigen::MatrixXd harmonic_frame(std::uint32_t size, std::uint32_t independent, do
   Eigen::Index column = 0;
   for (std::uint32_t twice = is_half ? 1 : 0; twice <= size; twice += 2) {
     const bool is_alone = twice == 0 || twice == size;
-    const double first = twice == size ? 0 : phase;  // 1 and -1 in turns have none
+    // The alternating column (1, -1, ...) has no phase.
+    const double first = twice == size ? 0 : phase;
     const double scale = std::sqrt((is_alone ? 1.0 : 2.0) / size);
     for (std::uint32_t i = 0; i < size; ++i) {
       const double at = std::numbers::pi * twice * (i + first) / size;

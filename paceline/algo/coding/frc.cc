@@ -43,7 +43,7 @@ class FRC final : public GradientCode {
   std::vector<std::vector<std::uint32_t>> groups_;
 };
 
-// "4 or 6"; the sizes around n that groups of `size`, less than n, divide.
+// Returns the multiples of `size` (less than n) just below and above n, such as "4 or 6".
 std::string neighbours(std::uint32_t workers, std::uint32_t size) {
   const std::uint32_t below = workers / size * size;
   return below + size > kMaxWorkers ? cat(below) : cat(below, " or ", below + size);

@@ -4,11 +4,11 @@
 
 namespace paceline::coding {
 
-// Fractional repetition (Tandon et al. 2017): n / (s + 1) groups of s + 1 workers; a group has s +
-// 1 partitions, each of its workers computes them all and sends their plain sum, in partition
-// order. Decoded by one survivor a group, the lowest: no arithmetic but the sum, so that the result
-// has the same bits whoever answered. Decodes also with more than s missing, as long as every group
-// has somebody.
+// Makes a fractional repetition code (Tandon et al. 2017) with n / (s + 1) groups of s + 1 workers.
+// A group has s + 1 partitions. Each of its workers computes them all and sends their plain sum, in
+// partition order. The decoder only adds the payloads of each group's lowest survivor, so the
+// result has the same bits whichever workers answered. More than s workers may be missing, as long
+// as every group has a survivor.
 Made make_frc(Options& options, std::uint32_t workers, std::uint64_t seed);
 
 }  // namespace paceline::coding

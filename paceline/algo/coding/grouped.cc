@@ -15,10 +15,10 @@ namespace {
 
 // Rounding to float32 (6e-8 at worst, 2e-8 on average) times this stays below 1e-6.
 constexpr double kMaxOfGroup = 30;
-constexpr double kMaxWeights = 1e7;  // of all workers: 80 MB
+constexpr double kMaxWeights = 1e7;  // for all workers together: 80 MB
 
-// By place in the inner code, ascending: which of a group's survivors speaks for it. Whoever is
-// beyond d has the place of the worker d before.
+// Maps each place in the inner code to the first of the group's survivors that has this place. A
+// worker beyond the first d has the same place as the worker d positions before it.
 std::map<std::uint32_t, std::size_t> speakers(const std::vector<std::uint32_t>& there,
                                               std::uint32_t load) {
   std::map<std::uint32_t, std::size_t> first;
@@ -28,8 +28,8 @@ std::map<std::uint32_t, std::size_t> speakers(const std::vector<std::uint32_t>& 
 
 class Grouped final : public GradientCode {
  public:
-  // inner: what the members of a group send is this code's encoding of the group's sum; null: the
-  // sum itself, m = 1.
+  // The members of a group encode the group's sum with `inner`. If `inner` is null (m = 1), they
+  // send the sum itself.
   Grouped(CodeShape shape, std::vector<std::vector<std::uint32_t>> groups,
           std::vector<std::vector<double>> encoding, std::unique_ptr<LinearCode> inner)
       : GradientCode(shape, grouped_assignment(groups, shape.load), std::move(encoding)),
@@ -43,7 +43,7 @@ class Grouped final : public GradientCode {
   }
   std::span<const std::vector<std::uint32_t>> groups() const override { return groups_; }
 
-  // O(n): any m places of a group suffice, and fewer do not.
+  // Each group needs m different places, and any m suffice. The check costs O(n).
   bool can_decode(Survivors survivors) const override {
     return std::ranges::all_of(survivors_of_groups(groups_, survivors), [&](const auto& there) {
       return speakers(there, shape().load).size() >= shape().components;
@@ -82,8 +82,8 @@ class Grouped final : public GradientCode {
   std::unique_ptr<LinearCode> inner_;
 };
 
-// m components of d workers, of which any m suffice: everything that is known to all is one
-// partition here. On a harmonic frame: random ones are worse.
+// Makes a code of m components on d workers, of which any m suffice. All workers know the group's
+// sum, so it counts as one partition. The code uses a harmonic frame because random ones are worse.
 std::unique_ptr<LinearCode> make_inner(std::uint32_t load, std::uint32_t components) {
   const Eigen::MatrixXd frame = harmonic_frame(load, components);
   std::vector<std::vector<double>> encoding(load);

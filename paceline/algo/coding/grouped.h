@@ -4,13 +4,13 @@
 
 namespace paceline::coding {
 
-// The default (after Kadhe, Koyluoglu and Ramchandran 2020): groups of at least d workers, each
-// with d partitions that all of its workers compute. They all know the group's sum, and a small MDS
-// code of d places protects its m = d - s components: any m places suffice. Uneven numbers of
-// workers make some groups larger: whoever is beyond d repeats another's place, so that neither the
-// number of workers nor who is missing makes the condition worse than that of s missing of d. With
-// m = 1 a payload is the plain sum, decoded by one survivor of each group: the same bits whoever
-// answered.
+// Makes the default code (after Kadhe, Koyluoglu and Ramchandran 2020). Each group has at least d
+// workers, and they all compute the group's d partitions. So they all know the group's sum. A small
+// MDS code of d places protects its m = d - s components: any m places suffice. If d does not
+// divide n, some groups are larger, and each extra worker repeats another worker's place. So the
+// conditioning is never worse than with s of d workers missing, for any n and any missing workers.
+// With m = 1 a payload is the plain sum and the decoder uses one survivor of each group. The result
+// then has the same bits whichever workers answered.
 Made make_grouped(Options& options, std::uint32_t workers, std::uint64_t seed);
 
 }  // namespace paceline::coding

@@ -12,7 +12,7 @@
 namespace paceline::coding {
 namespace {
 
-constexpr double kFastest = 1e6;  // a speed; the slowest is 1 / that
+constexpr double kFastest = 1e6;  // Speeds range from 1 / kFastest to kFastest.
 
 std::optional<std::vector<double>> parse_speeds(std::string_view text, std::uint32_t workers) {
   std::vector<double> speeds;
@@ -30,7 +30,7 @@ std::optional<std::vector<double>> parse_speeds(std::string_view text, std::uint
 std::vector<std::uint32_t> proportional(const std::vector<double>& speeds, std::uint32_t total,
                                         std::uint32_t most) {
   std::vector<std::uint32_t> counts(speeds.size());
-  // One after the other to whoever is then furthest below its share; who is full gets no more.
+  // Each item goes to the worker that would finish it first, unless that worker is full.
   for (std::uint32_t given = 0; given < total; ++given) {
     std::size_t next = speeds.size();
     double least = INFINITY;
@@ -86,7 +86,8 @@ Made make_heterogeneous(Options& options, std::uint32_t workers, std::uint64_t s
                               return draw_on_placement(spec, shape, assignment, draw, rng);
                             });
   if (!best) return accept(nullptr);
-  // Equal speeds lay partitions out in groups, whose payloads have relations beyond those drawn.
+  // Equal speeds put the partitions into groups. The payloads then have more relations than the
+  // drawn ones, so we compute the dual again.
   std::vector<std::vector<double>> encoding;
   for (std::uint32_t w = 0; w < workers; ++w) {
     const auto weights = best->encoding_of(w);

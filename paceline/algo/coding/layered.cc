@@ -48,7 +48,7 @@ struct Mixed {
   Probes<float> probes;
 };
 
-// Of each tensor that is sketched; its hash over all of them.
+// Holds the mixing of each sketched tensor, and one hash over all of them.
 template <typename T>
 struct StepMixing {
   std::vector<std::optional<Mixed<T>>> of;
@@ -57,7 +57,7 @@ struct StepMixing {
 
 template <typename T>
 StepMixing<T> mix(const LayeredShard& shard, Version version, std::span<const Ranks> ranks) {
-  // Room for the rounds to come: beyond it columns are orthonormal, but drawn no more.
+  // The depth leaves room for later rounds. Columns beyond it are orthonormal but not random.
   constexpr std::uint32_t kDepth = 32;
   StepMixing<T> step;
   step.of.resize(shard.tensors.size());
@@ -73,7 +73,7 @@ StepMixing<T> mix(const LayeredShard& shard, Version version, std::span<const Ra
   return step;
 }
 
-// A view of one tensor's gradient as it is sketched; turned: in `room`.
+// Returns a view of a tensor's gradient for sketching. A transposed copy lives in `room`.
 Gradient<float> matrix_of(const TensorShape& tensor, std::span<const float> values,
                           RowMajor& room) {
   const auto rows = static_cast<Eigen::Index>(tensor.rows);
@@ -226,10 +226,11 @@ void Sketcher::encode(const Round& round, std::span<const std::span<const float>
 struct LayeredDecoder::State {
   struct Layer {
     AdaptiveRank rank{1, 1};
-    bool may_pay = false;       // sketched at all
-    std::uint32_t in_full = 0;  // steps since it was sketched last
+    bool may_pay = false;       // A sketch may be worth using for this tensor.
+    std::uint32_t in_full = 0;  // steps since its last sketch
     std::optional<LayerDecoder<float>> decoder;
-    std::optional<LayerDecoder<float>::Rebuilt> rebuilt;  // complete: without parts
+    // It has no parts if the decoder is complete.
+    std::optional<LayerDecoder<float>::Rebuilt> rebuilt;
   };
 
   LowRankOptions options;
@@ -238,13 +239,13 @@ struct LayeredDecoder::State {
   double tolerance = 0;
   double noise = 0;
   std::vector<Layer> layers;        // [tensors]
-  std::vector<Ranks> ranks;         // of the next first round
-  std::vector<std::size_t> begins;  // of each tensor in the shard
-  std::vector<float> sum;           // where tensors come in full
+  std::vector<Ranks> ranks;         // for the next step's first round
+  std::vector<std::size_t> begins;  // offset of each tensor in the shard
+  std::vector<float> sum;           // It holds the tensors that arrive in full.
   std::optional<StepMixing<double>> mixings;
-  Version version = 0;     // of the mixings
-  Round round;             // that is being made
-  std::uint32_t made = 0;  // rounds taken in of this step
+  Version version = 0;     // The mixings belong to this version.
+  Round round;             // This round is in progress.
+  std::uint32_t made = 0;  // rounds received in this step
 
   void draw(Version of);
   void first(std::span<const Coefficients> views, std::span<const std::span<const float>> payloads,
@@ -263,13 +264,13 @@ struct LayeredDecoder::State {
 
 namespace {
 
-// Each segment of the payloads, decoded in each view.
+// Decodes the payloads segment by segment, in each view.
 class Segments {
  public:
   Segments(std::span<const Coefficients> views, std::span<const std::span<const float>> payloads)
       : views_(views), payloads_(payloads.begin(), payloads.end()) {}
 
-  // The numbers of the next segment; in the first view only, or in all: [views][size].
+  // Decodes the next segment in all views or only in the first. Returns [views][size].
   std::vector<std::vector<float>> next(std::size_t size, bool in_all_views) {
     const std::size_t length =
         component_length(size, static_cast<std::uint32_t>(views_.front().rows));
@@ -386,7 +387,8 @@ void LayeredDecoder::State::draw(Version of) {
   version = of;
 }
 
-// Nothing: in full. A tenth fewer numbers is the least that is worth the mixing.
+// Returns nothing if the tensor should be sent in full. A sketch must save at least a tenth of the
+// numbers to be worth the mixing.
 std::optional<Ranks> LayeredDecoder::State::sketch_of(std::size_t tensor) const {
   const TensorShape& shape = shard.tensors[tensor];
   const auto sketch =
@@ -430,7 +432,7 @@ void LayeredDecoder::State::more(std::span<const Coefficients> views,
   auto segment = segments.begin();
   for (std::size_t i = 0; i < layers.size(); ++i) {
     if (round.from[i] == round.to[i]) continue;
-    // Of a whole matrix the sum is enough: parts would be as large, each.
+    // For a whole matrix we decode only the sum. Each group's part would be just as large.
     const bool is_whole = round.to[i].columns == q_of(shard.tensors[i]);
     const auto numbers = from.next(*segment++, !is_whole);
     for (std::size_t v = 0; v < numbers.size(); ++v) {
@@ -439,7 +441,7 @@ void LayeredDecoder::State::more(std::span<const Coefficients> views,
   }
 }
 
-// What came in full, where it belongs.
+// Copies the tensors that arrived in full to their places in `sum`.
 void LayeredDecoder::State::scatter(std::span<const float> in_full) {
   for (std::size_t i = 0; i < layers.size(); ++i) {
     if (is_sketched(round.to[i])) continue;
@@ -454,7 +456,7 @@ bool LayeredDecoder::State::is_enough() const {
                              [](const Layer& layer) { return !layer.decoder || layer.rebuilt; });
 }
 
-// Puts together what can be, and says what the next round is to bring of the others.
+// Rebuilds the layers whose sketches suffice, and raises the others' ranks for the next round.
 void LayeredDecoder::State::rebuild() {
   round.from = round.to;
   round.is_first = false;
@@ -503,7 +505,7 @@ void LayeredDecoder::State::hand_over(std::size_t i, const Take& take) {
     }
     return;
   }
-  // As products [rows, k] [k, columns], as the tensor lies.
+  // Each part becomes a product [rows, k] [k, columns] in the tensor's own orientation.
   std::vector<std::pair<Eigen::MatrixXf, Eigen::MatrixXf>> factors;
   for (const Factors& part : layer.rebuilt->parts) {
     if (is_turned(tensor)) {
@@ -525,7 +527,7 @@ void LayeredDecoder::State::hand_over(std::size_t i, const Take& take) {
   }
 }
 
-// The rank of the next step.
+// Chooses the tensor's rank for the next step.
 void LayeredDecoder::State::settle(std::size_t i) {
   Layer& layer = layers[i];
   if (!layer.may_pay) return;
@@ -547,10 +549,11 @@ void LayeredDecoder::State::settle(std::size_t i) {
   ranks[i] = sketch_of(i).value_or(Ranks{});
 }
 
-// A tensor that is sent in full says nothing of a smaller rank: now and then the sum is looked at.
+// A tensor that is sent in full gives no sign that a smaller rank would do. So we estimate the rank
+// of its sum every kEvery steps.
 void LayeredDecoder::State::look_again(std::size_t i) {
   constexpr std::uint32_t kEvery = 50;
-  constexpr std::uint32_t kMaxColumns = 1024;  // a QR of more takes longer than it is worth
+  constexpr std::uint32_t kMaxColumns = 1024;  // A larger QR takes longer than it is worth.
   Layer& layer = layers[i];
   const TensorShape& tensor = shard.tensors[i];
   if (++layer.in_full % kEvery != 0 || q_of(tensor) > kMaxColumns) return;
@@ -558,7 +561,7 @@ void LayeredDecoder::State::look_again(std::size_t i) {
   RowMajor room;
   const Eigen::MatrixXd whole = matrix_of(tensor, values, room).cast<double>();
   if (!whole.allFinite()) return;
-  // What is left below the first R rows of a pivoted R factor bounds the best error of rank R.
+  // The norm of a pivoted R factor below its first r rows bounds the best error of rank r.
   const Eigen::ColPivHouseholderQR<Eigen::MatrixXd> qr(whole);
   const Eigen::Index q = whole.cols();
   const double most = tolerance * whole.norm();

@@ -17,10 +17,10 @@ namespace paceline::coding {
 
 struct LowRankOptions;
 
-// What travels of a shard, a run of whole parameter tensors, under a low-rank layer code, in one
-// round: for each tensor the numbers of its sketch that from does not have and to has. In the first
-// round the tensors that are not sketched (to: none) come first, in full and together, and the
-// probes of those that are come last. Each of these segments is encoded on its own.
+// Describes what a worker sends of a shard (consecutive whole tensors) in one round of a low-rank
+// layer code. For each tensor it sends the numbers of the sketch that `to` has and `from` lacks.
+// The first round begins with the unsketched tensors (`to` is empty), in full and as one segment.
+// It ends with the probes of the sketched tensors. The worker encodes each segment separately.
 struct Round {
   std::vector<Ranks> from;  // [tensors]
   std::vector<Ranks> to;    // [tensors]
@@ -28,37 +28,37 @@ struct Round {
   bool operator==(const Round&) const = default;
 };
 
-// Numbers of a round's segments before they are encoded; Code::InvalidArgument if its ranks are not
-// of these tensors.
+// Returns the sizes of a round's segments before encoding. Fails with Code::InvalidArgument if the
+// round's ranks do not fit these tensors.
 Result<std::vector<std::size_t>> segments_of(std::span<const TensorShape> tensors,
                                              const Round& round);
-// Floats of an encoded round, m the components of the code.
+// Returns the number of floats in an encoded round. `components` is the code's m.
 std::size_t payload_floats(std::span<const std::size_t> segments, std::uint32_t components);
 
-// A shard's place: mixings and probes are drawn for each tensor and version from the job's seed, so
-// that they agree wherever they are needed, and depend on no data.
+// Locates a shard in the model. Each process draws the mixings and probes of each tensor and
+// version from the job's seed. So they agree everywhere and do not depend on the data.
 struct LayeredShard {
   std::vector<TensorShape> tensors;
-  std::uint64_t first = 0;  // of these among the model's
+  std::uint64_t first = 0;  // index of the first tensor in the model
   std::uint64_t seed = 0;
 };
 
-// Worker's side: what is sent of one shard.
+// A worker uses a Sketcher to make the payloads of one shard.
 class Sketcher {
  public:
   explicit Sketcher(LayeredShard shard);
   ~Sketcher();
   Sketcher(Sketcher&&) noexcept;
 
-  // Draws what the rounds of that version are mixed with; ranks: those of its first one.
+  // Draws the mixings for all rounds of `version`. `ranks` are the ranks of its first round.
   void begin(Version version, std::span<const Ranks> ranks);
-  // Equal where the mixings are; 0 if nothing is sketched.
+  // Returns a hash of the mixings, or 0 if nothing is sketched.
   std::uint64_t mixing() const;
-  // Whether all that the round raises was sketched in that version's first one.
+  // Returns whether this version's first round sketched every tensor that `round` raises.
   bool can_encode(const Round& round) const;
-  // partitions: gradients of the shard; one may be empty: zeros. weights, components: as
-  // GradientCode::encoding_of(). round: one of segments_of(), of that version. payload: its
-  // payload_floats().
+  // `partitions` are the shard's gradients, and an empty one counts as zeros. `weights` and
+  // `components` are as in GradientCode::encoding_of(). `round` belongs to this version and must be
+  // valid for segments_of(). `payload` has the size that payload_floats() returns.
   void encode(const Round& round, std::span<const std::span<const float>> partitions,
               std::span<const double> weights, std::uint32_t components, std::span<float> payload);
 
@@ -67,31 +67,32 @@ class Sketcher {
   std::unique_ptr<State> state_;
 };
 
-// Server's side: the sum over all partitions from the survivors' rounds, each from survivors of its
-// own, and the rank of each tensor from step to step.
+// A server uses a LayeredDecoder to decode the sum over all partitions. Each round may have
+// different survivors. The decoder also tracks the rank of each tensor from step to step.
 class LayeredDecoder {
  public:
-  // code: outlives this.
+  // `code` must outlive the decoder.
   LayeredDecoder(const LowRankOptions& options, LayeredShard shard, GradientCode& code);
   ~LayeredDecoder();
 
-  // Of a step's first round.
+  // Returns the ranks of a step's first round.
   const std::vector<Ranks>& ranks() const;
   std::size_t first_payload_floats() const;
   std::uint64_t mixing(Version version);
 
-  // Takes in the first round of a version, or the one that missing() names. payloads[i]: whole, of
-  // survivors[i]. Error: no decodable set.
+  // Takes the first round of a version, or the round that missing() names. payloads[i] is the whole
+  // payload of survivors[i]. Fails if the survivors are not a decodable set.
   Status take(Version version, Survivors survivors,
               std::span<const std::span<const float>> payloads);
-  // Of this version: all that its rounds had to bring is here.
+  // Returns whether all rounds that this version needs have arrived.
   bool has_sum() const;
-  // The round that a sum that was begun needs still; null: none. At most kRounds a step: the last
-  // one is in full.
+  // Returns the round that an unfinished sum still needs, or null. A step has at most kRounds
+  // rounds. Round number kRounds sends the remaining tensors in full.
   const Round* missing() const;
   std::size_t missing_payload_floats() const;
-  // Hands the sum over block after block, made as they are wanted: (index of its first number in
-  // the shard, its numbers, which may be changed). Ends the step: ranks() are the next one's.
+  // finish() computes the sum block by block, and calls take(index of the first number in the
+  // shard, numbers) for each block. `take` may change the numbers. This ends the step, so ranks()
+  // then returns the ranks of the next step.
   using Take = std::function<void(std::size_t first, std::span<float> sum)>;
   void finish(const Take& take);
   static constexpr std::uint32_t kRounds = 4;

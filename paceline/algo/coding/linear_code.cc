@@ -10,11 +10,11 @@
 namespace paceline::coding {
 namespace {
 
-constexpr std::uint32_t kSample = 1500;  // sets that a draw is scored by
-constexpr double kGoodEnough = 10;       // amplification: no further draw is tried
+constexpr std::uint32_t kSample = 1500;  // We score a draw on this many sets.
+constexpr double kGoodEnough = 10;       // A draw with this amplification ends the search.
 
-// Of a residual beside what it is a residual of: well above rounding, well below what a sum that is
-// not in the span leaves.
+// A relative residual up to this limit counts as zero. The limit is well above rounding errors, and
+// well below the residual of a sum that is not in the span.
 constexpr double kExact = 1e-9;
 
 }  // namespace
@@ -46,8 +46,8 @@ std::optional<Eigen::MatrixXd> LinearCode::mix_without(const Missing& missing) c
     relations.row(i) = dual_.relations.row(worker);
     unwanted.row(i) = dual_.everybody.col(worker).transpose();
   }
-  // Of least norm: relations are orthonormal and orthogonal to `everybody`, so that the weights are
-  // of least norm too.
+  // We take the mix of least norm. The relations are orthonormal and orthogonal to `everybody`, so
+  // the weights have least norm too.
   Eigen::MatrixXd mix = Eigen::MatrixXd::Zero(relations.cols(), unwanted.cols());
   if (mix.rows() > 0 && count > 0) {
     mix = relations.completeOrthogonalDecomposition().solve(unwanted);
@@ -81,7 +81,7 @@ bool LinearCode::can_decode(Survivors survivors) const {
 }
 
 Result<Coefficients> LinearCode::solve(Survivors survivors) const {
-  Eigen::MatrixXd weights = dual_.everybody;  // [m, n], about 0 where somebody is missing
+  Eigen::MatrixXd weights = dual_.everybody;  // [m, n]; missing workers end up with about 0
   const auto mix = mix_without(missing_of(survivors, shape().workers));
   if (!mix) {
     return fail(Code::Unavailable, cat(spec_, ": these survivors are too near singular"),
@@ -96,8 +96,8 @@ Result<Coefficients> LinearCode::solve(Survivors survivors) const {
   return out;
 }
 
-// The weights of a set are everybody - (relations mix)^T, their squares, weighted with those of the
-// payloads, a quadratic form of mix: no set costs more for there being many workers.
+// The weights of a set are everybody - (relations mix)^T. The sum of their squares, weighted by
+// payload_squares_, is a quadratic form of mix. So the cost of a set does not grow with n.
 double LinearCode::worst_over(std::span<const Missing> sets, double enough) const {
   const auto squares = payload_squares_.asDiagonal();
   const Eigen::MatrixXd of_relations = dual_.relations.transpose() * squares * dual_.relations;

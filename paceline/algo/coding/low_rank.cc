@@ -108,7 +108,7 @@ std::optional<Factors> LayerDecoder<T>::rebuild(std::size_t view, const Mixing<d
                                                 double noise, double& worst) const {
   Factors factors = unmix(mixing, paceline::coding::rebuild(hooks_[view], noise));
   const double error = prober.error_of(factors, std::span<const T>(probes_[view]));
-  if (!(error <= tolerance)) return std::nullopt;  // also where it is no number
+  if (!(error <= tolerance)) return std::nullopt;  // This also rejects NaN.
   worst = std::max(worst, error);
   return factors;
 }

@@ -11,30 +11,31 @@
 
 namespace paceline::coding {
 
-// Low-rank layer codes: sketch, then any linear code. What travels of a layer [p, q]
-// are the numbers of its sketch instead of its p q entries, through the code's encode and decode.
+// A low-rank layer code sketches a layer [p, q] and then applies any linear code. The linear code
+// encodes and decodes the numbers of the sketch instead of the layer's p q entries.
 
-// How a layer [p, q] is sketched at rank R; nothing: it is sent in full, for the sketch and its
-// probes would not be fewer numbers. R: 1 to min(p, q).
-// is_exact: (R + 2, R + 6), which leaves no rounding to magnify; else (R, 2 R), for sums of about
-// that rank.
+// Returns the sketch ranks of a layer [p, q] at rank R, from 1 to min(p, q). Returns nothing if the
+// sketch and its probes would save no numbers. The layer is then sent in full.
+// With `is_exact` the ranks are (R + 2, R + 6), which avoids amplifying rounding errors. Otherwise
+// they are (R, 2 R), for sums whose rank is only about R.
 std::optional<Ranks> ranks_for(std::uint32_t rank, std::uint32_t p, std::uint32_t q,
                                bool is_exact = true);
-// The error estimate, relative, up to which a rebuilt sum of float32 sketches counts as exact.
+// A rebuilt sum of float32 sketches counts as exact up to this estimated relative error.
 inline constexpr double kTolerance = 1e-5;
-// By how much more that is, and the noise of a decoded number, under a code: what it magnifies the
-// rounding of what travels by.
+// Returns how much the code amplifies the rounding of the payloads. The tolerance and the noise of
+// a decoded number grow by this factor.
 double magnified_by(const GradientCode& code);
 
-// The rank of one layer from step to step, between 1 and most.
+// Tracks the rank of one layer from step to step, between 1 and `most`.
 class AdaptiveRank {
  public:
   explicit AdaptiveRank(std::uint32_t first, std::uint32_t most);
   std::uint32_t rank() const { return rank_; }
-  // Not enough: by a quarter, by 4 at least. False: it is at most already.
+  // Raises the rank by a quarter, and by at least 4, when it was not enough. Returns false if it is
+  // already `most`.
   bool extend();
-  // Enough. is_spare: by far (exact: sigma_R / sigma_1 below kSpare). After 20 such in a row it
-  // shrinks by 2.
+  // Records that the rank was enough. `is_spare` means that it was enough by far (for exact sums:
+  // sigma_R / sigma_1 is below kSpare). After 20 such steps in a row the rank shrinks by 2.
   void accept(bool is_spare);
   static constexpr double kSpare = 1e-6;
 
@@ -44,34 +45,36 @@ class AdaptiveRank {
   std::uint32_t slack_ = 0;  // accepts in a row with room to spare
 };
 
-// What decodes the sum over all partitions from the survivors' payloads, and, where the code has
-// groups, what decodes each group's part of it: the views that a layer is decoded in.
+// Returns the views in which a layer is decoded. The first view decodes the sum over all partitions
+// from the survivors' payloads. If the code has several groups, one more view decodes each group's
+// part.
 std::vector<Coefficients> views_of(const Coefficients& decoding, Survivors survivors,
                                    std::span<const std::vector<std::uint32_t>> groups);
 
-// A layer's sum from its decoded sketches: sum first (S2), then group by group (S3), both from the
-// same payloads. Grows by rounds, until its rank is enough. T: of what travels.
+// Rebuilds a layer's sum from its decoded sketches. It tries the whole sum first (S2), then group
+// by group (S3), both from the same payloads. The sketches grow round by round until the rank is
+// enough. T is the number type of the payloads.
 template <typename T>
 class LayerDecoder {
  public:
-  // p, q: of the layer. views: as views_of() has.
+  // The layer is [p, q]. `views` is the number of views that views_of() returns.
   LayerDecoder(std::uint32_t p, std::uint32_t q, std::size_t views);
 
   Ranks ranks() const { return hooks_.front().ranks(); }
-  // All numbers of the sum are there: whole() is what they say, whatever the probes do.
+  // Returns whether all numbers of the sum have arrived. whole() then needs no check by the probes.
   bool is_complete() const;
   Eigen::MatrixXd whole(const Mixing<double>& mixing) const;  // [p, q]
-  // numbers: those that sketch() made from ranks() to `to`, of the sum over that view. Each view
-  // once, before the next raise; where `to` makes it complete, the first one is enough.
+  // `numbers` is the sketch() from ranks() to `to` of the sum over `view`. Call this once for each
+  // view before the next raise. If `to` completes the layer, the first view is enough.
   void extend(Ranks to, std::size_t view, std::span<const T> numbers);
   void probe(std::size_t view, std::span<const T> probes);
 
   struct Rebuilt {
-    std::vector<Factors> parts;  // to be added up: one, or one a group
-    double error = 0;            // as the probes estimate it, relative; the worst part's
+    std::vector<Factors> parts;  // They add up to the sum: one part, or one per group.
+    double error = 0;            // relative, of the worst part, estimated by the probes
   };
-  // Nothing: the rank is not enough for the sum, nor for every group. noise: relative, of a decoded
-  // number.
+  // Returns nothing if the rank is too low both for the sum and for some group. `noise` is the
+  // relative error of a decoded number.
   std::optional<Rebuilt> rebuild(const Mixing<double>& mixing, const Probes<T>& prober,
                                  double tolerance, double noise) const;
 
@@ -87,7 +90,7 @@ class LayerDecoder {
 extern template class LayerDecoder<float>;
 extern template class LayerDecoder<double>;
 
-// Of a number that came as T, relative, where nothing magnifies it.
+// This is the relative error of a number that was sent as T, before any amplification.
 template <typename T>
 inline constexpr double kNoise = std::is_same_v<T, double> ? 1e-13 : 2e-7;
 

@@ -11,7 +11,7 @@ namespace {
 
 constexpr std::string_view kPrefix = "lowrank(";
 constexpr std::string_view kExample = "lowrank(grouped:s=1,d=3),rank=auto";
-// Where the parenthesis that opens kPrefix closes; npos: nowhere.
+// Returns the position of the parenthesis that closes the one in kPrefix, or npos.
 std::size_t closing(std::string_view spec) {
   int depth = 0;
   for (std::size_t i = kPrefix.size() - 1; i < spec.size(); ++i) {

@@ -13,18 +13,18 @@ namespace paceline::coding {
 
 // lowrank(INNER)[,rank=auto|R][,tolerance=T]
 struct LowRankOptions {
-  std::string inner;                  // of the linear code, as make_code() reads it
-  std::optional<std::uint32_t> rank;  // to begin with; nothing: auto, it follows the gradients
-  std::optional<double> tolerance;    // of the probes' estimate; nothing: exact
-  std::string spec() const;           // all written out
+  std::string inner;                  // the linear code's spec, for make_code()
+  std::optional<std::uint32_t> rank;  // initial rank; empty means auto: it follows the gradients
+  std::optional<double> tolerance;    // limit of the probes' estimate; empty means exact
+  std::string spec() const;           // Writes out all options.
 };
 
-inline constexpr std::uint32_t kFirstRank = 8;  // that rank=auto begins with
+inline constexpr std::uint32_t kFirstRank = 8;  // rank=auto begins with this rank.
 
-bool is_low_rank(std::string_view spec);  // lowrank(..., or lowrank alone
+bool is_low_rank(std::string_view spec);  // Matches "lowrank(..." and "lowrank" alone.
 // Errors name what is wrong and what to write.
 Result<LowRankOptions> parse_low_rank(std::string_view spec);
-// Has some matrix of these that rank? One that follows the gradients is always right.
+// Fails if the rank is too high for every matrix among the tensors. rank=auto always passes.
 Status check_rank(const LowRankOptions& options, std::span<const TensorShape> tensors);
 
 }  // namespace paceline::coding

@@ -31,7 +31,7 @@ Mixing<T>::Mixing(std::uint32_t rows, std::uint32_t columns, std::uint32_t depth
   const auto draw = [&](const char* side, std::uint32_t size, Matrix& reflectors, Vector& factors) {
     Rng of_side = rng.stream(side);
     hash_ = (hash_ ^ Rng(of_side).next() ^ (std::uint64_t{size} << 32U) ^ depth) * 0x100000001b3U;
-    // Drawn in float64 for both, so that float32 and float64 mix alike.
+    // We always draw in float64, so that float32 and float64 get the same mixing.
     const Eigen::HouseholderQR<Eigen::MatrixXd> qr(gaussian(size, std::min(size, depth), of_side));
     reflectors = qr.matrixQR().template cast<T>();
     factors = qr.hCoeffs().template cast<T>();

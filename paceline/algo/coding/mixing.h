@@ -8,19 +8,20 @@
 
 namespace paceline::coding {
 
-// Random orthogonal matrices on both sides of a layer's gradient G [p, q]: what is sketched is
-// M = P^T G Q. The first `depth` columns of each are uniformly distributed (Haar), the others
-// complete them; neither is ever formed: both are products of `depth` reflections, so that mixing k
-// columns costs O((p + q) depth k). Nested: the first columns do not depend on how many are taken.
-// Not Hadamard: on sparse gradients, of dead units, that fails (75 % of rank 2).
-// Drawn afresh for each layer and step from the job's seed, independent of the data: who knew the
-// seed could choose a gradient that is recovered wrongly.
+// Multiplies a layer's gradient G [p, q] by random orthogonal matrices on both sides. The sketch is
+// taken of M = P^T G Q. The first `depth` columns of P and Q are uniformly distributed (Haar), and
+// the others complete the basis. We never form P or Q. Both are products of `depth` reflections, so
+// mixing k columns costs O((p + q) depth k). The first columns do not depend on how many are taken.
+// We do not use Hadamard matrices: they fail on the sparse gradients of dead units (75 % at
+// rank 2).
+// Each layer and step draws a new mixing from the job's seed, independently of the data. Someone
+// who knows the seed could choose a gradient that is recovered wrongly.
 template <typename T>
 class Mixing {
  public:
   using Matrix = Eigen::Matrix<T, Eigen::Dynamic, Eigen::Dynamic>;
 
-  // depth: of each side, at most its size; 0 leaves that side as it is.
+  // Each side limits `depth` to its own size. A depth of 0 mixes nothing.
   Mixing(std::uint32_t rows, std::uint32_t columns, std::uint32_t depth, const Rng& rng);
 
   Eigen::Index rows() const { return left_.rows(); }
@@ -33,7 +34,7 @@ class Mixing {
   Matrix mix_right(Matrix factor) const;                           // factor Q, [k, q]
   Matrix unmix_right(Matrix factor) const;                         // factor Q^T
 
-  // Equal where the matrices are; travels with what was sketched.
+  // Equal mixings have equal hashes. The worker sends the hash with its sketch.
   std::uint64_t hash() const { return hash_; }
 
  private:

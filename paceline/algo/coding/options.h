@@ -11,19 +11,19 @@
 
 namespace paceline::coding {
 
-// The `key=value,...` behind a code's name, read key by key. The first error is kept; finish()
-// tells it, or names a key that nobody took.
+// Reads the `key=value,...` after a code's name, key by key. finish() returns the first error, or
+// names a key that nobody has read.
 class Options {
  public:
-  // spec: the whole, for errors: "ye_abbe:s=1,d=3". example: what to write instead.
+  // Errors quote the whole `spec`, such as "ye_abbe:s=1,d=3", and suggest `example` instead.
   Options(std::string_view spec, std::string_view options, std::string_view example);
 
-  // The number of `key`, from low to high; fallback if it is not there (nothing: it must be).
+  // Returns the value of `key`, from low to high. Without a fallback the key is required.
   std::uint32_t number(std::string_view key, std::optional<std::uint32_t> fallback,
                        std::uint32_t low, std::uint32_t high);
-  // Of what such a code has anyway: nothing, or exactly this.
+  // Checks an option that the code fixes itself: `key` must be absent or equal to `value`.
   void expect(std::string_view key, std::uint32_t value);
-  // What stands behind `key=`; nothing if it is not there.
+  // Returns the text after `key=`, or nothing if the key is absent.
   std::optional<std::string> word(std::string_view key);
   Status finish() const;
 

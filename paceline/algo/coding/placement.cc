@@ -54,14 +54,16 @@ std::vector<std::vector<std::uint32_t>> cyclic_assignment(std::uint32_t workers,
 
 namespace {
 
-constexpr double kTooLarge = 1e6;  // a weight: its system is near singular
+constexpr double kTooLarge = 1e6;  // A weight this large means a nearly singular system.
 
-// How far apart on the circle neighbours lie: the golden stride spreads any number of them best,
-// its neighbours follow. Nothing: beyond the last.
+// Returns how far apart neighbours lie on the circle, or nothing if `index` is past the last
+// stride. The golden stride comes first, because it spreads any number of neighbours best. The
+// strides near it follow.
 std::optional<std::uint32_t> stride_of(std::uint32_t index, std::uint32_t workers) {
   const auto golden = static_cast<std::uint32_t>(std::lround(0.382 * workers));
   for (std::uint32_t away = 0; away <= workers / 2; ++away) {
-    for (const std::uint32_t stride : {golden - away, golden + away}) {  // below 0: far above
+    // A value below 0 wraps around.
+    for (const std::uint32_t stride : {golden - away, golden + away}) {
       if (stride == 0 || stride > workers / 2 || std::gcd(stride, workers) != 1) continue;
       if (index-- == 0) return stride;
       if (away == 0) break;
@@ -70,10 +72,10 @@ std::optional<std::uint32_t> stride_of(std::uint32_t index, std::uint32_t worker
   return std::nullopt;
 }
 
-// [n, s + m], orthonormal: first the relations, then the decoding rows.
+// Returns an orthonormal [n, s + m] frame: first the relations, then the decoding rows.
 Eigen::MatrixXd harmonics(const CodeShape& shape, std::uint32_t stride, std::uint32_t quarter) {
   const std::uint32_t columns = shape.stragglers + shape.components;
-  // A cosine without its sine has zeros: the phases lie between those that hit one.
+  // A cosine without its sine has zeros. We choose phases between those that would hit a zero.
   const double phase = quarter * std::gcd(columns, shape.workers) / (4.0 * columns);
   const Eigen::MatrixXd all = harmonic_frame(shape.workers, shape.stragglers, phase);
   Eigen::MatrixXd frame(shape.workers, columns);
@@ -83,7 +85,8 @@ Eigen::MatrixXd harmonics(const CodeShape& shape, std::uint32_t stride, std::uin
   return frame;
 }
 
-// A partition's weights: orthogonal to the relations, and one each on its component's decoding row.
+// Solves for each partition's weights. They are orthogonal to the relations, and their product with
+// their own component's decoding row is 1.
 std::optional<std::vector<std::vector<double>>> encoding_on(
     const Eigen::MatrixXd& frame, const CodeShape& shape,
     const std::vector<std::vector<std::uint32_t>>& holders) {
@@ -91,7 +94,7 @@ std::optional<std::vector<std::vector<double>>> encoding_on(
   Eigen::MatrixXd target = Eigen::MatrixXd::Zero(frame.cols(), components);
   target.bottomRows(components).setIdentity();
   std::vector<std::vector<double>> encoding(shape.workers);
-  for (const auto& of : holders) {  // ascending, as each worker's partitions are
+  for (const auto& of : holders) {  // The partitions ascend, as in each worker's list.
     Eigen::MatrixXd local(frame.cols(), static_cast<Eigen::Index>(of.size()));
     for (Eigen::Index i = 0; i < local.cols(); ++i) {
       local.col(i) = frame.row(of[static_cast<std::size_t>(i)]).transpose();

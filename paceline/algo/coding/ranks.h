@@ -6,8 +6,8 @@
 
 namespace paceline::coding {
 
-// Of a layer's mixed matrix M = P^T G Q [p, q] are sent its first c columns and, of the others, the
-// first r rows; r >= c, or r = p:
+// The sketch of a layer's mixed matrix M = P^T G Q [p, q] holds the first c columns, and the first
+// r rows of the other columns. Either r >= c or r = p.
 //     +---+-------+
 //     | c |   r   |     c p + r (q - c) numbers; with c = r = R exactly R (p + q - R), the
 //     |   +-------+     least that can determine a matrix of rank R.

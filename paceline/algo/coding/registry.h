@@ -19,7 +19,7 @@ using Made = Result<std::unique_ptr<GradientCode>>;
 
 inline constexpr std::uint32_t kMaxWorkers = 1024;  // of a coded run
 
-// One code as the CLI, the configuration, the docs and the tests know it.
+// Describes one code for the CLI, the configuration, the docs and the tests.
 struct CodeEntry {
   std::string name;     // "ye_abbe"
   std::string spec;     // "ye_abbe:s=S,d=D"
@@ -27,25 +27,27 @@ struct CodeEntry {
   std::string doc;      // what it does, one or two sentences, with its options
   std::string source;   // "Ye and Abbe 2018"
   std::string file;     // "paceline/algo/coding/ye_abbe.cc"
-  // options: read it, then finish(). workers: 1 to kMaxWorkers. seed: the job's.
+  // `make` must read `options`, then call finish(). `workers` is 1 to kMaxWorkers, and `seed` is
+  // the job's seed.
   std::function<Made(Options& options, std::uint32_t workers, std::uint64_t seed)> make;
 };
 
 std::span<const CodeEntry> codes();
-// The code around any of these that codes sketches of layers; make: none, see make_run_code().
+// Returns the entry of the low-rank code, which wraps any of these codes to send sketches of
+// layers. The entry has no `make`, so use make_run_code().
 const CodeEntry& low_rank_code();
 
-// "frc:s=1", "ye_abbe:s=1,d=3". Errors say what is allowed, and where n, s and d make no code,
-// which neighbours do.
+// Makes a code from a spec such as "frc:s=1" or "ye_abbe:s=1,d=3". Errors say what is allowed. If
+// n, s and d give no code, the error suggests nearby values that do.
 Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed);
 
-// What a run trains with: a linear code, of plain gradients or of the sketches of layers.
+// A run trains with a linear code, which encodes either plain gradients or sketches of layers.
 struct RunCode {
   std::unique_ptr<GradientCode> linear;
-  std::optional<LowRankOptions> low_rank;  // nothing: plain gradients
+  std::optional<LowRankOptions> low_rank;  // It is empty for plain gradients.
   std::string spec() const;
 };
-// "ye_abbe:s=1,d=3", "lowrank(ye_abbe:s=1,d=3),rank=auto". Errors as make_code()'s.
+// Accepts "ye_abbe:s=1,d=3" or "lowrank(ye_abbe:s=1,d=3),rank=auto". Fails as make_code() does.
 Result<RunCode> make_run_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed);
 
 }  // namespace paceline::coding

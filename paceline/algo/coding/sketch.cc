@@ -13,7 +13,7 @@ namespace {
 template <typename T>
 using Matrix = Eigen::Matrix<T, Eigen::Dynamic, Eigen::Dynamic>;
 
-// columns: G times the new columns of Q, [p, .]; rows: the new columns of P, transposed, times G.
+// `columns` [p, .] is G times the new columns of Q. `rows` is (the new columns of P)^T times G.
 template <typename T>
 void lay_out(const Mixing<T>& mixing, Matrix<T> columns, Matrix<T> rows, Ranks from, Ranks to,
              std::span<T> out) {
@@ -66,7 +66,7 @@ Factors rebuild(const Hook& hook, double noise) {
   const Eigen::MatrixXd& top = hook.top();
   const Eigen::Index p = left.rows();
   const Eigen::Index q = left.cols() + top.cols();
-  if (top.rows() == p || top.cols() == 0) {  // all of M is there
+  if (top.rows() == p || top.cols() == 0) {  // All of M has arrived.
     Eigen::MatrixXd all(p, q);
     all.leftCols(left.cols()) = left;
     if (top.cols() > 0) all.rightCols(top.cols()) = top;

@@ -12,21 +12,21 @@
 
 namespace paceline::coding {
 
-// Low-rank sketches of a layer's gradient G [p, q], row-major. All is linear in G:
-// sketches of parts add up to the sketch of their sum, so that any gradient code can carry them.
+// This file makes low-rank sketches of a layer's gradient G [p, q], row-major. A sketch is linear
+// in G: the sketches of parts add up to the sketch of their sum. So any gradient code can carry it.
 
 template <typename T>
 using Gradient =
     Eigen::Map<const Eigen::Matrix<T, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>>;
 
-// out <- the numbers of `to` that are not among those of `from` ({}: all of them): raising the
-// ranks resends nothing, and at c = q or r = p everything has been sent once. from <= to <= the
-// shape. out: the difference of their sketch_size(). Cost: 2 p q (columns + rows more) and the
-// mixing.
+// Writes into `out` the numbers that `to` has and `from` lacks (all of them if `from` is {}). So
+// raising the ranks resends nothing, and at c = q or r = p everything has been sent once. Requires
+// from <= to <= the shape. The size of `out` is the difference of their sketch_size(). The cost is
+// 2 p q (added columns + added rows), plus the mixing.
 template <typename T>
 void sketch(const Mixing<T>& mixing, Gradient<T> gradient, Ranks from, Ranks to, std::span<T> out);
 
-// What has been received of M, in float64.
+// Holds the received part of M, in float64.
 class Hook {
  public:
   Hook(Eigen::Index p, Eigen::Index q) : left_(p, 0), top_(0, q) {}
@@ -34,7 +34,7 @@ class Hook {
   Ranks ranks() const {
     return {static_cast<std::uint32_t>(left_.cols()), static_cast<std::uint32_t>(top_.rows())};
   }
-  // numbers: those that sketch() made from ranks() to `to`.
+  // `numbers` is the output of sketch() from ranks() to `to`.
   template <typename T>
   void extend(Ranks to, std::span<const T> numbers);
 
@@ -46,33 +46,35 @@ class Hook {
   Eigen::MatrixXd top_;
 };
 
-// A matrix as a product: left [p, k] times right [k, q]; left has orthonormal columns.
+// Stores a matrix as left [p, k] times right [k, q]. `left` has orthonormal columns.
 struct Factors {
   Eigen::MatrixXd left;
   Eigen::MatrixXd right;
   double norm() const { return right.norm(); }  // Frobenius
 };
 
-// What a Hook says of M, if its rank is at most c: with Q = orth(left), the X that Q X has M's
-// first rows (least squares in float64; Tropp et al. 2017). noise: relative error of the numbers
-// received; directions below it are none.
+// Rebuilds M from a Hook if the rank of M is at most c. With Q = orth(left), it finds the X for
+// which Q X has the first rows of M (least squares in float64; Tropp et al. 2017). `noise` is the
+// relative error of the received numbers. The function ignores directions below the noise.
 Factors rebuild(const Hook& hook, double noise);
-// The same for G.
+// Turns factors of M into factors of G.
 Factors unmix(const Mixing<double>& mixing, const Factors& mixed);
-// The i-th largest singular value of a rebuilt matrix over its largest; i from 1. 0 if it has
-// fewer.
+// Returns the i-th largest singular value of a rebuilt matrix divided by the largest, or 0 if the
+// matrix has fewer. i counts from 1.
 double spectrum_ratio(const Factors& factors, Eigen::Index i);
 
-// The certificate: scalars x_i^T G y_i, x_i and y_i Gaussian and independent of the sketch.
+// Probes verify a rebuilt matrix. They are the scalars x_i^T G y_i, where x_i and y_i are Gaussian
+// and independent of the sketch.
 template <typename T>
 class Probes {
  public:
   static constexpr std::uint32_t kCount = 8;
   Probes(std::uint32_t rows, std::uint32_t columns, const Rng& rng);
 
-  void of(Gradient<T> gradient, std::span<T> out) const;  // kCount numbers; 2 p q kCount
-  // An unbiased estimate, in square, of |G - factors|_F over |factors|_F, from the sum's probes.
-  // 0 / 0 is 0. Eight probes miss a tenth of the error once in 8,000 times, a hundredth never seen.
+  void of(Gradient<T> gradient, std::span<T> out) const;  // kCount numbers; cost: 2 p q kCount
+  // Estimates |G - factors|_F / |factors|_F from the sum's probes. The square of the estimate is
+  // unbiased, and 0 / 0 is 0. Eight probes report under a tenth of the true error once in 8,000
+  // times. We have never seen them report under a hundredth.
   double error_of(const Factors& factors, std::span<const T> probes) const;
 
  private:

@@ -23,7 +23,7 @@ std::vector<Missing> missing_sets(std::uint32_t workers, std::uint32_t missing, 
     std::iota(set.begin(), set.end(), 0U);
     while (true) {
       sets.push_back(set);
-      std::uint32_t at = missing;  // the last one that can still move up
+      std::uint32_t at = missing;  // Find the last member that can still move up.
       while (at > 0 && set[at - 1] == workers - missing + at - 1) --at;
       if (at == 0) return sets;
       std::iota(set.begin() + at - 1, set.end(), set[at - 1] + 1);

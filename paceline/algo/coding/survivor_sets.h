@@ -8,20 +8,21 @@
 
 namespace paceline::coding {
 
-// Which workers are missing, ascending.
+// Lists the missing workers in ascending order.
 using Missing = std::vector<std::uint32_t>;
 
-// C(workers, missing), or `limit` if it is larger.
+// Returns min(C(workers, missing), limit).
 std::size_t count_sets(std::uint32_t workers, std::uint32_t missing, std::size_t limit);
 
-// All sets of `missing` of `workers`, if these are at most `limit`; else, in this order, all runs
-// of neighbours (also around the end), where codes of cyclic placement are weakest, a run in every
-// other stride, where codes that lay neighbours apart are, and random sets, `limit` together at
-// least the runs. missing: <= workers.
+// Returns all sets of `missing` (<= workers) workers if there are at most `limit` sets. Otherwise
+// it returns, in this order:
+//   (1) all runs of neighbours, also around the end, where cyclic codes are weakest;
+//   (2) one run for each other stride, where codes that spread neighbours apart are weakest;
+//   (3) random sets, until there are `limit` sets. The runs alone may exceed `limit`.
 std::vector<Missing> missing_sets(std::uint32_t workers, std::uint32_t missing, std::size_t limit,
                                   Rng rng);
 
-// Those who are there when these are missing.
+// Returns the workers that are not in `missing`.
 std::vector<std::uint32_t> without(std::uint32_t workers, const Missing& missing);
 
 }  // namespace paceline::coding

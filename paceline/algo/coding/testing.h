@@ -17,15 +17,16 @@
 
 namespace paceline::coding {
 
-// Second implementations, dumb on purpose, for tests of codes.
+// The tests of codes compare against these deliberately simple implementations.
 
-// [m, k m]: the identity, k times: what a decoding times encode(survivors) must be.
+// Returns k identity matrices side by side, [m, k m]. A decoding times encode(survivors) must equal
+// this matrix.
 inline Eigen::MatrixXd sum_matrix(const CodeShape& shape) {
   return Eigen::MatrixXd::Identity(shape.components, shape.components)
       .replicate(1, shape.partitions);
 }
 
-// By rank: is every row of sum_matrix() in the span of the survivors' rows?
+// Compares ranks to check that every row of sum_matrix() is in the span of the survivors' rows.
 inline bool can_decode_by_rank(const GradientCode& code, Survivors survivors) {
   const Eigen::MatrixXd all = encode_matrix(code);
   const Eigen::MatrixXd sum = sum_matrix(code.shape());
@@ -44,7 +45,7 @@ inline bool can_decode_by_rank(const GradientCode& code, Survivors survivors) {
   return rank(stacked.topRows(count)) == rank(stacked);
 }
 
-// All subsets of 0..n-1 with `size` members, in lexicographic order. For small n.
+// Returns all subsets of 0..n-1 with `size` members, in lexicographic order. n must be small.
 inline std::vector<std::vector<std::uint32_t>> subsets(std::uint32_t n, std::uint32_t size) {
   std::vector<std::vector<std::uint32_t>> all;
   std::vector<std::uint32_t> chosen(size);
@@ -62,14 +63,14 @@ inline std::vector<std::vector<std::uint32_t>> subsets(std::uint32_t n, std::uin
   return all;
 }
 
-// Of seed 1. A failure of the test if there is none.
+// Makes a code with seed 1. The test fails if the code cannot be made.
 inline std::unique_ptr<GradientCode> make(const std::string& spec, std::uint32_t workers) {
   auto made = make_code(spec, workers, 1);
   EXPECT_TRUE(made) << to_string(made.error());
   return std::move(*made);
 }
 
-// The code whose encode_matrix() this is.
+// Returns the code whose encode_matrix() is `encode`.
 inline std::unique_ptr<LinearCode> code_of(const Eigen::MatrixXd& encode, std::uint32_t stragglers,
                                            std::uint32_t components) {
   const auto workers = static_cast<std::uint32_t>(encode.rows());
@@ -89,7 +90,7 @@ inline std::unique_ptr<LinearCode> code_of(const Eigen::MatrixXd& encode, std::u
       encoding, dual_of(encode, components));
 }
 
-// Uniform in [-1, 1).
+// The values are uniform in [-1, 1).
 inline std::vector<std::vector<double>> random_gradients(std::uint32_t partitions, std::size_t size,
                                                          std::uint64_t seed) {
   Rng rng(seed);
@@ -100,7 +101,7 @@ inline std::vector<std::vector<double>> random_gradients(std::uint32_t partition
   return gradients;
 }
 
-// |decoded - true| / |true|, the payloads encoded and decoded in T.
+// Encodes and decodes the payloads in T, and returns |decoded - true| / |true|.
 template <typename T>
 double decode_error(GradientCode& code, Survivors survivors,
                     const std::vector<std::vector<double>>& gradients) {

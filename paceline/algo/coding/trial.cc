@@ -17,7 +17,7 @@ namespace {
 
 Trial begin(const GradientCode& code, std::size_t limit, std::uint64_t seed) {
   const CodeShape& shape = code.shape();
-  // Least squares over so many workers take long.
+  // Least squares are slow with many workers, so we try fewer sets.
   constexpr double kMaxWork = 2e10;
   if (code.is_approximate()) {
     limit = std::min(limit, static_cast<std::size_t>(kMaxWork / std::pow(shape.workers, 3)) + 4);
@@ -46,7 +46,7 @@ std::vector<std::span<const T>> spans_of(const std::vector<std::vector<T>>& vect
   return views;
 }
 
-// |sum - the sum of the vectors| / |the sum of the vectors|.
+// Returns |sum - the sum of the vectors| / |the sum of the vectors|.
 template <typename T>
 double error_of(const std::vector<T>& sum, const std::vector<std::vector<T>>& vectors) {
   double wrong = 0;

@@ -9,8 +9,8 @@
 namespace paceline::coding {
 namespace {
 
-// Summed in blocks that stay in the innermost cache: each term is read from memory once, each
-// result written once.
+// We sum in blocks that fit into the L1 cache. So we read each term from memory once, and write
+// each result once.
 constexpr std::size_t kBlockBytes = 4096;
 
 template <typename Sum, typename T>

@@ -4,8 +4,9 @@
 
 namespace paceline::coding {
 
-// Ye and Abbe 2018: as many partitions as workers, each worker computes d neighbouring ones and
-// sends 1/m of a gradient, m = d - s, which is the least that linear codes can (their theorem 1).
+// Makes the code of Ye and Abbe 2018, with as many partitions as workers. Each worker computes d
+// neighbouring partitions and sends 1/m of a gradient, where m = d - s. No linear code can send
+// less (their theorem 1).
 Made make_ye_abbe(Options& options, std::uint32_t workers, std::uint64_t seed);
 
 }  // namespace paceline::coding

@@ -57,7 +57,7 @@ class PlainMerger final : public PushMerger {
     return fail(Code::InvalidArgument, cat("it has ", bytes, " bytes, this shard wants ", wanted));
   }
 
-  // A block stays in the cache until the parameters have moved.
+  // Merges block by block, so that a block stays in the cache until the parameters are updated.
   Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                const Take& take) override {
     constexpr std::size_t kBlock = 4096;

@@ -61,7 +61,8 @@ void resnet20(Network& net, std::int64_t classes) { resnet(net, classes, 3); }
 void resnet50(Network& net, std::int64_t classes) { resnet(net, classes, 8); }
 void resnet110(Network& net, std::int64_t classes) { resnet(net, classes, 18); }
 
-// Simonyan and Zisserman 2015, configuration D; dense layers of 512 as the images are small.
+// Simonyan and Zisserman 2015, configuration D. The dense layers have 512 units because the images
+// are small.
 void vgg16(Network& net, std::int64_t classes) {
   constexpr std::array<std::pair<int, int>, 5> kStages{
       {{64, 2}, {128, 2}, {256, 3}, {512, 3}, {512, 3}}};

@@ -150,21 +150,21 @@ DataSource synthetic() {
   };
 }
 
-// --- The generated data set. Integers only, so that it is the same everywhere.
+// --- The generated data set. It uses only integers, so it is the same on every machine.
 //
-// Each class is three clusters in kDimensions dimensions; a straight cut cannot part them, a hidden
-// layer can. A sample is a point of a cluster, seen through a fixed linear map onto the pixels and
-// through noise. The clusters overlap, so that no model gets all of them. Measured
-// (batches of 32, rate 0.05, 15 epochs): softmax ends at 74 %, mlp_small at 92 % and mlp at 94 %;
+// Each class has three clusters in kDimensions dimensions. A linear model cannot separate the
+// classes, but a hidden layer can. A sample is a point of a cluster, mapped to the pixels by a
+// fixed linear map, plus noise. The clusters overlap, so no model gets every sample right. With
+// batches of 32, rate 0.05 and 15 epochs, softmax ends at 74 %, mlp_small at 92 % and mlp at 94 %.
 // mlp_small needs 6 epochs for 90 %.
 
 constexpr std::uint64_t kSyntheticSeed = 2021;
 constexpr std::size_t kDimensions = 20;
-constexpr std::size_t kClusters = 3;  // a class
+constexpr std::size_t kClusters = 3;  // per class
 constexpr std::int64_t kMapEntry = 8;
 constexpr std::int64_t kCentre = 60;
-constexpr std::int64_t kSpread = 20;      // of each of four summands: roughly normal
-constexpr std::int64_t kPixelNoise = 60;  // of each of two
+constexpr std::int64_t kSpread = 20;      // bound of each of 4 summands; the sum is about normal
+constexpr std::int64_t kPixelNoise = 60;  // bound of each of 2 summands
 constexpr unsigned kMapShift = 4;         // the map's entries are sixteenths
 
 std::int64_t sum_of(Rng& rng, int draws, std::int64_t bound) {
@@ -238,7 +238,7 @@ Result<std::string> folder_of(const DataSource& source, const std::string& path)
   return folder;
 }
 
-// CIFAR's archives unpack into a folder of their own: looked into as well.
+// CIFAR's archives unpack into a subfolder, so we look there too.
 std::vector<fs::path> places(const DataSource& source, const fs::path& folder) {
   if (source.format == Format::Cifar10) return {folder, folder / "cifar-10-batches-bin"};
   if (source.format == Format::Cifar100) return {folder, folder / "cifar-100-binary"};
@@ -293,13 +293,13 @@ struct Content {
   std::vector<std::uint8_t> bytes;
 };
 
-// The verified content of one file.
+// Reads one file and verifies its content.
 Result<Content> read_one(const DataSource& source, const std::string& folder,
                          const DataFile& file) {
   const auto found = find_file(source, folder, file);
   if (!found) return fail(found.error());
   const std::string& path = found->path;
-  // No file is bigger packed than its content by more than gzip's overhead: 64 kB cover it here.
+  // A packed file exceeds its content by at most gzip's overhead, which is below 64 kB here.
   if (found->packed && found->bytes > file.bytes + (1 << 16)) {
     return damaged(source, path, cat("is bigger than the ", file.bytes, " bytes in it"));
   }
@@ -515,7 +515,7 @@ Status parse_cifar(std::span<const std::uint8_t> bytes, Format format, const Sha
 Result<std::vector<std::uint8_t>> unzip(std::span<const std::uint8_t> bytes, std::uint64_t size) {
   constexpr int kGzipOnly = 16 + MAX_WBITS;
   constexpr std::uint64_t kMax = std::uint64_t{1} << 30;  // zlib counts in 32 bits.
-  // Deflate packs at best 1 to 1032: no memory for a content that the file cannot hold.
+  // Deflate compresses at most 1032 to 1. Do not allocate more than the file can hold.
   if (size > kMax || bytes.size() > kMax || size / 1032 > bytes.size()) {
     return fail(Code::Corruption, "is too short or too long for the content it should have");
   }

@@ -1,4 +1,4 @@
-// Each byte string is read as each format. What a parser accepts must keep its promises.
+// The fuzzer reads each byte string in each format, and checks the invariants of accepted data.
 
 #include <cstddef>
 #include <cstdint>

@@ -10,12 +10,13 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
-// The same bits on every call, in every process and on every machine that runs the same build:
-// Eigen is told the sizes of the caches, by which it cuts sums into blocks, instead of asking the
-// processor; exp and log are Eigen's polynomials, not the C library's, which has one for each kind
-// of processor; buffers are aligned, so that no loop begins elsewhere. Builds for instruction sets
-// with wider vectors or fused multiply-add (-march=native, ARM) add in another order: there the
-// last bits differ.
+// One build gives the same bits on every call, in every process and on every machine:
+//   - Eigen cuts sums into blocks by cache size. We fix the sizes, so it does not ask the
+//     processor.
+//   - exp and log are Eigen's polynomials. The C library's versions differ between processors.
+//   - Buffers are aligned, so vectorized loops always begin at the same element.
+// Builds with wider vectors or fused multiply-add (-march=native, ARM) add in another order, so
+// their last bits differ.
 namespace paceline::train {
 namespace {
 
@@ -26,7 +27,7 @@ using View = Eigen::Map<Matrix>;
 using ConstView = Eigen::Map<const Matrix>;
 using Buffer = Eigen::ArrayXf;  // aligned
 
-// Samples that are computed at once; a larger batch goes in pieces, so that it needs no memory.
+// We compute this many samples at once. A larger batch runs in pieces and needs no extra memory.
 constexpr Index kRows = 256;
 constexpr Index kPacket = 16;  // floats; a multiple of every instruction set's vector
 
@@ -35,12 +36,12 @@ Index padded(Index size) { return (size + kPacket - 1) / kPacket * kPacket; }
 struct DenseLayer {
   Index in = 0;
   Index out = 0;
-  Index weight = 0;  // places in the flat vector
+  Index weight = 0;  // offsets in the flat vector
   Index bias = 0;
-  bool relu = false;  // follows
+  bool relu = false;  // A ReLU follows this layer.
 };
 
-// None for a model with other layers.
+// Returns an empty list if the model has other kinds of layers.
 std::vector<DenseLayer> dense_layers(std::span<const Layer> layers) {
   std::vector<DenseLayer> out;
   Index at = 0;
@@ -76,7 +77,7 @@ void fix_block_sizes() {
   std::call_once(once, [] { Eigen::setCpuCacheSizes(32 << 10, 512 << 10, 4 << 20); });
 }
 
-// The layers, a data set and the room to compute in. To be used by one thread at a time.
+// Holds the layers, a data set and the work buffers. Only one thread at a time may use it.
 class DenseNetwork final : public core::GradientSource, public core::Evaluation {
  public:
   DenseNetwork(std::vector<DenseLayer> layers, std::vector<Tensor> tensors,
@@ -129,7 +130,8 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     PACELINE_CHECK(to == parameters_.data() + size_, "the vector is the model's");
   }
 
-  // The mean loss over the samples; leaves its gradient, or a part of it if it is cancelled.
+  // Returns the mean loss over the samples and leaves its gradient in gradient_. The gradient is
+  // incomplete if the task is cancelled.
   float differentiate(const core::GradientTask& task) {
     std::span<const std::uint64_t> samples = task.samples;
     gradient_.setZero();
@@ -192,7 +194,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     }
     for (Index i = 0; i < layer.out; ++i) {
       const float value = values[i] + bias[i];
-      values[i] = value < 0 ? 0 : value;  // NaN stays
+      values[i] = value < 0 ? 0 : value;  // NaN stays NaN.
     }
   }
 
@@ -220,13 +222,13 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     return loss;
   }
 
-  // The first of the largest; NaN is larger than all.
+  // Returns the index of the first maximum. NaN counts as larger than any number.
   static std::ptrdiff_t arg_max(std::span<const float> values) {
     const auto less = [](float a, float b) { return a < b || (a == a && b != b); };
     return std::ranges::max_element(values, less) - values.begin();
   }
 
-  // share: 1 / samples of the whole batch.
+  // `share` is 1 / (samples in the whole batch).
   void backward(const core::GradientTask& task, Index rows, float share) {
     const Index classes = layers_.back().out;
     const float* exps = outputs_.back().data();
@@ -281,7 +283,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   Buffer parameters_;
   Buffer gradient_;
   Buffer images_;                // [kRows, pixels]
-  std::vector<Buffer> outputs_;  // a layer: [kRows, out], after its ReLU
+  std::vector<Buffer> outputs_;  // per layer: [kRows, out], after its ReLU
   Buffer sums_;
   Buffer logs_;
   std::array<Buffer, 2> deltas_;              // of a layer's output and of the one below

@@ -18,9 +18,9 @@
 namespace paceline::train {
 namespace {
 
-// Images that are measured at once.
+// The evaluation processes this many images at once.
 constexpr std::int64_t kEvaluationBatch = 256;
-// PyTorch's defaults.
+// These are PyTorch's defaults.
 constexpr double kNormMomentum = 0.1;
 constexpr double kNormEpsilon = 1e-5;
 
@@ -116,7 +116,7 @@ struct Batch {
   at::Tensor labels;
 };
 
-// indices: int64 [n].
+// `indices` is an int64 tensor [n].
 Batch batch_of(const Images& images, const at::Tensor& indices) {
   const Dataset& data = images.data();
   const std::int64_t count = indices.numel();
@@ -156,7 +156,7 @@ Result<std::shared_ptr<const Images>> load_images(const Builtin& builtin, Split 
   return std::make_shared<const Images>(std::make_shared<const Dataset>(std::move(*data)));
 }
 
-// Trains or measures the model on these images.
+// Returns a task that trains or evaluates the model on these images.
 Result<Task> task_on(const Builtin& builtin, std::shared_ptr<const Images> images) {
   const auto found = find_model(builtin.model);
   if (!found) return fail(found.error());
@@ -213,7 +213,8 @@ Result<core::SourcesFactory> torch_sources(const Builtin& builtin) {
       [builtin, train = *train, test = *test](std::uint64_t seed) -> Result<core::Sources> {
         Builtin seeded = builtin;
         seeded.seed = seed;
-        // Each has its own model, because they set different values and modes.
+        // Training and evaluation each get their own model, because they set different values and
+        // modes.
         auto gradients = source_on(seeded, train);
         if (!gradients) return fail(gradients.error());
         auto evaluation = evaluation_on(seeded, test);

@@ -24,7 +24,7 @@
 namespace paceline::train {
 namespace {
 
-// ---- a model as the flat vector that travels ----
+// ---- a model as a flat vector ----
 
 // The names are those of safetensors.
 const std::map<at::ScalarType, std::string>& type_names() {
@@ -39,7 +39,7 @@ bool is_plain(const at::Tensor& tensor) {
   return tensor.scalar_type() == at::kFloat && tensor.is_contiguous();
 }
 
-// LibTorch has no tensors of constant values: it is up to the caller not to write.
+// LibTorch has no const tensors, so the caller must not write to a view of const values.
 at::Tensor view_of(std::span<const float> values, at::IntArrayRef sizes) {
   return at::from_blob(const_cast<float*>(values.data()), sizes, at::kFloat);
 }
@@ -61,9 +61,9 @@ void read(const at::Tensor& from, std::span<float> values) {
   }
 }
 
-// Whether that is what the tensor holds, as far as float32 can tell.
+// Returns whether the tensor already holds these values, compared in float32.
 bool holds(const at::Tensor& tensor, std::span<const float> values) {
-  if (is_plain(tensor)) return false;  // the copy would be exact
+  if (is_plain(tensor)) return false;  // A copy is exact here, so we skip the comparison.
   std::vector<float> have(values.size());
   read(tensor, have);
   return std::ranges::equal(have, values);
@@ -93,9 +93,9 @@ std::uint64_t total(const auto& shards) {
   return size;
 }
 
-// All tensors of a model as one vector of float32: what is trained, then buffers, then what is
-// frozen. Each lies in its logical order, whatever its memory format. Shards may cut the vector
-// anywhere. Throws as LibTorch does.
+// Presents all tensors of a model as one float32 vector: trained tensors, then buffers, then frozen
+// tensors. Each tensor is in its logical order, whatever its memory format. Shards may cut the
+// vector anywhere. The methods throw LibTorch's exceptions.
 class FlatModel {
  public:
   explicit FlatModel(const std::vector<NamedTensor>& tensors) {
@@ -130,7 +130,7 @@ class FlatModel {
     return flat;
   }
 
-  // Also drops the gradients.
+  // Loads the values into the model and drops the gradients.
   void set(std::span<const std::span<const float>> shards) {
     PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
     const at::NoGradGuard no_grad;
@@ -155,7 +155,7 @@ class FlatModel {
         write(values, part.value);
         continue;
       }
-      // What nobody has changed is left alone, so that no rounding touches it.
+      // We do not write unchanged values, so that float32 does not round them.
       if (!holds(part.value, values)) write(values, part.value);
       if (part.what.kind == TensorKind::Frozen) continue;
       read(part.value, buffers.first(size));
@@ -163,8 +163,8 @@ class FlatModel {
     }
   }
 
-  // After a backward pass. Of a buffer what it was when it was set, minus what it is now. Returns
-  // whether all of it is finite.
+  // Call this after a backward pass. The gradient of a buffer is its value at set() minus its value
+  // now. Returns whether all numbers are finite.
   bool get_gradient(std::span<const std::span<float>> shards) {
     PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
     const at::NoGradGuard no_grad;
@@ -244,20 +244,20 @@ class FlatModel {
 
   std::vector<Part> parts_;
   std::uint64_t size_ = 0;
-  std::vector<float> buffers_;  // when they were set, one after the other
-  std::vector<float> copy_;     // of a tensor that is cut
+  std::vector<float> buffers_;  // values of all buffers at the last set()
+  std::vector<float> copy_;     // scratch space for a tensor that spans shards
 };
 
-// ---- the border ----
+// ---- calls into LibTorch ----
 
 void set_up_torch() {
   static std::once_flag once;
   std::call_once(once, [] {
     at::globalContext().setDeterministicAlgorithms(true, /*warn_only=*/false);
-    // Debugging aid of the deterministic mode: fills what is written right after.
+    // The deterministic mode fills new memory as a debugging aid. We overwrite that memory anyway.
     at::globalContext().setDeterministicFillUninitializedMemory(false);
   });
-  // OpenMP keeps the number by thread: a new one would begin with all processors.
+  // OpenMP keeps the thread count per thread. A new thread would begin with all processors.
   thread_local const bool alone = (at::set_num_threads(1), true);
   static_cast<void>(alone);
 }
@@ -291,7 +291,8 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
   explicit TorchTask(Task task) : task_(std::move(task)), model_(task_.tensors) {
     if (!task_.loss) return;
     initial_ = model_.get();
-    // Called as soon as a parameter has its gradient: between two layers of the backward pass.
+    // LibTorch calls a hook as soon as a parameter has its gradient, between two layers of the
+    // backward pass.
     for (const NamedTensor& tensor : task_.tensors) {
       if (!tensor.value.defined() || !tensor.value.requires_grad()) continue;
       hooks_.emplace_back(tensor.value, tensor.value.register_hook([this](const at::TensorBase&) {
@@ -379,7 +380,7 @@ Result<std::unique_ptr<core::Evaluation>> make_evaluation(Task task) {
   if (!task.evaluate) {
     return fail(Code::InvalidArgument, "the task cannot be evaluated", "set Task::evaluate");
   }
-  task.loss = nullptr;  // so that its data can go
+  task.loss = nullptr;  // This releases the training data.
   return make(std::move(task));
 }
 

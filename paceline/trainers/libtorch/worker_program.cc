@@ -18,7 +18,7 @@
 namespace paceline::train {
 namespace {
 
-constexpr int kNicer = 7;  // an evaluation may take its time; the workers go first
+constexpr int kNicer = 7;  // The evaluator runs at a lower priority than the workers.
 
 constexpr std::string_view kHelp =
     "RUN_FOLDER --index N     a worker of that run\n"
@@ -57,8 +57,8 @@ void prepare_process() {
   // mallopt caps M_MMAP_THRESHOLD at 32 MB, so no block may be mapped at all.
   mallopt(M_MMAP_MAX, 0);
   mallopt(M_TRIM_THRESHOLD, std::numeric_limits<int>::max());
-  // Gradients are computed on a thread of their own, and no other arena than the first can hold a
-  // block of more than 64 MB.
+  // Gradients are computed on their own thread, and only the first arena can hold a block of more
+  // than 64 MB.
   mallopt(M_ARENA_MAX, 1);
 }
 

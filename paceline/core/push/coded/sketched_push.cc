@@ -161,7 +161,7 @@ class SketchMerger final : public PushMerger {
 
  private:
   struct Sketches {
-    std::vector<std::uint32_t> workers;  // They are in ascending order.
+    std::vector<std::uint32_t> workers;  // in ascending order
     std::vector<std::span<const float>> payloads;
   };
 
@@ -226,9 +226,9 @@ class SketchMerger final : public PushMerger {
   std::unique_ptr<coding::GradientCode> code_;
   coding::LayeredDecoder decoder_;
   bool is_decodable_ = false;                 // The held pushes suffice for the code.
-  std::uint32_t round_ = 0;                   // The server asks for this round, or for none with 0.
+  std::uint32_t round_ = 0;                   // The server asks for this round. 0 means none.
   std::map<std::uint32_t, Payload> answers_;  // These workers answered in this round.
-  std::set<PushId> told_;                     // The server asked about these in this round.
+  std::set<PushId> told_;                     // The server has asked for these in this round.
   Time looked_{};
   Time heard_{};  // A worker last answered, or was still computing, at this time.
   Time asked_{};
