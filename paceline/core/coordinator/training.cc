@@ -205,7 +205,12 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
     return rounds_.resume(id);
   }
   if (last_merge_ && !(worker.next && has_unpushed_steps(id))) {
-    rounds_.take_back(id);
+    // The worker may still push a round that it began in the background, but its samples are gone.
+    const PushId next{id, worker.incarnation, worker.next_step};
+    if (rounds_.take_back(id)) {
+      decide.drop.push_back(next);
+      out_.send(worker_node(id), protocol::Dropped{next});
+    }
     return drain(id);
   }
   if (!rounds_.supply(id)) return drain(id);
