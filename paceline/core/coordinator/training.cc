@@ -384,7 +384,7 @@ void Training::take(WorkerId id, const protocol::Ask& ask) {
   const WorkerRounds& worker = rounds_[id];
   if (rounds_.is_in_round(id)) {
     note_steps(id, ask.step, ask.local_steps, ask.samples, {});
-    rounds_.top_up(id);
+    rounds_.resume(id);  // The repeated lease may say that samples have become free.
     rounds_.repeat(id, ask.step);
   }
   if (slots_[id] != SlotState::Cancelled) return;
