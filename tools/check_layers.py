@@ -19,12 +19,13 @@ MAY_INCLUDE = {
     **{folder: {"base"} for folder in ALGO | {"algo/coding", "protocol"}},
     "core": PURE,
     "core/push/coded": PURE | CODES,
-    "sim": PURE | CODES,
+    "core/lockstep": PURE | CODES,
+    "sim": PURE | CODES | {"core/lockstep"},
     "net": {"base", "protocol"},
     "store": PURE | {"net"},  # It needs only net/fd.h.
     "report": PURE | {"store"},
-    "runtime": LIVE | {"core/push/coded"},
-    "trainers": LIVE,
+    "runtime": LIVE | {"core/push/coded", "core/lockstep"},
+    "trainers": LIVE | {"core/lockstep"},
     "cli": LIVE | {"trainers", "core/push/coded"},
     "lab": LIVE | {"trainers", "cli", "sim"} | CODES,
 }

@@ -10,6 +10,7 @@
 #include "paceline/base/exit_code.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
+#include "paceline/protocol/messages.h"
 
 namespace paceline::core {
 
@@ -50,13 +51,14 @@ struct Contribution {
 };
 
 struct WorkerStats {
-  enum class State : std::uint8_t { Out, Waiting, Computing, Done };
+  enum class State : std::uint8_t { Out, Waiting, Computing, Done, SitsOut };
   State state = State::Out;
   std::uint64_t steps = 0;  // This counts complete pushes, over all incarnations.
   Duration waited{};        // from a push's completion to the release that follows
   float loss = 0;           // Its last step had this loss.
   Duration compute{};       // Its last step took so long.
   Duration busy{};          // All its reported steps together took so long.
+  std::uint64_t share = 0;  // With split batches, it computes so many positions of a batch.
   Contribution applied;
   Contribution supplied;  // This is `applied` when the samples ran out, with at least one push.
   bool operator==(const WorkerStats&) const = default;
@@ -135,6 +137,21 @@ struct ModelStats {
   bool operator==(const ModelStats&) const = default;
 };
 
+// This says how a run with split batches trains, and what that gains.
+struct SplitStats {
+  protocol::Mode mode = protocol::Mode::Alone;
+  std::string reason = {};  // One sentence says what the run has chosen, and why.
+  std::string code = {};    // The run uses this gradient code now.
+  // The steps so far took this much less time than on the fastest worker alone. It is an upper
+  // bound for the speed-up of learning unless `is_exact`.
+  std::optional<double> speedup = {};
+  bool is_exact = true;       // The run has made the steps that the script makes alone.
+  std::uint64_t units = 0;    // A batch has so many positions,
+  std::uint64_t samples = 0;  // and so many samples. This is 0 if the script does not say.
+  std::uint64_t owed = 0;     // So many positions of earlier steps are not trained yet.
+  bool operator==(const SplitStats&) const = default;
+};
+
 // The coordinator reports these statistics during a run and at its end.
 struct RunStats {
   std::string policy;              // A script asked for it. If empty, the configured one applies.
@@ -151,6 +168,7 @@ struct RunStats {
   Time now{};
   Version version = 0;
   SampleCounts samples;
+  std::optional<SplitStats> split;  // It is null with whole batches under a policy.
   PushStats pushes;
   ByteCounts bytes;
   CheckpointStats checkpoints;

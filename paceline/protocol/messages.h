@@ -18,7 +18,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 14;
+inline constexpr std::uint32_t kProtocolVersion = 15;
 
 // ---- joining a run ----
 
@@ -515,12 +515,165 @@ struct Copy {
   bool operator==(const Copy&) const = default;
 };
 
+// ---- split batches of a script: every worker holds the whole state (core/lockstep) ----
+
+// The window of one optimizer step has `units` positions, usually one for each sample. So step s
+// has the positions from s * units on.
+
+// This says which training a replica (weights and optimizer state) has seen.
+struct Position {
+  std::uint64_t step = 0;      // The script makes this step next.
+  std::uint64_t epoch = 0;     // The script's loop was in this epoch.
+  std::vector<Range> trained;  // They are sorted. Other positions before `step` are owed.
+  bool is_exact = true;        // Each step so far had its own window, and all of it.
+  // Two replicas with the same id have the same weights, or the same optimizer state.
+  std::uint64_t weights = 0;
+  std::uint64_t optimizer = 0;
+  bool operator==(const Position&) const = default;
+};
+
+// A worker describes its script. This is its first message on each link.
+struct Enroll {
+  std::uint64_t process_id = 0;
+  std::vector<Tensor> tensors;
+  std::string untrained;  // It is as in Join.
+  std::uint64_t units = 1;
+  std::uint64_t least = 1;        // A part has at least so many positions.
+  std::uint64_t grain = 1;        // A micro-batch has so many. Parts are multiples if possible.
+  std::uint64_t capacity = 1;     // This worker computes at most so many in one step.
+  std::uint64_t epoch_steps = 0;  // It is 0 if the script draws its own data.
+  std::uint64_t last_step = 0;    // The script ends there. It is 0 if the script does not say.
+  std::uint64_t samples = 0;      // A window has so many samples. It is 0 if that is not known.
+  // These override the run's configuration. With 0 local steps the run chooses.
+  std::optional<std::uint64_t> local_steps;
+  bool must_split = false;
+  bool operator==(const Enroll&) const = default;
+};
+
+// The coordinator measures a link. The worker sends the message and its payload back.
+struct Probe {
+  std::uint64_t number = 0;
+  bool operator==(const Probe&) const = default;
+};
+
+// This says how the workers of a round train together.
+enum class Mode : std::uint8_t {
+  Alone,  // One worker trains whole batches, and nothing travels.
+  Exact,  // The workers add their gradients after each backward pass.
+  Coded,  // The same, with redundant partitions under a gradient code.
+  Local,  // Each worker makes every step on its part. They merge at the end of the round.
+  Whole,  // Each step belongs to one worker. They merge at the end of the round.
+};
+
+// A worker computes these positions in that step. Under a code each part is one partition.
+struct Part {
+  std::uint64_t step = 0;
+  Range range;
+  bool operator==(const Part&) const = default;
+};
+
+// The coordinator gives a worker its next round. Rounds are numbered upwards, over all terms.
+struct Assign {
+  std::uint64_t round = 0;
+  Mode mode = Mode::Alone;
+  std::uint64_t step = 0;  // The round begins with this step.
+  std::uint64_t steps = 1;
+  bool is_extra = false;      // Its one step trains owed positions, and does not count as a step.
+  std::vector<Part> parts;    // They are sorted by step.
+  std::vector<Range> covers;  // All workers together compute these positions.
+  Compression compression = Compression::Float32;
+  Coding coding = {};
+  std::uint32_t slot = 0;  // The worker has this number in the code.
+  std::vector<Ranks> ranks = {};
+  bool operator==(const Assign&) const = default;
+};
+
+// An exchange averages one vector over the workers of a round. A step with several backward passes
+// has several exchanges.
+struct ExchangeId {
+  std::uint64_t round = 0;
+  std::uint32_t index = 0;
+  auto operator<=>(const ExchangeId&) const = default;
+};
+
+// A worker sends one piece of its vector as the payload. With a weight of 0 there is no payload.
+struct Piece {
+  ExchangeId exchange;
+  std::uint32_t index = 0;
+  double weight = 0;        // The vector stands for so many samples or tokens.
+  std::uint64_t steps = 0;  // The worker has made so many steps of the round, with this one.
+  bool operator==(const Piece&) const = default;
+};
+
+// The coordinator sends one piece of the weighted mean as the payload. If a worker is lost before
+// the Commit, the same piece comes again.
+struct Mean {
+  ExchangeId exchange;
+  std::uint32_t index = 0;
+  bool operator==(const Mean&) const = default;
+};
+
+// The coordinator says that the mean is complete.
+struct Commit {
+  ExchangeId exchange;
+  double weight = 0;           // This is the sum of the weights in the mean.
+  std::vector<Range> missing;  // The mean lacks these positions of the round.
+  bool operator==(const Commit&) const = default;
+};
+
+// The coordinator withdraws this round and all later ones from a worker.
+struct Abandon {
+  std::uint64_t round = 0;
+  bool operator==(const Abandon&) const = default;
+};
+
+// A worker reports between two steps, when it is done with a round or its script has moved on.
+struct Report {
+  std::uint64_t finished = 0;  // It has completed this round last.
+  std::uint64_t released = 0;  // It has completed or abandoned all rounds up to this one.
+  Position position;
+  std::uint64_t epoch = 0;  // The script's loop is in this epoch,
+  std::uint64_t until = 0;  // and ends before this step.
+  bool has_ended = false;   // The script makes no more steps, but can still give its replica.
+  bool is_sound = true;     // The script has neither failed nor changed its model since.
+  // A usual step of the finished round had so many positions and took so long, without waiting.
+  std::uint64_t units = 0;
+  std::uint64_t step_nanoseconds = 0;
+  std::uint64_t exchange_nanoseconds = 0;  // From its last piece to the Commit.
+  std::vector<float> sample = {};          // These weights show whether replicas drift apart.
+  bool operator==(const Report&) const = default;
+};
+
+// The coordinator tells a waiting worker that it gets no more steps in its epoch.
+struct EpochOver {
+  std::uint64_t epoch = 0;      // The worker has reported this epoch,
+  std::uint64_t until = 0;      // and this end.
+  std::uint64_t run_epoch = 0;  // If the run is in a later epoch, the worker's replica is old.
+  bool operator==(const EpochOver&) const = default;
+};
+
+// The coordinator asks a worker for its replica, at the end of the step that it is in.
+struct FetchReplica {
+  std::uint64_t number = 0;
+  bool operator==(const FetchReplica&) const = default;
+};
+// A replica travels as two messages. The first payload is the script's state in its own format,
+// and the second is the flat model.
+struct ReplicaPart {
+  std::uint64_t number = 0;
+  Position position;
+  bool is_model = false;
+  bool operator==(const ReplicaPart&) const = default;
+};
+
 // A message's position in this list, from 1, is its type number on the wire.
-using Message = std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised,
-                             Ready, Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing,
-                             PushRefused, Dropped, Held, Decide, Decided, Progress, Ask, Evaluate,
-                             Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
-                             FetchOptimizer, OptimizerState, Copy, CommitMarker, Flush>;
+using Message =
+    std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
+                 Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
+                 Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
+                 Failed, Goodbye, Finish, Extend, Extension, FetchOptimizer, OptimizerState, Copy,
+                 CommitMarker, Flush, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report,
+                 EpochOver, FetchReplica, ReplicaPart>;
 
 // Returns the name of the struct, such as "Push".
 std::string_view name_of(const Message& message);

@@ -22,6 +22,8 @@ template <>
 inline constexpr bool kMayBeNonFinite<Progress> = true;
 template <>
 inline constexpr bool kMayBeNonFinite<Evaluated> = true;
+template <>
+inline constexpr bool kMayBeNonFinite<Report> = true;
 
 constexpr std::string_view require(bool holds, std::string_view problem) {
   return holds ? std::string_view() : problem;
@@ -41,6 +43,9 @@ inline std::string_view validate(TensorKind kind) {
 }
 inline std::string_view validate(Compression compression) {
   return require(compression <= Compression::LowRank, "an unknown compression");
+}
+inline std::string_view validate(Mode mode) {
+  return require(mode <= Mode::Whole, "an unknown mode");
 }
 inline std::string_view validate(ExitCode code) {
   return require(!to_string(code).empty(), "an unknown exit code");
@@ -121,6 +126,33 @@ inline std::string_view validate(const Update& update) {
 }
 inline std::string_view validate(const Evaluated& evaluated) {
   return require(evaluated.accuracy >= 0 && evaluated.accuracy <= 1, "an accuracy outside 0 to 1");
+}
+
+// The product of these two limits stays below kMaxSamples.
+inline constexpr std::uint64_t kMaxUnits = std::uint64_t{1} << 22U;
+inline constexpr std::uint64_t kMaxSteps = std::uint64_t{1} << 36U;
+inline constexpr std::uint64_t kMaxRoundSteps = 10'000;
+
+inline std::string_view validate(const Position& position) {
+  std::uint64_t end = 0;
+  for (const Range& range : position.trained) {
+    if (range.begin < end) return "trained samples that overlap or are out of order";
+    end = range.begin + range.count;
+  }
+  return require(position.step <= kMaxSteps, "a step that is too large");
+}
+inline std::string_view validate(const Enroll& enroll) {
+  for (const std::uint64_t size : {enroll.units, enroll.least, enroll.grain, enroll.capacity}) {
+    if (size == 0 || size > kMaxUnits) return "a batch that is empty or too large";
+  }
+  return {};
+}
+inline std::string_view validate(const Assign& assign) {
+  return require(assign.step <= kMaxSteps && assign.steps > 0 && assign.steps <= kMaxRoundSteps,
+                 "a round that is empty or too long");
+}
+inline std::string_view validate(const Piece& piece) {
+  return require(piece.weight >= 0 && piece.weight < 1e18, "a weight out of range");
 }
 
 // ---- any type ----

@@ -36,7 +36,7 @@ void Throughput::update(const core::RunStats& stats) {
 }
 
 Json Throughput::json(const store::RunSpec& config, const std::vector<std::string>& hosts) const {
-  constexpr const char* kStates[] = {"out", "waiting", "computing", "done"};
+  constexpr const char* kStates[] = {"out", "waiting", "computing", "done", "sits_out"};
   const double seconds =
       moments_.empty() ? 0 : to_seconds(moments_.back().at - moments_.front().at);
   Json workers = Json::array();

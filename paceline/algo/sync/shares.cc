@@ -1,0 +1,130 @@
+#include "paceline/algo/sync/shares.h"
+
+#include <algorithm>
+#include <cmath>
+#include <iterator>
+#include <numeric>
+
+namespace paceline::sync {
+namespace {
+
+constexpr std::size_t kStepsRemembered = 5;
+constexpr double kLongStep = 1;  // seconds. Two such steps are enough to judge a worker.
+
+double lower_median(std::vector<double> values) {
+  std::ranges::sort(values);
+  return values[(values.size() - 1) / 2];
+}
+
+// Each worker takes as many grains as it computes by the deadline.
+std::vector<std::uint64_t> fill_until(double deadline, const Batching& batch,
+                                      std::span<const Capability> workers) {
+  std::vector<std::uint64_t> parts;
+  for (const Capability& worker : workers) {
+    const double fits = std::clamp((deadline - worker.time.fixed) / worker.time.per_sample, 0.0,
+                                   static_cast<double>(std::min(worker.capacity, batch.samples)));
+    const std::uint64_t part = static_cast<std::uint64_t>(fits) / batch.grain * batch.grain;
+    parts.push_back(part >= batch.least ? part : 0);
+  }
+  return parts;
+}
+
+std::uint64_t total_of(const std::vector<std::uint64_t>& parts) {
+  return std::accumulate(parts.begin(), parts.end(), std::uint64_t{0});
+}
+
+// Takes the surplus from the workers that end last. False: the least parts add up to too much.
+bool drop_surplus(std::vector<std::uint64_t>& parts, const Batching& batch,
+                  std::span<const Capability> workers) {
+  for (std::uint64_t total = total_of(parts); total > batch.samples;) {
+    const std::uint64_t surplus = total - batch.samples;
+    std::optional<std::size_t> last;
+    for (std::size_t w = 0; w < parts.size(); ++w) {
+      const bool may_shrink =
+          parts[w] > 0 && (parts[w] <= surplus || parts[w] >= batch.least + batch.grain);
+      if (!may_shrink) continue;
+      if (!last || workers[w].time.of(parts[w]) >= workers[*last].time.of(parts[*last])) last = w;
+    }
+    if (!last) return false;
+    const bool is_least = parts[*last] < batch.least + batch.grain;
+    const std::uint64_t taken = is_least ? parts[*last] : batch.grain;
+    parts[*last] -= taken;
+    total -= taken;
+  }
+  return true;
+}
+
+std::optional<Shares> divide_by_grains(Batching batch, std::span<const Capability> workers) {
+  double early = 0;
+  double late = 0;
+  for (const Capability& worker : workers) late = std::max(late, worker.time.of(batch.samples + 1));
+  if (total_of(fill_until(late, batch, workers)) < batch.samples) return std::nullopt;
+  for (int i = 0; i < 64; ++i) {
+    const double middle = (early + late) / 2;
+    (total_of(fill_until(middle, batch, workers)) < batch.samples ? early : late) = middle;
+  }
+  std::vector<std::uint64_t> parts = fill_until(late, batch, workers);
+  if (drop_surplus(parts, batch, workers)) return Shares{parts, step_seconds(parts, workers)};
+  // Too many workers have the least part, so the one that ends last sits out.
+  std::vector<Capability> fewer(workers.begin(), workers.end());
+  const auto ends = [&](std::size_t w) { return parts[w] > 0 ? workers[w].time.of(parts[w]) : 0; };
+  std::size_t last = 0;
+  for (std::size_t w = 1; w < parts.size(); ++w) last = ends(w) >= ends(last) ? w : last;
+  fewer[last].capacity = 0;
+  return divide_by_grains(batch, fewer);
+}
+
+}  // namespace
+
+void StepTimer::observe(std::uint64_t samples, double seconds) {
+  if (samples == 0 || !(seconds > 0)) return;
+  if (samples != size_) recent_.clear();
+  size_ = samples;
+  if (recent_.size() == kStepsRemembered) recent_.erase(recent_.begin());
+  recent_.push_back(seconds);
+  const double time = lower_median(recent_);
+  if (recent_.size() < (time < kLongStep ? 3U : 2U)) return;
+  if (const auto known = times_.find(samples); known != times_.end()) {
+    const double change = time / known->second;
+    for (auto& [size, then] : times_) then *= change;
+  }
+  times_[trusted_size_ = samples] = time;
+  const std::uint64_t smallest = times_.begin()->first;
+  const std::uint64_t largest = times_.rbegin()->first;
+  std::erase_if(times_, [&](const auto& each) {
+    return each.first != smallest && each.first != largest && each.first != samples;
+  });
+}
+
+std::optional<StepTime> StepTimer::model() const {
+  if (times_.empty()) return std::nullopt;
+  const auto size = static_cast<double>(trusted_size_);
+  const double time = times_.at(trusted_size_);
+  const auto distance = [&](const auto& each) { return static_cast<double>(each.first) - size; };
+  const auto& far =
+      -distance(*times_.begin()) > distance(*times_.rbegin()) ? *times_.begin() : *times_.rbegin();
+  double slope = time / size;
+  // Two sizes that are close together would turn noise into a slope.
+  if (std::abs(distance(far)) >= size / 4) {
+    slope = std::clamp((far.second - time) / distance(far), slope / 100, slope);
+  }
+  return StepTime{time - slope * size, slope};
+}
+
+double step_seconds(std::span<const std::uint64_t> shares, std::span<const Capability> workers) {
+  double seconds = 0;
+  for (std::size_t w = 0; w < shares.size(); ++w) {
+    if (shares[w] > 0) seconds = std::max(seconds, workers[w].time.of(shares[w]));
+  }
+  return seconds;
+}
+
+std::optional<Shares> divide(const Batching& batch, std::span<const Capability> workers) {
+  const std::uint64_t least = std::min(batch.least, batch.samples);
+  const std::optional<Shares> fine = divide_by_grains({batch.samples, least, 1}, workers);
+  if (!fine || batch.grain <= 1 || batch.samples % batch.grain != 0) return fine;
+  const auto coarse = divide_by_grains({batch.samples, least, batch.grain}, workers);
+  return coarse && coarse->seconds <= 1.1 * fine->seconds ? coarse : fine;
+}
+
+}  // namespace paceline::sync

@@ -1,0 +1,64 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <vector>
+
+// This file divides a batch among unequal workers so that they end together.
+//
+// Source: the model of a step's time is that of Cannikin (Nie et al. 2024, arXiv 2402.05302).
+namespace paceline::sync {
+
+// A step on n samples takes `fixed + n * per_sample` seconds.
+struct StepTime {
+  double fixed = 0;
+  double per_sample = 0;  // above 0
+
+  double of(std::uint64_t samples) const {
+    return fixed + per_sample * static_cast<double>(samples);
+  }
+};
+
+// Learns one worker's StepTime from its steps. Steps of different sizes give the ratio of the two
+// parts. The newest steps give the scale, so the model follows a machine that changes its speed.
+// Medians keep single slow steps out, such as the first one.
+class StepTimer {
+ public:
+  void observe(std::uint64_t samples, double seconds);
+  // It is null until the steps so far can be trusted. With one size, the fixed part is 0.
+  std::optional<StepTime> model() const;
+
+ private:
+  std::uint64_t size_ = 0;                 // The newest steps had this size,
+  std::vector<double> recent_;             // and took so long.
+  std::uint64_t trusted_size_ = 0;         // This is the newest size in `times_`.
+  std::map<std::uint64_t, double> times_;  // It has the smallest, largest and newest size.
+};
+
+struct Capability {
+  StepTime time;
+  std::uint64_t capacity = 1;  // The worker takes at most so many samples in a step.
+};
+
+struct Batching {
+  std::uint64_t samples = 1;  // The whole batch has so many.
+  std::uint64_t least = 1;    // A part has none, or at least so many.
+  std::uint64_t grain = 1;    // Parts are multiples of this if that costs at most a tenth.
+};
+
+struct Shares {
+  std::vector<std::uint64_t> samples;  // [workers] They add up to the batch.
+  double seconds = 0;                  // The last worker ends after this time.
+};
+
+// Finds the shares with which the last worker ends soonest. A worker that would delay the others
+// even with the least part gets 0. Returns null if the capacities do not cover the batch. The cost
+// is O(workers * 64).
+std::optional<Shares> divide(const Batching& batch, std::span<const Capability> workers);
+
+// Returns when the last worker ends with these shares.
+double step_seconds(std::span<const std::uint64_t> shares, std::span<const Capability> workers);
+
+}  // namespace paceline::sync

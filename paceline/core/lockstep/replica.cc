@@ -1,0 +1,127 @@
+#include "paceline/core/lockstep/replica.h"
+
+#include <algorithm>
+
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr std::string_view kReplicaPolicy = "split_batches";
+
+std::uint64_t end_of(const protocol::Range& range) { return range.begin + range.count; }
+
+}  // namespace
+
+void remove(Ranges& set, protocol::Range range) {
+  if (range.count == 0) return;
+  const auto first = std::ranges::upper_bound(set, range.begin, {}, end_of);
+  const auto last =
+      std::ranges::lower_bound(first, set.end(), end_of(range), {}, &protocol::Range::begin);
+  if (first == last) return;
+  const std::uint64_t begin = first->begin;
+  const std::uint64_t end = end_of(*(last - 1));
+  auto at = set.erase(first, last);
+  if (end > end_of(range)) at = set.insert(at, {end_of(range), end - end_of(range)});
+  if (begin < range.begin) set.insert(at, {begin, range.begin - begin});
+}
+
+void add(Ranges& set, protocol::Range range) {
+  if (range.count == 0) return;
+  const auto first = std::ranges::lower_bound(set, range.begin, {}, end_of);
+  const auto last =
+      std::ranges::upper_bound(first, set.end(), end_of(range), {}, &protocol::Range::begin);
+  if (first != last) {
+    const std::uint64_t begin = std::min(range.begin, first->begin);
+    range = {begin, std::max(end_of(range), end_of(*(last - 1))) - begin};
+  }
+  set.insert(set.erase(first, last), range);
+}
+
+std::uint64_t count_of(std::span<const protocol::Range> set) {
+  std::uint64_t count = 0;
+  for (const protocol::Range& range : set) count += range.count;
+  return count;
+}
+
+Ranges gaps(std::span<const protocol::Range> set, std::uint64_t end) {
+  Ranges found;
+  add(found, {0, end});
+  for (const protocol::Range& range : set) remove(found, range);
+  return found;
+}
+
+// The files of a checkpoint count whole steps. `start` has the rest of the position.
+Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
+                         std::uint64_t seed) {
+  const protocol::Position& position = replica.position;
+  nlohmann::json owed = nlohmann::json::array();
+  for (const protocol::Range& range : gaps(position.trained, position.step * script.units)) {
+    owed.push_back({range.begin, range.count});
+  }
+  const nlohmann::json start = {{"epoch", position.epoch},
+                                {"units", script.units},
+                                {"owed", std::move(owed)},
+                                {"is_exact", position.is_exact}};
+  Ranges steps;
+  add(steps, {0, position.step});
+  return {.shards = {{floats(replica.model).size(), replica.model}},
+          .tensors = script.tensors,
+          .start = start.dump(),
+          .optimizer = replica.state,
+          .seed = seed,
+          .dataset_size = std::max<std::uint64_t>(script.epoch_steps, 1),
+          .version = position.step,
+          .samples = position.step,
+          .settled = std::move(steps),
+          .policy = std::string(kReplicaPolicy)};
+}
+
+bool holds_replica(const Checkpoint& checkpoint) { return checkpoint.policy == kReplicaPolicy; }
+
+Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::Enroll& script) {
+  if (!holds_replica(checkpoint)) {
+    return fail(Code::InvalidArgument, "the checkpoint comes from a run with whole batches",
+                "add --split-batches off");
+  }
+  const std::uint64_t epoch_steps = std::max<std::uint64_t>(script.epoch_steps, 1);
+  if (auto ok = fits(checkpoint, script.tensors, epoch_steps); !ok) return fail(ok.error());
+  const auto start = parse_json_or_null(checkpoint.start, kLocalJson);
+  const auto has = [&](const char* key) { return start.is_object() && start.contains(key); };
+  const auto damaged = fail(Code::Corruption, "the checkpoint does not say where the run stands",
+                            "delete it, so that the run takes the one before");
+  if (!has("epoch") || !has("units") || !has("owed") || !has("is_exact")) return damaged;
+  if (!start["epoch"].is_number_unsigned() || checkpoint.version > protocol::kMaxSteps) {
+    return damaged;
+  }
+  if (start["units"] != script.units) {
+    return fail(Code::InvalidArgument,
+                cat("its batches have ", script.units, " samples, and those of the checkpoint ",
+                    start["units"].dump()),
+                "resume with the batch size that the run began with");
+  }
+  Replica replica{.position = {.step = checkpoint.version,
+                               .epoch = start["epoch"].get<std::uint64_t>(),
+                               .is_exact = start["is_exact"] == true,
+                               .weights = 1,
+                               .optimizer = 1},
+                  .state = checkpoint.optimizer};
+  add(replica.position.trained, {0, checkpoint.version * script.units});
+  for (const auto& owed : start["owed"]) {
+    const auto is_position = [](const auto& each) {
+      return each.is_number_unsigned() && each <= protocol::kMaxSamples;
+    };
+    if (!owed.is_array() || owed.size() != 2 || !std::ranges::all_of(owed, is_position)) {
+      return damaged;
+    }
+    remove(replica.position.trained, {owed[0].get<std::uint64_t>(), owed[1].get<std::uint64_t>()});
+  }
+  std::uint64_t count = 0;
+  for (const Tensor& tensor : script.tensors) count += tensor.size();
+  replica.model = part_of(checkpoint, script.tensors, 0, count, {});
+  return replica;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,51 @@
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+
+// The Python package reaches a core::lockstep::Worker through these functions.
+// core/lockstep/worker.h explains them, and its enums give the numbers. One thread calls them at a
+// time. A call that may answer Wait blocks for up to 100 ms first, so that Python can look for
+// signals in between.
+extern "C" {
+
+// Makes this process a worker. Returns 0, or 1 with a message in `error`. `description` is JSON:
+//
+//   {"folder": "...", "rank": 0, "local": 0, "from_launcher": 5, "to_launcher": 6,
+//    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": []}],
+//    "untrained": "", "units": 32, "least": 1, "grain": 1, "capacity": 32, "epoch_steps": 100,
+//    "last_step": 0, "samples": 32, "local_steps": null, "must_split": false}
+int paceline_lockstep_join(const char* description, char* error, std::size_t size);
+// Returns the vector: the header of len(tensors) + 1 floats, and then the flat model. It never
+// moves.
+float* paceline_lockstep_vector();
+
+int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until);
+int paceline_lockstep_flush();
+// `has_failed` says that the script has raised an exception. The first call tells the launcher.
+int paceline_lockstep_finish(int is_sound, int has_failed);
+void paceline_lockstep_done(const char* state, std::size_t size);
+// Returns JSON that is valid until the next call:
+//
+//   {"step": 7, "mode": "exact", "is_extra": false, "parts": [[224, 10]], "next_step": 7,
+//    "run_epoch": 0, "is_exact": true}
+//
+// The first four describe the last turn, and `next_step` is the step of position(). The modes are
+// "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training is over.
+const char* paceline_lockstep_turn();
+const std::byte* paceline_lockstep_state(std::size_t* size);  // It is valid until done().
+
+// These two sleep for the step floor, as Worker::floor() says.
+void paceline_lockstep_ready(std::size_t offset, double weight);
+void paceline_lockstep_end_step(const float* sample, std::size_t count);
+int paceline_lockstep_has_outcome();
+int paceline_lockstep_await_mean(double* weight);
+
+// The worker is to leave the run after the step that it is in. Any thread may call this.
+void paceline_lockstep_drain();
+// After Over, this writes the reason and returns the worker's exit code. `run_exit_code` gets the
+// code of the whole run, or -1 if the run goes on.
+int paceline_lockstep_ending(char* why, std::size_t size, int* run_exit_code);
+void paceline_lockstep_leave();
+
+}  // extern "C"
