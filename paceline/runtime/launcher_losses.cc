@@ -28,7 +28,8 @@ void Launcher::handle_endings() {
     });
     if (found == members_.end()) continue;  // This was an orphaned descendant.
     Member& member = *found;
-    handle_lines(member);  // Its last events may still be in the pipe.
+    // Its last events may still be in its pipe, and the coordinator's news of it in another.
+    for (std::size_t i = 0; i < members_.size(); ++i) handle_lines(members_[i]);
     member.ended = ended->how;
     member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();

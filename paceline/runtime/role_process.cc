@@ -1,9 +1,11 @@
 #include "paceline/runtime/role_process.h"
 
+#include <algorithm>
 #include <chrono>
 #include <cstdlib>
 #include <filesystem>
 #include <optional>
+#include <tuple>
 #include <utility>
 
 #include <fcntl.h>
@@ -96,6 +98,29 @@ Payload find_saved_optimizer(RunProcess& process) {
   return found ? (*found)->optimizer : nullptr;
 }
 
+// The launcher decides on these facts, for example whether it replaces a process that has died.
+auto milestones(const core::RunStats& stats) {
+  const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
+  return std::tuple(stats.phase, stats.training, stats.local_steps == 1, stats.model.saved,
+                    stats.checkpoints.written, stats.workers.size(),
+                    std::ranges::count_if(stats.workers, has_trained));
+}
+
+// This wraps a coordinator. It tells the launcher of each milestone before the driver carries out
+// that step's outputs, so the launcher never knows less than the other processes.
+struct Reporting {
+  core::Coordinator& coordinator;
+  RunProcess& process;
+  decltype(milestones({})) told = {};
+
+  core::Outputs step(Time now, const core::Input& input) {
+    core::Outputs outputs = coordinator.step(now, input);
+    const auto reached = milestones(coordinator.stats());
+    if (std::exchange(told, reached) != reached) process.send({.metrics = coordinator.stats()});
+    return outputs;
+  }
+};
+
 Result<int> coordinate(RunProcess& process) {
   auto policy =
       sync::make_policy(process.config().sync.policy, process.config().sync.local_steps.count);
@@ -162,7 +187,8 @@ Result<int> coordinate(RunProcess& process) {
         process.send({.notice = throughput});
     });
   }
-  const core::Stop stop = process.run(coordinator);
+  Reporting reporting{coordinator, process};
+  const core::Stop stop = process.run(reporting);
   process.send({.metrics = coordinator.stats()});
   store::SavedFiles saved = saver.saved();
   if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
