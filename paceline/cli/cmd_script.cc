@@ -105,7 +105,8 @@ Result<store::RunSpec> follower_spec(const std::string& of_leader, ScriptArgs ar
   spec->run.dir = store::RunSpec{}.run.dir;
   spec->run.resume.clear();
   spec->cluster.step_floor_ms.clear();
-  args.sync = args.local_steps = std::nullopt;  // The leader has decided these.
+  // The leader has decided these.
+  args.sync = args.split_batches = args.local_steps = args.code = std::nullopt;
   spec = on_this_host(std::move(*spec), args, script);
   if (spec) spec->cluster.workers = script.workers;  // The leader has granted so many slots.
   return spec;

@@ -17,6 +17,7 @@ struct ConfigArgs {
   std::string config;            // CONFIG.toml
   std::vector<std::string> set;  // "a.b=value"
   std::optional<std::string> sync;
+  std::optional<std::string> split_batches;
   std::optional<std::string> local_steps;
   std::optional<std::string> code;
   std::string resume;  // This names a run.

@@ -61,7 +61,20 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
   return fits ? Status{} : too_many(tensors.size(), "tensors");
 }
 
+// Machines may join a script's run later, so its code only has to exist for some number of workers.
+Status check_script_code(store::RunSpec config) {
+  constexpr std::uint32_t kMaxWorkers = 32;
+  const auto plan = plan_code(config);
+  if (plan) return {};
+  for (config.cluster.workers = 1; config.cluster.workers <= kMaxWorkers;
+       ++config.cluster.workers) {
+    if (plan_code(config)) return {};
+  }
+  return fail(plan.error());
+}
+
 Status check_names(const store::RunSpec& config) {
+  if (config.code.scheme != "none" && config.is_script()) return check_script_code(config);
   if (config.code.scheme != "none") {
     if (const auto plan = plan_code(config); !plan) return fail(plan.error());
   }
@@ -90,6 +103,8 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
     overrides.push_back(std::move(*setting));
   }
   if (args.sync) overrides.push_back({"sync.policy", *args.sync, "--sync"});
+  if (args.split_batches)
+    overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
   if (args.local_steps)
     overrides.push_back({"sync.local_steps", *args.local_steps, "--local-steps"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});

@@ -25,18 +25,20 @@ constexpr const char* kRun = "A name of `paceline runs`, a folder, or latest";
 constexpr const char* kLive = "The same, or ADDRESS:PORT/TOKEN";
 
 std::vector<Option> config_options(ConfigArgs& args) {
-  return {{"CONFIG", "The run's configuration, TOML", &args.config},
-          {"--set KEY=VALUE", "Stronger than the file; may come again", &args.set},
-          {"--sync POLICY", "The same as --set sync.policy=POLICY", &args.sync},
-          {"--local-steps H", "The same as --set sync.local_steps=H", &args.local_steps},
-          {"--code CODE", "The same as --set code.scheme=CODE", &args.code},
-          json_option(args.json)};
+  return {
+      {"CONFIG", "The run's configuration, TOML", &args.config},
+      {"--set KEY=VALUE", "Stronger than the file; may come again", &args.set},
+      {"--sync POLICY", "The same as --set sync.policy=POLICY", &args.sync},
+      {"--split-batches on|off", "The same as --set sync.split_batches=...", &args.split_batches},
+      {"--local-steps H", "The same as --set sync.local_steps=H", &args.local_steps},
+      {"--code CODE", "The same as --set code.scheme=CODE", &args.code},
+      json_option(args.json)};
 }
 
 std::vector<Option> script_options(ScriptArgs& args) {
   return {{"-n, -np, --workers N", "How many on this machine; else one for each GPU, or one",
            &args.workers},
-          {"--step-floor-ms T,...", "No batch of a worker takes less: a slow machine on a fast one",
+          {"--step-floor-ms T,...", "Imitates slow machines: the least time of a whole batch",
            &args.step_floor_ms},
           {"--set KEY=VALUE", "A key of the configuration; may come again", &args.set},
           {.name = "SCRIPT",
@@ -98,8 +100,10 @@ int main(int argc, char** argv) {
   run_options.insert(
       run_options.begin() + 1,
       {{"--open[=ADDRESS:PORT]", "Other machines may join (0.0.0.0:7077)", &run.open},
-       {"--local-steps H", "Batches of a worker between two merges (auto)", &run.local_steps},
-       {"--sync POLICY", "See `paceline policies`", &run.sync},
+       {"--split-batches auto|on|off", "The workers divide each batch (auto)", &run.split_batches},
+       {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},
+       {"--sync POLICY", "Whole batches under one of `paceline policies`", &run.sync},
+       {"--code CODE", "Exact steps under one of `paceline codes`", &run.code},
        resume(run)});
   std::vector<Option> join_options = script_options(join);
   if (std::getenv("PACELINE_JOIN") == nullptr) {  // Otherwise the key is in the environment.

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include <fcntl.h>
+#include <nlohmann/json.hpp>
 #include <sys/signalfd.h>
 #include <unistd.h>
 
@@ -71,8 +72,15 @@ ProcessSpec worker_process(const store::RunSpec& spec, const store::RunFolder& f
   } else {
     process.arguments = spec.model.arguments;
     process.arguments.insert(process.arguments.begin(), spec.model.script);
-    process.embedded = cat(node.index, " ", size, " ", spec.run.seed, " ", local, " ",
-                           spec.sync.local_steps.count, " ", path);
+    const nlohmann::json worker = {{"rank", node.index},
+                                   {"size", size},
+                                   {"seed", spec.run.seed},
+                                   {"local", local},
+                                   {"local_steps", spec.sync.local_steps.count},
+                                   {"split_batches", to_string(spec.sync.split_batches)},
+                                   {"code", spec.code.scheme == "none" ? "" : spec.code.scheme},
+                                   {"folder", path}};
+    process.embedded = worker.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
     process.gpu = gpu_of(local);
   }
   return process;

@@ -120,8 +120,10 @@ Result<Child> Child::start(const ProcessSpec& command) {
     arguments.push_back(const_cast<char*>(argument.c_str()));
   }
   arguments.push_back(nullptr);
-  std::string embedded =
-      cat("PACELINE_WORKER=", in_read.get(), " ", out_write.get(), " ", command.embedded);
+  std::string embedded = command.embedded;
+  embedded.replace(0, 1,
+                   cat(R"(PACELINE_WORKER={"from_launcher":)", in_read.get(), R"(,"to_launcher":)",
+                       out_write.get(), ","));
   std::vector<char*> environment;
   std::string gpu = cat("CUDA_VISIBLE_DEVICES=", command.gpu);
   for (char** each = environ; *each != nullptr; ++each) {

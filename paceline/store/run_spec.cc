@@ -161,6 +161,11 @@ void each_key(C& config, const Visit& visit) {
             "Share of the budget over which the rate rises, from a tenth."},
         optimizer.schedule.warmup);
   visit(Key{"sync.policy", "When a worker may go on; see `paceline policies`."}, sync.policy);
+  visit(Key{"sync.split_batches",
+            "on: the workers divide each batch among them. off: each worker takes whole batches "
+            "under sync.policy. auto: the run of a script chooses. If the command line names a "
+            "policy, auto means off."},
+        sync.split_batches);
   visit(
       Key{"sync.local_steps",
           "Steps that a worker makes on its own before its model is merged with the others, on "
@@ -171,10 +176,12 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"sync.background",
             "With local steps: workers go on while their changes and the merged model travel."},
         sync.background);
-  visit(Key{"sync.compression",
-            "How pushes and parameters travel: float32, bf16 (half the bytes), int8 (a quarter) or "
-            "lowrank (pushes of large matrices a sixteenth, the rest as int8)."},
-        sync.compression);
+  visit(
+      Key{"sync.compression",
+          "How pushes and parameters travel: float32, bf16 (half the bytes), int8 (a quarter) or "
+          "lowrank (pushes of large matrices a sixteenth, the rest as int8). If it is not "
+          "set, a script with split batches chooses for its local steps. Other runs use float32."},
+      sync.compression);
   visit(Key{"outer.name",
             "With local steps, how the servers use the mean of the workers' changes: nesterov, or "
             "average (the plain mean of the models).",
@@ -207,8 +214,8 @@ void each_key(C& config, const Visit& visit) {
             {1, 1e6}},
         cluster.batch_sizes);
   visit(Key{"cluster.step_floor_ms",
-            "No step of that worker takes fewer milliseconds: a slow machine on a fast one. One "
-            "number a worker, or none.",
+            "Imitates slow machines: a whole batch takes that worker at least so many "
+            "milliseconds, and a part of a batch its share of that. One number a worker, or none.",
             {0, 3.6e6}},
         cluster.step_floor_ms);
   visit(Key{"cluster.start_timeout",
@@ -391,8 +398,15 @@ Result<Transport> parse_transport(std::string_view name) {
   }
   return wrong(cat("\"", name, "\" is no transport"), "use \"unix\" or \"tcp\"");
 }
+Result<SplitBatches> parse_split_batches(std::string_view name) {
+  for (const SplitBatches each : {SplitBatches::Auto, SplitBatches::On, SplitBatches::Off}) {
+    if (name == to_string(each)) return each;
+  }
+  return wrong(cat("sync.split_batches = \"", name, "\" is unknown"), "use auto, on or off");
+}
 template <typename T>
 Result<T> parse_word(std::string_view word) {
+  if constexpr (std::same_as<T, SplitBatches>) return parse_split_batches(word);
   if constexpr (std::same_as<T, Transport>) return parse_transport(word);
   if constexpr (std::same_as<T, Compression>) return compression::parse_compression(word);
   if constexpr (std::same_as<T, optim::LrScale>) return optim::parse_lr_scale(word);
@@ -477,6 +491,7 @@ class Reader {
   }
   // Replaces the key in the error's `where` with that key's location.
   Status located(const Status& status) const;
+  void apply_implied(std::span<const Override> overrides);
   Status check_train() const;
   Status check_policy() const;
   Status check_cluster() const;
@@ -556,6 +571,17 @@ Status Reader::read_override(const Override& override) {
   return {};
 }
 
+// A saved file names every key, so only an option shows that the user has chosen a policy.
+void Reader::apply_implied(std::span<const Override> overrides) {
+  if (!config_.is_script()) return;
+  const bool names_policy = std::ranges::count(overrides, "sync.policy", &Override::key) > 0;
+  if (config_.code.scheme != "none") {
+    if (!names_policy) config_.sync.policy = "bsp";
+  } else if (names_policy && config_.sync.split_batches == SplitBatches::Auto) {
+    config_.sync.split_batches = SplitBatches::Off;
+  }
+}
+
 // ---- what cannot be together: `where` is the key ----
 
 Status Reader::check_train() const {
@@ -595,20 +621,20 @@ Status Reader::check_policy() const {
                  "give a number from 0 to less than 1", "outer.momentum");
   }
   if (config_.code.scheme == "none") return {};
-  if (config_.is_script()) {
-    return wrong("a script cannot use a gradient code",
-                 "leave code.scheme out, or train a C++ model with `paceline train`",
-                 "code.scheme");
+  if (config_.is_script() && config_.sync.split_batches == SplitBatches::Off) {
+    return wrong("a gradient code for a script needs split batches",
+                 "add --split-batches on, or leave the code out", "code.scheme");
   }
   if (config_.sync.policy != "bsp") {
     return wrong(cat("a gradient code goes with bsp, not with '", config_.sync.policy, "'"),
                  "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
   }
-  if (config_.sync.compression != Compression::Float32) {
+  if (config_.sync.compression.value_or(Compression::Float32) != Compression::Float32) {
     return wrong("a gradient code sends float32", "set sync.compression = \"float32\"",
                  "sync.compression");
   }
-  if (config_.sync.local_steps.count != 1) {
+  const std::uint64_t local_steps = config_.sync.local_steps.count;
+  if (local_steps > 1 || (local_steps == 0 && !config_.is_script())) {
     return wrong("a gradient code does not go with local steps",
                  "set sync.local_steps = 1, or code.scheme = \"none\"", "code.scheme");
   }
@@ -646,6 +672,7 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
   for (const Override& override : overrides) {
     if (auto ok = read_override(override); !ok) return fail(ok.error());
   }
+  apply_implied(overrides);
   Status ok = check_train();
   if (ok) ok = optim::check(config_.optimizer.config);
   if (ok) ok = optim::check(config_.optimizer.schedule);
@@ -662,11 +689,17 @@ std::string_view to_string(Transport transport) {
   return transport == Transport::Unix ? "unix" : "tcp";
 }
 
+std::string_view to_string(SplitBatches split_batches) {
+  if (split_batches == SplitBatches::Auto) return "auto";
+  return split_batches == SplitBatches::On ? "on" : "off";
+}
+
 RunSpec script_defaults() {
   RunSpec spec;
   spec.train.samples = 0;     // The run ends when the script does.
   spec.train.batch_size = 1;  // Each step takes one position, which is a batch of the script.
   spec.train.evaluate = false;
+  spec.sync.split_batches = SplitBatches::Auto;
   spec.sync.local_steps.count = 0;
   spec.optimizer.lr = 1;  // Where the servers apply gradients, this scales the script's own rate.
   // More momentum does not suit a learning rate that was chosen for one process.
@@ -772,13 +805,13 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   // The launcher kills a silent server earlier, and the run goes on from the newest model.
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
-  if (config.code.scheme != "none") options.code = config.code.scheme;
+  if (config.code.scheme != "none" && !config.is_script()) options.code = config.code.scheme;
   options.local_steps = config.sync.local_steps.count;
   const bool is_average = config.outer.name == "average";
   options.outer.optimizer.momentum = is_average ? 0 : config.outer.momentum;
   options.outer.optimizer.nesterov = options.outer.optimizer.momentum > 0;
   options.outer.lr = is_average ? 1 : config.outer.lr;
-  options.compression = config.sync.compression;
+  options.compression = config.sync.compression.value_or(Compression::Float32);
   options.background = config.sync.background;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;

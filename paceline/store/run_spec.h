@@ -29,6 +29,11 @@ namespace paceline::store {
 enum class Transport : std::uint8_t { Unix, Tcp };
 std::string_view to_string(Transport transport);
 
+// This says whether the workers divide each batch among them. With Auto a script's run does so if
+// that is faster.
+enum class SplitBatches : std::uint8_t { Auto, On, Off };
+std::string_view to_string(SplitBatches split_batches);
+
 // A worker makes this many local steps between two merges, on average.
 struct LocalSteps {
   std::uint64_t count = 1;  // 0 means "auto".
@@ -88,9 +93,10 @@ struct RunSpec {
   } optimizer;
   struct Sync {
     std::string policy = "elastic_bsp:15";
+    SplitBatches split_batches = SplitBatches::Off;
     LocalSteps local_steps;
     bool background = true;
-    Compression compression = Compression::Float32;
+    std::optional<Compression> compression;
     bool operator==(const Sync&) const = default;
   } sync;
   struct Outer {

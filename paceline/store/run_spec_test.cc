@@ -203,6 +203,25 @@ TEST(RunSpecTest, OptionsAreStrongerThanTheFile) {
   EXPECT_EQ(config->train.samples, std::nullopt) << "the file's budget gives way";
 }
 
+TEST(RunSpecTest, AScriptSplitsItsBatchesUnlessAnOptionNamesAPolicy) {
+  const auto splits = [](std::vector<Override> options) {
+    RunSpec spec = script_defaults();
+    spec.model.program = spec.model.script = "train.py";
+    const auto given = with_overrides(spec, "", options);
+    if (!given) return given.error().what;
+    return std::string(to_string(parse(to_toml(*given))->sync.split_batches));
+  };
+  const Override code = set("code.scheme=frc:s=1");
+  EXPECT_EQ(splits({set("sync.local_steps=8")}), "auto");
+  EXPECT_EQ(splits({set("sync.policy=elastic_bsp:15")}), "off");
+  EXPECT_EQ(splits({set("sync.policy=bsp"), set("sync.split_batches=on")}), "on");
+  EXPECT_EQ(splits({code}), "auto");
+  EXPECT_EQ(splits({code, set("sync.policy=bsp")}), "auto");
+  EXPECT_THAT(splits({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
+  EXPECT_THAT(splits({code, set("sync.local_steps=2")}), HasSubstr("local steps"));
+  EXPECT_THAT(splits({code, set("sync.split_batches=off")}), HasSubstr("needs split batches"));
+}
+
 TEST(RunSpecTest, ErrorsOfOptionsNameTheOption) {
   const auto with = [](Override override) { return error_of(kContract, {std::move(override)}); };
   EXPECT_THAT(with({.key = "sync.policy", .value = "sssp:3", .option = "--sync"}),

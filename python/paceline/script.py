@@ -15,6 +15,7 @@ The script keeps its loop, its optimizer and its model object. In a run, Pacelin
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import pathlib
 import time
@@ -34,8 +35,8 @@ __all__ = ["Optimizer", "Sampler", "epochs", "is_main", "prepare", "rank", "save
 
 def _taken_from_environment() -> Run | None:
     """Reads what `paceline run` has passed. It removes the variable, so that child processes do not act as workers."""
-    words = os.environ.pop("PACELINE_WORKER", "").split(" ", len(Run._fields) - 1)
-    return Run(*map(int, words[:-1]), folder=words[-1]) if len(words) == len(Run._fields) else None
+    given = json.loads(os.environ.pop("PACELINE_WORKER", "null"))
+    return Run(given["from_launcher"], given["to_launcher"], *(given[name] for name in Run._fields[2:])) if given else None
 
 
 _run = _taken_from_environment()

@@ -15,7 +15,8 @@ SETTINGS = {
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
     "optimizer.momentum_scale": "none", "optimizer.schedule.name": "step", "optimizer.schedule.at": [0.5],
     "optimizer.schedule.factor": 0.75, "optimizer.schedule.warmup": 0.25,
-    "sync.policy": "ssp:2", "sync.local_steps": 4, "sync.background": False, "sync.compression": "int8",
+    "sync.policy": "ssp:2", "sync.split_batches": "on",
+    "sync.local_steps": 4, "sync.background": False, "sync.compression": "int8",
     "outer.name": "average", "outer.lr": 0.25, "outer.momentum": 0.25,
     "cluster.servers": 3, "cluster.replicas": 1, "cluster.transport": "tcp", "cluster.host_timeout": 26,
     "cluster.journal": True, "cluster.listen": "127.0.0.2:0", "cluster.batch_sizes": [1, 2],
@@ -24,7 +25,7 @@ SETTINGS = {
 }  # fmt: skip
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
-# The command line sets the first five in other ways, and a script may not set the last two.
+# The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
 OTHERS = {"run.resume", "model.name", "model.program", "model.script", "cluster.workers", "train.epochs", "code.scheme"}
 SHELL = {"PACELINE_PYTHON": "/bin/sh"}
 
