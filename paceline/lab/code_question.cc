@@ -99,7 +99,7 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
                         cat("take one from 1 to ", q));
   }
   question.low_rank.rank = question.rank;
-  question.ranks = coding::ranks_for(*question.rank, p, q, !question.low_rank.tolerance);
+  question.ranks = coding::ranks_for(*question.rank, p, q, question.low_rank.sketch);
   return question;
 }
 

@@ -68,6 +68,14 @@ def test_sketches_send_few_numbers(paceline):
     assert code["worst_relative_error"]["float32"] < 1e-4 and code["worst_relative_error"]["float64"] is None
 
 
+def test_a_square_sketch_reaches_the_lower_bound(paceline, tmp_path):
+    code = paceline("code", "--scheme", "lowrank(ye_abbe:s=1,d=3),rank=4,sketch=square", "-n", 6, "--shape", "64,48",
+                    "--dump", "dump", "--json").json
+    sent = [matrix(tmp_path / "dump" / f"payload_{worker}.csv").size for worker in range(6)]
+    assert set(sent) == {code["numbers_sent"]} == {code["lower_bound"]} == {4 * (64 + 48 - 4) // 2}
+    assert code["exhaustive"] and code["worst_relative_error"]["float32"] < 1e-3
+
+
 @pytest.mark.parametrize("spec,workers", CODES)
 def test_dumped_coefficients_decode_the_sum(paceline, tmp_path, spec, workers):
     code = paceline("code", "--scheme", spec, "-n", workers, "--size", 23, "--dump", "dump",

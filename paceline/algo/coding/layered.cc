@@ -299,7 +299,8 @@ LayeredDecoder::LayeredDecoder(const LowRankOptions& options, LayeredShard shard
           State{.options = options, .shard = std::move(shard), .code = code})) {
   State& state = *state_;
   const double magnified = magnified_by(code);
-  state.tolerance = options.tolerance.value_or(kTolerance * magnified);
+  state.tolerance = options.tolerance.value_or(
+      (options.sketch == SketchKind::Square ? kSquareTolerance : kTolerance) * magnified);
   state.noise = kNoise<float> * magnified;
   std::size_t begin = 0;
   state.layers.resize(state.shard.tensors.size());
@@ -309,8 +310,8 @@ LayeredDecoder::LayeredDecoder(const LowRankOptions& options, LayeredShard shard
     state.begins.push_back(begin);
     begin += tensor.size();
     State::Layer& layer = state.layers[i];
-    layer.may_pay = tensor.columns > 1 &&
-                    ranks_for(1, p_of(tensor), q_of(tensor), !options.tolerance).has_value();
+    layer.may_pay =
+        tensor.columns > 1 && ranks_for(1, p_of(tensor), q_of(tensor), options.sketch).has_value();
     if (!layer.may_pay) continue;
     layer.rank = AdaptiveRank(options.rank.value_or(kFirstRank), q_of(tensor));
     state.ranks[i] = state.sketch_of(i).value_or(Ranks{});
@@ -342,6 +343,12 @@ const Round* LayeredDecoder::missing() const {
 std::size_t LayeredDecoder::missing_payload_floats() const {
   return payload_floats(*segments_of(state_->shard.tensors, state_->round),
                         state_->code.shape().components);
+}
+
+void LayeredDecoder::begin(std::vector<Ranks> ranks) {
+  state_->ranks = std::move(ranks);
+  state_->mixings.reset();
+  state_->made = 0;
 }
 
 Status LayeredDecoder::take(Version version, Survivors survivors,
@@ -392,7 +399,8 @@ void LayeredDecoder::State::draw(Version of) {
 std::optional<Ranks> LayeredDecoder::State::sketch_of(std::size_t tensor) const {
   const TensorShape& shape = shard.tensors[tensor];
   const auto sketch =
-      ranks_for(layers[tensor].rank.rank(), p_of(shape), q_of(shape), !options.tolerance);
+      ranks_for(layers[tensor].rank.rank(), p_of(shape), q_of(shape), options.sketch);
+  if (options.sketch == SketchKind::Square) return sketch;
   if (!sketch || 10 * numbers_of(shape, *sketch) > 9 * shape.size()) return std::nullopt;
   return sketch;
 }
@@ -476,7 +484,9 @@ void LayeredDecoder::State::rebuild() {
 void LayeredDecoder::State::raise(std::size_t i) {
   Layer& layer = layers[i];
   const Ranks from = layer.decoder->ranks();
-  const bool can = layer.rank.extend();
+  // After begin() the rank may have grown already, in the step before.
+  const auto known = sketch_of(i);
+  const bool can = !known || known->columns > from.columns || layer.rank.extend();
   const auto more = can && made + 1 < kRounds ? sketch_of(i) : std::nullopt;
   const std::uint32_t all = q_of(shard.tensors[i]);
   round.to[i] = more ? Ranks{std::max(from.columns, more->columns), std::max(from.rows, more->rows)}

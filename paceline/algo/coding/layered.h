@@ -80,6 +80,9 @@ class LayeredDecoder {
   std::size_t first_payload_floats() const;
   std::uint64_t mixing(Version version);
 
+  // Drops an unfinished sum, and expects a first round with these ranks. A caller needs this only
+  // if its workers were told their ranks before the last finish().
+  void begin(std::vector<Ranks> ranks);
   // Takes the first round of a version, or the round that missing() names. payloads[i] is the whole
   // payload of survivors[i]. Fails if the survivors are not a decodable set.
   Status take(Version version, Survivors survivors,

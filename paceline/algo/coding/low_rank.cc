@@ -8,8 +8,10 @@
 namespace paceline::coding {
 
 std::optional<Ranks> ranks_for(std::uint32_t rank, std::uint32_t p, std::uint32_t q,
-                               bool is_exact) {
-  Ranks ranks = is_exact ? Ranks{rank + 2, rank + 6} : Ranks{rank, 2 * rank};
+                               SketchKind kind) {
+  Ranks ranks{rank, rank};
+  if (kind == SketchKind::Oversampled) ranks = {rank + 2, rank + 6};
+  if (kind == SketchKind::Double) ranks.rows = 2 * rank;
   if (ranks.columns > std::min(p, q)) return std::nullopt;
   ranks.rows = std::min(ranks.rows, p);
   const std::size_t full = std::size_t{p} * q;

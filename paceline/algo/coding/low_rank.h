@@ -16,12 +16,11 @@ namespace paceline::coding {
 
 // Returns the sketch ranks of a layer [p, q] at rank R, from 1 to min(p, q). Returns nothing if the
 // sketch and its probes would save no numbers. The layer is then sent in full.
-// With `is_exact` the ranks are (R + 2, R + 6), which avoids amplifying rounding errors. Otherwise
-// they are (R, 2 R), for sums whose rank is only about R.
 std::optional<Ranks> ranks_for(std::uint32_t rank, std::uint32_t p, std::uint32_t q,
-                               bool is_exact = true);
+                               SketchKind kind = SketchKind::Oversampled);
 // A rebuilt sum of float32 sketches counts as exact up to this estimated relative error.
 inline constexpr double kTolerance = 1e-5;
+inline constexpr double kSquareTolerance = 1e-2;  // The same for a square sketch.
 // Returns how much the code amplifies the rounding of the payloads. The tolerance and the noise of
 // a decoded number grow by this factor.
 double magnified_by(const GradientCode& code);

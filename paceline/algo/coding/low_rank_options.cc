@@ -25,7 +25,8 @@ std::size_t closing(std::string_view spec) {
 
 std::string LowRankOptions::spec() const {
   return cat(kPrefix, inner, "),rank=", rank ? cat(*rank) : "auto",
-             tolerance ? cat(",tolerance=", *tolerance) : "");
+             tolerance ? cat(",tolerance=", *tolerance) : "",
+             sketch == SketchKind::Square ? ",sketch=square" : "");
 }
 
 bool is_low_rank(std::string_view spec) {
@@ -56,6 +57,7 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
   Options options(spec, rest, kExample);
   const auto rank = options.word("rank");
   const auto tolerance = options.word("tolerance");
+  const auto sketch = options.word("sketch");
   if (auto status = options.finish(); !status) return fail(status.error());
   if (rank && *rank != "auto") {
     const auto value = parse_uint(*rank);
@@ -71,6 +73,15 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
       return wrong(cat("tolerance is '", *tolerance, "', no number between 0 and 1"),
                    "write tolerance=0.2 for sums that are right to a fifth, or leave it out");
     }
+    out.sketch = SketchKind::Double;
+  }
+  if (sketch) {
+    if (*sketch != "square") {
+      return wrong(cat("sketch '", *sketch, "' is unknown"),
+                   "write sketch=square, or leave it out");
+    }
+    if (tolerance) return wrong("a square sketch needs an exact rank", "leave out the tolerance");
+    out.sketch = SketchKind::Square;
   }
   return out;
 }

@@ -11,12 +11,20 @@
 
 namespace paceline::coding {
 
-// lowrank(INNER)[,rank=auto|R][,tolerance=T]
+// The kind gives the columns and rows of a sketch for rank R (ranks.h).
+enum class SketchKind : std::uint8_t {
+  Oversampled,  // (R + 2, R + 6) does not amplify rounding errors.
+  Double,       // (R, 2 R) is for a tolerance, where the rank is only about R.
+  Square,       // (R, R) reaches the lower bound, but now and then amplifies rounding a lot.
+};
+
+// lowrank(INNER)[,rank=auto|R][,tolerance=T][,sketch=square]
 struct LowRankOptions {
   std::string inner;                  // the linear code's spec, for make_code()
   std::optional<std::uint32_t> rank;  // initial rank; empty means auto: it follows the gradients
   std::optional<double> tolerance;    // limit of the probes' estimate; empty means exact
-  std::string spec() const;           // Writes out all options.
+  SketchKind sketch = SketchKind::Oversampled;
+  std::string spec() const;  // Writes out all options.
 };
 
 inline constexpr std::uint32_t kFirstRank = 8;  // rank=auto begins with this rank.

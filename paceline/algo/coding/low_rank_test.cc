@@ -465,7 +465,7 @@ TEST(AdaptiveRank, GrowsByAQuarterAndShrinksWhenItHasRoom) {
 
 TEST(LowRank, SendsInFullWhatRankDoesNotPayFor) {
   EXPECT_EQ(ranks_for(4, 100, 50), (Ranks{6, 10}));
-  EXPECT_EQ(ranks_for(4, 100, 50, false), (Ranks{4, 8}));
+  EXPECT_EQ(ranks_for(4, 100, 50, SketchKind::Double), (Ranks{4, 8}));
   EXPECT_EQ(ranks_for(1, 100, 1), std::nullopt);
   EXPECT_EQ(ranks_for(9, 100, 10), std::nullopt);
   EXPECT_EQ(ranks_for(2, 6, 9), std::nullopt);

@@ -76,7 +76,8 @@ const CodeEntry& low_rank_code() {
       "Codes sketches of the gradients of dense layers instead of the gradients, with any of the "
       "others as CODE: (R + 2) columns and (R + 6) rows of each, mixed afresh each step. A server "
       "that finds a rank too small asks for more until the sum is exact; with tolerance=0.2 until "
-      "it is right to a fifth.",
+      "it is right to a fifth. `paceline code` also takes sketch=square: R columns and R rows, the "
+      "least that is possible.",
       "Paceline; after Tropp et al. 2017",
       "paceline/algo/coding/layered.cc",
       nullptr};
@@ -125,6 +126,11 @@ Result<RunCode> make_run_code(std::string_view spec, std::uint32_t workers, std:
   if (is_low_rank(spec)) {
     auto options = parse_low_rank(spec);
     if (!options) return fail(options.error());
+    if (options->sketch == SketchKind::Square) {
+      return fail(Code::InvalidArgument,
+                  cat("code '", spec, "': a square sketch amplifies rounding too much to train"),
+                  "leave out sketch=square, or count its numbers with `paceline code`");
+    }
     code.low_rank = std::move(*options);
   }
   auto linear =
