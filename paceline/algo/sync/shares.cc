@@ -16,7 +16,8 @@ double lower_median(std::vector<double> values) {
   return values[(values.size() - 1) / 2];
 }
 
-// Each worker takes as many grains as it computes by the deadline.
+// Each worker takes as many grains as it computes by the deadline. If the batch has no room for
+// the least parts of all, only the largest parts count. `least` is a multiple of `grain`.
 std::vector<std::uint64_t> fill_until(double deadline, const Batching& batch,
                                       std::span<const Capability> workers) {
   std::vector<std::uint64_t> parts;
@@ -26,6 +27,13 @@ std::vector<std::uint64_t> fill_until(double deadline, const Batching& batch,
     const std::uint64_t part = static_cast<std::uint64_t>(fits) / batch.grain * batch.grain;
     parts.push_back(part >= batch.least ? part : 0);
   }
+  const std::uint64_t most = batch.samples / batch.least;
+  if (most >= parts.size()) return parts;
+  std::vector<std::size_t> order(parts.size());
+  std::iota(order.begin(), order.end(), std::size_t{0});
+  const auto rest = order.begin() + static_cast<std::ptrdiff_t>(most);
+  std::ranges::nth_element(order, rest, {}, [&](std::size_t w) { return std::pair(~parts[w], w); });
+  std::for_each(rest, order.end(), [&](std::size_t w) { parts[w] = 0; });
   return parts;
 }
 
@@ -33,8 +41,8 @@ std::uint64_t total_of(const std::vector<std::uint64_t>& parts) {
   return std::accumulate(parts.begin(), parts.end(), std::uint64_t{0});
 }
 
-// Takes the surplus from the workers that end last. False: the least parts add up to too much.
-bool drop_surplus(std::vector<std::uint64_t>& parts, const Batching& batch,
+// Takes the surplus from the workers that end last.
+void drop_surplus(std::vector<std::uint64_t>& parts, const Batching& batch,
                   std::span<const Capability> workers) {
   for (std::uint64_t total = total_of(parts); total > batch.samples;) {
     const std::uint64_t surplus = total - batch.samples;
@@ -45,16 +53,15 @@ bool drop_surplus(std::vector<std::uint64_t>& parts, const Batching& batch,
       if (!may_shrink) continue;
       if (!last || workers[w].time.of(parts[w]) >= workers[*last].time.of(parts[*last])) last = w;
     }
-    if (!last) return false;
     const bool is_least = parts[*last] < batch.least + batch.grain;
     const std::uint64_t taken = is_least ? parts[*last] : batch.grain;
     parts[*last] -= taken;
     total -= taken;
   }
-  return true;
 }
 
 std::optional<Shares> divide_by_grains(Batching batch, std::span<const Capability> workers) {
+  batch.least = (batch.least + batch.grain - 1) / batch.grain * batch.grain;
   double early = 0;
   double late = 0;
   for (const Capability& worker : workers) late = std::max(late, worker.time.of(batch.samples + 1));
@@ -64,14 +71,8 @@ std::optional<Shares> divide_by_grains(Batching batch, std::span<const Capabilit
     (total_of(fill_until(middle, batch, workers)) < batch.samples ? early : late) = middle;
   }
   std::vector<std::uint64_t> parts = fill_until(late, batch, workers);
-  if (drop_surplus(parts, batch, workers)) return Shares{parts, step_seconds(parts, workers)};
-  // Too many workers have the least part, so the one that ends last sits out.
-  std::vector<Capability> fewer(workers.begin(), workers.end());
-  const auto ends = [&](std::size_t w) { return parts[w] > 0 ? workers[w].time.of(parts[w]) : 0; };
-  std::size_t last = 0;
-  for (std::size_t w = 1; w < parts.size(); ++w) last = ends(w) >= ends(last) ? w : last;
-  fewer[last].capacity = 0;
-  return divide_by_grains(batch, fewer);
+  drop_surplus(parts, batch, workers);
+  return Shares{parts, step_seconds(parts, workers)};
 }
 
 }  // namespace
@@ -120,7 +121,7 @@ double step_seconds(std::span<const std::uint64_t> shares, std::span<const Capab
 }
 
 std::optional<Shares> divide(const Batching& batch, std::span<const Capability> workers) {
-  const std::uint64_t least = std::min(batch.least, batch.samples);
+  const std::uint64_t least = std::max<std::uint64_t>(std::min(batch.least, batch.samples), 1);
   const std::optional<Shares> fine = divide_by_grains({batch.samples, least, 1}, workers);
   if (!fine || batch.grain <= 1 || batch.samples % batch.grain != 0) return fine;
   const auto coarse = divide_by_grains({batch.samples, least, batch.grain}, workers);
