@@ -272,6 +272,11 @@ std::string gain_text(const Advice& advice, const Ranked* other, const Training&
 std::string reason_text(const Ranked& best, const Ranked* other) {
   const std::string waits =
       cat("With ", best.policy, " the workers wait ", percent(best.wait_share), " of the time");
+  if (is_split(best.policy)) {
+    return cat(
+        "It makes as many steps as one machine, and each worker computes a part of each batch. "
+        "This assumes that a part takes its share of the time, apart from `fixed` in the cluster.");
+  }
   if (other == nullptr) return cat(waits, ".");
   const double speed = best.samples_per_second / std::max(other->samples_per_second, 1e-9);
   const double learning = other->relative / speed;
@@ -379,7 +384,9 @@ std::vector<std::string> usual_candidates(const ClusterSpec& cluster) {
   std::vector<std::string> usual = {
       "bsp",       "asp",           "ssp:3",          "ssp:15",
       "dssp:3-15", "elastic_bsp:4", "elastic_bsp:15", "elastic_bsp:60"};
+  if (workers > 1) usual.emplace_back(kSplit);
   if (has_slow_transfers(cluster)) {
+    if (workers > 1) usual.push_back(cat(kSplit, ":local_steps=8"));
     for (const int steps : {4, 16, 64}) {
       usual.push_back(cat("elastic_bsp:15,local_steps=", steps));
     }

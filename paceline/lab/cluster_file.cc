@@ -298,6 +298,9 @@ WorkerSpec worker_of(Fields& fields, const LinkSpec& network, Groups& groups) {
                           ? distribution_of(*fields.object("step"))
                           : sim::Constant{fields.duration("step", kStep)};
   worker.speed.jitter = fields.number("jitter", {0, 0.999, "0 to 0.999"}, 0);
+  const double mean = to_seconds(sim::mean_of(worker.speed.step));
+  worker.speed.fixed =
+      from_seconds(fields.number("fixed", {0, mean, "0 to the time of a step"}, 0));
   worker.speed.slow = slow_of(fields);
   if (const auto given = fields.object("straggler")) worker.speed.straggler = straggler_of(*given);
   if (const auto given = fields.object("drift")) worker.speed.drift = drift_of(*given);

@@ -79,9 +79,10 @@ constexpr std::string_view kLocal = "local_steps=";
 std::string options_of(const std::string& policy) {
   if (is_code(policy)) return cat("--sync bsp --code '", policy, "'");
   const std::size_t local = policy.find(kLocal);
-  if (local == std::string::npos) return cat("--sync ", policy);
-  return cat("--sync ", policy.substr(0, local - 1), " --local-steps ",
-             policy.substr(local + kLocal.size()));
+  const bool has_steps = local != std::string::npos;
+  return cat(is_split(policy) ? "--split-batches on"
+                              : cat("--sync ", policy.substr(0, has_steps ? local - 1 : local)),
+             has_steps ? cat(" --local-steps ", policy.substr(local + kLocal.size())) : "");
 }
 
 // These settings turn the configuration into the simulated one.
@@ -111,6 +112,7 @@ std::string command_of(const AdviseArgs& args, const Advised& advice) {
     return cat("paceline train ", cli::quoted(config), " ", options_of(policy),
                settings_of(args, advice));
   }
+  if (is_split(policy)) return "paceline run --open SCRIPT.py";  // It splits batches by default.
   // Without --local-steps, `run` would choose the number itself.
   const bool has_steps = policy.find(kLocal) != std::string::npos;
   return cat("paceline run --open ", options_of(policy), has_steps ? "" : " --local-steps 1",

@@ -19,6 +19,8 @@ namespace {
 // Without training, the model has one float for each server and component of the code. Each
 // position of the stream then stands for a whole batch.
 constexpr std::uint64_t kDataset = 4096;
+// A batch that is split has so many positions for each worker instead.
+constexpr std::uint64_t kPartsOfWorker = 16;
 constexpr std::uint64_t kUnbounded = std::uint64_t{1} << 62U;
 constexpr std::size_t kLongestList =
     200;  // The list of lost processes has at most this many characters.
@@ -225,6 +227,11 @@ class Job {
       scenario.policy = spelling.policy;
       run.local_steps = spelling.local_steps.value_or(run.local_steps);
       run.background = run.background || !experiment_.training;
+      if (is_split(spelling.policy)) {
+        scenario.policy = "bsp";
+        run.use_split_batches();
+        if (!experiment_.training) run.batch_size = kPartsOfWorker * run.workers;
+      }
       if (experiment_.training && has_half_rate(candidate.policy, *experiment_.training)) {
         run.lr /= 2;
       }
@@ -371,13 +378,17 @@ bool is_code(std::string_view spelling) {
          coding::codes().end();
 }
 
+bool is_split(std::string_view spelling) {
+  return trim(spelling.substr(0, spelling.find_first_of(":,"))) == kSplit;
+}
+
 bool has_half_rate(std::string_view spelling, const Training& training) {
   const auto read = read_spelling(spelling);
-  return training.is_rate_ours && read && read->local_steps > 1U;
+  return training.is_rate_ours && read && read->local_steps > 1U && !is_split(spelling);
 }
 
 Result<std::vector<std::string>> split_candidates(std::string_view list) {
-  std::vector<std::string> codes;
+  std::vector<std::string> codes = {std::string(kSplit)};
   for (const coding::CodeEntry& entry : coding::codes()) {
     codes.push_back(entry.name);
     const std::string around = cat(coding::low_rank_code().name, "(", entry.name);
@@ -395,10 +406,16 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
   }
   const auto spelling = read_spelling(candidate.policy);
   if (!spelling) return fail(spelling.error());
-  const auto policy = sync::make_policy(spelling->policy);
-  if (!policy) return fail(policy.error());
-  const std::string spec = (*policy)->spec();
-  if (const Status fits = sync::check_workers(spec, workers); !fits) return fail(fits.error());
+  std::string spec(kSplit);
+  if (!is_split(spelling->policy)) {
+    const auto policy = sync::make_policy(spelling->policy);
+    if (!policy) return fail(policy.error());
+    spec = (*policy)->spec();
+    if (const Status fits = sync::check_workers(spec, workers); !fits) return fail(fits.error());
+  } else if (trim(spelling->policy) != kSplit) {
+    return fail(Code::InvalidArgument, cat("'", candidate.policy, "' has an unknown option"),
+                "write split, or split:local_steps=8");
+  }
   if (!spelling->local_steps) return spec;
   const char* const separator = spec.find(':') == std::string::npos ? ":" : ",";
   return cat(spec, separator,

@@ -125,9 +125,12 @@ struct Training {
   bool is_rate_ours = false;  // The user has not set the learning rate.
 };
 
+// This candidate splits each batch, and so makes the steps of one worker alone.
+inline constexpr std::string_view kSplit = "split";
+
 struct Candidate {
-  // This is a policy, which may end with local_steps=H, or a gradient code under bsp, or the name
-  // of the user's own policy.
+  // This is a policy or kSplit, which may end with local_steps=H, or a gradient code under bsp, or
+  // the name of the user's own policy.
   std::string policy;
   // This makes the user's own policy. It is null for a registered one.
   std::function<std::unique_ptr<sync::SyncPolicy>()> make;
@@ -139,6 +142,7 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
 Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& candidates,
                                               std::uint32_t workers);
 bool is_code(std::string_view spelling);
+bool is_split(std::string_view spelling);
 // The example's learning rate is too high for local steps. So a policy whose spelling names a
 // number of them trains with half of it.
 bool has_half_rate(std::string_view spelling, const Training& training);

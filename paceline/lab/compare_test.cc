@@ -471,6 +471,13 @@ TEST(Advise, TriesLocalStepsAndCodesOnlyWhereTheyHelp) {
   EXPECT_THAT(usual_candidates(cluster), Contains("elastic_bsp:15,local_steps=16"));
 }
 
+TEST(Spelling, SplitBatchesHaveOnlyLocalStepsAsAnOption) {
+  EXPECT_THAT(*split_candidates("split,bsp,split,local_steps=8"),
+              ElementsAre("split", "bsp", "split:local_steps=8"));
+  EXPECT_EQ(spelling_of({.policy = "split,local_steps=8"}, 4), "split:local_steps=8");
+  EXPECT_FALSE(spelling_of({.policy = "split:3"}, 4));
+}
+
 TEST(Spelling, BackupMustWaitForSomebody) {
   EXPECT_TRUE(spelling_of({.policy = "backup:3"}, 4));
   const auto none = spelling_of({.policy = "backup:4"}, 4);

@@ -148,6 +148,7 @@ Status check_set(const LabArgs& args) {
     if (set->key == "sync.policy" || set->key == "code.scheme") {
       return refuse(cat("give --compare ", set->value));
     }
+    if (set->key == "sync.split_batches") return refuse(cat("give --compare ", kSplit));
     if (set->key == "run.dir") return refuse("leave it out: nothing is kept of the runs");
     if (!set->key.starts_with("cluster.")) continue;
     const bool is_simulated = set->key == "cluster.workers" || set->key == "cluster.servers" ||

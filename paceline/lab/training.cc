@@ -96,7 +96,9 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
   if (const Status data = cli::check_data(config); !data) return fail(data.error());
   auto make = sources_of(config, others);
   if (!make) return fail(make.error());
-  return Training{.run = store::coordinator_options(config),
+  store::RunSpec whole = config;  // Each candidate says whether it splits batches.
+  whole.sync.split_batches = store::SplitBatches::Off;
+  return Training{.run = store::coordinator_options(whole),
                   .dataset_size = (*train::find_data(config.data.name))->train_samples,
                   .make = std::move(*make),
                   // A model that the user names also sets the size of the transfers.

@@ -299,6 +299,8 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
        .caches_model = caches_model,
        .codes = &core::coded::library(),
        .step_floor = store::step_floor(process.config(), embedded ? WorkerId{embedded->local} : id),
+       .whole_batch =
+           store::servers_split_batches(process.config()) ? process.config().train.batch_size : 0,
        .give_up = process.give_up()},
       process.pool());
   if (embedded == nullptr) return process.end(process.run(worker));

@@ -183,8 +183,10 @@ std::string Audit::check_progress(const core::Coordinator& coordinator, Pid coor
 
   if (coordinator.stats().phase != core::Phase::Training) return {};
   if (!coordinator.training()->ledger().has_free()) return {};
-  for (const Process& process : processes_) {
+  for (Process& process : processes_) {
     if (!process.is_alive || process.node.role != Role::Worker) continue;
+    const core::RunStats& stats = coordinator.stats();
+    if (stats.split && stats.workers[process.node.index].share == 0) process.progressed = now;
     if (now - std::max(process.progressed, calm) > wait) {
       return cat("promise 5: ", to_string(process.node), " computes nothing since ",
                  to_seconds(process.progressed), " s");

@@ -115,6 +115,7 @@ class UpdateChecker {
     Version version = 0;                 // This was the newest version at its lease.
     std::uint64_t samples = 0;           // sample count in the push
     std::uint64_t taken = 0;             // samples used, including failed ones
+    std::uint64_t batch = 1;             // samples of each local step
     std::uint64_t weight = 0;            // its weight in the update
     std::vector<Payload> gradient;       // Each server got one part.
     std::vector<bool> arrived;
@@ -148,13 +149,13 @@ class UpdateChecker {
   const optim::OptimizerConfig& optimizer() const {
     return scenario_.script ? scenario_.script->optimizer : scenario_.run.optimizer;
   }
-  std::uint64_t batch_of(WorkerId worker) const;
   void put(std::uint64_t begin, std::uint64_t count, SampleState state);
   std::string apply(const protocol::Update& update);
   Moment now() const;
   void go_back_to(std::uint64_t decisions);
   void go_back_to(const Moment& then);
   std::string let_go_on(WorkerId worker, const protocol::InFlight& in_flight);
+  std::string check_split(std::uint64_t samples);
   std::string check_rate(const protocol::Update& update) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
@@ -188,6 +189,7 @@ class UpdateChecker {
   std::map<PushId, Step> steps_;
   std::map<std::pair<WorkerId, Incarnation>, Stream> streams_;
   std::vector<SampleState> sample_states_;  // The index is the position in the run's stream.
+  std::vector<bool> are_exact_;             // With split batches, each update has an entry.
   std::set<PushId> dropped_;
   std::vector<std::uint64_t> decided_;  // Each server has carried out this many decisions.
   bool is_new_coordinator_ = false;     // The coordinator has decided nothing yet.

@@ -341,7 +341,11 @@ void Cluster::begin_compute(Pid pid) {
   const Step step = slot.computed;
   if (is_batch) ++slot.computed;
   // A partition takes as long as a batch. A slow step is slow for all its partitions.
-  thread.batch_takes = is_batch ? slot.clock.next(world_.now()) : Duration{};
+  const core::CoordinatorOptions& run = scenario_.run;
+  const double part = run.split_batches ? static_cast<double>(thread.job->count) /
+                                              static_cast<double>(run.batch_size)
+                                        : 1;
+  thread.batch_takes = is_batch ? slot.clock.next(world_.now(), part) : Duration{};
   if (is_batch && thread.script != nullptr && thread.script->has_ended())
     thread.batch_takes = kDeclining;
   const Duration took = thread.batch_takes * thread.job->gradients;

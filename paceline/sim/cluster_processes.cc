@@ -119,16 +119,17 @@ void Cluster::start_worker(Pid pid) {
   } else {
     thread.trainer = std::make_unique<core::ModelTrainer>(source_, scenario_.dataset_size);
   }
-  process.role =
-      std::make_unique<core::Worker>(core::WorkerOptions{.id = {process.node.index},
-                                                         .coordinator = to_string(kCoordinator),
-                                                         .process_id = pid + 1,
-                                                         .trainer = thread.trainer->info(),
-                                                         .codes = scenario_.run.codes,
-                                                         .step_floor = scenario_.step_floor,
-                                                         .retry = scenario_.retry,
-                                                         .give_up = scenario_.give_up},
-                                     pool_);
+  process.role = std::make_unique<core::Worker>(
+      core::WorkerOptions{.id = {process.node.index},
+                          .coordinator = to_string(kCoordinator),
+                          .process_id = pid + 1,
+                          .trainer = thread.trainer->info(),
+                          .codes = scenario_.run.codes,
+                          .step_floor = scenario_.step_floor,
+                          .whole_batch = scenario_.run.split_batches ? scenario_.run.batch_size : 0,
+                          .retry = scenario_.retry,
+                          .give_up = scenario_.give_up},
+      pool_);
 }
 
 // This follows Connection._end_script in the Python package. The worker and the launcher learn of

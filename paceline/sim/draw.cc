@@ -369,7 +369,30 @@ class Drawer {
 
 }  // namespace
 
-Scenario draw_scenario(std::uint64_t seed) { return Drawer(seed).draw(); }
+Scenario draw_whole_batches(std::uint64_t seed) { return Drawer(seed).draw(); }
+
+Scenario draw_scenario(std::uint64_t seed) {
+  Scenario scenario = draw_whole_batches(seed);
+  Rng rng = Rng(seed).stream("split batches");
+  if (scenario.run.code.empty() && rng.chance(1, 6)) split_batches(scenario, rng);
+  return scenario;
+}
+
+void split_batches(Scenario& scenario, Rng& rng) {
+  core::CoordinatorOptions& run = scenario.run;
+  scenario.policy = "bsp";
+  run.code.clear();
+  run.use_split_batches();
+  const std::uint64_t larger = 1 + rng.below(6);
+  run.batch_size *= larger;
+  run.samples *= larger;
+  for (Speed& speed : scenario.speeds) {
+    if (rng.chance(1, 2)) speed.fixed = Duration{rng.between(0, mean_of(speed.step).count())};
+    if (rng.chance(1, 2)) continue;
+    const Time from{rng.between(0, Duration(seconds(3)).count())};
+    speed.slow.push_back({static_cast<double>(2 + rng.below(30)), from, 3 * from});
+  }
+}
 
 std::string describe(const Scenario& scenario) {
   const core::CoordinatorOptions& run = scenario.run;
@@ -378,12 +401,12 @@ std::string describe(const Scenario& scenario) {
                        : cat("scripts that read ", scenario.script->reads_ahead,
                              " ahead and end at ", scenario.script->end(scenario.dataset_size),
                              ", local steps ", run.local_steps, ", ");
-  return cat(script, scenario.policy, run.code.empty() ? "" : cat(" under ", run.code), ", ",
-             run.workers, " workers, ", run.servers, " servers, ", run.samples, " samples by ",
-             run.batch_size, ", loss ", scenario.network.loss.of, " %, duplication ",
-             scenario.network.duplication.of, " %, reordering ", scenario.network.reordering.of,
-             " %, ", scenario.cuts.size(), " cuts, ", scenario.faults.size(), " faults",
-             scenario.may_fail ? ", may fail" : "");
+  return cat(script, run.split_batches ? "split batches, " : "", scenario.policy,
+             run.code.empty() ? "" : cat(" under ", run.code), ", ", run.workers, " workers, ",
+             run.servers, " servers, ", run.samples, " samples by ", run.batch_size, ", loss ",
+             scenario.network.loss.of, " %, duplication ", scenario.network.duplication.of,
+             " %, reordering ", scenario.network.reordering.of, " %, ", scenario.cuts.size(),
+             " cuts, ", scenario.faults.size(), " faults", scenario.may_fail ? ", may fail" : "");
 }
 
 }  // namespace paceline::sim

@@ -154,8 +154,12 @@ struct Scenario {
 // Draws the sizes, policy, speeds, network, faults and timeouts from a seed. It also draws which
 // kinds of faults are on (swarm testing).
 Scenario draw_scenario(std::uint64_t seed);
+Scenario draw_whole_batches(std::uint64_t seed);  // The same, but batches are never split.
 // Draws all that a scenario file (tests/scenarios) leaves open. `file` is the file's content.
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file);
+
+// Turns a drawn scenario into one with split batches and speeds that change.
+void split_batches(Scenario& scenario, Rng& rng);
 
 std::string describe(const Scenario& scenario);
 

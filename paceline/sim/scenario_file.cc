@@ -112,7 +112,7 @@ void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
 
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   Rng rng = Rng(seed).stream("scenario file");
-  Scenario scenario = draw_scenario(seed);
+  Scenario scenario = draw_whole_batches(seed);
   const auto parsed = parse_json<Json>(file, kLocalJson);
   if (!parsed) {
     return fail(Code::InvalidArgument, cat("this is no scenario: ", parsed.error().what),
@@ -121,10 +121,10 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   try {
     const Json& all = *parsed;
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
-    while (scenario.run.workers < least) scenario = draw_scenario(rng.next());
-    if (auto ok =
-            known(all, {"about", "least_workers", "policies", "local_steps", "samples", "replicas",
-                        "is_calm", "may_fail", "torn_percent", "script", "faults"});
+    while (scenario.run.workers < least) scenario = draw_whole_batches(rng.next());
+    if (auto ok = known(
+            all, {"about", "least_workers", "policies", "local_steps", "samples", "replicas",
+                  "is_calm", "may_fail", "torn_percent", "script", "split_batches", "faults"});
         !ok) {
       return fail(ok.error());
     }
@@ -139,6 +139,7 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
       scenario.run.code.clear();
       scenario.run.local_steps = 1;
     }
+    if (all.value("split_batches", false)) split_batches(scenario, rng);
     scenario.run.local_steps = all.value("local_steps", scenario.run.local_steps);
     scenario.run.samples = all.value("samples", scenario.run.samples);
     scenario.replicas = all.value("replicas", scenario.replicas);

@@ -53,12 +53,17 @@ StepClock::StepClock(const Speed& speed, Rng rng, const Rng& run) : speed_(&spee
   for (const Together& each : speed.together) together_.push_back({run.stream(each.group)});
 }
 
-Duration StepClock::next(Time now) {
+Duration StepClock::next(Time now, double part) {
   double took = std::visit([this](const auto& kind) { return draw(kind); }, speed_->step.of);
   if (speed_->jitter > 0) took *= 1 + speed_->jitter * (2 * rng_.unit() - 1);
   took *= straggling() * drifting(now) * slowed_together(now);
   for (const SlowPhase& phase : speed_->slow) {
     if (now >= phase.from && now < phase.until) took *= phase.factor;
+  }
+  if (part != 1) {
+    const double fixed = std::min(
+        1.0, nanoseconds_of(speed_->fixed) / std::max(1.0, nanoseconds_of(mean_of(speed_->step))));
+    took *= fixed + (1 - fixed) * part;
   }
   ++steps_;
   // Each step takes at most half of the remaining range of Time, so the time never overflows.

@@ -110,6 +110,7 @@ struct Speed {
   Straggler straggler;
   Drift drift;
   std::vector<Together> together;
+  Duration fixed{};  // So much of a usual step does not shrink with a smaller batch.
   bool operator==(const Speed&) const = default;
 };
 
@@ -124,7 +125,8 @@ class StepClock {
 
   // Draws the length of the step that begins now. It lies in [1 ns, kLongestStep], and adding it to
   // `now` cannot overflow.
-  Duration next(Time now);
+  // `part` is the step's share of a whole batch.
+  Duration next(Time now, double part = 1);
 
  private:
   double draw(const Constant& constant);

@@ -64,13 +64,9 @@ void UpdateChecker::put(std::uint64_t begin, std::uint64_t count, SampleState st
 
 std::uint64_t UpdateChecker::batches_of(std::uint32_t workers) const {
   const std::vector<std::uint64_t>& sizes = scenario_.run.batch_sizes;
+  if (scenario_.run.split_batches) return scenario_.run.batch_size;
   if (sizes.empty()) return workers * scenario_.run.batch_size;
   return std::accumulate(sizes.begin(), sizes.begin() + workers, std::uint64_t{0});
-}
-
-std::uint64_t UpdateChecker::batch_of(WorkerId worker) const {
-  const std::vector<std::uint64_t>& sizes = scenario_.run.batch_sizes;
-  return sizes.empty() ? scenario_.run.batch_size : sizes[worker.value];
 }
 
 std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease) {
@@ -84,9 +80,10 @@ std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease)
                     .gradient = std::vector<Payload>(scenario_.run.servers),
                     .arrived = std::vector<bool>(scenario_.run.servers)};
   }
+  step->second.batch = lease.round.batch;
   if (code_) return take_superstep(push, lease, step->second);
-  const bool has_fixed_batches =
-      scenario_.policy == "bsp" && is_calm_ && !has_local_steps() && !scenario_.script;
+  const bool has_fixed_batches = scenario_.policy == "bsp" && is_calm_ && !has_local_steps() &&
+                                 !scenario_.script && !scenario_.run.split_batches;
   if (is_new && has_fixed_batches &&
       lease.samples.ranges.front().begin !=
           version_ * batches_of(scenario_.run.workers) + batches_of(worker.value)) {
@@ -159,10 +156,9 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
     if (code_ && it->second.superstep != protocol::Range{compute.begin, compute.count}) continue;
     if (!code_ && compute.count > 0) {
       const auto& all = streams_[{worker, it->first.incarnation}].positions;
-      const auto first = std::ranges::find(all, compute.begin);
-      const auto count = static_cast<std::ptrdiff_t>(compute.count);
-      if (all.end() - first < count || first[count - 1] != compute.begin + compute.count - 1)
-        continue;
+      std::vector<std::uint64_t> batch(compute.count);
+      std::iota(batch.begin(), batch.end(), compute.begin);
+      if (std::search(all.begin(), all.end(), batch.begin(), batch.end()) == all.end()) continue;
     }
     wrong = computes(worker, compute, it->second, may_be_torn);
     if (wrong.empty()) return {};
@@ -401,7 +397,7 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     if (begin < last) return "promise 4: an update not in the order of batches";
     last = begin;
     samples += step.samples;
-    step.weight = has_local_steps() && step.samples > 0 ? batch_of(push.worker) : step.samples;
+    step.weight = has_local_steps() && step.samples > 0 ? step.batch : step.samples;
     weight += step.weight;
     largest = std::max(largest, step.weight);
     // Other workers get the samples that failed.
@@ -419,6 +415,9 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
   }
   if (std::string wrong = check_rate(update); !wrong.empty()) return wrong;
   samples_ += samples;
+  if (scenario_.run.split_batches) {
+    if (std::string wrong = check_split(samples); !wrong.empty()) return wrong;
+  }
   std::vector<float> mean;
   if (code_) {
     if (std::string wrong = decode(update, mean); !wrong.empty()) return wrong;
@@ -453,6 +452,23 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
   }
   versions_[++version_] = parameters_;
   return {};
+}
+
+// An update is exact if it completes the next batch of one worker alone.
+std::string UpdateChecker::check_split(std::uint64_t samples) {
+  const core::CoordinatorOptions& run = scenario_.run;
+  // A new coordinator may adopt the batches of a calibration, which can be more.
+  if (!has_local_steps() && !had_takeover_ && samples > run.batch_size) {
+    return cat("promise 6: a step has ", samples, " samples, and a batch has ", run.batch_size);
+  }
+  const std::uint64_t end = std::min((version_ + 1) * run.batch_size, run.samples);
+  const auto is_applied = [](SampleState state) { return state == SampleState::Applied; };
+  const bool is_exact = !has_local_steps() && samples_ == end && version_ * run.batch_size < end &&
+                        std::ranges::all_of(std::span(sample_states_).first(end), is_applied);
+  are_exact_.resize(version_);  // A rollback forgets later updates.
+  are_exact_.push_back(is_exact);
+  if (is_exact || !is_calm_ || has_local_steps()) return {};
+  return cat("promise 4: update ", version_, " of a calm run is not the step of one worker alone");
 }
 
 // An update of m samples moves by m/M of a step. M is the planned number of samples of its
@@ -660,6 +676,12 @@ std::string UpdateChecker::at_end(const core::RunStats& stats,
   for (const auto& [staleness, count] : stats.pushes.staleness) stale += count;
   const bool is_counted = had_takeover_ || (stats.pushes.applied == pushes_ && stale == pushes_);
   if (!is_counted) return "promise 6: the pushes are miscounted";
+  if (stats.split && stats.split->is_exact &&
+      !std::ranges::all_of(are_exact_.begin(),
+                           are_exact_.begin() + static_cast<std::ptrdiff_t>(version_),
+                           std::identity{})) {
+    return "promise 4: the run says that it is exact, and it is not";
+  }
   if (scenario_.script) return check_script_end();
   if (stats.target_reached && scenario_.run.evaluation.stop_at_target) return {};
   if (samples_ + stats.samples.skipped == scenario_.run.samples) return {};

@@ -109,7 +109,10 @@ void each_key(C& config, const Visit& visit) {
         train.samples);
   visit(Key{"train.epochs", "The budget in passes over the training set.", {0, 1e6, true}},
         train.epochs);
-  visit(Key{"train.batch_size", "Samples per worker and step.", {1, 1e6}}, train.batch_size);
+  visit(Key{"train.batch_size",
+            "Samples per worker and step. With split batches: of all workers together.",
+            {1, 1e6}},
+        train.batch_size);
   visit(Key{"train.target_accuracy",
             "Share of the test set, such as 0.88. The summary says when it is reached.",
             {0, 1, true}},
@@ -580,6 +583,7 @@ void Reader::apply_implied(std::span<const Override> overrides) {
   } else if (names_policy && config_.sync.split_batches == SplitBatches::Auto) {
     config_.sync.split_batches = SplitBatches::Off;
   }
+  if (servers_split_batches(config_)) config_.sync.policy = "bsp";
 }
 
 // ---- what cannot be together: `where` is the key ----
@@ -625,6 +629,10 @@ Status Reader::check_policy() const {
     return wrong("a gradient code for a script needs split batches",
                  "add --split-batches on, or leave the code out", "code.scheme");
   }
+  if (servers_split_batches(config_)) {
+    return wrong("a gradient code of a C++ model does not go with split batches",
+                 "set sync.split_batches = \"off\", or code.scheme = \"none\"", "code.scheme");
+  }
   if (config_.sync.policy != "bsp") {
     return wrong(cat("a gradient code goes with bsp, not with '", config_.sync.policy, "'"),
                  "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
@@ -657,6 +665,11 @@ Status Reader::check_cluster() const {
   if (!cluster.batch_sizes.empty() && config_.code.scheme != "none") {
     return wrong("cluster.batch_sizes does not go with a gradient code",
                  "leave it out, or set code.scheme = \"none\"", "cluster.batch_sizes");
+  }
+  if (!cluster.batch_sizes.empty() && servers_split_batches(config_)) {
+    return wrong("cluster.batch_sizes does not go with split batches",
+                 "leave it out: the run measures the workers and chooses their parts",
+                 "cluster.batch_sizes");
   }
   const std::string_view listen = cluster.listen;
   const std::size_t colon = listen.rfind(':');
@@ -815,6 +828,7 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.background = config.sync.background;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;
+  if (servers_split_batches(config)) options.use_split_batches();
   if (config.is_script()) {
     options.stream_unit = core::StreamUnit::Batches;
     options.tuning.first_guess =
@@ -822,6 +836,10 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
     options.outer.min_workers = 2;  // A script that is alone trains as it does without Paceline.
   }
   return options;
+}
+
+bool servers_split_batches(const RunSpec& config) {
+  return config.sync.split_batches == SplitBatches::On && !config.is_script();
 }
 
 Duration step_floor(const RunSpec& config, WorkerId worker) {

@@ -174,6 +174,8 @@ std::string to_toml(const RunSpec& config);
 core::CoordinatorOptions coordinator_options(const RunSpec& config);
 // Returns the least time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
+// Says whether a C++ model trains with split batches. Scripts split them without servers.
+bool servers_split_batches(const RunSpec& config);
 // Returns false under a low-rank code, whose servers keep more state than a replica gets.
 bool can_have_replicas(const RunSpec& config);
 

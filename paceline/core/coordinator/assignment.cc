@@ -58,16 +58,7 @@ class DisjointBatches final : public Assignment {
   }
 
   Settlement settle(std::span<const PendingPush> pushes) override {
-    Settlement settlement;
-    for (const PendingPush& push : pushes) {
-      const WorkerId worker = push.id.worker;
-      for (const Batch& batch : push.trained) ledger_.applied(batch);
-      settlement.applied.push_back({worker, count_of(push.trained)});
-      for (const Batch& batch : push.failed) {
-        if (ledger_.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
-      }
-    }
-    return settlement;
+    return settle_each(ledger_, pushes);
   }
 
  private:
@@ -115,6 +106,19 @@ class SharedSuperstep final : public Assignment {
 };
 
 }  // namespace
+
+Settlement settle_each(Ledger& ledger, std::span<const PendingPush> pushes) {
+  Settlement settlement;
+  for (const PendingPush& push : pushes) {
+    const WorkerId worker = push.id.worker;
+    for (const Batch& batch : push.trained) ledger.applied(batch);
+    settlement.applied.push_back({worker, count_of(push.trained)});
+    for (const Batch& batch : push.failed) {
+      if (ledger.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
+    }
+  }
+  return settlement;
+}
 
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options, const Plan& plan,
                                             const Roster& roster, const WorkerSlots& slots,

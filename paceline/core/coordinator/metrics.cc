@@ -113,12 +113,15 @@ void Metrics::cancelled(WorkerId id) {
 
 void Metrics::drained(WorkerId id) {
   waits_since_[id.value].reset();
-  stats_.workers[id.value].state = WorkerStats::State::Done;
+  WorkerStats& worker = stats_.workers[id.value];
+  const bool sits_out = stats_.split && worker.share == 0;
+  worker.state = sits_out ? WorkerStats::State::SitsOut : WorkerStats::State::Done;
 }
 
 void Metrics::left(WorkerId id, bool others_stay) {
   waits_since_[id.value].reset();
   stats_.workers[id.value].state = WorkerStats::State::Out;
+  stats_.workers[id.value].share = 0;
   if (others_stay) losses_.forget(id);
 }
 

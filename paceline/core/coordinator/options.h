@@ -91,6 +91,7 @@ struct CoordinatorOptions {
   StreamUnit stream_unit = StreamUnit::Samples;
   std::uint64_t batch_size = 1;            // per worker and step
   std::vector<std::uint64_t> batch_sizes;  // [workers] If it is not empty, it replaces batch_size.
+  bool split_batches = false;              // Call use_split_batches() to set it.
   optim::OptimizerConfig optimizer;
   double lr = 0.1;
   optim::LrScale lr_scale = optim::LrScale::PerSample;
@@ -118,7 +119,16 @@ struct CoordinatorOptions {
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
 
+  // Makes batch_size the batch of all workers together. The policy must be bsp, without a code.
+  // Each worker then makes every local step, so a merge is the plain mean.
+  void use_split_batches() {
+    split_batches = true;
+    batch_sizes.clear();
+    outer = {.optimizer = {}, .lr = 1};
+    background = false;
+  }
   std::uint64_t batch_size_of(WorkerId worker) const {
+    if (split_batches) return (batch_size + workers - 1) / workers;  // on average
     return batch_sizes.empty() ? batch_size : batch_sizes[worker.value];
   }
   std::string_view unit() const {

@@ -31,6 +31,8 @@ Plan::Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> 
       is_chosen_(!is_auto() || options.tuning.first_guess > 0 || options.history.resume ||
                  options.history.term > 0) {
   PACELINE_CHECK(policy_ != nullptr, "a coordinator has a policy");
+  PACELINE_CHECK(!options.split_batches || (policy_->spec() == "bsp" && !code_),
+                 "split batches go with bsp and no code");
   if (code_) {
     PACELINE_CHECK(policy_->spec() == "bsp", "a gradient code goes with bsp");
     PACELINE_CHECK(!has_local_steps(), "a gradient code codes gradients, not local steps");
@@ -55,7 +57,7 @@ std::unique_ptr<sync::SyncPolicy> Plan::make_policy() const {
 Result<bool> Plan::follow(const protocol::Join& join) {
   const std::uint64_t steps = join.local_steps.value_or(requested_);
   if (join.policy.empty() && steps == requested_) return false;
-  if (!options_.tuning.policy_for || code_) {
+  if (!options_.tuning.policy_for || code_ || options_.split_batches) {
     return fail(Code::InvalidArgument, "this run trains as its configuration says");
   }
   if (steps > kMaxRequestedLocalSteps) {
@@ -79,6 +81,7 @@ void Plan::choose(std::uint64_t local_steps) {
 
 std::uint64_t Plan::superstep_size(const Roster& roster) const {
   if (code_) return code_->partitions() * options_.batch_size;
+  if (options_.split_batches) return options_.batch_size;
   if (options_.batch_sizes.empty()) return roster.ready_count() * options_.batch_size;
   std::uint64_t size = 0;
   for (std::uint32_t w = 0; w < roster.slots(); ++w) {

@@ -33,7 +33,7 @@ bool Rounds::is_in_round(WorkerId id) const {
 }
 
 bool Rounds::has_more_for(WorkerId id) const {
-  return ledger_.has_free_for(id, roster_.ready_count() > 1);
+  return ledger_.has_free_for(id, roster_.ready_count() > 1) && assignment_.has_samples_for(id);
 }
 
 Duration Rounds::background_time(WorkerId id) const {
@@ -70,7 +70,7 @@ std::uint64_t Rounds::round_length(WorkerId id, std::uint64_t after) const {
 // One sample is enough for the last step.
 bool Rounds::supply(WorkerId id) {
   const std::uint64_t steps = plan_.has_open_rounds() ? 1 : plan_.local_steps();
-  lease(id, (steps - 1) * assignment_.step_size(id) + 1);
+  if (assignment_.has_samples_for(id)) lease(id, (steps - 1) * assignment_.step_size(id) + 1);
   return (*this)[id].samples.size() > 0;
 }
 
@@ -80,11 +80,12 @@ void Rounds::begin(WorkerId id) {
   if (worker.next) {
     worker.current = *std::exchange(worker.next, std::nullopt);
   } else {
+    const std::uint32_t partitions = plan_.code() ? plan_.code()->partitions() : 1;
     worker.current = {.step = worker.next_step,
-                      .batch = options_.batch_size_of(id),
+                      .batch = assignment_.step_size(id) / partitions,
                       .length = plan_.has_open_rounds() ? 0 : round_length(id, 0),
                       .lr = static_cast<float>(scheduled_lr(options_, ledger_)),
-                      .partitions = plan_.code() ? plan_.code()->partitions() : 1};
+                      .partitions = partitions};
     worker.flushed_before = std::min(worker.flushed_before, worker.next_step);
   }
   top_up(id);
@@ -185,6 +186,7 @@ void Rounds::repeat_flush(WorkerId id) {
 void Rounds::take_pushed(PendingPush& push, const protocol::Held& held) {
   WorkerRounds& worker = (*this)[push.id.worker];
   ++worker.next_step;
+  push.batch = worker.current.batch;
   push.trained = worker.samples.take(held.samples);
   // Under a code nothing of a superstep may stay for the next one, whatever the push says.
   push.failed = worker.samples.take(plan_.code() ? worker.samples.size() : held.failed);

@@ -6,6 +6,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/failure_detector.h"
+#include "paceline/core/coordinator/split_batches.h"
 #include "paceline/core/decision_json.h"
 
 namespace paceline::core {
@@ -31,7 +32,10 @@ Training::Training(Parts parts, RunState state)
       version_(state.version),
       ledger_(std::move(state.ledger)),
       slots_(roster_.slots()),
-      assignment_(make_assignment(options_, plan_, roster_, slots_, ledger_, state.superstep)),
+      assignment_(
+          options_.split_batches
+              ? make_split_batches({options_, out_, plan_, roster_, ledger_, metrics_.stats()})
+              : make_assignment(options_, plan_, roster_, slots_, ledger_, state.superstep)),
       rounds_({options_, out_, plan_, roster_, slots_, ledger_, *assignment_, metrics_.stats()},
               std::move(state.workers)),
       pushes_(std::move(state.pushes)),
@@ -312,7 +316,9 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   if (!push->hold(server)) return false;
   slots_.apply(id, SlotEvent::Push, out_.now());
   rounds_.take_pushed(*push, held);
-  const std::uint64_t steps = steps_in(push->trained, assignment_->step_size(id));
+  const protocol::Round& round = rounds_[id].current;
+  const std::uint64_t steps =
+      steps_in(push->trained, std::max<std::uint64_t>(round.batch * round.partitions, 1));
   metrics_.pushed(id, std::max<std::uint64_t>(steps, 1));
   if (push->trained.empty()) {
     note_empty(held.push);
@@ -361,9 +367,10 @@ void Training::take(WorkerId id, const protocol::Progress& progress, Duration to
   if (!std::exchange(rounds_[id].was_idle, false) && tuner_) {
     tuner_->observe(took, duration_of(progress.waited_nanoseconds));
   }
-  if (note_steps(id, progress.step, progress.local_steps, progress.samples, took)) {
-    metrics_.stepped(id, took, progress.loss);
-  }
+  if (!note_steps(id, progress.step, progress.local_steps, progress.samples, took)) return;
+  metrics_.stepped(id, took, progress.loss);
+  const protocol::Round& round = rounds_[id].current;
+  if (progress.step == round.step) assignment_->observe(id, round.batch, took);
 }
 
 // False: the report is no news.
@@ -445,8 +452,8 @@ void Training::leave(WorkerId id, Departure departure) {
   WorkerRounds& worker = rounds_[id];
   const bool is_in_batch = departure == Departure::Lost && rounds_.is_in_round(id);
   const bool is_in_policy = state == SlotState::Computing || state == SlotState::Waiting;
-  const bool keeps_slot =
-      is_in_policy && departure == Departure::Lost && plan_.policy().reserves_slots();
+  const bool keeps_slot = is_in_policy && departure == Departure::Lost &&
+                          plan_.policy().reserves_slots() && assignment_->replaces_lost_workers();
   slots_.apply(id, keeps_slot ? SlotEvent::Lose : SlotEvent::Leave, out_.now());
   metrics_.left(id, roster_.count() > 0);
   if (ending_) return;

@@ -10,6 +10,10 @@ void ComputeSlot::begin_batch(const Compute& compute, Time now) {
   finished_.is_last = compute.is_last;
   began_ = now;
   floor_ = now + step_floor_ * compute.gradients;
+  if (whole_batch_ > 0) {
+    const double part = static_cast<double>(compute.count) / static_cast<double>(whole_batch_);
+    floor_ = now + from_seconds(to_seconds(step_floor_) * part);
+  }
   waited_ += now - std::exchange(idle_since_, std::nullopt).value_or(now);
 }
 

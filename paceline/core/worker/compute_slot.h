@@ -14,7 +14,9 @@ namespace paceline::core {
 class ComputeSlot {
  public:
   // step_floor: no gradient takes less time. This imitates a slow machine.
-  explicit ComputeSlot(Duration step_floor) : step_floor_(step_floor) {}
+  // whole_batch: unless it is 0, the floor is that of so many samples, and shrinks with a part.
+  explicit ComputeSlot(Duration step_floor, std::uint64_t whole_batch = 0)
+      : step_floor_(step_floor), whole_batch_(whole_batch) {}
 
   bool is_free() const { return state_ == State::Free; }
   bool is_busy() const { return state_ == State::Busy; }  // with a task that is still wanted
@@ -44,6 +46,7 @@ class ComputeSlot {
   enum class State : std::uint8_t { Free, Busy, Disowned, Holding };
 
   Duration step_floor_;
+  std::uint64_t whole_batch_;
   State state_ = State::Free;
   Finished finished_;
   Time began_{};

@@ -15,7 +15,7 @@ constexpr Duration kDrainDeadline = std::chrono::seconds(60);
 
 Worker::Worker(WorkerOptions options, BufferPool& pool)
     : backoff_(options.retry, options.retry_max),
-      slot_(options.step_floor),
+      slot_(options.step_floor, options.whole_batch),
       options_(std::move(options)),
       pool_(pool) {}
 

@@ -28,6 +28,8 @@ struct WorkerOptions {
   const CodeLibrary* codes =
       nullptr;            // It outlives the worker. Null: a run with a code is refused.
   Duration step_floor{};  // No gradient takes less time. This imitates a slow machine.
+  // With split batches the floor is that of so many samples, and shrinks with the worker's part.
+  std::uint64_t whole_batch = 0;
   Duration retry = std::chrono::seconds(1);  // The wait for a repetition doubles up to retry_max.
   Duration retry_max = std::chrono::seconds(8);
   // The worker fails after this time without its coordinator or one of the servers. The coordinator
