@@ -17,7 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from paceline import codes, lightning, ray, sim, sync
+    from paceline.script import Optimizer, Sampler, batch_size, epochs, is_main, prepare, rank, save, size, status, steps, weight
+    from paceline.session import Session
     from paceline.trainer import TrainerCallback
+from paceline import environment
 from paceline.errors import (
     Cancelled,
     ContractError,
@@ -29,7 +32,6 @@ from paceline.errors import (
     Refused,
     Unavailable,
 )
-from paceline.script import Optimizer, Sampler, epochs, is_main, prepare, rank, save, size, status, steps
 
 __all__ = [
     "Cancelled",
@@ -42,8 +44,10 @@ __all__ = [
     "Optimizer",
     "Refused",
     "Sampler",
+    "Session",
     "TrainerCallback",
     "Unavailable",
+    "batch_size",
     "codes",
     "epochs",
     "is_main",
@@ -57,13 +61,18 @@ __all__ = [
     "status",
     "steps",
     "sync",
+    "weight",
 ]
+
+if environment.settings:
+    importlib.import_module("paceline.generators").seed_alike(environment.settings.seed)
 
 
 def __getattr__(name: str) -> Any:
-    """What a script that trains does not need, or needs another package, is loaded when it is used."""
+    """Loads a name when it is used, because most names need another package, such as PyTorch."""
     if name in ("codes", "lightning", "ray", "sim", "sync"):
         return importlib.import_module(f"paceline.{name}")
-    if name == "TrainerCallback":  # the only one that needs Hugging Face's transformers
-        return importlib.import_module("paceline.trainer").TrainerCallback
+    if name in __all__:
+        module = {"Session": "session", "TrainerCallback": "trainer"}.get(name, "script")
+        return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))
     raise AttributeError(f"module 'paceline' has no attribute {name!r}")

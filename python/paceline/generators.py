@@ -4,73 +4,85 @@ from __future__ import annotations
 
 import contextlib
 import random
-import sys
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Sequence
+from typing import Any
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+import numpy
+import torch
 
-__all__ = ["seed_generators", "seeded"]
-
-
-def seed_generators(seed: int, is_relative: bool = False) -> None:
-    """Of Python, NumPy and PyTorch, the global ones. is_relative: the seed is added to the present one."""
-    random.seed(random.getrandbits(64) + seed if is_relative else seed)
-    with contextlib.suppress(ImportError):
-        import numpy
-
-        present = int(numpy.random.get_state()[1][0]) if is_relative else 0
-        numpy.random.seed((present + seed) % 2**32)
-    with contextlib.suppress(ImportError):
-        import torch
-
-        torch.manual_seed(((torch.initial_seed() if is_relative else 0) + seed) % 2**63)
+__all__ = ["Generators", "seed_alike", "seed_apart"]
 
 
-@contextlib.contextmanager
-def seeded(seed: int, sampler: Any) -> Any:
-    """Everything that a sampler may draw from begins at this seed, and goes on as before afterwards."""
-    import torch
-
-    generators = [torch.default_generator, random._inst]  # type: ignore[attr-defined] # not the GPUs'
-    if numpy := sys.modules.get("numpy"):
-        generators.append(numpy.random.mtrand._rand)
-    samplers = [sampler]
-    for each in samplers:  # and those inside it
-        fields = getattr(each, "__dict__", {})
-        generators += fields.values()
-        samplers += [
-            inner
-            for name, inner in fields.items()
-            if (name == "sampler" or isinstance(inner, torch.utils.data.Sampler))
-            and all(inner is not known for known in samplers)
-        ]
-    with contextlib.ExitStack() as afterwards:
-        for each in generators:
-            if restore := _begin_at(seed, each):
-                afterwards.callback(restore)
-        yield
+def seed_alike(seed: int) -> None:
+    """Seeds the global generators, unless the script has seeded PyTorch. Then a random split of the data is the same on all workers."""
+    if torch.initial_seed() >= 2**32:  # PyTorch's own first seed has 64 random bits.
+        random.seed(seed)
+        numpy.random.seed(seed % 2**32)
+        torch.manual_seed(seed)
 
 
-def _begin_at(seed: int, generator: Any) -> Callable[[], object] | None:
-    """Seeds a random generator. Returns what brings its state back, or None if it is something else."""
-    import torch
+def seed_apart(offset: int) -> None:
+    """Moves the global generators away from those of other workers, so that dropout and self-drawn data differ."""
+    random.seed(random.getrandbits(64) + offset)
+    numpy.random.seed((int(numpy.random.randint(2**31)) + offset) % 2**32)
+    torch.manual_seed((torch.initial_seed() + offset * 1_000_003) % 2**63)
 
-    numpy = sys.modules.get("numpy")
+
+class Generators:
+    """The global generators on the CPU, and those that `owners` and the samplers inside them have as attributes."""
+
+    def __init__(self, *owners: object) -> None:
+        self._all: list[Any] = [torch.default_generator, random, numpy.random]
+        kinds = (torch.Generator, random.Random, numpy.random.RandomState, numpy.random.Generator)
+        found = list(owners)
+        for owner in found:
+            for name, each in getattr(owner, "__dict__", {}).items():
+                if isinstance(each, kinds) and each not in self._all:
+                    self._all.append(each)
+                elif (name.endswith("sampler") or isinstance(each, torch.utils.data.Sampler)) and all(each is not old for old in found):
+                    found.append(each)
+
+    def states(self) -> list[Any]:
+        """Returns the states in a form that `state.pack` takes."""
+        return [_state_of(each) for each in self._all]
+
+    def load(self, states: Sequence[Any]) -> None:
+        for generator, state in zip(self._all, states, strict=True):
+            if isinstance(generator, numpy.random.Generator):
+                generator.bit_generator.state = state
+            elif hasattr(generator, "setstate"):
+                generator.setstate(state)
+            else:
+                generator.set_state(state)
+
+    def seed(self, seed: int) -> None:
+        for generator in self._all:
+            if isinstance(generator, torch.Generator):
+                generator.manual_seed(seed % 2**63)
+            elif isinstance(generator, numpy.random.Generator):
+                generator.bit_generator.state = type(generator.bit_generator)(seed).state
+            else:
+                generator.seed(seed % 2**32)
+
+    @contextlib.contextmanager
+    def preserved(self) -> Iterator[None]:
+        """The generators go on afterwards as if nothing was drawn."""
+        before = self.states()
+        try:
+            yield
+        finally:
+            self.load(before)
+
+
+def _state_of(generator: Any) -> Any:
     if isinstance(generator, torch.Generator):
-        state = generator.get_state()
-        generator.manual_seed(seed)
-        return lambda: generator.set_state(state)
-    if isinstance(generator, random.Random):
-        state = generator.getstate()
-        generator.seed(seed)
-        return lambda: generator.setstate(state)
-    if numpy and isinstance(generator, numpy.random.RandomState):
-        state = generator.get_state()
-        generator.seed(seed % 2**32)
-        return lambda: generator.set_state(state)
-    if numpy and isinstance(generator, numpy.random.Generator):
-        bits = generator.bit_generator
-        state, bits.state = bits.state, type(bits)(seed).state
-        return lambda: setattr(bits, "state", state)
-    return None
+        return generator.get_state()
+    if hasattr(generator, "getstate"):
+        return generator.getstate()
+    return _without_arrays(generator.bit_generator.state if hasattr(generator, "bit_generator") else generator.get_state(legacy=False))
+
+
+def _without_arrays(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _without_arrays(each) for key, each in value.items()}
+    return value.tolist() if isinstance(value, numpy.ndarray) else value

@@ -1,187 +1,108 @@
-"""Learning-rate schedulers that follow the batches of all workers."""
+"""Keeps a learning-rate scheduler at the run's step, whichever steps this worker makes."""
 
 from __future__ import annotations
 
-import collections
-import copyreg
-import hashlib
-import inspect
-import math
 import warnings
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any, Protocol
 
-from paceline.worker import Worker, set_class
+from torch.optim.lr_scheduler import ReduceLROnPlateau
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from paceline import _compat
+from paceline.state import fill_in
 
-__all__ = ["Schedule", "follow_all_workers"]
+__all__ = ["Schedule", "Scheduler"]
 
-_SCHEDULED = ("lr", "initial_lr", "min_lr", "max_lr", "swa_lr", "betas", "momentum", "base_momentum", "max_momentum")
+
+class Scheduler(Protocol):
+    """A scheduler of PyTorch or of another package."""
+
+    step: Callable[..., Any]
 
 
 class Schedule:
-    """Tracks a scheduler's progress. A scheduler that is stepped after each batch follows the batches of all workers.
+    """Wraps the `step` of a scheduler, which stays the same object.
 
-    One that is stepped after an epoch makes one step for each epoch, also for those that its worker has missed.
+    `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over batches.
     """
 
-    def __init__(self, scheduler: Any, worker: Worker) -> None:
-        self._scheduler = scheduler
-        self._kind = type(scheduler)
-        self._worker = worker
+    def __init__(self, scheduler: Scheduler, is_held: Callable[[], bool], is_in_step: Callable[[], bool]) -> None:
+        self.scheduler: Any = scheduler
+        self._step = type(scheduler).step
+        self._is_held, self._is_in_step = is_held, is_in_step
         self._calls = 0
-        self._seen = self._steps = self._passes = 0  # the worker's counts at the last call
-        self._gaps: collections.Counter[int] = collections.Counter()  # batches between two calls
-        self._ignored = 0  # steps after an epoch that are still to come
-        self.done = 0  # steps, since the run began
-        self._follows_batches = False  # as far as this worker knows
-        self._first = self._fingerprint()
-        self._last_options = self._options()  # as the last batch left them
-        self._is_disturbed = False  # something else has moved the scheduler or the optimizer's options
+        self._updates = 0  # This worker's optimizer has stepped so often since the last call.
+        self._missed = 0  # Other workers have made so many steps that the scheduler has not.
+        self._interval = ""  # It is "step", "epoch" or "other" once the script has shown it.
+        self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Its step takes no arguments.
+        _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
-    def position(self) -> int:
-        """Returns how many steps the scheduler has made since it was created."""
-        chained = getattr(self._scheduler, "_schedulers", [self._scheduler])
-        return int(getattr(self._scheduler, "last_epoch", None) or getattr(chained[0], "last_epoch", 0))
+    def note_update(self) -> None:
+        """The script has called its optimizer."""
+        self._updates += 1
 
-    def step(self, *args: Any, **kwargs: Any) -> Any:
-        worker = self._worker
-        if worker.in_dummy_batch:
-            return None
-        batches = worker.batches + worker.is_pending
-        gap, is_first = batches - self._seen, worker.passes != self._passes
-        # Without a loop, a call after an epoch is the only one of its pass, or comes after several optimizer steps.
-        may_be_only = is_first and not self._follows_batches and (worker.is_read_out or worker.steps_by_hand)
-        ends_pass = may_be_only or worker.steps > self._steps + 1
-        is_after_an_epoch = not worker.in_batch or (not worker.has_loop and ends_pass)
-        self._seen, self._steps, self._passes = batches, worker.steps, worker.passes
-        if is_after_an_epoch and self._ignored:
-            self._ignored -= 1
-            return None
-        if is_after_an_epoch or args or kwargs:
-            self._is_disturbed = True
-            if not self._follows_batches:
-                self.done += 1
-                self._calls = int(may_be_only)  # it counts if another call follows in this pass
-            return self._kind.step(self._scheduler, *args, **kwargs)
-        self._is_disturbed |= self._last_options != self._options()
-        self._follows_batches = True
-        self._calls += 1
-        # With gradients of several batches in a step, there are fewer calls than batches.
-        # Without a loop or a trainer, the worker counts batches late at both ends of a pass.
-        if worker.has_trainer or not (is_first or worker.is_read_out):
-            self._gaps[gap] += 1
-        target = worker.begun() * self._calls // (batches if self._gaps else worker.batches_read())
-        # The end of an epoch may cut a step short, and a scheduler cannot go back.
-        if self._gaps and 0 not in self._gaps:
-            usual = max(self._gaps, key=lambda each: (self._gaps[each], each))
-            target = max(self._calls, min(target, worker.begun() // usual))
-        most = getattr(self._scheduler, "total_steps", None)  # more is an error
-        while self.done < target and (most is None or self._scheduler.last_epoch < most):
-            self._kind.step(self._scheduler)
-            self.done += 1
-        self._last_options = self._options()
-        return None
+    def skip_steps(self, count: int) -> None:
+        """Other workers have made these steps. If it is not clear yet that the scheduler follows steps, its next call catches up."""
+        self._missed += count
+        if self._interval == "step" and not self._updates:
+            self._repeat(self._missed)
+            self._missed = 0
 
-    def skip(self, epochs: int) -> None:
-        """Skips the epochs that the worker has missed. With a negative number the script is ahead of the run, and waits for it."""
-        if self._follows_batches:
-            return
-        self._ignored = max(0, -epochs)
-        with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", "Detected call")  # before optimizer.step(): other workers called that
-            for _ in range(epochs):
-                self._kind.step(self._scheduler)
-        self.done += max(0, epochs)
+    def skip_epochs(self, count: int) -> None:
+        """The script's loop leaves out the end of these epochs."""
+        if self._interval in ("", "epoch"):
+            self._repeat(count)
 
-    def snapshot(self) -> dict[str, Any] | None:
-        """Returns the scheduler's state as JSON, so that a late worker need not repeat all steps of the run.
+    def complete_step(self) -> None:
+        """Makes the call that the source of a snapshot was about to make."""
+        if self._interval == "step" and self._updates:
+            self._updates = 0
+            self._repeat(1)
 
-        None if the state depends on more than the number of batches, or JSON cannot hold it.
-        """
-        if not self._first or not self._follows_batches or self._is_disturbed or self._last_options != self._options():
-            return None
-        values = self._values()
-        return values and {"first": self._first, "values": values}
+    def state_dict(self) -> dict[str, Any]:
+        return {"counts": [self._calls, self._updates, self._missed], "interval": self._interval, "state": self._own_state()}
 
-    def restore(self, snapshot: dict[str, Any] | None) -> None:
-        """Goes on from another worker's snapshot, if both schedulers began with the same `state_dict()` and options.
+    def load_state_dict(self, received: dict[str, Any]) -> None:
+        """Goes on from another worker's scheduler. Load the optimizer afterwards, because this may change its learning rate."""
+        calls, self._updates, self._missed = map(int, received["counts"])
+        own, name = self._own_state(), type(self.scheduler).__name__
+        # Other packages' schedulers may keep state outside `state_dict()`.
+        schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
+        if own is None or not all(type(each).__module__.startswith("torch.optim.") for each in schedulers):
+            self._repeat(calls - self._calls)
+        if own is not None:
+            if received["state"].keys() - own.keys() - {key for key in received["state"] if key.startswith("_")}:
+                raise ValueError(f"the run has another scheduler than {name}")
+            self.scheduler.load_state_dict(fill_in(received["state"], own, name))
+        self._calls, self._interval = calls, str(received["interval"])
 
-        Raises ValueError, and changes nothing, if a value in the snapshot has the wrong type.
-        """
-        if not snapshot or self._worker.has_begun or snapshot["first"] != self._fingerprint():
-            return
-        values, own = snapshot["values"], self._values() or {}
-        if values.keys() != own.keys():
-            return
-        for path, value in values.items():
-            is_number = all(isinstance(each, (int, float)) for each in (value, own[path])) and math.isfinite(value)
-            if not is_number and value != own[path]:  # Steps change only the numbers.
-                raise ValueError(f"{path} is {value!r:.40}, and this scheduler has {own[path]!r}")
-        state, groups = _map_leaves(self._state(), values.get)
-        self._scheduler.load_state_dict(state)
-        for group, options in zip(self._scheduler.optimizer.param_groups, groups):
-            group.update(options)
-        self._last_options = self._options()
-        self._follows_batches = True
-
-    def _options(self) -> list[dict[str, Any]]:
-        """Most schedulers compute the next learning rate from the optimizer's last one, and some move its momentum."""
-        groups = getattr(getattr(self._scheduler, "optimizer", None), "param_groups", [])
-        return [{key: group[key] for key in _SCHEDULED if key in group} for group in groups]
-
-    def _state(self) -> tuple[Any, list[dict[str, Any]]]:
-        return self._scheduler.state_dict(), self._options()
-
-    def _values(self) -> dict[str, Any] | None:
-        """Returns the state by path, without functions. It returns None if it may be incomplete, or holds tensors or other objects."""
-        if not _is_of_pytorch(self._kind, self._scheduler):
-            return None
-        leaves: dict[str, Any] = {}
+    def _own_state(self) -> dict[str, Any] | None:
         try:
-            _map_leaves(self._state(), leaves.setdefault)
-        except AttributeError:  # LambdaLR cannot save a built-in function
+            return self.scheduler.state_dict()
+        except AttributeError:  # It has no such method, or it is a LambdaLR with a built-in function.
             return None
-        values = {path: each for path, each in leaves.items() if not inspect.isroutine(each)}
-        is_plain = all(each is None or isinstance(each, (int, float, str)) for each in values.values())
-        return values if is_plain else None
 
-    def _fingerprint(self) -> str | None:
-        values = self._values()
-        return values and hashlib.sha256(repr((self._kind.__name__, sorted(values.items()))).encode()).hexdigest()
+    def _on_step(self, *args: Any, **kwargs: Any) -> Any:
+        self._is_repeatable &= not args and not kwargs
+        if self._is_held():
+            return None
+        if not self._is_in_step():
+            self._interval = "epoch"
+        elif self._updates:
+            self._interval = "step" if self._updates == 1 and self._interval in ("", "step") else "other"
+        self._updates = 0
+        self._calls += 1
+        result = self._step(self.scheduler, *args, **kwargs)
+        self.skip_steps(0)
+        return result
 
-
-def _is_of_pytorch(kind: type, scheduler: Any) -> bool:
-    """Other schedulers may keep state outside `state_dict()`, or count `last_epoch` in their own way."""
-    inner = getattr(scheduler, "_schedulers", [])
-    return kind.__module__.startswith("torch.optim.") and all(_is_of_pytorch(type(each), each) for each in inner)
-
-
-def _map_leaves(tree: Any, function: Callable[[str, Any], Any], path: str = "") -> Any:
-    """Copies nested dicts, lists and tuples, with `function(path, leaf)` in place of each leaf."""
-    if type(tree) in (dict, collections.Counter):
-        return type(tree)({key: _map_leaves(each, function, f"{path}/{key}") for key, each in tree.items()})
-    if type(tree) in (list, tuple):
-        return type(tree)(_map_leaves(each, function, f"{path}/{index}") for index, each in enumerate(tree))
-    return function(path, tree)
-
-
-def follow_all_workers(scheduler: Any, worker: Worker) -> None:
-    """Makes the worker's steps move a scheduler. It stays the same object."""
-    from torch.optim.lr_scheduler import ReduceLROnPlateau
-
-    if isinstance(scheduler, ReduceLROnPlateau):
-        return
-    kind = type(scheduler)
-    schedule = Schedule(scheduler, worker)
-    worker.schedules.append(schedule)
-
-    def step(_: Any, *args: Any, **kwargs: Any) -> Any:
-        return schedule.step(*args, **kwargs)
-
-    def reduce(self: Any, protocol: Any) -> Any:  # it is pickled as what it was
-        return copyreg._reconstructor, (kind, object, None), *kind.__reduce_ex__(self, protocol)[2:]  # type: ignore[attr-defined]
-
-    # Not an attribute of the object: that would be saved with its state.
-    set_class(scheduler, type(kind.__name__, (kind,), {"step": step, "__reduce_ex__": reduce}))
+    def _repeat(self, count: int) -> None:
+        if count <= 0 or not self._is_repeatable:
+            return
+        if (total := getattr(self.scheduler, "total_steps", None)) is not None:  # OneCycleLR raises an error beyond it.
+            count = min(count, total - getattr(self.scheduler, "last_epoch", 0))
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "Detected call")  # Other workers have called optimizer.step().
+            for _ in range(count):
+                self._step(self.scheduler)
+                self._calls += 1

@@ -1,73 +1,79 @@
 """Makes a PyTorch script a worker of a run.
 
-`paceline run -np 4 train.py` starts the script four times. `prepare()` makes each of them a worker: they
-share the batches of the loader, and now and then merge their models. Without `paceline run` the same
-script trains alone, as if the line were not there.
+`paceline run -np 4 train.py` starts the script four times, and `prepare()` makes each of them a worker. The workers divide each batch
+by their speeds, so the run trains what the script would train alone. Without `paceline run` the script trains alone, as if the line
+were not there.
 
-The script keeps its loop, its optimizer and its model object. In a run, Paceline changes these things:
+The script keeps its loop and its objects. In a run, Paceline changes these things:
 
-- Importing the package seeds the global generators of Python, NumPy and PyTorch.
-- `prepare` replaces the loader's sampler, and gives the loader and the schedulers subclasses of their own classes.
-- It registers hooks on the optimizer's steps. A merge happens in such a hook, or when the script asks for a batch.
+- Importing the package seeds the global generators of Python, NumPy and PyTorch, unless PyTorch is seeded already.
+- The loader yields this worker's part of each batch. Under `torch.no_grad()` it yields whole batches.
+- `backward()` ends with the mean gradient of all workers, if the run makes exact steps.
+- `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
 - The first batch installs an exit handler, and handlers for SIGTERM and SIGUSR1 unless the script has its own.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
+import dataclasses
 import os
 import pathlib
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from paceline.connection import Run, ask_for_status
+import torch
+from torch.utils.data import BatchSampler, DataLoader, Dataset, RandomSampler, SequentialSampler
+
+from paceline import environment
 from paceline.errors import InvalidArgument, Unavailable
-from paceline.generators import seed_generators
-from paceline.schedules import follow_all_workers
-from paceline.worker import Worker
+from paceline.generators import seed_apart
+from paceline.loops import LoaderLoop, OwnDataLoop
+from paceline.order import can_share
+from paceline.session import current
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from torch.utils.hooks import RemovableHandle
 
-__all__ = ["Optimizer", "Sampler", "epochs", "is_main", "prepare", "rank", "save", "size", "status", "steps"]
+__all__ = ["Optimizer", "Sampler", "batch_size", "epochs", "is_main", "prepare", "rank", "save", "size", "status", "steps", "weight"]
 
-
-def _taken_from_environment() -> Run | None:
-    """Reads what `paceline run` has passed. It removes the variable, so that child processes do not act as workers."""
-    given = json.loads(os.environ.pop("PACELINE_WORKER", "null"))
-    return Run(given["from_launcher"], given["to_launcher"], *(given[name] for name in Run._fields[2:])) if given else None
+AnyOptimizer = TypeVar("AnyOptimizer", bound=torch.optim.Optimizer)
 
 
-_run = _taken_from_environment()
-if _run:  # what a script draws before `prepare`, as the samples that it tests with, is the same for all workers
-    seed_generators(_run.seed)
-_worker: Worker | None = None
-_size, _asked = _run.size if _run else 1, -1.0
-_steps_alone = 0  # without a run
-_counter: Any = None  # a hook
-_MAX_BATCHES = 10**7  # in an epoch that the workers share: its order is a list in memory
+@dataclasses.dataclass
+class _Script:
+    """What this module remembers between calls."""
+
+    loop: LoaderLoop | OwnDataLoop | None = None
+    size: int = 0
+    size_time: float = float("-inf")
+    steps_alone: int = 0
+    step_counter: RemovableHandle | None = None
+
+
+_script = _Script()
 
 
 def in_run() -> bool:
     """Says whether `paceline run` or `paceline join` has started this process."""
-    return _run is not None
+    return environment.settings is not None
 
 
 def rank() -> int:
     """Returns this worker's number, from 0."""
-    return _run.rank if _run else 0
+    return environment.settings.rank if environment.settings else 0
 
 
 def size() -> int:
     """Returns how many workers there are now. It asks the run once a second at most."""
-    global _size, _asked
-    if _run and time.monotonic() > _asked + 1:
+    if environment.settings is None:
+        return 1
+    if time.monotonic() > _script.size_time + 1:
         with contextlib.suppress(Unavailable):
-            there = sum(worker["state"] != "out" for worker in status()["workers"])
-            _size = there or _run.size  # nobody is in before training begins
-        _asked = time.monotonic()
-    return _size
+            _script.size = sum(worker["state"] != "out" for worker in status()["workers"])
+        _script.size_time = time.monotonic()
+    return _script.size or environment.settings.size  # Nobody is in before training begins.
 
 
 def is_main() -> bool:
@@ -75,62 +81,92 @@ def is_main() -> bool:
 
     It is false while the worker passes through epochs that the others have trained, because it would save today's model as an old one.
     """
-    return rank() == 0 and not (_worker and _worker.is_behind)
+    return rank() == 0 and not (in_run() and current().is_behind)
 
 
 def steps() -> int:
-    """Returns about how many batches all workers together have trained. Use it for your own schedules and limits.
+    """Returns how many optimizer steps the run has made. Use it for your own schedules and limits.
 
-    It may jump over a number, so compare with `>=` and not with `==`.
+    With whole batches, and after this worker has joined or sat out, it jumps over numbers. So compare with `>=` and not with `==`.
     """
-    return _worker.begun() if _worker else _steps_alone
+    return current().progress.updates if in_run() else _script.steps_alone
 
 
-def plan_steps(first: int, last: int, first_epoch: int = 0) -> None:
-    """A trainer says, before its first batch, at which step it begins and at which it ends.
+def status() -> dict[str, Any]:
+    """Returns what `paceline status --json` prints. The result is empty without a run.
 
-    `last` is 0 if the trainer does not know its last step.
+    Raises
+    ------
+    Unavailable
+        The run does not answer.
     """
-    worker = current_worker()
-    worker.first_step, worker.max_steps, worker.first_epoch = first, last, first_epoch
-
-
-def is_done() -> bool:
-    """Says whether the steps of `plan_steps` are trained, and merged into this worker's model."""
-    return _worker is not None and _worker.is_done
-
-
-def first_step() -> int:
-    """Returns the step at which the run's first script began, as it told `plan_steps`."""
-    return _worker.first_step if _worker else 0
+    return environment.ask_for_status(environment.settings.folder) if environment.settings else {}
 
 
 def epochs(*bounds: int) -> Iterator[int]:
     """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
-    A machine that joins late begins with the epoch that the others are in. With `range` it passes through
-    the earlier ones too, sees one batch in each, which changes nothing, and validates. Give your scheduler to `prepare`, so that it
-    comes along.
+    A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier ones too. It
+    sees one batch in each, which changes nothing, and validates.
 
     Examples
     --------
     >>> list(epochs(3)), list(epochs(2, 4))
     ([0, 1, 2], [2, 3])
     """
-    first, count = (0, *bounds) if len(bounds) == 1 else bounds
-    epoch = first
-    while epoch < count:
-        if _worker:
-            if not _worker.has_joined:
-                _worker.first_epoch = first
-            epoch = first + _worker.enter_epoch(epoch - first)
-            if epoch >= count:
-                return
-        yield epoch
+    epoch, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
+    while epoch < end:
+        if isinstance(loop := _script.loop, LoaderLoop):
+            epoch = loop.enter(epoch)
+        if epoch < end:
+            yield epoch
         epoch += 1
 
 
-def save(obj: Any, path: str | os.PathLike[str]) -> None:
+def batch_size(n: int) -> int:
+    """Returns this worker's part of a batch of `n` samples, for a script that draws its own data. Without a run it returns `n`.
+
+    Call it for each batch, because the parts follow the machines' speeds. Call it first after `prepare` and after loading a checkpoint,
+    because the first call joins the run.
+
+    A gradient counts with the part that the worker has in the step of its backward pass. If you draw a batch one step ahead, the two
+    differ in the few steps where the parts change. The mean is unbiased then too. `weight(len(batch))` makes it exact.
+
+    Examples
+    --------
+    >>> batch_size(64)
+    64
+    """
+    if n < 1:
+        raise InvalidArgument(f"paceline.batch_size() got {n}", "give the size of the whole batch")
+    if in_run() and _script.loop is None:
+        raise InvalidArgument("paceline.batch_size() was called before paceline.prepare()", "prepare the model and the optimizer first")
+    return _script.loop.batch_size(n) if isinstance(_script.loop, OwnDataLoop) else n
+
+
+def weight(count: float | torch.Tensor) -> None:
+    """Says that the loss of this batch is a mean over `count` tokens, and not over its samples. Call it before `backward()`.
+
+    Exact steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run it does nothing.
+
+    Raises
+    ------
+    InvalidArgument
+        The count is negative or not finite.
+
+    Examples
+    --------
+    >>> labels = torch.tensor([[5, 2, -100], [7, -100, -100]])
+    >>> weight((labels != -100).sum())
+    """
+    if in_run() and (session := current()).turn:
+        if not 0 <= (count := float(count)) < float("inf"):
+            raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
+        session.weigh(count)
+        session.gradients.deferred = 0
+
+
+def save(obj: object, path: str | os.PathLike[str]) -> None:
     """Calls `torch.save` on the main worker only. The file is written whole or not at all.
 
     Raises
@@ -138,167 +174,117 @@ def save(obj: Any, path: str | os.PathLike[str]) -> None:
     OSError
         The file cannot be written.
     """
-    if not is_main():
-        return
-    import torch
-
-    target = pathlib.Path(path)
-    part = target.with_name(target.name + ".part")
-    torch.save(obj, part)
-    part.replace(target)
+    if is_main():
+        target = pathlib.Path(path)
+        part = target.with_name(target.name + ".part")
+        torch.save(obj, part)
+        part.replace(target)
 
 
 def prepare(
     *objects: Any,
-    local_steps: int | str | None = None,
+    local_steps: int | Literal["auto"] | None = None,
     sync: str | None = None,
+    split_batches: bool | None = None,
+    gradient_accumulation_steps: int | None = None,
+    loss_reduction: Literal["mean", "sum"] = "mean",
     after_refresh: Callable[[], object] | None = None,
-    _trainer_window: int = 0,
-    _adds: bool = False,
 ) -> Any:
     """Makes this script a worker of the run. Call it once, before the training loop.
 
     Parameters
     ----------
     *objects
-        The model (or several), the `DataLoader` of the training set, and the optimizer and the
-        learning-rate scheduler, in any order. Of several loaders only the first is shared between
-        the workers: the others, for validation, stay whole.
+        The model (or several), the `DataLoader` of the training set, the optimizers, the learning-rate schedulers and the
+        `GradScaler`, in any order. Of several loaders only the first is shared between the workers. The others stay whole.
 
-        A script that draws its own data gives no loader. Then each worker trains on what it draws,
-        and each step of the optimizer counts as a batch. Of several, give the one last that steps last.
-        The global generators of PyTorch, NumPy and Python differ between the workers from here on.
+        A script that draws its own data gives no loader, and asks `batch_size` for its part. Of several optimizers it gives the one
+        last that steps last. The global generators of PyTorch, NumPy and Python differ between its workers from here on.
     local_steps
-        Batches that a worker trains between two merges, or `"auto"`. 1: each gradient is pushed, and the first
-        machine applies it. As `paceline run` says, if not given.
+        The optimizer steps between two merges, or `"auto"`. With 1, every step is exact. The default is that of `paceline run`.
     sync
-        The policy, as `paceline policies` spells it: `"bsp"`. As `paceline run` says, if not given.
+        A policy, as `paceline policies` spells it: `"bsp"`. It means whole batches, unless `split_batches` is true.
+    split_batches
+        True: the workers divide each batch. False: each worker trains whole batches. The default is that of `paceline run`.
+    gradient_accumulation_steps
+        Your loop steps its optimizer after so many batches. Then gradients travel once for each step, and not for each batch.
+    loss_reduction
+        Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see `weight`.
     after_refresh
-        Called under `torch.no_grad()` each time the run has written its weights into your model: to clip them, say.
-        With `local_steps=1` it changes only this worker's copy. Without `paceline run` it is never called.
+        Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to clip them.
 
     Returns
     -------
-    The same objects in the same order; a single one by itself.
+    The same objects in the same order, or a single one by itself.
 
     Raises
     ------
     InvalidArgument
-        The model or the loader is missing, the loader cannot be shared, or local_steps is no number of steps.
+        The model is missing, both the loader and the optimizer are missing, or an option has an impossible value.
 
     Examples
     --------
-    >>> import torch
     >>> model = torch.nn.Linear(4, 1)
     >>> optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
     >>> loader = torch.utils.data.DataLoader(torch.randn(32, 4), batch_size=8)
     >>> model, optimizer, loader = prepare(model, optimizer, loader)
     """
-    global _steps_alone
+    accumulation = 1 if gradient_accumulation_steps is None else gradient_accumulation_steps
     if local_steps not in (None, "auto") and not (isinstance(local_steps, int) and local_steps > 0):
         raise InvalidArgument(f"local_steps is {local_steps!r}", 'give a whole number from 1 on, or "auto"')
-    if _run:
-        worker = current_worker()
-        worker.ask_for(0 if local_steps == "auto" else local_steps, sync)
-        worker.after_refresh = after_refresh or worker.after_refresh
-        models, loaders, optimizers, schedulers = _sort(objects)
-        if (worker.models and not _adds) or worker.has_joined:
+    if not isinstance(accumulation, int) or accumulation < 1:
+        raise InvalidArgument(f"gradient_accumulation_steps is {accumulation!r}", "give a whole number from 1 on")
+    if loss_reduction not in ("mean", "sum"):
+        raise InvalidArgument(f"loss_reduction is {loss_reduction!r}", 'give "mean" or "sum"')
+    if split_batches not in (None, True, False):
+        raise InvalidArgument(f"split_batches is {split_batches!r}", "give True, False or None")
+    if in_run():
+        session = current()
+        if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
-        if not models or not (loaders or optimizers):
-            missing = "model" if not models else "DataLoader and no optimizer"
-            raise InvalidArgument(
-                f"paceline.prepare() got no {missing}",
-                "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)",
-            )
-        worker.models += [each for each in models if each not in worker.models]
-        worker.optimizers += optimizers
-        if loaders and can_share(loaders[0]):
-            has_loop = any(loaders[0] is each for each in objects)
-            worker.share(loaders[0], max(1, _trainer_window), has_loop)
-            worker.never_empty = _trainer_window > 0  # a Trainer takes an empty epoch for the end of all data
-        elif not optimizers:
-            raise InvalidArgument(
-                "the loader reads data without an end, which cannot be shared between workers",
-                "give the optimizer to paceline.prepare() too",
-            )
-        if (worker.pushes or not worker.has_loop) and not optimizers:
-            raise InvalidArgument(
-                "with local_steps=1, or a loader inside another one, paceline.prepare() needs the optimizer",
-                "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)",
-            )
-        if worker.pushes or not worker.has_loop:
-            worker.follow(optimizers[-1])
-        for scheduler in schedulers:
-            follow_all_workers(scheduler, worker)
+        steps = 0 if local_steps == "auto" else local_steps
+        session.options = dataclasses.replace(
+            session.options, local_steps=steps, sync=sync, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh
+        )
+        _prepare_loop(objects, accumulation)
     else:
-        _steps_alone = 0
+        _script.steps_alone = 0
         for each in objects:
-            optimizer = getattr(each, "optimizer", each)
-            if hasattr(optimizer, "register_step_post_hook"):
+            if isinstance(optimizer := getattr(each, "optimizer", each), torch.optim.Optimizer):
                 _count_steps_of(optimizer)
     return objects[0] if len(objects) == 1 else objects
 
 
-def _sort(objects: tuple[Any, ...]) -> tuple[list[Any], list[Any], list[Any], list[Any]]:
-    """Sorts the objects into models, loaders, optimizers and schedulers, and removes other packages' wrappers."""
-    import torch
-    from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
-    from torch.utils.data import DataLoader
-
-    models, loaders, optimizers, schedulers = found = [], [], [], []
-    for each in objects:
-        if isinstance(each, torch.nn.Module):
-            models.append(each)
-        elif isinstance(each, DataLoader) or isinstance(getattr(each, "loader", None), DataLoader):
-            loaders.append(each if isinstance(each, DataLoader) else each.loader)
-        elif isinstance(each, torch.optim.Optimizer):
-            optimizers.append(getattr(each, "optimizer", each))
-        elif isinstance(getattr(each, "scheduler", each), (LRScheduler, ReduceLROnPlateau)):
-            schedulers.append(getattr(each, "scheduler", each))
-        else:
-            raise InvalidArgument(
-                f"paceline.prepare() cannot use a {type(each).__name__}",
-                "leave it out; of a loader, give the DataLoader inside",
-            )
-    return found
+def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
+    session = current()
+    loaders = [each for each in objects if isinstance(each, DataLoader) or isinstance(getattr(each, "loader", None), DataLoader)]
+    session.add(*(each for each in objects if all(each is not loader for loader in loaders)))
+    fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
+    if not session.components.models:
+        raise InvalidArgument("paceline.prepare() got no model", fix)
+    if loaders and can_share(loaders[0]):
+        _script.loop = LoaderLoop(session, loaders[0], accumulation)
+    elif not session.components.optimizers:
+        what = "the workers cannot share this loader, and paceline.prepare() got" if loaders else "paceline.prepare() got no DataLoader and"
+        raise InvalidArgument(f"{what} no optimizer", fix)
+    elif _script.loop is None:
+        _script.loop = OwnDataLoop(session, accumulation)
+        if rank():
+            seed_apart(rank())
 
 
-def can_share(loader: Any) -> bool:
-    """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
-    from torch.utils.data import DataLoader, IterableDataset
-
-    if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset):
-        return False
-    with contextlib.suppress(TypeError):  # whoever shares it says what is missing
-        return len(loader) <= _MAX_BATCHES
-    return True
-
-
-def _count_steps_of(optimizer: Any) -> None:
+def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
     """Counts the steps of this optimizer instead of an earlier one, as a run does."""
-    global _counter
 
-    def count(*_: Any) -> None:
-        global _steps_alone
-        _steps_alone += 1
+    def count(*_: object) -> None:
+        _script.steps_alone += 1
 
-    if _counter:
-        _counter.remove()
-    _counter = optimizer.register_step_post_hook(count)
+    if _script.step_counter:
+        _script.step_counter.remove()
+    _script.step_counter = optimizer.register_step_post_hook(count)
 
 
-def current_worker() -> Worker:
-    """Returns this process's worker. Call it only in a run."""
-    global _worker
-    if _worker is None:
-        assert _run is not None
-        _worker = Worker(_run)
-        if _run.rank > 0:  # so that dropout, and data that the script draws itself, differ
-            seed_generators(_run.rank, is_relative=True)
-    return _worker
-
-
-def Optimizer(optimizer: Any, model: Any = None) -> Any:  # noqa: N802, it stands where one is made
+def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> AnyOptimizer:
     """Adds one optimizer and its model to the run.
 
     Use it instead of `prepare` if the script creates its optimizer inside another object. Call it for each optimizer.
@@ -321,23 +307,18 @@ def Optimizer(optimizer: Any, model: Any = None) -> Any:  # noqa: N802, it stand
 
     Examples
     --------
-    >>> import torch
     >>> model = torch.nn.Linear(4, 1)
     >>> optimizer = Optimizer(torch.optim.SGD(model.parameters(), lr=0.1), model)
     """
-    if _run:
-        import torch
-
+    if in_run():
         own = [each for group in optimizer.param_groups for each in group["params"]]
-        prepare(torch.nn.ParameterList(own) if model is None else model, optimizer, _adds=True)
+        _prepare_loop((torch.nn.ParameterList(own) if model is None else model, optimizer), 1)
     else:
         _count_steps_of(optimizer)
     return optimizer
 
 
-def Sampler(  # noqa: N802, as Optimizer
-    data: Any, batch_size: int = 1, shuffle: bool = True, num_workers: int = 0
-) -> Any:
+def Sampler(data: DataLoader[Any] | Dataset[Any], batch_size: int = 1, shuffle: bool = True, num_workers: int = 0) -> Any:
     """Shares the batches of a data set or a loader between the workers.
 
     Use it with `Optimizer` instead of `prepare` if the script loads its data inside another object.
@@ -345,14 +326,13 @@ def Sampler(  # noqa: N802, as Optimizer
     Parameters
     ----------
     data
-        A `DataLoader`: the workers share its batches, and it is returned. Or a data set of `n` samples:
-        then a batch sampler is returned, for `DataLoader(data, batch_sampler=...)`.
+        A `DataLoader`, whose batches the workers then share. Or a data set, for `DataLoader(data, batch_sampler=Sampler(data))`.
     batch_size
-        Samples in a batch of that sampler; the last one may have fewer.
+        The samples in a batch of a data set. The last batch may have fewer.
     shuffle
-        Whether that sampler draws another order for each epoch.
+        Whether each epoch of a data set has another order.
     num_workers
-        The `num_workers` of the `DataLoader` that gets that sampler. Its processes read batches ahead.
+        The `num_workers` of the `DataLoader` that gets the sampler. Its processes read batches ahead.
 
     Returns
     -------
@@ -365,29 +345,12 @@ def Sampler(  # noqa: N802, as Optimizer
 
     Examples
     --------
-    >>> import torch
     >>> data = torch.randn(32, 4)
     >>> loader = torch.utils.data.DataLoader(data, batch_sampler=Sampler(data, batch_size=8))
     >>> len(loader)
     4
     """
-    import torch.utils.data as torch_data
-
-    if isinstance(data, torch_data.DataLoader):
-        if _run and can_share(data):
-            current_worker().share(data, has_loop=False)
+    if isinstance(data, DataLoader):
         return data
-    order = torch_data.RandomSampler(data) if shuffle else torch_data.SequentialSampler(data)
-    batches = torch_data.BatchSampler(order, batch_size, drop_last=False)
-    return current_worker().share_sampler(batches, 2 * num_workers + 1) if _run else batches
-
-
-def status() -> dict[str, Any]:
-    """Returns what `paceline status --json` prints. The result is empty without a run.
-
-    Raises
-    ------
-    Unavailable
-        The run does not answer.
-    """
-    return ask_for_status(_run.folder) if _run else {}
+    samples: Any = data
+    return BatchSampler(RandomSampler(samples) if shuffle else SequentialSampler(samples), batch_size, drop_last=False)

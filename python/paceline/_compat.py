@@ -1,0 +1,123 @@
+"""Every use of a private name of PyTorch, every swap of a class and every search of the heap.
+
+tests/python/test_compat.py has a test for each function, so a new version of PyTorch fails there first.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+import gc
+import types
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar
+
+import torch
+from torch.utils.data import DataLoader
+
+T = TypeVar("T")
+
+BatchNorm = torch.nn.modules.batchnorm._BatchNorm
+GradScaler = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler  # It has moved in PyTorch 2.3.
+
+
+def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -> None:
+    """Copies each source to its target, in one call. Gradient mode must be off."""
+    if targets:
+        torch._foreach_copy_(list(targets), list(sources))
+
+
+def count_writes(tensors: Iterable[torch.Tensor]) -> int:
+    """Returns how often the tensors were changed in place. Writes through `.data` do not count."""
+    return sum(each._version for each in tensors)
+
+
+def after_backward(callback: Callable[[], None]) -> None:
+    """Calls back when the running backward pass ends. Call it from a hook of that pass.
+
+    Reentrant checkpointing runs a backward pass inside another one. Then this waits for the outermost one.
+    """
+    handles: list[torch.utils.hooks.RemovableHandle] = []
+
+    def in_outer_pass(_: object) -> None:
+        while handles:
+            handles.pop().remove()
+        after_backward(callback)
+
+    def at_end() -> None:
+        outer = torch._C._current_autograd_node()  # type: ignore[attr-defined, unused-ignore]
+        following = [node for node, _ in outer.next_functions if node is not None] if outer is not None else []
+        handles.extend(node.register_prehook(in_outer_pass) for node in following)
+        if not following:
+            callback()
+
+    torch.autograd.Variable._execution_engine.queue_callback(at_end)
+
+
+def unwrap(model: torch.nn.Module) -> torch.nn.Module:
+    """Removes DataParallel and torch.compile(), so that a model has the same names on all machines."""
+    while True:
+        if isinstance(model, (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)):
+            model = model.module
+        elif isinstance(inner := getattr(model, "_orig_mod", None), torch.nn.Module):
+            model = inner
+        else:
+            return model
+
+
+def plain_name(name: str) -> str:
+    """Returns the name that a tensor has if none of the model's layers is compiled."""
+    return name.replace("_orig_mod.", "")
+
+
+def inner_schedulers(scheduler: object) -> list[Any]:
+    """Returns the schedulers inside a SequentialLR or a ChainedScheduler, at any depth."""
+    return [each for inner in getattr(scheduler, "_schedulers", []) for each in (inner, *inner_schedulers(inner))]
+
+
+def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> None:
+    """Makes `optimizer.step(...)` call `wrapper(step, ...)`. A hook could not leave the step out.
+
+    A pickled optimizer has no such attribute. Schedulers need a bound method, with the marks that they have put on the old one.
+    """
+    inner = optimizer.step
+
+    @functools.wraps(inner)
+    def step(_: object, *args: Any, **kwargs: Any) -> Any:
+        optimizer._opt_called = True  # type: ignore[attr-defined] # Otherwise a scheduler warns after a step that was left out.
+        return wrapper(inner, *args, **kwargs)
+
+    optimizer.step = types.MethodType(step, optimizer)  # type: ignore[method-assign]
+
+
+def override(obj: object, name: str, method: Callable[..., Any]) -> None:
+    """Gives one object another method, through a subclass. Its copies and pickles have the original class.
+
+    An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as its state.
+    """
+    kind = type(obj)
+
+    def reduce(self: object, protocol: int) -> tuple[Any, ...]:
+        return (object.__new__, (kind,), *kind.__reduce_ex__(self, max(protocol, 2))[2:])  # type: ignore[call-arg, arg-type, unused-ignore]
+
+    subclass = type(kind.__name__, (kind,), {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__})
+    object.__dict__["__class__"].__set__(obj, subclass)  # Some wrappers have a property of that name.
+
+
+def set_sampler(loader: DataLoader[Any], sampler: Iterable[Any]) -> None:
+    """Replaces what gives the indices of a loader's batches. DataLoader refuses that once it is made."""
+    vars(loader).update({"sampler" if loader.batch_sampler is None else "batch_sampler": sampler, "_iterator": None})
+
+
+def with_sampler(loader: DataLoader[T], sampler: Iterable[Any]) -> DataLoader[T]:
+    """Returns a copy of the loader that reads these batches. It keeps the loader's class and attributes."""
+    result = copy.copy(loader)
+    set_sampler(result, sampler)
+    return result
+
+
+def find_instances(*kinds: type) -> list[Any]:
+    """Returns the objects of these classes that the script has, but has not given to Paceline."""
+    objects = gc.get_objects()
+    wanted = {kind for kind in set(map(type, objects)) if issubclass(kind, kinds)}
+    return [each for each in objects if type(each) in wanted] if wanted else []

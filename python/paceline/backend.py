@@ -1,0 +1,116 @@
+"""The interface between a `Session` and the run. `lockstep.py` and `policy.py` implement it."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+from collections.abc import Iterator, Sequence
+from typing import Literal, NamedTuple, Protocol
+
+import torch
+
+__all__ = ["ENDLESS", "TRAINING_OVER", "Assignment", "Backend", "Enrollment", "Exchange", "Mode", "Part", "Pause", "Reason"]
+
+ENDLESS = 2**36  # A script without a loader ends its only epoch at this step.
+TRAINING_OVER = 2**63  # The run is in this epoch after its last step.
+
+Mode = Literal["alone", "exact", "coded", "local", "whole"]
+
+
+@dataclasses.dataclass(frozen=True)
+class Enrollment:
+    """Describes the script's steps to the run. The fields up to `must_split` are those of `protocol::Enroll`."""
+
+    units: int
+    least: int
+    grain: int
+    capacity: int
+    epoch_steps: int
+    last_step: int
+    samples: int
+    local_steps: int | None
+    must_split: bool
+    sync: str = ""  # The script asks for this policy.
+    reads_ahead: int = 0  # The loader reads so many windows before they are trained.
+
+
+class Part(NamedTuple):
+    """The positions from `begin` to `end` in the window of a step. A whole window has 0 to `units`."""
+
+    step: int
+    begin: int
+    end: int
+
+
+class Exchange(Protocol):
+    """Averages one vector over the workers of a step."""
+
+    @property
+    def vector(self) -> torch.Tensor:
+        """float32 [tensors + 1 + model]: a header, and then the layout of `FlatModel`."""
+
+    def ready(self, offset: int, weight: float) -> None:
+        """The vector is final from `offset` on. Offsets fall from call to call, and 0 completes a pass."""
+
+    def has_outcome(self) -> bool:
+        """Says whether `await_mean` would return at once."""
+
+    def await_mean(self) -> float | None:
+        """Waits until the vector holds the weighted mean. Returns the sum of the weights, or None if the step is void."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Assignment:
+    """The worker trains these parts in one optimizer step. Steps count from the run's start."""
+
+    step: int
+    mode: Mode
+    parts: Sequence[Part]
+    is_extra: bool = False  # It trains samples that a lost worker has left. The step count stays.
+    exchange: Exchange | None = None  # It is set if gradients are averaged in this step.
+
+
+class Reason(enum.Enum):
+    COMPLETE = enum.auto()  # The epoch is trained, and the model has the steps of all workers.
+    BEHIND = enum.auto()  # The run is in a later epoch.
+    RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
+
+
+class Pause(NamedTuple):
+    """The back end has no step for the epoch that the session asked for."""
+
+    reason: Reason
+    step: int  # The replica makes this step next.
+    run_epoch: int = 0  # It is set with BEHIND.
+
+
+class Backend(Protocol):
+    """Connects a session with its run. It gets the `Replica` when it is made, and touches it only inside these calls.
+
+    When the run ends for this worker, `next` and `flush` raise what `process.ending` returns.
+    """
+
+    @property
+    def replicates(self) -> bool:
+        """True: a worker gets another one's whole state before it trains. False: the order of the data follows from the run's seed."""
+
+    def next(self, epoch: int, until: int) -> Assignment | Pause:
+        """Waits for the next step of the script's epoch, which ends before the step `until`."""
+
+    def upcoming(self, after: Assignment) -> Iterator[Assignment]:
+        """Yields the likely steps after this one, for a loader that reads ahead. It does not wait. A wrong guess only costs time."""
+
+    def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
+        """The gradients are final. Returns True if the run applies them, so that the script's optimizer must not."""
+
+    def end_step(self, sample: Sequence[float]) -> None:
+        """The script has trained the assignment. `sample` is empty, or shows whether replicas drift apart."""
+
+    def flush(self) -> Pause:
+        """The script has left its loop early. This merges its local steps."""
+
+    def drain(self) -> None:
+        """The worker is to leave the run after its step. A signal handler calls this."""
+
+    def finish(self, is_sound: bool, has_failed: bool) -> None:
+        """The script has ended. This serves the run for as long as it needs the replica, and then leaves."""

@@ -1,0 +1,164 @@
+"""The back end for split batches. It calls the functions of paceline/trainers/embedded/lockstep.h."""
+
+from __future__ import annotations
+
+import ctypes
+import dataclasses
+import enum
+import itertools
+import json
+from collections.abc import Callable, Iterator, Sequence
+from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
+from typing import Any
+
+import torch
+
+from paceline import process
+from paceline.backend import Assignment, Enrollment, Part, Pause, Reason
+from paceline.environment import Settings, library
+from paceline.errors import InvalidArgument
+from paceline.replica import Replica
+
+__all__ = ["LockstepBackend"]
+
+_SIGNATURES: dict[str, tuple[Any, list[Any]]] = {
+    "join": (c_int, [c_char_p, c_char_p, c_size_t]),
+    "vector": (c_void_p, []),
+    "next": (c_int, [c_uint64, c_uint64]),
+    "flush": (c_int, []),
+    "finish": (c_int, [c_int, c_int]),
+    "done": (None, [c_char_p, c_size_t]),
+    "turn": (c_char_p, []),
+    "state": (c_void_p, [POINTER(c_size_t)]),
+    "ready": (None, [c_size_t, c_double]),
+    "end_step": (None, [POINTER(c_float), c_size_t]),
+    "has_outcome": (c_int, []),
+    "await_mean": (c_int, [POINTER(c_double)]),
+    "drain": (None, []),
+    "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
+    "leave": (None, []),
+}
+
+# These two have the values of paceline/core/lockstep/worker.h.
+_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER", start=0)
+_Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
+
+
+class LockstepBackend:
+    """Joins the run when it is made. It is a `Backend` and its own `Exchange`.
+
+    Raises
+    ------
+    InvalidArgument
+        The run does not take this worker.
+    """
+
+    replicates = True
+
+    def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
+        self._library = library()
+        for name, (result, arguments) in _SIGNATURES.items():
+            function = getattr(self._library, f"paceline_lockstep_{name}")
+            function.restype, function.argtypes = result, arguments
+        self._rank = settings.rank
+        self._units = enrollment.units
+        self._replica = replica
+        self._is_over = False
+        self._stride = 1  # With whole batches, this worker's last two steps were so far apart.
+        self._last_step = -1
+        model = replica.model
+        description = dataclasses.asdict(settings) | dataclasses.asdict(enrollment)
+        description |= {"tensors": model.describe(), "untrained": model.frozen_hash()}
+        problem = ctypes.create_string_buffer(1000)
+        if self._library.paceline_lockstep_join(json.dumps(description).encode(), problem, len(problem)):
+            raise InvalidArgument(problem.value.decode(errors="replace"))
+        header = len(model.names) + 1
+        memory = (c_float * (header + model.size)).from_address(self._library.paceline_lockstep_vector())
+        self.vector = torch.frombuffer(memory, dtype=torch.float32)
+        self._flat = model.view(self.vector[header:])
+
+    def next(self, epoch: int, until: int) -> Assignment | Pause:
+        action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until))
+        if action != _Action.TRAIN:
+            return self._pause(action)
+        turn = json.loads(self._library.paceline_lockstep_turn())
+        self._stride = max(1, turn["step"] - self._last_step) if turn["mode"] == "whole" else 1
+        self._last_step = turn["step"]
+        parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
+        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], self if turn["mode"] in ("exact", "coded") else None)
+
+    def upcoming(self, after: Assignment) -> Iterator[Assignment]:
+        own = [each for each in after.parts if each.step == after.step]
+        for step in itertools.count(after.step + self._stride, self._stride):
+            yield dataclasses.replace(after, step=step, parts=[each._replace(step=step) for each in own])
+
+    def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
+        return False
+
+    def end_step(self, sample: Sequence[float]) -> None:
+        self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
+
+    def flush(self) -> Pause:
+        return self._pause(self._ask(self._library.paceline_lockstep_flush))
+
+    def drain(self) -> None:
+        self._library.paceline_lockstep_drain()
+
+    def finish(self, is_sound: bool, has_failed: bool) -> None:
+        try:
+            while not self._is_over:
+                self._is_over = self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
+        finally:
+            self._library.paceline_lockstep_leave()
+
+    def ready(self, offset: int, weight: float) -> None:
+        self._library.paceline_lockstep_ready(offset, weight)
+
+    def has_outcome(self) -> bool:
+        return bool(self._library.paceline_lockstep_has_outcome())
+
+    def await_mean(self) -> float | None:
+        weight = c_double()
+        while (outcome := self._library.paceline_lockstep_await_mean(weight)) == _Outcome.WAIT:
+            pass  # Python looks for signals between two calls.
+        return weight.value if outcome == _Outcome.MEAN else None
+
+    def _by_step(self, begin: int, end: int) -> Iterator[Part]:
+        for step in range(begin // self._units, -(-end // self._units)):
+            first = step * self._units
+            yield Part(step, max(begin - first, 0), min(end - first, self._units))
+
+    def _ask(self, question: Callable[[], int]) -> int:
+        """Repeats the question, and serves the requests for the replica, until the session has something to do."""
+        while True:
+            action, state = question(), b""
+            if action == _Action.WAIT:
+                continue
+            if action == _Action.READ_MODEL:
+                self._replica.read_model(self._flat)
+            elif action == _Action.WRITE_MODEL:
+                self._replica.write_model(self._flat)
+            elif action == _Action.SNAPSHOT:
+                state = self._replica.snapshot(self._flat, self._position()["next_step"])
+            elif action == _Action.RESTORE:
+                size = c_size_t()
+                address = self._library.paceline_lockstep_state(size)
+                self._replica.restore(self._flat, bytes((ctypes.c_char * size.value).from_address(address)) if address else b"")
+            else:
+                return action
+            self._library.paceline_lockstep_done(state, len(state))
+            if action == _Action.RESTORE:
+                return action
+
+    def _position(self) -> dict[str, int]:
+        return json.loads(self._library.paceline_lockstep_turn())
+
+    def _pause(self, action: int) -> Pause:
+        if action == _Action.OVER:
+            self._is_over = True
+            why, run_code = ctypes.create_string_buffer(1000), c_int()
+            code = self._library.paceline_lockstep_ending(why, len(why), run_code)
+            raise process.ending(self._rank, code, run_code.value, why.value.decode(errors="replace"))
+        reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
+        position = self._position()
+        return Pause(reasons[action], position["next_step"], position["run_epoch"])

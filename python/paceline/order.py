@@ -1,0 +1,124 @@
+"""Draws each epoch's batches as the script's DataLoader would alone, and alike on all workers."""
+
+from __future__ import annotations
+
+import zlib
+from typing import Any
+
+import torch
+from torch.utils.data import DataLoader, IterableDataset
+
+from paceline.errors import InvalidArgument
+from paceline.generators import Generators
+
+__all__ = ["Order", "can_share"]
+
+_MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
+_MAX_FOREIGN_SEEDS = 64
+
+
+def can_share(loader: object) -> bool:
+    """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
+    if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset):
+        return False
+    try:
+        return len(loader) <= _MAX_BATCHES
+    except TypeError:
+        raise InvalidArgument("the loader's sampler does not say how many batches an epoch has", "give it a __len__") from None
+
+
+def _draw_seed(generator: torch.Generator) -> None:
+    """Draws what a DataLoader draws for each loop."""
+    torch.empty((), dtype=torch.int64, device=generator.device).random_(generator=generator)
+
+
+class Order:
+    """Keeps a private copy of the generators that a loader draws from.
+
+    The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
+    differ. Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of these
+    seeds at an epoch's first step, and `foreign_seeds` skips them.
+    """
+
+    def __init__(self, loader: DataLoader[Any]) -> None:
+        self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
+        self._generator: torch.Generator = loader.generator or torch.default_generator
+        self._generators = Generators(loader)
+        self._keeps_processes = loader.persistent_workers  # Such a loader draws its own seed only once.
+        self.length = len(loader)
+        self.foreign_seeds = 0
+        self.run_seed: int | None = None  # If it is set, each epoch's order follows from it alone.
+        self._states: list[Any] = []  # The generators had them before the current epoch.
+        self._draws_seed = True
+        self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
+        self._mark = self._generator.get_state()
+        self._drawn: tuple[tuple[int, int], list[Any], list[Any]] | None = None  # It has a key, the batches and the states after them.
+
+    def begin(self, epoch: int) -> None:
+        """Copies the generators as they are now."""
+        self._states = self._generators.states()
+        self._epoch_shift = next((int(getattr(each, "epoch", epoch)) - epoch for each in self._epoch_samplers()), 0)
+        self._drawn = None
+
+    def batches(self, epoch: int) -> list[Any]:
+        """Returns the indices of each batch. Without `run_seed`, only the current epoch can be asked for."""
+        key = (epoch, self.foreign_seeds)
+        if self._drawn is None or self._drawn[0] != key:
+            for each in self._epoch_samplers():
+                each.set_epoch(epoch + self._epoch_shift)
+            with self._generators.preserved():
+                if self.run_seed is None:
+                    self._generators.load(self._states)
+                else:
+                    self._generators.seed(self.run_seed * 1_000_003 + epoch)
+                for _ in range(self.foreign_seeds):
+                    _draw_seed(self._generator)
+                iterator = iter(self._sampler)
+                if self._draws_seed or self.run_seed is not None:
+                    _draw_seed(self._generator)
+                self._drawn = key, list(iterator), self._generators.states()
+            if len(self._drawn[1]) != self.length:
+                raise InvalidArgument(f"the loader's sampler gives {len(self._drawn[1])} batches, and says {self.length}", "fix its __len__")
+        return self._drawn[1]
+
+    def any_batch(self, epoch: int) -> Any:
+        """Returns a batch for a dummy step, without drawing an order if there is one."""
+        return (self._drawn[1] if self._drawn else self.batches(epoch))[0]
+
+    def advance(self, epoch: int) -> None:
+        """Moves on from this epoch to the next one."""
+        if self.run_seed is None:
+            self.batches(epoch)
+            assert self._drawn
+            self._states, self._draws_seed, self.foreign_seeds = self._drawn[2], not self._keeps_processes, 0
+
+    def count_foreign_seeds(self) -> int:
+        """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
+        trial = torch.Generator(self._generator.device)
+        trial.set_state(self._mark)
+        self._mark = self._generator.get_state()
+        for count in range(_MAX_FOREIGN_SEEDS):
+            if torch.equal(trial.get_state(), self._mark):
+                return count
+            _draw_seed(trial)
+        return 0
+
+    def digest(self, epoch: int) -> int:
+        """Returns a checksum of some of the epoch's batches."""
+        batches = self.batches(epoch)[:: max(1, self.length // 4)]
+        numbers = [int(index) for each in batches for index in (each if isinstance(each, list) else [each]) if isinstance(index, int)]
+        return zlib.crc32(repr(numbers).encode())
+
+    def state_dict(self, epoch: int) -> dict[str, Any]:
+        numbers = [self.foreign_seeds, self._epoch_shift, int(self._draws_seed)]
+        return {"states": self._states, "numbers": numbers, "digest": self.digest(epoch)}
+
+    def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
+        seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
+        self.foreign_seeds, self._draws_seed = min(seeds, _MAX_FOREIGN_SEEDS), bool(draws_seed)
+        self._states, self._drawn = received["states"], None
+        if self.digest(epoch) != received["digest"]:
+            raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")
+
+    def _epoch_samplers(self) -> list[Any]:
+        return [each for each in (self._sampler, getattr(self._sampler, "sampler", None)) if hasattr(each, "set_epoch")]

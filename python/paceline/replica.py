@@ -1,0 +1,147 @@
+"""The whole state of a script between two steps. A run can go on from any replica."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+
+from paceline import _compat, state
+from paceline.errors import InvalidArgument
+from paceline.order import Order
+from paceline.schedules import Schedule
+from paceline.tensors import FlatModel, FlatView
+
+__all__ = ["Progress", "Replica"]
+
+
+@dataclasses.dataclass
+class Progress:
+    """Says where a replica is. Steps count windows, from the start of the script's training."""
+
+    step: int = 0  # This one comes next.
+    epoch: int = 0
+    epoch_start: int = 0  # The epoch has begun with this step.
+    run_start: int = 0  # The run has begun with this step. A script may resume from a file of its own.
+    updates: int = 0  # The optimizers of all workers have stepped so often.
+    open_steps: int = 0  # So many steps have accumulated gradients since the last update.
+    period: int = 1  # The last update had the gradients of so many steps.
+
+
+@dataclasses.dataclass
+class Replica:
+    """A back end reads and writes the script's state only through this class."""
+
+    model: FlatModel
+    optimizers: list[Optimizer]
+    schedules: list[Schedule]
+    scalers: list[torch.amp.GradScaler]
+    order: Order | None
+    progress: Progress
+    after_refresh: Callable[[], object] | None = None
+    _is_broken: bool = False  # The model that was read last is not finite.
+    _fingerprint: tuple[int, list[torch.Tensor]] | None = None
+
+    def read_model(self, flat: FlatView) -> None:
+        """Copies the model out for a merge."""
+        self.model.read(flat, for_merge=True)
+        self._is_broken = bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
+
+    def write_model(self, flat: FlatView) -> None:
+        """Takes a merged model."""
+        self.model.write(flat, for_merge=True)
+        for optimizer in self.optimizers if self._is_broken else ():
+            optimizer.state.clear()
+        self._is_broken = False
+        self._refreshed()
+
+    def skip_to(self, step: int) -> None:
+        """Other workers have made the steps before this one."""
+        progress = self.progress
+        if step > progress.step:
+            updates = step // progress.period - progress.step // progress.period
+            progress.step = step
+            progress.updates += updates
+            for schedule in self.schedules:
+                schedule.skip_steps(updates)
+
+    def snapshot(self, flat: FlatView, run_step: int) -> bytes:
+        """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
+        self.skip_to(self.progress.run_start + run_step)
+        self.model.read(flat)
+        return state.pack(
+            {
+                "progress": dataclasses.asdict(self.progress),
+                "optimizers": [each.state_dict() for each in self.optimizers],
+                "schedules": [each.state_dict() for each in self.schedules],
+                "scalers": [each.state_dict() for each in self.scalers],
+                "order": self.order and self.order.state_dict(self.progress.epoch),
+                "tensors": self.model.inexact_tensors(),
+                "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
+            }
+        )
+
+    def restore(self, flat: FlatView, packed: bytes) -> None:
+        """Loads what `snapshot` has given on another worker.
+
+        Raises
+        ------
+        InvalidArgument
+            The state does not fit this script. The worker must not train then.
+        """
+        try:
+            self._load(flat, state.unpack(packed))
+        except Exception as problem:  # Foreign bytes can make the parsers raise anything.
+            self._fingerprint = (-1, [])
+            raise InvalidArgument(
+                f"the run's state does not fit this script: {problem}",
+                "start the same script with the same arguments on all machines, or pass split_batches=False to paceline.prepare()",
+            ) from problem
+        self._refreshed()
+
+    def mark_trained(self) -> None:
+        """A step or the run has made the parameters what they are now."""
+        self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
+
+    def is_as_trained(self) -> bool:
+        """This is false if the script has changed the model since, for example by loading its best weights."""
+        if self._fingerprint is None:
+            return True
+        writes, values = self._fingerprint
+        return writes == _compat.count_writes(self.model.parameters) and all(map(torch.equal, values, self.model.sample(2)))
+
+    def drift_sample(self) -> list[float]:
+        """Returns numbers that are the same on all workers while their replicas are."""
+        return [value for each in self.model.sample() for value in each.tolist()]
+
+    @torch.no_grad()
+    def _load(self, flat: FlatView, received: dict[str, Any]) -> None:
+        for name in ("optimizers", "schedules"):
+            if len(received[name]) != len(getattr(self, name)):
+                raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
+        progress = Progress(**{name: int(value) for name, value in received["progress"].items()})
+        if progress.period < 1 or not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
+            raise ValueError(f"its position is {progress}")
+        if self.order:
+            self.order.load_state_dict(received["order"], progress.epoch)
+        for schedule, values in zip(self.schedules, received["schedules"]):
+            schedule.load_state_dict(values)
+        for optimizer, values in zip(self.optimizers, received["optimizers"]):
+            state.load_optimizer(optimizer, values)
+        for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
+            scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
+        self.model.write(flat)
+        for name, tensor in self.model.inexact_tensors().items():
+            tensor.copy_(received["tensors"].get(name, tensor))
+        for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
+            parameter.grad = None if gradient is None else state.laid_out_as(parameter, gradient.to(parameter))
+        vars(self.progress).update(vars(progress))
+
+    def _refreshed(self) -> None:
+        if self.after_refresh:
+            with torch.no_grad():
+                self.after_refresh()
+        self.mark_trained()

@@ -1,0 +1,513 @@
+"""One worker's training. An adapter tells the session where the script's loop is, and the session says what to train.
+
+An adapter that owns its loop does this:
+
+    session = paceline.session.current()
+    session.add(model, optimizer, scheduler)
+    session.use_loader(loader, accumulation=4, keeps_passes=False)
+    for epoch in range(epochs):
+        session.begin_epoch(epoch)
+        while turn := session.next_turn():
+            for each in turn.passes:
+                batch = session.read(each)
+                session.begin_pass(each)
+                (loss_of(batch) * turn.scale(each)).backward()
+            optimizer.step()
+            scheduler.step()
+            optimizer.zero_grad()
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import itertools
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Literal
+
+import torch
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader
+
+from paceline import environment, process, updates
+from paceline.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Enrollment, Pause, Reason
+from paceline.components import Components
+from paceline.division import Division, Pass
+from paceline.environment import Settings
+from paceline.errors import InvalidArgument
+from paceline.generators import seed_apart
+from paceline.gradients import GradientAverager
+from paceline.order import Order
+from paceline.process import logger
+from paceline.reader import Reader
+from paceline.replica import Progress, Replica
+from paceline.schedules import Schedule
+from paceline.tensors import FlatModel
+
+__all__ = ["Options", "Pass", "Session", "Turn", "current"]
+
+_SAMPLE_EVERY = 16  # After so many exact steps, the workers compare some weights.
+
+
+@dataclasses.dataclass
+class Options:
+    """What the script asks for. None keeps the setting of `paceline run`. They count until the first turn."""
+
+    local_steps: int | None = None  # With 0 the run chooses.
+    sync: str | None = None
+    split_batches: bool | None = None
+    loss_reduction: Literal["mean", "sum"] = "mean"
+    after_refresh: Callable[[], object] | None = None
+    last_step: int = 0  # The script's training ends before this step. It is 0 if the script does not say.
+
+    def splits(self, settings: Settings) -> bool:
+        """Says whether the lockstep back end serves the script."""
+        if settings.code or self.split_batches is not None:
+            return bool(settings.code or self.split_batches)
+        return settings.split_batches == "on" or (settings.split_batches == "auto" and not self.sync)
+
+
+@dataclasses.dataclass
+class Turn:
+    """This worker's work in one optimizer step.
+
+    Attributes
+    ----------
+    step
+        So many steps come before this one, since the start of the script's training.
+    epoch, index
+        It is the step with that index in that epoch.
+    passes
+        There is at least one.
+    assignment
+        It is None in a dummy turn, which changes nothing.
+    """
+
+    step: int
+    epoch: int
+    index: int
+    passes: list[Pass]
+    assignment: Assignment | None
+    has_updated: bool = False  # The script has called an optimizer.
+
+    @property
+    def counts(self) -> bool:
+        """This is false in dummy and extra turns. They move neither the step count nor a scheduler."""
+        return self.assignment is not None and not self.assignment.is_extra
+
+    @property
+    def weight(self) -> float:
+        """The passes have the samples of so many batches of the script."""
+        return sum(each.weight for each in self.passes)
+
+    def scale(self, one: Pass) -> float:
+        """Returns the factor for a pass's mean loss with which the accumulated gradient is the mean over this turn."""
+        return one.weight / self.weight if self.weight else 1.0
+
+
+def connect(settings: Settings, options: Options, enrollment: Enrollment, replica: Replica) -> Backend:
+    """Joins the run with the back end that the settings ask for."""
+    if options.splits(settings):
+        from paceline.lockstep import LockstepBackend
+
+        return LockstepBackend(settings, enrollment, replica)
+    from paceline.policy import PolicyBackend
+
+    return PolicyBackend(settings, enrollment, replica)
+
+
+class Session:
+    """Knows the models, optimizers and schedulers of a script, the order of its data, and its step.
+
+    It joins the run at the first `next_turn`. It wraps `optimizer.step` and `scheduler.step`, and hooks into the backward pass. So the
+    adapter calls these as it would alone. The run reads and writes the script's state only inside `next_turn` and `leave_epoch`.
+    These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
+    """
+
+    def __init__(self, settings: Settings, connect: Callable[[Settings, Options, Enrollment, Replica], Backend] = connect) -> None:
+        self.settings = settings
+        self.options = Options()
+        self.components = Components()
+        self.division = Division()
+        self.progress = Progress()
+        self.epoch = -1  # The script's loop is in this one. The replica may be in another one.
+        self.run_epoch = 0  # The run has reached at least this one.
+        self.turn: Turn | None = None
+        self.restores = 0  # So often has the run replaced this worker's state.
+        self.on_update: Callable[[Optimizer, bool], bool] | None = None  # See `before_update`.
+        self._connect = connect
+        self._order: Order | None = None
+        self._reader: Reader | None = None
+        self._joined: tuple[Backend, Replica, GradientAverager] | None = None
+        self._guarded: list[Optimizer] = []
+        self._pass: Pass | None = None
+        self._is_in_epoch = False
+        self._has_had_turn = False  # in this epoch
+        self._is_aligned = True  # The script's last update came at the end of a turn.
+        self._undo: list[tuple[torch.Tensor, torch.Tensor]] = []  # These buffers get their values back after the turn.
+        self._device_event: Any = None
+
+    # ---- before the first turn ----
+
+    def add(self, *objects: object) -> None:
+        """Adds models, optimizers, schedulers and gradient scalers. Of several optimizers, add the one last that steps last.
+
+        Raises
+        ------
+        InvalidArgument
+            An object is of another kind, or training has begun.
+        """
+        if self.has_joined:
+            raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
+        for each in objects:
+            self.components.add(each)
+        self._guard_optimizers()
+
+    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True) -> None:
+        """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
+
+        A step has `accumulation` batches. `keeps_passes` is explained in `Division`.
+        """
+        self._order, self._reader = Order(loader), Reader(loader)
+        size = 0
+        if loader.batch_sampler is not None:
+            size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
+        self.division = Division(size, accumulation, keeps_passes)
+
+    def start_at(self, step: int, epoch: int | None = None) -> None:
+        """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position."""
+        epochs, index = divmod(step, self.epoch_steps or ENDLESS)
+        self.progress = Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step)
+        self.epoch = self.progress.epoch - 1
+
+    # ---- where the run is ----
+
+    @property
+    def has_joined(self) -> bool:
+        return self._joined is not None
+
+    @property
+    def epoch_steps(self) -> int:
+        """An epoch has so many steps. It is 0 without a shared loader."""
+        return -(-self._order.length // self.division.accumulation) if self._order else 0
+
+    @property
+    def is_behind(self) -> bool:
+        """The script's loop is in an epoch that the run has left. Its model is not that of this epoch."""
+        return self.epoch < self.progress.epoch if self.run_epoch == TRAINING_OVER else 0 <= self.epoch < self.run_epoch
+
+    @property
+    def is_done(self) -> bool:
+        """The run makes no more steps."""
+        return self.run_epoch == TRAINING_OVER or 0 < self.options.last_step <= self.progress.step
+
+    @property
+    def has_trained(self) -> bool:
+        """The script has made a backward pass or an optimizer step in the open turn."""
+        return self.turn is not None and (self.turn.has_updated or self.gradients.backward_passes > 0)
+
+    @property
+    def backend(self) -> Backend:
+        return self._join()[0]
+
+    @property
+    def replica(self) -> Replica:
+        return self._join()[1]
+
+    @property
+    def gradients(self) -> GradientAverager:
+        return self._join()[2]
+
+    # ---- the loop ----
+
+    def begin_epoch(self, epoch: int | None = None) -> None:
+        """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
+        self.leave_epoch()
+        epoch = self.epoch + 1 if epoch is None else epoch
+        if not self.has_joined:
+            self.progress.epoch = epoch
+        elif epoch > self.progress.epoch:
+            self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
+        self.epoch, self._is_in_epoch, self._has_had_turn = epoch, True, False
+
+    def next_turn(self, or_dummy: bool = False) -> Turn | None:
+        """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
+
+        With `or_dummy`, an epoch without a turn for this worker gets one dummy turn, because scripts expect a batch.
+        """
+        self.end_turn()
+        while self._is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
+            answer = self.backend.next(self.progress.epoch, self._until())
+            if isinstance(answer, Assignment):
+                return self._begin_turn(answer)
+            self._take(answer)
+            if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
+                self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
+            elif answer.reason is not Reason.RESTORED:
+                break
+        self._is_in_epoch = False
+        if or_dummy and not self._has_had_turn:
+            return self.dummy_turn()
+        if self._reader:
+            self._reader.end_epoch()
+        return None
+
+    def dummy_turn(self) -> Turn:
+        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler."""
+        self.end_turn()
+        batch = self._order.any_batch(self.progress.epoch) if self._order else None
+        passes = [Pass(batch, 0.0, updates=False)] * (self.division.accumulation if self.division.keeps_passes else 1)
+        return self._open(Turn(self.progress.step, self.epoch, 0, passes, None))
+
+    def read(self, one: Pass) -> Any:
+        """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
+        assert self._reader and self.turn
+        later = itertools.dropwhile(lambda each: each is not one, self.turn.passes)
+        expected = itertools.chain(itertools.islice(later, 1, None), self.upcoming_passes())
+        return self._reader.read(one.indices, (each.indices for each in expected))
+
+    def upcoming_passes(self) -> Iterator[Pass]:
+        """Yields the likely passes after the open turn, to the end of the epoch."""
+        if self.turn and self.turn.assignment and self.turn.counts:
+            for each in self.backend.upcoming(self.turn.assignment):
+                if each.step >= self._until():
+                    return
+                yield from self._passes(each)
+
+    def begin_pass(self, one: Pass) -> None:
+        """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
+        gradients = self.gradients
+        self._pass = one
+        gradients.weight = one.weight + (gradients.weight if gradients.is_pending else 0)
+        gradients.deferred = 0 if one.exchanges or not self._is_aligned else sys.maxsize
+        if self.options.loss_reduction == "sum":  # The gradient becomes that of a whole batch.
+            gradients.factor = 1 / one.weight if one.weight else 1.0
+
+    def weigh(self, weight: float) -> None:
+        """The accumulated gradient is a mean over so many tokens. Call it after `begin_pass`, before the backward pass that is exchanged."""
+        if self.turn and self._pass and self.options.loss_reduction == "mean":
+            self.gradients.weight = float(weight) if self.gradients.weight else 0.0
+
+    def end_turn(self) -> None:
+        """The script has completed the open turn, if there is one. `next_turn` calls this too."""
+        turn, progress = self.turn, self.progress
+        if turn is None:
+            return
+        backend, replica, gradients = self._join()
+        if gradients.is_pending:
+            gradients.average()
+        for buffer, value in self._undo:
+            buffer.copy_(value)
+        self.turn, self._pass, self._undo = None, None, []
+        if turn.assignment is None:
+            for each in replica.model.parameters:
+                each.grad = None
+        else:
+            if turn.counts:
+                progress.step = max(progress.step, turn.step + 1)
+                progress.period = progress.open_steps + 1 if turn.has_updated and not replica.scalers else progress.period
+                progress.open_steps = 0 if turn.has_updated or not gradients.backward_passes else progress.open_steps + 1
+                self._is_aligned &= not progress.open_steps
+                if self._order and gradients.is_void and turn.index == 0:
+                    self._order.foreign_seeds = 0  # Some workers may not have heard the number.
+            replica.mark_trained()
+            self._keep_pace_with_device(replica.model.parameters[0].device)
+            is_sampled = turn.assignment.exchange is not None and turn.index % _SAMPLE_EVERY == 0
+            backend.end_step(replica.drift_sample() if is_sampled else [])
+        gradients.begin(None)
+
+    def leave_epoch(self) -> None:
+        """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
+        self.end_turn()
+        if self._is_in_epoch and self.has_joined:
+            while (answer := self.backend.flush()).reason is Reason.RESTORED:
+                self._take(answer)
+            self._take(answer)
+            if self._reader:
+                self._reader.end_epoch()
+        self._is_in_epoch = False
+
+    def finish(self, has_failed: bool = False) -> None:
+        """Leaves the run. The process calls this at exit."""
+        if self._joined is None:
+            return
+        backend, replica, _ = self._joined
+        if has_failed and self._pass and self._pass.weight < 1 and self.division.batch_size:
+            logger.warning(
+                "paceline: this worker had a part of the batch. If the script needs whole batches, pass split_batches=False to "
+                "paceline.prepare(), or --split-batches off to `paceline run`"
+            )
+        if self.turn and self.turn.has_updated and not has_failed:  # The script calls next() on its loader by itself.
+            self.end_turn()
+        self._is_in_epoch, self.turn = False, None
+        backend.finish(not has_failed and replica.is_as_trained(), has_failed)
+
+    # ---- the optimizers call these (updates.UpdateListener) ----
+
+    def before_update(self, optimizer: Optimizer) -> bool:
+        """An adapter that cannot see the loop sets `on_update`. It gets False before a step and True after it, and may forbid the step."""
+        if self.on_update and not self.on_update(optimizer, False):
+            return False
+        return self._pass is None or self._pass.updates
+
+    def may_update(self, optimizer: Optimizer) -> bool:
+        if self.turn is None or self.turn.assignment is None:
+            return self.turn is None
+        gradients = self.gradients
+        self._is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
+        if gradients.is_pending:
+            gradients.average()
+        has_gradient = self.turn.weight > 0 or self.turn.assignment.exchange is not None
+        return has_gradient and not gradients.is_void and not self.backend.takes_update(optimizer)
+
+    def after_update(self, optimizer: Optimizer) -> None:
+        turn = self.turn
+        if turn and (self._pass is None or self._pass.updates):
+            if turn.counts and not turn.has_updated:
+                self.progress.updates += 1
+                for schedule in self.replica.schedules:
+                    schedule.note_update()
+            turn.has_updated = True
+        if self.on_update:
+            self.on_update(optimizer, True)
+
+    # ---- private ----
+
+    def _guard_optimizers(self) -> None:
+        for each in self.components.optimizers[len(self._guarded) :]:
+            updates.guard(each, self)
+            self._guarded.append(each)
+
+    def _join(self) -> tuple[Backend, Replica, GradientAverager]:
+        if self._joined:
+            return self._joined
+        components, options = self.components, self.options
+        components.complete()
+        self._guard_optimizers()
+        model = FlatModel(components.models)
+        self.division = dataclasses.replace(self.division, least=min(model.least_part(), max(1, self.division.batch_size)))
+        schedules = [Schedule(each, self._holds_schedulers, lambda: self.turn is not None) for each in components.schedulers]
+        replica = Replica(model, components.optimizers, schedules, components.scalers, self._order, self.progress, options.after_refresh)
+        if self._order:
+            self._order.begin(self.progress.epoch)
+            if self.settings.rank:
+                seed_apart(self.settings.rank)
+        backend = self._connect(self.settings, options, self._enrollment(), replica)
+        if self._order and not backend.replicates:
+            self._order.run_seed = self.settings.seed
+        self._joined = backend, replica, GradientAverager(model, components.scalers, options.loss_reduction == "sum")
+        return self._joined
+
+    def _enrollment(self) -> Enrollment:
+        division, options = self.division, self.options
+        return Enrollment(
+            units=division.units,
+            least=division.least,
+            grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
+            capacity=division.units,
+            epoch_steps=self.epoch_steps,
+            last_step=max(0, options.last_step - self.progress.run_start),
+            samples=division.batch_size * division.accumulation,
+            local_steps=options.local_steps,
+            must_split=options.split_batches is True,
+            sync=options.sync or "",
+            reads_ahead=-(-self._reader.depth // division.accumulation) if self._reader else 0,
+        )
+
+    def _until(self) -> int:
+        """Returns the run's first step after the replica's epoch."""
+        end = self.progress.epoch_start + self.epoch_steps if self._order else ENDLESS
+        return max(0, min(end, self.options.last_step or end) - self.progress.run_start)
+
+    def _take(self, pause: Pause) -> None:
+        self.replica.skip_to(self.progress.run_start + pause.step)
+        if pause.reason is Reason.BEHIND:
+            self.run_epoch = pause.run_epoch
+        elif pause.reason is Reason.RESTORED:
+            self.restores += 1
+            self.run_epoch = self.progress.epoch
+            self._is_aligned = not self.progress.open_steps
+            if not self._order and pause.step:  # A worker that starts again must not draw the same data again.
+                seed_apart(pause.step * 1009)
+
+    def _advance_epoch(self, epoch: int, skipped: int) -> None:
+        progress = self.progress
+        if self._order and progress.step > progress.epoch_start:
+            self._order.advance(progress.epoch)
+        progress.epoch, progress.epoch_start = epoch, progress.step
+        for schedule in self.replica.schedules:
+            schedule.skip_epochs(skipped)
+
+    def _begin_turn(self, assignment: Assignment) -> Turn:
+        progress = self.progress
+        self.replica.model.check_frozen()
+        step = progress.run_start + assignment.step
+        self.replica.skip_to(step)
+        is_void = self._order is not None and step == progress.epoch_start and not self._agree_on_order(self._order, assignment)
+        turn = self._open(Turn(step, progress.epoch, step - progress.epoch_start, self._passes(assignment), assignment))
+        self.gradients.is_void = is_void
+        return turn
+
+    def _open(self, turn: Turn) -> Turn:
+        exchange = turn.assignment.exchange if turn.assignment else None
+        self.gradients.begin(exchange)
+        if not turn.weight and not exchange:
+            self._undo = [(each, each.clone()) for each in self.replica.model.all_buffers().values()]
+        self.turn, self._has_had_turn = turn, True
+        return turn
+
+    def _agree_on_order(self, order: Order, assignment: Assignment) -> bool:
+        """Tells all workers how many seeds the first one has drawn for other loaders. Returns False if the step is void."""
+        count = order.count_foreign_seeds()
+        if assignment.step == 0 or assignment.is_extra or order.run_seed is not None:
+            return True
+        if assignment.mode == "alone":
+            order.foreign_seeds = count
+        elif assignment.mode == "exact" and assignment.exchange:
+            # The number travels as the weight of an exchange. With a weight of 0, no vector travels.
+            assignment.exchange.ready(0, count if self.settings.rank == 0 else 0)
+            total = assignment.exchange.await_mean()
+            order.foreign_seeds = round(total or 0)
+            return total is not None
+        return True
+
+    def _passes(self, assignment: Assignment) -> list[Pass]:
+        if self._order:
+            return self.division.passes(assignment, self._window, self._order.any_batch(self.progress.epoch))
+        return [Pass(None, sum(each.end - each.begin for each in assignment.parts) / self.division.units)]
+
+    def _window(self, run_step: int) -> Sequence[Any]:
+        assert self._order
+        progress, count = self.progress, self.division.accumulation
+        epochs, index = divmod(progress.run_start + run_step - progress.epoch_start, self.epoch_steps)
+        if epochs and self._order.run_seed is None:
+            return []  # The script has left that epoch early.
+        return self._order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]
+
+    def _holds_schedulers(self) -> bool:
+        if self.turn is None:
+            return self.epoch < self.progress.epoch  # The replica has passed the end of this epoch.
+        return not self.turn.counts or (self._pass is not None and not self._pass.updates)
+
+    def _keep_pace_with_device(self, device: torch.device) -> None:
+        """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the step before."""
+        if device.type != "cpu" and hasattr(module := getattr(torch, device.type, None), "Event"):
+            earlier, self._device_event = self._device_event, module.Event()  # type: ignore[union-attr]
+            self._device_event.record()
+            if earlier is not None:
+                earlier.synchronize()
+
+
+@functools.cache
+def current() -> Session:
+    """Returns this process's session. Call it only if `environment.settings` is set."""
+    assert environment.settings
+
+    def connect_process(settings: Settings, options: Options, enrollment: Enrollment, replica: Replica) -> Backend:
+        backend = connect(settings, options, enrollment, replica)
+        process.watch(backend.drain, session.finish)
+        return backend
+
+    session = Session(environment.settings, connect_process)
+    return session

@@ -1,0 +1,192 @@
+"""Lays a script's tensors out as one float32 vector, and copies them there and back."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+
+from paceline import _compat
+from paceline.errors import InvalidArgument
+
+__all__ = ["FlatModel", "FlatView"]
+
+_BUCKET = 1 << 20  # A bucket has at least so many floats, unless it is the last one.
+_HASHED = 1 << 24  # The hash adds so many numbers at a time.
+_SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
+
+
+class FlatView:
+    """A float32 vector on the CPU, with a view for each tensor of a `FlatModel`."""
+
+    def __init__(self, model: FlatModel, vector: torch.Tensor) -> None:
+        self.vector = vector
+        self._offsets = model.offsets
+        self.views = [vector[begin:end].view(shape) for begin, end, shape in zip(model.offsets, model.offsets[1:], model.shapes)]
+
+    def span(self, bucket: range) -> torch.Tensor:
+        """Returns the floats of these consecutive tensors."""
+        return self.vector[self._offsets[bucket.start] : self._offsets[bucket.stop]]
+
+    @torch.no_grad()
+    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None]) -> None:
+        """Copies the tensors of a bucket into the vector. None stands for zeros."""
+        views = self.views[bucket.start : bucket.stop]
+        present = [each for each in tensors if each is not None]
+        if len(present) == len(views) > 1 and _share_an_accelerator(present):
+            self.span(bucket).copy_(torch.cat([each.reshape(-1).float() for each in present]))
+            return
+        _compat.copy_all([view for view, each in zip(views, tensors) if each is not None], present)
+        for view, each in zip(views, tensors):
+            if each is None:
+                view.zero_()
+
+    @torch.no_grad()
+    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None]) -> None:
+        """Copies the vector into the tensors of a bucket, and skips each None."""
+        views = self.views[bucket.start : bucket.stop]
+        present = [each for each in tensors if each is not None]
+        if len(present) > 1 and _share_an_accelerator(present):
+            pieces = self.span(bucket).to(present[0].device).split([each.numel() for each in views])
+            views = [piece.view(each.shape) for piece, each in zip(pieces, views)]
+        _compat.copy_all(present, [view for view, each in zip(views, tensors) if each is not None])
+
+
+def _share_an_accelerator(tensors: Sequence[torch.Tensor]) -> bool:
+    """Then one transfer of the whole bucket is much faster than one for each tensor."""
+    return not tensors[0].is_cpu and all(each.device == tensors[0].device for each in tensors)
+
+
+class FlatModel:
+    """The tensors that travel: first the floating-point buffers, then the parameters that train.
+
+    A backward pass completes the vector from its end. `key` sorts the parameters in another way.
+
+    Raises
+    ------
+    InvalidArgument
+        No parameter trains, or one is complex.
+    """
+
+    def __init__(self, models: Sequence[torch.nn.Module], key: Callable[[torch.Tensor], int] | None = None) -> None:
+        self.modules = [_compat.unwrap(each) for each in models]
+        self._aliases: dict[torch.Tensor, list[str]] = {}
+        buffers: dict[torch.Tensor, tuple[str, torch.nn.Module, str]] = {}
+        for number, model in enumerate(self.modules):
+            prefix = f"{number}." if len(models) > 1 else ""
+            for name, parameter in model.named_parameters(remove_duplicate=False):
+                self._aliases.setdefault(parameter, []).append(prefix + _compat.plain_name(name))
+            saved = model.state_dict(keep_vars=True).keys()
+            for name, buffer in model.named_buffers():
+                if name in saved and buffer.numel() > 0:
+                    path, _, attribute = name.rpartition(".")
+                    buffers.setdefault(buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute))
+        # A module may replace a buffer, so this keeps its owner.
+        self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
+        self.parameters = [each for each in self._aliases if each.requires_grad and each.numel() > 0]
+        self._frozen = [each for each in self._aliases if not each.requires_grad and each.numel() > 0]
+        if key:
+            self.parameters.sort(key=key)
+        if not self.parameters:
+            raise InvalidArgument("no parameter of the model is trained", "set requires_grad")
+        if complex_names := [self._aliases[each][0] for each in self.parameters if each.is_complex()]:
+            raise InvalidArgument(
+                f"Paceline cannot merge complex parameters: {', '.join(complex_names[:5])}",
+                "store real numbers, and call torch.view_as_complex() in forward()",
+            )
+        self.names = [name for each, (name, _, _) in buffers.items() if each.is_floating_point()]
+        self.buffer_count = len(self.names)
+        self.names += [self._aliases[each][0] for each in self.parameters]
+        self.shapes = [each.shape for each in self.tensors()]
+        self.offsets = [0, *itertools.accumulate(each.numel() for each in self.shapes)]
+        self.size = self.offsets[-1]
+        self.buckets: list[range] = []  # They divide the parameters' indices in `names`.
+        begin = self.buffer_count
+        for end in range(begin + 1, len(self.names) + 1):
+            if self.offsets[end] - self.offsets[begin] >= _BUCKET or end == len(self.names):
+                self.buckets.append(range(begin, end))
+                begin = end
+        self._rounding: dict[int, torch.Tensor] = {}  # bfloat16 or float16 has taken this from the merged model.
+
+    def view(self, vector: torch.Tensor) -> FlatView:
+        """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""
+        return FlatView(self, vector)
+
+    def all_buffers(self) -> dict[str, torch.Tensor]:
+        """Returns the buffers of all types. Autograd does not notice writes to them, so a pending backward pass still works."""
+        return {name: getattr(*owner).data for name, owner in self._owners.items()}
+
+    def buffers(self) -> list[torch.Tensor]:
+        """Returns the buffers in the vector."""
+        return [getattr(*self._owners[name]).data for name in self.names[: self.buffer_count]]
+
+    def tensors(self) -> list[torch.Tensor]:
+        return [*self.buffers(), *self.parameters]
+
+    def inexact_tensors(self) -> dict[str, torch.Tensor]:
+        """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64."""
+        tensors = self.all_buffers() | dict(zip(self.names, self.tensors()))
+        return {name: each for name, each in tensors.items() if not each.is_floating_point() or each.dtype == torch.float64}
+
+    def describe(self) -> list[dict[str, Any]]:
+        """Returns the tensors as the worker's library wants them."""
+        aliases = [[]] * self.buffer_count + [self._aliases[each][1:] for each in self.parameters]
+        return [
+            {"name": name, "shape": list(shape), "is_buffer": index < self.buffer_count, "aliases": aliases[index]}
+            for index, (name, shape) in enumerate(zip(self.names, self.shapes))
+        ]
+
+    def read(self, flat: FlatView, for_merge: bool = False) -> None:
+        """Copies the model to the vector. A merge also gets back what rounding took from the last one."""
+        tensors = self.tensors()
+        for bucket in (range(self.buffer_count), *self.buckets):
+            flat.load(bucket, tensors[bucket.start : bucket.stop])
+        for index, lost in self._rounding.items() if for_merge else ():
+            flat.views[index].add_(lost)
+
+    def write(self, flat: FlatView, for_merge: bool = False) -> None:
+        """Copies the vector to the model."""
+        tensors = self.tensors()
+        for bucket in (range(self.buffer_count), *self.buckets):
+            flat.store(bucket, tensors[bucket.start : bucket.stop])
+        self._rounding = {
+            index: (view - view.to(each.dtype)).nan_to_num_(0, 0, 0)
+            for index, (view, each) in enumerate(zip(flat.views, tensors))
+            if for_merge and each.element_size() < 4
+        }
+
+    def check_frozen(self) -> None:
+        """Raises InvalidArgument if a parameter has begun to train that does not travel."""
+        if thawed := [self._aliases[each][0] for each in self._frozen if each.requires_grad]:
+            raise InvalidArgument(
+                f"the model has changed since the first batch: {', '.join(thawed[:5])}",
+                "make its layers, and set requires_grad, before the training loop",
+            )
+
+    def sample(self, tensors: int = _SAMPLED_TENSORS) -> list[torch.Tensor]:
+        """Returns copies of a few fixed weights, without waiting for their device."""
+        stride = max(1, len(self.parameters) // tensors)
+        chosen = [each.detach() for each in self.parameters[::-stride][:tensors]]
+        rows = [each.view(-1) if each.is_contiguous() else each[(0,) * (each.ndim - 1)] for each in chosen]
+        return [each[:: max(1, len(each) // _SAMPLED_VALUES)][:_SAMPLED_VALUES].clone() for each in rows]
+
+    def frozen_hash(self) -> str:
+        """Returns a hash of the frozen parameters, which all machines must share. It is empty if there are none.
+
+        It hashes sums over their bits, because sums are as fast as memory.
+        """
+        words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
+        digest = hashlib.sha256()
+        for each in self._frozen:
+            bits = each.detach().contiguous().view(-1).view(words.get(each.element_size(), torch.int64))
+            sums = [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
+            digest.update(repr((self._aliases[each][0], tuple(each.shape), sums)).encode())
+        return digest.hexdigest() if self._frozen else ""
+
+    def least_part(self) -> int:
+        """Returns how many samples a part needs for the model's batch norm."""
+        norms = [each for model in self.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
+        return max((8 if isinstance(each, torch.nn.BatchNorm1d) else 2 for each in norms), default=1)
