@@ -1,30 +1,68 @@
 #pragma once
 
-#include "paceline/core/coordinator/options.h"
-#include "paceline/core/outbox.h"
+#include <map>
+#include <optional>
+#include <string>
+
+#include "paceline/core/lockstep/training.h"
 
 namespace paceline::core::lockstep {
 
-struct Options {
-  std::uint32_t workers = 1;  // This host starts so many, and training waits for them.
-  std::uint64_t seed = 1;
-  std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
-  bool must_split = false;        // The run splits batches even if one worker alone is faster.
-  std::optional<Compression> compression = {};  // of local steps. If it is null, the run chooses.
-  std::string code = {};
-  Timeouts timeouts = {};
-  CheckpointOptions checkpoints = {};
-  RecordingOptions recording = {};
-  // `resume` is the newest checkpoint, also after the death of a coordinator.
-  RunHistory history = {};
-};
-
-// Leads a run of a script with split batches. It needs no servers.
+// Leads a run of a script with split batches. It needs no servers. It admits workers, waits for the
+// first ones, passes their messages to Training, and saves the best replica at the end.
 class Coordinator {
  public:
   Coordinator(Options options, BufferPool& pool);
+  Coordinator(const Coordinator&) = delete;  // Its parts refer to each other.
+
   Outputs step(Time now, const Input& input);
-  const RunStats& stats() const;
+  const RunStats& stats() const { return stats_; }
+
+ private:
+  struct Ending {
+    Stop reason;
+    Time since{};
+    bool is_saved = false;  // The last checkpoint is being written.
+  };
+
+  void on(const Started&);
+  void on(const Received& received);
+  void on(const PeerDown& down);
+  void on(const TimerFired& fired);
+  void on(const ProcessDied& died);
+  void on(const SlotsAdded& added) { members_.add_slots(added.workers); }
+  void on(const StopRequested& request);
+  void on(const Saved& saved);
+  void on(const SaveNow&);
+  void on(const Minority& minority);
+  template <typename Other>
+  void on(const Other&) {}
+
+  // False: the message does not fit.
+  bool from_member(WorkerId worker, const protocol::Message& message, const Payload& payload);
+  void enroll(WorkerId worker, const protocol::Enroll& script);
+  Status admit(WorkerId worker, const protocol::Enroll& script);
+  void remove(WorkerId worker, std::optional<Failure> failure);
+  bool may_start();
+  void advance();
+  void end(Stop reason);
+  void advance_ending();
+  void finish(const Stop& stop);
+  void record();
+
+  Options options_;
+  BufferPool& pool_;
+  Outbox out_;
+  RunStats stats_;
+  Members members_;
+  std::optional<protocol::Enroll> script_;  // The first worker of this host has described it.
+  std::optional<Training> training_;        // It exists from then on.
+  Time began_{};
+  bool has_started_ = false;  // The first workers are there.
+  Reminder reminder_;
+  Time recorded_{};
+  std::optional<Ending> ending_;
+  bool is_finished_ = false;
 };
 
 }  // namespace paceline::core::lockstep

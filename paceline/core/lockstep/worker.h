@@ -1,16 +1,12 @@
 #pragma once
 
 #include <cstdint>
-#include <deque>
-#include <memory>
 #include <optional>
 #include <span>
 #include <string>
 #include <vector>
 
-#include "paceline/core/lockstep/exchange.h"
-#include "paceline/core/lockstep/replica.h"
-#include "paceline/core/outbox.h"
+#include "paceline/core/lockstep/stepper.h"
 
 namespace paceline::core::lockstep {
 
@@ -23,46 +19,17 @@ struct WorkerOptions {
   Duration give_up = std::chrono::seconds(50);  // The coordinator may be silent so long.
 };
 
-// The script does this next.
-enum class Action : std::uint8_t {
-  Wait,        // It asks again when something has happened.
-  Train,       // It trains turn(), and calls end_step().
-  Return,      // Its epoch is complete, or flush() is. The model has the steps of all workers.
-  Behind,      // The others have trained this epoch. They are in run_epoch().
-  ReadModel,   // It copies its model to model(), and calls done().
-  WriteModel,  // It copies model() to its model, and calls done().
-  Snapshot,    // It copies its model to model(), and calls done() with its state.
-  Restore,     // It loads model() and state(), goes on at position(), and calls done().
-  Over,        // The run has ended for this worker.
-};
-
-// A turn is one optimizer step of one worker.
-struct Turn {
-  std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
-  protocol::Mode mode = protocol::Mode::Alone;
-  bool is_extra = false;  // It trains owed positions. Neither the step nor a schedule moves on.
-  Ranges parts;           // It may be empty. Under a code, each one is a pass of its own.
-};
-
-// This is the outcome of an exchange of gradients.
-enum class Outcome : std::uint8_t {
-  Wait,
-  Mean,  // gradient() has the weighted mean, and weight() the sum of the weights.
-  Void,  // There is no mean. The script ends the step without an update.
-};
-
 // The role of one script under split batches. The driver calls step(), and the script calls the
 // other methods. Nothing blocks, and the caller serialises all calls. A script's call may queue
 // outputs, which the next step() returns.
 //
 // Invariants:
-//   (1) between two steps the script's state is a replica, and position() describes it;
-//   (2) a step uses the mean of an exchange whole or not at all;
-//   (3) a broken link abandons all rounds, so no message is ever repeated.
+//   (1) a broken link abandons all rounds, so no message is ever repeated;
+//   (2) the worker reports and gives its replica only between two steps.
 class Worker {
  public:
   Worker(WorkerOptions options, BufferPool& pool);
-  ~Worker();
+  Worker(const Worker&) = delete;  // Its parts refer to each other.
 
   // SaveNow, and StopRequested::saves_cache, make it emit a Save of its replica between two steps.
   // TimerFired{TimerId::Policy} does nothing but fetch the queued outputs.
@@ -85,29 +52,90 @@ class Worker {
   // calls ready() as Encoder::ready() says, and then await_mean() until that does not say Wait.
   // Under a code it calls await_mean() after the last pass, or as soon as has_outcome().
   void ready(Time now, std::size_t offset, double weight);
-  bool has_outcome() const;
+  bool has_outcome() const { return stepper_.has_outcome(); }
   Outcome await_mean(Time now);
   // The caller delays a ready() with offset 0, and end_step(), until this time.
-  Time floor() const;
+  Time floor() const { return stepper_.floor(options_.step_floor); }
   // `sample` has the same few weights on all workers, or is empty.
   void end_step(Time now, std::vector<float> sample = {});
 
-  std::span<float> gradient() { return vector_; }  // The header comes first (Layout).
-  std::span<float> model() { return gradient().subspan(layout_.header()); }
-  const Turn& turn() const { return turn_; }
-  const protocol::Position& position() const { return position_; }
-  Payload state() const;
-  double weight() const;
-  std::uint64_t run_epoch() const;
+  std::span<float> gradient() { return stepper_.gradient(); }  // The header comes first (Layout).
+  std::span<float> model() { return stepper_.model(); }
+  const Turn& turn() const { return stepper_.turn(); }
+  const protocol::Position& position() const { return stepper_.position(); }
+  Payload state() const { return restoring_; }
+  double weight() const { return stepper_.weight(); }
+  std::uint64_t run_epoch() const { return over_ ? over_->run_epoch : position().epoch; }
   const std::optional<Stop>& ending() const { return ending_; }
 
  private:
+  // The script has said this in its last call.
+  struct Loop {
+    std::uint64_t epoch = 0;
+    std::uint64_t until = 0;
+    bool has_ended = false;
+    bool is_sound = true;
+  };
+  struct Incoming {
+    std::uint64_t number = 0;
+    Replica replica;  // It is complete when it has the model.
+  };
+  struct Leaving {
+    StopRequested request;
+    Time since{};
+  };
+
+  void on(const Started&);
+  void on(const PeerUp&);
+  void on(const PeerDown& down);
+  void on(const Received& received);
+  void on(const TimerFired& fired);
+  void on(const SaveNow&) { saves_ = true; }
+  void on(const StopRequested& request);
+  template <typename Other>
+  void on(const Other&) {}
+
+  void take(const protocol::Assign& assign, const Payload&);
+  void take(const protocol::Mean& mean, const Payload& payload);
+  void take(const protocol::Commit& commit, const Payload&) { stepper_.take(commit); }
+  void take(const protocol::Extend& question, const Payload&) { stepper_.take(question); }
+  void take(const protocol::Abandon& abandon, const Payload&) { stepper_.abandon(abandon.round); }
+  void take(const protocol::Flush& flush, const Payload&) { flushed_ = flush.step; }
+  void take(const protocol::EpochOver& over, const Payload&) { over_ = over; }
+  void take(const protocol::FetchReplica& fetch, const Payload&) { fetch_ = fetch.number; }
+  void take(const protocol::ReplicaPart& part, const Payload& payload);
+  void take(const protocol::Probe& probe, const Payload& payload);
+  void take(const protocol::Expelled& expelled, const Payload&);
+  void take(const protocol::Finish& finish, const Payload&);
+  template <typename Other>
+  void take(const Other&, const Payload&) {}
+
+  std::optional<Action> duty();
+  std::optional<Action> wind_down();
+  Action answer(Action action);
+  void give_replica(Payload state);
+  void report();
+  void stop(ExitCode exit_code, std::string why);
+
   WorkerOptions options_;
-  Layout layout_;
-  std::vector<float> vector_;
+  BufferPool& pool_;
   Outputs outputs_;
-  Turn turn_;
-  protocol::Position position_;
+  Outbox out_;
+  Stepper stepper_;
+
+  bool is_linked_ = false;
+  Time heard_{};
+  Time ticked_{};
+  std::optional<protocol::Report> reported_;  // It is null on a new link.
+  std::optional<Loop> loop_;     // It is null until the script asks, also after Restore.
+  Action doing_ = Action::Wait;  // The script has not called done() for this.
+  std::uint64_t flushed_ = 0;    // The coordinator wants the rounds up to this one to end.
+  std::optional<protocol::EpochOver> over_;
+  std::optional<std::uint64_t> fetch_;
+  bool saves_ = false;
+  std::optional<Incoming> incoming_;
+  Payload restoring_;
+  std::optional<Leaving> leaving_;
   std::optional<Stop> ending_;
 };
 

@@ -1,0 +1,385 @@
+#include "paceline/core/lockstep/choice.h"
+
+#include <algorithm>
+#include <cmath>
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/lockstep/stepper.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+using protocol::Mode;
+using Candidates = std::vector<Candidate>;
+
+constexpr double kInexact = 0.9;         // An inexact result must come so much sooner to be chosen.
+constexpr double kNewShares = 1.03;      // New shares must gain so much,
+constexpr double kNewWorkers = 1.07;     // and another mode or other workers so much.
+constexpr double kFirstGuess = 0.1;      // seconds of a batch, before anybody is measured
+constexpr double kAloneRound = 0.25;     // seconds
+constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
+constexpr std::uint64_t kMaxLocalSteps = 64;
+constexpr std::uint64_t kMinWholeSteps = 6;
+constexpr std::uint64_t kTrialSteps = 3;
+
+double real(std::uint64_t number) { return static_cast<double>(number); }
+
+// Local steps keep this share of the time that they save. Whole batches keep far less, because the
+// model makes fewer steps one after the other.
+double learning_speedup(Mode mode, std::uint64_t local_steps, double speedup) {
+  if (!merges(mode) || speedup <= 1) return speedup;
+  if (mode == Mode::Whole) return 0.95 + 0.25 * (speedup - 1);
+  return 1 + (speedup - 1) * 0.8 / (1 + real(local_steps) / 25);
+}
+
+// Estimates plans. It takes a worker that is not measured yet to be as fast as the fastest one.
+class Estimator {
+ public:
+  Estimator(const Situation& situation, std::span<const Candidate> candidates)
+      : situation_(situation),
+        units_(situation.batch.samples),
+        alone_(seconds_alone(situation, candidates).value_or(kFirstGuess)),
+        all_(candidates.begin(), candidates.end()) {
+    std::ranges::sort(all_, {}, [&](const Candidate& each) {
+      return std::tuple(each.link.seconds_per_byte, time_of(each).of(units_), each.id);
+    });
+  }
+
+  const Candidates& all() const { return all_; }  // Those with the best links come first.
+  double alone() const { return alone_; }
+  sync::StepTime time_of(const Candidate& worker) const {
+    return worker.time.value_or(sync::StepTime{0, alone_ / real(units_)});
+  }
+  Candidates members(const Plan& plan) const {
+    Candidates found = all_;
+    std::erase_if(found, [&](const Candidate& each) { return !plan.shares.contains(each.id); });
+    return found;
+  }
+  double exchange(const Plan& plan, Compression compression) const {
+    const Candidates workers = members(plan);
+    return exchange_seconds(situation_, workers, compression) *
+           situation_.corrections.of(merges(plan.mode),
+                                     std::ranges::any_of(workers, &Candidate::is_remote));
+  }
+
+  // Returns the seconds of one step without the network.
+  double compute(const Plan& plan) const {
+    double seconds = 0;
+    for (const Candidate& worker : members(plan)) {
+      const std::uint64_t share = plan.shares.at(worker.id);
+      const sync::StepTime time = time_of(worker);
+      seconds = std::max(seconds, plan.mode == Mode::Whole
+                                      ? time.of(units_) * real(share) / real(plan.steps)
+                                      : time.of(share));
+    }
+    return seconds;
+  }
+
+  double step_seconds(const Plan& plan) const {
+    if (plan.mode == Mode::Alone) return compute(plan);
+    const double network = exchange(plan, plan.compression);
+    if (!merges(plan.mode)) return compute(plan) + network;
+    const double at_epoch_end =
+        situation_.epoch_steps > 0 ? network / real(situation_.epoch_steps) : 0;
+    return std::max(compute(plan), network / real(plan.steps)) + at_epoch_end;
+  }
+
+  // The score is the expected speed-up of learning, less the time to copy replicas.
+  double score(const Plan& plan) const {
+    const double speedup = learning_speedup(plan.mode, plan.steps, alone_ / step_seconds(plan));
+    double copies = 0;
+    for (const Candidate& worker : members(plan)) {
+      if (worker.has_weights && (worker.has_optimizer || merges(plan.mode))) continue;
+      copies += worker.link.seconds(kReplicaOverModel * situation_.float32_bytes);
+    }
+    const double left = alone_ * std::max(situation_.steps_left, 1.0);
+    return left / (left / speedup + copies) * (merges(plan.mode) ? kInexact : 1);
+  }
+
+  // The main worker wins a close race, because it validates and saves.
+  std::optional<Plan> one_worker() const {
+    std::optional<std::pair<double, Plan>> best;
+    for (const Candidate& worker : all_) {
+      if (worker.capacity < units_) continue;
+      Plan plan{.mode = Mode::Alone, .shares = {{worker.id, units_}}};
+      const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
+      plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : kTrialSteps;
+      const double merit = score(plan) * (worker.id.value == 0 ? 1.1 : 1) * (worker.time ? 1 : 0.5);
+      if (!best || merit > best->first) best = {merit, std::move(plan)};
+    }
+    return best ? std::optional(best->second) : std::nullopt;
+  }
+
+  // It is null unless at least two of the workers get a part.
+  std::optional<Plan> split(std::span<const Candidate> workers, Mode mode, bool keeps_all) const {
+    std::vector<sync::Capability> abilities;
+    for (const Candidate& each : workers) abilities.push_back({time_of(each), each.capacity});
+    std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
+    if (!shares) return std::nullopt;
+    Plan plan{.mode = mode};
+    for (std::size_t w = 0; w < workers.size(); ++w) {
+      if (shares->samples[w] > 0) plan.shares[workers[w].id] = shares->samples[w];
+    }
+    for (const Candidate& each : workers) {
+      const double least = time_of(each).of(situation_.batch.least);
+      if (keeps_all && least <= 1.1 * shares->seconds + 0.02) include(plan, each.id);
+    }
+    if (plan.shares.size() < 2) return std::nullopt;
+    if (mode == Mode::Local) set_round(plan, compute(plan), 2);
+    return plan;
+  }
+
+  // Each worker makes as many steps as fit into those of the fastest one.
+  std::optional<Plan> whole(std::span<const Candidate> workers) const {
+    Plan plan{.mode = Mode::Whole};
+    double fastest = HUGE_VAL;
+    for (const Candidate& each : workers) {
+      if (each.capacity < units_) continue;
+      plan.shares[each.id] = 1;
+      fastest = std::min(fastest, time_of(each).of(units_));
+    }
+    if (plan.shares.size() < 2) return std::nullopt;
+    set_round(plan, fastest, kMinWholeSteps);
+    const double round = fastest * real(std::exchange(plan.steps, 0));
+    for (const Candidate& each : members(plan)) {
+      const auto steps = static_cast<std::uint64_t>(round / time_of(each).of(units_) + 0.25);
+      plan.steps += plan.shares[each.id] = steps;
+      if (steps == 0) plan.shares.erase(each.id);
+    }
+    return plan.shares.size() < 2 ? std::nullopt : std::optional(plan);
+  }
+
+  // A new worker may be very slow, so it begins with the least part.
+  void make_trial(Plan& plan) const {
+    plan.is_trial = true;
+    const Candidates workers = members(plan);
+    const auto anchor = std::ranges::min_element(
+        workers, {}, [](const Candidate& each) { return std::pair(!each.time, each.id); });
+    Candidates known = workers;
+    std::erase_if(known,
+                  [&](const Candidate& each) { return !each.time && each.id != anchor->id; });
+    if (plan.mode == Mode::Local) plan.steps = std::min(plan.steps, kTrialSteps);
+    if (known.size() == workers.size()) return;
+    if (plan.mode == Mode::Whole) {
+      for (const Candidate& each : workers) {
+        if (!each.time && each.id != anchor->id)
+          plan.steps -= std::exchange(plan.shares[each.id], 1) - 1;
+      }
+      return;
+    }
+    const std::uint64_t least = situation_.batch.least;
+    std::vector<sync::Capability> abilities;
+    for (const Candidate& each : known) abilities.push_back({time_of(each), each.capacity});
+    const auto rest =
+        sync::divide({units_ - least * (workers.size() - known.size()), least}, abilities);
+    if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
+    for (auto& [id, share] : plan.shares) share = least;
+    for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
+  }
+
+ private:
+  void include(Plan& plan, WorkerId worker) const {
+    const std::uint64_t least = situation_.batch.least;
+    auto& largest = std::ranges::max_element(plan.shares, {}, [](const auto& each) {
+                      return each.second;
+                    })->second;
+    if (plan.shares.contains(worker) || largest < 2 * least) return;
+    largest -= least;
+    plan.shares[worker] = least;
+  }
+
+  // A merge must be back before the next one is due. Fewer bits serve if they allow fewer steps.
+  void set_round(Plan& plan, double step, std::uint64_t fewest) const {
+    const auto needed = [&](Compression compression) {
+      const double steps = std::ceil(1.25 * exchange(plan, compression) / step);
+      return static_cast<std::uint64_t>(std::clamp(steps, real(fewest), real(kMaxLocalSteps)));
+    };
+    const std::uint64_t wanted = situation_.local_steps > 1 ? situation_.local_steps : fewest;
+    plan.compression = situation_.compression.value_or(
+        needed(Compression::Float32) <= std::max(wanted, fewest) ? Compression::Float32
+                                                                 : Compression::Int8);
+    plan.steps = situation_.local_steps > 1 ? wanted : needed(plan.compression);
+  }
+
+  const Situation& situation_;
+  std::uint64_t units_;
+  double alone_;
+  Candidates all_;
+};
+
+bool is_forced(const Situation& situation) {
+  return situation.must_split || situation.local_steps > 0;
+}
+
+// Lists the ways in which several workers could train. A user who names a way gets all workers.
+std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estimator) {
+  const Candidates& all = estimator.all();
+  const bool is_fixed = is_forced(situation);
+  std::vector<Plan> plans;
+  const auto offer = [&](std::optional<Plan> plan) {
+    if (plan) plans.push_back(std::move(*plan));
+  };
+  for (std::size_t count = is_fixed ? all.size() : 2; count <= all.size(); ++count) {
+    const auto workers = std::span(all).first(count);
+    if (situation.local_steps <= 1) offer(estimator.split(workers, Mode::Exact, is_fixed));
+    if (situation.local_steps == 1) continue;
+    offer(estimator.split(workers, Mode::Local, is_fixed));
+    const bool is_indivisible = situation.batch.samples < 2 * situation.batch.least;
+    if (!is_fixed || is_indivisible) offer(estimator.whole(workers));
+  }
+  return plans;
+}
+
+std::string time_text(double seconds) {
+  if (seconds >= 10) return cat(fixed(seconds, 0), " s");
+  if (seconds >= 1) return cat(fixed(seconds, 1), " s");
+  return cat(fixed(1e3 * seconds, seconds < 0.01 ? 1 : 0), " ms");
+}
+
+// Says what would let a second worker help.
+std::string obstacle(const Situation& situation, const Estimator& estimator) {
+  if (situation.batch.samples < 2 * situation.batch.least) {
+    return "its batch cannot be divided; a larger batch, or paceline.batch_size(n) in a script "
+           "that "
+           "draws its own data, would help";
+  }
+  const auto plan = estimator.split(estimator.all(), Mode::Exact, false);
+  if (!plan) {
+    return "the other workers are too slow even for the smallest part of a batch; a larger batch "
+           "or "
+           "faster machines would help";
+  }
+  const double network = estimator.exchange(*plan, Compression::Float32);
+  if (estimator.compute(*plan) * kNewWorkers > estimator.alone()) {
+    return "a part of a batch is hardly faster than the whole; a larger batch would help";
+  }
+  return cat("an exchange takes ", time_text(network), " and a whole step ",
+             time_text(estimator.alone()), "; a larger batch or a faster network would help");
+}
+
+}  // namespace
+
+bool Plan::continues(const Plan& other) const {
+  return mode == other.mode &&
+         std::ranges::equal(shares, other.shares,
+                            [](const auto& a, const auto& b) { return a.first == b.first; });
+}
+
+void Corrections::observe(bool is_merge, bool is_remote, double ratio) {
+  std::vector<double>& recent = recent_[is_merge][is_remote];
+  if (recent.size() == 9) recent.erase(recent.begin());
+  recent.push_back(ratio);
+}
+
+double Corrections::of(bool is_merge, bool is_remote) const {
+  std::vector<double> recent = recent_[is_merge][is_remote];
+  if (recent.size() < 3) return 1;
+  std::ranges::sort(recent);
+  return recent[(recent.size() - 1) / 2];
+}
+
+std::optional<double> seconds_alone(const Situation& situation,
+                                    std::span<const Candidate> candidates) {
+  std::optional<double> least;
+  for (const Candidate& each : candidates) {
+    if (each.time)
+      least = std::min(least.value_or(HUGE_VAL), each.time->of(situation.batch.samples));
+  }
+  return least;
+}
+
+// All bytes pass the coordinator's link, up and down at the same time.
+double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+                        Compression compression) {
+  const double bytes = compression == Compression::Float32    ? situation.float32_bytes
+                       : compression == Compression::BFloat16 ? situation.float32_bytes / 2
+                                                              : situation.int8_bytes;
+  Link all{0, 0};
+  for (const Candidate& worker : workers) {
+    all.round_trip = std::max(all.round_trip, worker.link.round_trip);
+    all.seconds_per_byte += worker.link.seconds_per_byte;
+  }
+  return all.seconds(bytes * (1 + 1 / situation.pieces));
+}
+
+std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
+                           const Plan& current) {
+  const Estimator estimator(situation, candidates);
+  const auto has_newcomer = [&](const Plan& plan) {
+    return plan.mode != Mode::Alone &&
+           std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
+  };
+  std::vector<Plan> plans = joint_plans(situation, estimator);
+  // While the trial lasts, a small part may only seem to be slow. So the same workers go on.
+  const bool is_measuring =
+      has_newcomer(current) &&
+      std::ranges::any_of(plans, [&](const Plan& plan) { return plan.continues(current); });
+  if (is_measuring)
+    std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
+  if (plans.empty() || !(is_forced(situation) || is_measuring)) {
+    if (auto alone = estimator.one_worker()) plans.insert(plans.begin(), std::move(*alone));
+  }
+  if (plans.empty()) return std::nullopt;
+
+  const auto merit = [&](const Plan& plan) {
+    const double score = estimator.score(plan);
+    const bool stays =
+        plan.continues(current) && (score >= 1 || plan.mode == Mode::Alone || is_measuring);
+    return score * (stays ? kNewWorkers : 1);
+  };
+  Plan best = *std::ranges::max_element(plans, {}, merit);
+  const bool keeps_shares = best.continues(current) && !current.is_trial &&
+                            best.mode != Mode::Alone &&
+                            estimator.score(best) < kNewShares * estimator.score(current);
+  if (keeps_shares) best = current;
+  best.is_trial = false;
+  if (has_newcomer(best)) estimator.make_trial(best);
+  best.step_seconds = estimator.step_seconds(best);
+  return best;
+}
+
+std::string explain(const Situation& situation, std::span<const Candidate> candidates,
+                    const Plan& plan) {
+  const Estimator estimator(situation, candidates);
+  if (plan.mode == Mode::Alone) {
+    const std::string who = cat("worker ", plan.shares.begin()->first, " trains alone");
+    if (candidates.size() == 1) return cat(who, ", because no other worker is there");
+    return cat(who, ", because ", obstacle(situation, estimator));
+  }
+  std::vector<std::string> shares;
+  std::vector<std::string> out;
+  for (const auto& [id, share] : plan.shares) shares.push_back(cat(share));
+  for (const Candidate& each : candidates) {
+    if (!plan.shares.contains(each.id)) out.push_back(cat(each.id));
+  }
+  const std::string step = time_text(estimator.compute(plan));
+  const std::string network = time_text(
+      exchange_seconds(situation, estimator.members(plan), Compression::Float32) *
+      situation.corrections.of(
+          merges(plan.mode), std::ranges::any_of(estimator.members(plan), &Candidate::is_remote)));
+  const std::string bits = plan.compression == Compression::Float32    ? ""
+                           : plan.compression == Compression::BFloat16 ? " in 16 bits"
+                                                                       : " in 8 bits";
+  const std::string why = situation.local_steps > 0 ? "as you have asked"
+                                                    : cat("because an exchange takes ", network,
+                                                          " beside a step of ", step);
+  std::string text = cat(plan.shares.size(), " workers ");
+  if (plan.mode == Mode::Whole) {
+    text += cat(
+        "train whole batches (", join(shares, " + "), " between two merges", bits, "), because ",
+        situation.batch.samples < 2 * situation.batch.least ? "a batch cannot be divided"
+                                                            : "a smaller batch is hardly faster");
+  } else if (plan.mode == Mode::Local) {
+    text += cat("split each batch (", join(shares, " + "), ") and merge", bits, " after ",
+                plan.steps, " local steps, ", why);
+  } else {
+    text += cat("split each batch (", join(shares, " + "), ") and make exact steps, ", why);
+  }
+  if (out.empty()) return text;
+  return cat(text, out.size() == 1 ? "; worker " : "; workers ", join(out),
+             out.size() == 1 ? " sits" : " sit", " out, being too slow or too far away");
+}
+
+}  // namespace paceline::core::lockstep

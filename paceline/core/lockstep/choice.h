@@ -1,0 +1,93 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/algo/sync/shares.h"
+#include "paceline/base/ids.h"
+#include "paceline/protocol/messages.h"
+
+// This file chooses how a script trains: with which workers, in which mode, and with which shares.
+// It estimates for each way how much sooner the run would reach the result of the fastest worker
+// alone. docs/explanation/speedup.md has the measurements behind these estimates.
+namespace paceline::core::lockstep {
+
+// This describes the way between a worker and the coordinator. The defaults hold within one host.
+struct Link {
+  double round_trip = 2e-4;  // seconds
+  double seconds_per_byte = 1e-9;
+
+  double seconds(double bytes) const { return round_trip + bytes * seconds_per_byte; }
+};
+
+struct Candidate {
+  WorkerId id;
+  std::optional<sync::StepTime> time;  // It is null until the worker has made a few steps.
+  bool is_on_trial = true;             // Its time may still be far off.
+  std::uint64_t capacity = 1;
+  Link link = {};
+  bool is_remote = false;
+  bool has_weights = false;  // It has those of the run, and needs no copy.
+  bool has_optimizer = false;
+};
+
+struct Plan {
+  protocol::Mode mode = protocol::Mode::Alone;
+  // Each worker computes so many positions of each step. With whole batches it makes so many steps
+  // of each round.
+  std::map<WorkerId, std::uint64_t> shares;
+  std::uint64_t steps = 1;  // in a round
+  Compression compression = Compression::Float32;
+  bool is_trial = false;  // It serves to measure new workers.
+  double step_seconds = 0;
+
+  // The same workers can go from one plan to the other without a barrier.
+  bool continues(const Plan& other) const;
+};
+
+// Remembers how much longer real exchanges took than their links suggest. Gradients overlap with
+// the backward pass, and a busy host is slower than a probe.
+class Corrections {
+ public:
+  void observe(bool is_merge, bool is_remote, double ratio);
+  double of(bool is_merge, bool is_remote) const;
+
+ private:
+  std::vector<double> recent_[2][2];
+};
+
+struct Situation {
+  sync::Batching batch;
+  double float32_bytes = 0;  // An exchange has so many without compression,
+  double int8_bytes = 0;     // and so many with it.
+  double pieces = 1;
+  std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
+  double steps_left = 0;          // This is a guess, unless the script names its last step.
+  std::uint64_t local_steps = 0;  // The user asks for so many. With 0 the run chooses.
+  bool must_split = false;
+  std::optional<Compression> compression = {};
+  Corrections corrections = {};
+};
+
+// Returns the plan that learns soonest. It keeps `current` unless another one is clearly better. It
+// returns null if the workers together cannot compute a batch.
+std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
+                           const Plan& current);
+
+// Says in one sentence what the plan is, and why. `candidates` include those that sit out.
+std::string explain(const Situation& situation, std::span<const Candidate> candidates,
+                    const Plan& plan);
+
+// Returns the seconds of a whole batch on the fastest candidate, or null if nobody is measured.
+std::optional<double> seconds_alone(const Situation& situation,
+                                    std::span<const Candidate> candidates);
+
+// Returns the seconds of one exchange as the links suggest them, without the correction.
+double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+                        Compression compression);
+
+}  // namespace paceline::core::lockstep

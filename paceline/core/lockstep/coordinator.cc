@@ -1,0 +1,340 @@
+#include "paceline/core/lockstep/coordinator.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+#include "paceline/core/coordinator/failure_detector.h"
+#include "paceline/core/coordinator/failure_log.h"
+#include "paceline/core/coordinator/shutdown.h"
+#include "paceline/protocol/codec.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr Duration kTick = std::chrono::milliseconds(250);
+// After a stop, open rounds have so long beyond their steps. The last replica has so long.
+constexpr Duration kLastRounds = std::chrono::seconds(5);
+constexpr Duration kLastReplica = std::chrono::seconds(60);
+
+RunStats first_stats(const RunHistory& history) {
+  RunStats stats = history.before.value_or(RunStats{});
+  stats.phase = Phase::Starting;
+  stats.training = false;
+  stats.model.saved.reset();
+  if (!stats.split) stats.split.emplace();
+  if (history.term == 0 && history.resume) {
+    stats.samples.before = stats.samples.applied = history.resume->samples;
+  }
+  return stats;
+}
+
+Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
+  const auto differs = [](std::string what) {
+    return fail(Code::InvalidArgument, std::move(what),
+                "start the same script with the same arguments and data on all machines");
+  };
+  const auto [mine, theirs] = std::ranges::mismatch(own.tensors, run.tensors);
+  if (mine != own.tensors.end() && theirs != run.tensors.end()) {
+    return differs(cat("its model has '", mine->name, "' of ", mine->size(),
+                       " numbers where the run's has '", theirs->name, "' of ", theirs->size()));
+  }
+  if (own.tensors.size() != run.tensors.size()) {
+    return differs(
+        cat("its model has ", own.tensors.size(), " tensors, the run's has ", run.tensors.size()));
+  }
+  if (own.untrained != run.untrained) {
+    return fail(Code::InvalidArgument,
+                "the part of its model that is not trained is not the same as in the run",
+                "load the same weights on all machines, with the same dtype and quantization");
+  }
+  if (own.units != run.units) {
+    return differs(cat("its batches have ", own.units, " samples, the run's have ", run.units));
+  }
+  if (own.epoch_steps != run.epoch_steps) {
+    return differs(
+        cat("its epochs have ", own.epoch_steps, " steps, the run's have ", run.epoch_steps));
+  }
+  if (own.local_steps != run.local_steps || own.must_split != run.must_split) {
+    return differs(
+        "its script calls paceline.prepare() with other settings than the run's first one");
+  }
+  return {};
+}
+
+bool is_on_purpose(const Stop& stop) {
+  return stop.exit_code == ExitCode::Ok || stop.exit_code == ExitCode::Interrupted ||
+         stop.exit_code == ExitCode::Terminated;
+}
+
+}  // namespace
+
+Coordinator::Coordinator(Options options, BufferPool& pool)
+    : options_(std::move(options)),
+      pool_(pool),
+      stats_(first_stats(options_.history)),
+      members_(options_.workers, options_.timeouts, out_, stats_, pool) {}
+
+Outputs Coordinator::step(Time now, const Input& input) {
+  Outputs outputs;
+  out_.begin(now, outputs);
+  if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
+  if (!is_finished_) advance();
+  stats_.now = now;
+  return outputs;
+}
+
+void Coordinator::on(const Started&) {
+  began_ = recorded_ = out_.now();
+  reminder_ = Reminder(began_);
+  out_.emit(SetTimer{TimerId::Tick, began_ + kTick});
+}
+
+// ---- workers ----
+
+void Coordinator::on(const Received& received) {
+  const NodeId from = received.from;
+  if (std::holds_alternative<protocol::Ping>(received.message)) out_.send(from, protocol::Pong{});
+  if (from.role != Role::Worker) return;
+  const WorkerId worker{from.index};
+  if (worker.value < members_.size()) members_.heard(worker);
+  if (const auto* script = std::get_if<protocol::Enroll>(&received.message)) {
+    return enroll(worker, *script);
+  }
+  if (members_.find(worker) == nullptr || from_member(worker, received.message, received.payload))
+    return;
+  const std::string why =
+      cat("its message ", protocol::name_of(received.message), " does not fit the run");
+  out_.send(from, protocol::Expelled{0, why});
+  remove(worker, failure_of(from, FailureCause::Error, why));
+}
+
+bool Coordinator::from_member(WorkerId worker, const protocol::Message& message,
+                              const Payload& payload) {
+  return std::visit(
+      [&]<typename Message>(const Message& what) {
+        if constexpr (requires { training_->take(worker, what, payload); }) {
+          return training_->take(worker, what, payload);
+        } else if constexpr (requires { training_->take(worker, what); }) {
+          training_->take(worker, what);
+        } else if constexpr (std::is_same_v<Message, protocol::Probe>) {
+          members_.take(worker, what, stats_.model.parameter_count * sizeof(float));
+        } else if constexpr (std::is_same_v<Message, protocol::Failed>) {
+          remove(worker, failure_of(worker_node(worker), FailureCause::Error, what.why));
+        }
+        return true;
+      },
+      message);
+}
+
+// Only this host's script defines a new run. Another host comes back with its next link.
+void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
+  const NodeId node = worker_node(worker);
+  if (!script_ && members_.is_remote(worker) && options_.history.term == 0) {
+    return out_.emit(Disconnect{node});
+  }
+  remove(worker, std::nullopt);
+  if (const Status admitted = admit(worker, script); !admitted) {
+    const std::string why = to_string(admitted.error());
+    out_.log(Level::Warning, cat("refused ", to_string(node), ": ", why));
+    return out_.send(node, protocol::Expelled{0, why});
+  }
+  members_.enroll(worker, script);
+}
+
+Status Coordinator::admit(WorkerId worker, const protocol::Enroll& script) {
+  if (worker.value >= members_.size()) {
+    return fail(Code::InvalidArgument,
+                cat("this run has ", members_.size(), " workers, counted from 0"));
+  }
+  if (script_) return same_training(script, *script_);
+  std::uint64_t floats = 0;
+  for (const Tensor& tensor : script.tensors)
+    floats = std::min(floats + tensor.size(), protocol::kMaxFloats);
+  if (floats == 0 || floats == protocol::kMaxFloats) {
+    return fail(Code::InvalidArgument, "its model is empty or too large");
+  }
+  std::optional<Replica> first;
+  if (options_.history.resume) {
+    Result<Replica> replica = from_checkpoint(*options_.history.resume, script);
+    if (!replica && options_.history.term == 0) return fail(replica.error());
+    if (replica) first = std::move(*replica);
+    options_.history.resume = nullptr;
+  }
+  script_ = script;
+  training_.emplace(options_, script, std::move(first), members_, out_, stats_, pool_);
+  if (ending_) training_->wind_down(true);
+  return {};
+}
+
+void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
+  const Presence* const presence = members_.find(worker);
+  if (presence == nullptr) return;
+  if (presence->is_leaving || (presence->report && presence->report->has_ended)) failure.reset();
+  members_.remove(worker, std::move(failure));
+  training_->lost(worker);
+}
+
+void Coordinator::on(const PeerDown& down) {
+  if (down.node.role != Role::Worker) return;
+  remove({down.node.index}, failure_of(down.node, FailureCause::Connection, down.why));
+}
+
+void Coordinator::on(const ProcessDied& died) {
+  if (died.node.role != Role::Worker || died.node.index >= members_.size()) return;
+  // The news may overtake the end of the link, or come after the next process has enrolled.
+  const bool is_failure = died.signal != 0 || died.exit_code != 0;
+  if (members_.find({died.node.index}) != nullptr) out_.emit(Disconnect{died.node});
+  remove({died.node.index},
+         is_failure ? std::optional(failure_of(died.node, FailureCause::Connection, died.cause))
+                    : std::nullopt);
+  members_.died(died);
+}
+
+// ---- time ----
+
+void Coordinator::on(const TimerFired& fired) {
+  if (fired.id != TimerId::Tick) return;
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kTick});
+  const double replica_bytes =
+      3.0 * sizeof(float) * static_cast<double>(stats_.model.parameter_count);
+  for (const WorkerId worker : members_.silent(replica_bytes)) {
+    remove(worker, failure_of(worker_node(worker), FailureCause::Silence,
+                              cat("said nothing for ", seconds_text(options_.timeouts.silence))));
+    out_.emit(Disconnect{worker_node(worker)});
+  }
+  if (!has_started_ || !training_) return;
+  training_->tick();
+  if (const Duration empty = out_.now() - members_.deserted_since();
+      empty > options_.timeouts.workers) {
+    end({ExitCode::Failed, cat("no worker is left since ", seconds_text(empty))});
+  }
+  if (stats_.training && out_.now() - recorded_ >= options_.recording.metrics_every) record();
+}
+
+void Coordinator::record() {
+  recorded_ = out_.now();
+  const double seconds = to_seconds(recorded_ - stats_.started);
+  const SplitStats& split = *stats_.split;
+  nlohmann::ordered_json line{{"seconds", seconds},
+                              {"version", stats_.version},
+                              {"samples", nullptr},
+                              {"batches", stats_.samples.applied},
+                              {"speedup", nullptr}};
+  if (split.samples > 0) line["samples"] = stats_.samples.applied * split.samples;
+  if (split.speedup) line["speedup"] = *split.speedup;
+  for (const WorkerStats& worker : stats_.workers) {
+    line["steps"].push_back(worker.steps);
+    line["shares"].push_back(worker.share);
+    line["wait_share"].push_back(seconds > 0 ? to_seconds(worker.waited) / seconds : 0);
+  }
+  out_.emit(Record{Record::File::Metrics, line.dump()});
+}
+
+// ---- from the start to the end ----
+
+// After another coordinator the workers are running already, so the wait is short.
+bool Coordinator::may_start() {
+  const std::vector<WorkerId> awaited = members_.awaited();
+  const Duration waited = out_.now() - began_;
+  const Duration limit =
+      options_.history.term == 0 ? options_.timeouts.start : options_.timeouts.silence;
+  if (training_ && (awaited.empty() || waited >= limit)) return true;
+  std::vector<std::string> names;
+  for (const WorkerId worker : awaited) names.push_back(to_string(worker_node(worker)));
+  if (waited >= options_.timeouts.start) {
+    finish({ExitCode::Failed, cat("not all were there after ", seconds_text(waited), ": ",
+                                  join(names), " missing; see logs/ of the run")});
+  } else if (!names.empty() && reminder_.is_due(out_.now())) {
+    out_.log(Level::Warning, cat("still waiting for ", join(names), " after ", seconds_text(waited),
+                                 " (up to ", seconds_text(limit), ")"));
+  }
+  return false;
+}
+
+void Coordinator::advance() {
+  has_started_ = has_started_ || may_start();
+  if (has_started_) training_->advance();
+  if (members_.is_deserted() && (has_started_ || members_.awaited().empty())) {
+    const bool is_complete = training_ && training_->is_complete();
+    const std::string last =
+        stats_.failures.empty()
+            ? ""
+            : cat("; ", to_string(stats_.failures.back().node), ": ", stats_.failures.back().text);
+    end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"}
+                    : Stop{ExitCode::Failed, cat("no worker is left", last)});
+    if (!training_) return finish(ending_->reason);
+  }
+  if (ending_ && has_started_ && !is_finished_) advance_ending();
+}
+
+void Coordinator::on(const StopRequested& request) {
+  const Stop stop{request.exit_code, request.why};
+  if (ending_ && is_impatient(ending_->reason, stop)) return finish(impatient_stop());
+  // The workers of an earlier coordinator have a model, which must be saved.
+  const bool has_trained = stats_.training || options_.history.term > 0;
+  if (!has_trained && !(has_started_ && stop.exit_code == ExitCode::Ok)) return finish(stop);
+  if (ending_ && ending_->reason.exit_code == ExitCode::Ok && !ending_->is_saved)
+    ending_->reason = stop;
+  end(stop);
+}
+
+void Coordinator::end(Stop reason) {
+  if (ending_) return;
+  out_.log(Level::Info, cat("training ends: ", reason.why));
+  ending_ = {std::move(reason), out_.now()};
+  stats_.phase = Phase::Finishing;
+  if (training_) training_->wind_down(false);
+}
+
+void Coordinator::advance_ending() {
+  Backup& backup = training_->backup();
+  if (!ending_->is_saved) {
+    const Duration waited =
+        out_.now() - ending_->since - from_seconds(3 * training_->step_seconds());
+    if (waited > kLastRounds) training_->wind_down(true);
+    const bool is_secure = training_->secure();
+    if (!is_secure && waited <= std::min(kLastReplica, options_.timeouts.save)) return;
+    Stop& reason = ending_->reason;
+    if (!is_secure) {
+      const std::string problem = cat("no worker gave its model within ", seconds_text(waited));
+      out_.log(Level::Warning, cat(problem, backup.replica() ? cat("; the run saves that of step ",
+                                                                   backup.replica()->position.step)
+                                                             : ""));
+      if (reason.exit_code == ExitCode::Ok) reason = {ExitCode::Failed, problem};
+    }
+    if (!backup.replica()) return finish(reason);
+    ending_->is_saved = true;
+    backup.write(reason.exit_code == ExitCode::Ok ? Save::When::Complete : Save::When::Stopped);
+  }
+  if (!backup.is_writing()) finish(ending_->reason);
+}
+
+void Coordinator::finish(const Stop& stop) {
+  if (std::exchange(is_finished_, true)) return;
+  if (stats_.training) record();
+  stats_.phase = Phase::Done;
+  stats_.failure = is_on_purpose(stop) ? "" : stop.why;
+  for (WorkerId worker{0}; worker.value < members_.size(); ++worker.value) {
+    out_.send(worker_node(worker), protocol::Finish{stop.exit_code, stop.why});
+  }
+  out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Error,
+           cat("the run ends: ", stop.why));
+  out_.emit(stop);
+}
+
+void Coordinator::on(const Saved& saved) {
+  if (training_) training_->backup().written(saved);
+}
+
+void Coordinator::on(const SaveNow&) {
+  if (training_) training_->backup().want_checkpoint();
+}
+
+void Coordinator::on(const Minority& minority) {
+  if (training_) training_->pause(minority.is_minority);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,232 @@
+#include "paceline/core/lockstep/members.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/coordinator/failure_log.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr Duration kNameSilence = std::chrono::seconds(3);
+constexpr std::size_t kFirstProbe = 32U << 10U;   // bytes
+constexpr std::size_t kLeastProbe = 512U << 10U;  // A link may let a short burst pass at once.
+constexpr std::size_t kLargestProbe = 8U << 20U;
+constexpr double kLongProbe = 0.2;  // seconds
+constexpr std::uint64_t kStepsOnTrial = 10;
+constexpr double kLeastPause = 20;      // seconds between two trials of a worker
+constexpr double kPauseOverTrial = 50;  // So trials take a fiftieth of the time at most.
+constexpr std::uint32_t kMaxDoublings = 4;
+
+}  // namespace
+
+Members::Members(std::uint32_t own, const Timeouts& timeouts, Outbox& out, RunStats& stats,
+                 BufferPool& pool)
+    : own_(own), timeouts_(timeouts), out_(out), stats_(stats), pool_(pool) {
+  const bool is_first = stats.workers.empty();
+  add_slots(std::max(own, static_cast<std::uint32_t>(stats.workers.size())));
+  for (std::uint32_t w = 0; w < size(); ++w) {
+    WorkerStats::State& state = stats.workers[w].state;
+    members_[w].is_awaited = is_first || state != WorkerStats::State::Out;
+    members_[w].is_gone = w >= own;
+    state = WorkerStats::State::Out;
+  }
+}
+
+void Members::add_slots(std::uint32_t count) {
+  members_.resize(members_.size() + count);
+  stats_.workers.resize(members_.size());
+}
+
+Presence* Members::find(WorkerId worker) {
+  if (worker.value >= size()) return nullptr;
+  std::optional<Presence>& presence = members_[worker.value].presence;
+  return presence ? &*presence : nullptr;
+}
+
+std::vector<WorkerId> Members::present() const {
+  std::vector<WorkerId> found;
+  for (WorkerId id{0}; id.value < size(); ++id.value) {
+    if (members_[id.value].presence) found.push_back(id);
+  }
+  return found;
+}
+
+// ---- who comes and goes ----
+
+void Members::enroll(WorkerId worker, const protocol::Enroll& script) {
+  Member& member = members_[worker.value];
+  member.presence = Presence{script};
+  member.is_gone = is_remote(worker);
+  stats_.workers[worker.value].state = WorkerStats::State::Waiting;
+  out_.log(Level::Info, cat("worker ", worker, " is in"));
+  member.link = Link{};
+  if (is_remote(worker)) probe(worker, 0, 0);
+}
+
+void Members::remove(WorkerId worker, std::optional<Failure> failure) {
+  Member& member = members_[worker.value];
+  if (!member.presence) return;
+  member.presence.reset();
+  member.probing.reset();
+  member.is_awaited = member.is_awaited && failure && !is_remote(worker);
+  last_present_ = out_.now();
+  stats_.workers[worker.value].state = WorkerStats::State::Out;
+  stats_.workers[worker.value].share = 0;
+  if (failure) note(std::move(*failure));
+}
+
+// The launcher tells the user of processes that end, but it does not see those of other hosts.
+void Members::note(Failure failure) {
+  failure.at = stats_.training ? out_.now() - stats_.started : Time{};
+  failure.at_step = stats_.workers[failure.node.index].steps;
+  const bool is_news = is_remote({failure.node.index}) || failure.cause == FailureCause::Silence;
+  out_.log(is_news ? Level::Warning : Level::Info,
+           cat(to_string(failure.node), " is out: ", failure.text));
+  stats_.failures.push_back(std::move(failure));
+}
+
+// A broken link and the death behind it are one failure.
+void Members::died(const ProcessDied& died) {
+  Member& member = members_[died.node.index];
+  member.is_gone = !died.returns;
+  member.is_awaited = member.is_awaited && died.returns;
+  if (died.signal == 0 && died.exit_code == 0) return;
+  Failure failure = failure_of(died);
+  const auto known = std::find_if(stats_.failures.rbegin(), stats_.failures.rend(),
+                                  [&](const Failure& other) { return other.node == died.node; });
+  if (known == stats_.failures.rend() || known->cause == FailureCause::Signal ||
+      known->cause == FailureCause::Exit) {
+    return note(std::move(failure));
+  }
+  failure.at = known->at;
+  failure.at_step = known->at_step;
+  if (known->cause == FailureCause::Error) failure.text = known->text;
+  *known = std::move(failure);
+}
+
+std::vector<WorkerId> Members::silent(double bytes) {
+  const Time now = out_.now();
+  const bool was_frozen = !ticked_ || now - *ticked_ > kFrozen;
+  ticked_ = now;
+  if (was_frozen) last_present_ = now;
+  std::vector<WorkerId> found;
+  for (const WorkerId worker : present()) {
+    Member& member = members_[worker.value];
+    last_present_ = now;
+    if (was_frozen) member.heard = now;
+    const Duration transfer = from_seconds(member.link ? 2 * member.link->seconds(bytes) : 0);
+    const Duration silence = now - member.heard - transfer;
+    if (silence > timeouts_.silence) found.push_back(worker);
+    if (std::exchange(member.is_named, silence > kNameSilence) || !member.is_named) continue;
+    out_.log(Level::Warning, cat("worker ", worker, " has said nothing for ",
+                                 fixed(to_seconds(now - member.heard), 0), " s"));
+  }
+  return found;
+}
+
+std::vector<WorkerId> Members::awaited() const {
+  std::vector<WorkerId> found;
+  for (WorkerId id{0}; id.value < size(); ++id.value) {
+    const Member& member = members_[id.value];
+    if (member.is_awaited && !(member.presence && member.presence->report)) found.push_back(id);
+  }
+  return found;
+}
+
+bool Members::is_deserted() const {
+  return std::ranges::all_of(members_, [](const Member& m) { return m.is_gone && !m.presence; });
+}
+
+// ---- measurements ----
+
+void Members::probe(WorkerId worker, std::size_t bytes, double round_trip) {
+  Member& member = members_[worker.value];
+  member.link.reset();
+  member.probing = {++probes_, bytes, out_.now(), round_trip};
+  const MutablePayload payload = bytes > 0 ? pool_.take(bytes) : nullptr;
+  if (payload) std::ranges::fill(payload->bytes(), std::byte{0});
+  out_.send(worker_node(worker), protocol::Probe{probes_}, payload);
+}
+
+// The probes grow until one takes long enough to show the bandwidth. Each goes down and then up.
+void Members::take(WorkerId worker, const protocol::Probe& answer, std::size_t model_bytes) {
+  Member& member = members_[worker.value];
+  if (!member.probing || member.probing->number != answer.number) return;
+  const Probing last = *std::exchange(member.probing, std::nullopt);
+  const double seconds = to_seconds(out_.now() - last.sent);
+  if (last.bytes == 0) return probe(worker, kFirstProbe, seconds);
+  const double round_trip = std::min(last.round_trip, seconds);
+  if (seconds - round_trip < kLongProbe &&
+      last.bytes < std::clamp(model_bytes, kLeastProbe, kLargestProbe)) {
+    return probe(worker, 4 * last.bytes, round_trip);
+  }
+  const double per_byte = (seconds - round_trip) / (2 * static_cast<double>(last.bytes));
+  member.link = {round_trip, std::max(per_byte, Link{}.seconds_per_byte)};
+  out_.log(Level::Info,
+           cat("the link of worker ", worker, " has a round trip of ", fixed(1e3 * round_trip, 1),
+               " ms and carries ", fixed(8e-6 / member.link->seconds_per_byte, 1), " Mbit/s"));
+}
+
+void Members::observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps) {
+  Member& member = members_[worker.value];
+  const double seconds = std::min(1e-9 * static_cast<double>(report.step_nanoseconds), 1e6);
+  WorkerStats& stats = stats_.workers[worker.value];
+  stats.steps += steps;
+  stats.compute = from_seconds(seconds);
+  stats.busy += from_seconds(seconds * static_cast<double>(std::min<std::uint64_t>(steps, 1000)));
+  if (report.units == 0) return;
+  for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i) {
+    member.timer.observe(report.units, std::max(seconds, 1e-6));
+  }
+  member.steps += steps;
+  member.units = report.units;
+}
+
+std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batching& batch) const {
+  const Member& member = members_[worker.value];
+  if (!member.link) return std::nullopt;
+  Candidate candidate{.id = worker,
+                      .time = member.timer.model(),
+                      .is_on_trial = member.steps < kStepsOnTrial,
+                      .capacity = member.presence->script.capacity,
+                      .link = *member.link,
+                      .is_remote = is_remote(worker)};
+  // The time of the least part may be mostly fixed. Only a larger part can show that.
+  const bool knows_only_least = candidate.time && candidate.time->fixed == 0 &&
+                                member.units == batch.least && 2 * batch.least <= batch.samples;
+  if (candidate.is_on_trial && knows_only_least) {
+    const double half = candidate.time->of(batch.least) / 2;
+    candidate.time = {half, half / static_cast<double>(batch.least)};
+  }
+  return candidate;
+}
+
+bool Members::renew_trials(const Plan& plan, const Situation& situation) {
+  bool has_renewed = false;
+  for (const WorkerId worker : present()) {
+    Member& member = members_[worker.value];
+    if (plan.shares.contains(worker)) {
+      member.out_since.reset();
+      if (member.steps > 10 * kStepsOnTrial) member.trials = 0;
+      continue;
+    }
+    if (!member.link) continue;
+    if (!member.out_since) member.out_since = out_.now();
+    if (member.timer.model()) member.steps = kStepsOnTrial;  // Its trial is over.
+    const double step = member.timer.model().value_or(sync::StepTime{}).of(situation.batch.least);
+    const double trial = 3 * step + 8 * member.link->seconds(situation.float32_bytes);
+    const double pause = std::max(kLeastPause, kPauseOverTrial * trial) * (1U << member.trials);
+    if (to_seconds(out_.now() - *member.out_since) < pause) continue;
+    member.timer = {};
+    member.steps = 0;
+    member.out_since = out_.now();
+    member.trials = std::min(member.trials + 1, kMaxDoublings);
+    if (is_remote(worker)) probe(worker, 0, 0);
+    has_renewed = true;
+  }
+  return has_renewed;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,101 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/core/coordinator/options.h"
+#include "paceline/core/lockstep/choice.h"
+#include "paceline/core/outbox.h"
+
+namespace paceline::core::lockstep {
+
+// The coordinator knows this about a worker on its present link. A broken link clears it.
+struct Presence {
+  protocol::Enroll script;
+  std::optional<protocol::Report> report = {};  // It is null until the script is between two steps.
+  std::uint64_t assigned = 0;                   // This is the newest round or replica that it got.
+  std::optional<protocol::EpochOver> told = {};
+  bool is_leaving = false;
+  bool has_drifted = false;  // Its weights differ from those of the others, whatever their id says.
+
+  // The report describes its replica, which does not change until the coordinator says so.
+  bool is_idle() const { return report && report->released >= assigned; }
+  bool is_willing() const { return report && !report->has_ended && !is_leaving; }
+};
+
+// Keeps the workers of a run: who is there, who has failed, and how fast each one and its link are.
+//
+// Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
+class Members {
+ public:
+  // The first `own` workers run on this host.
+  Members(std::uint32_t own, const Timeouts& timeouts, Outbox& out, RunStats& stats,
+          BufferPool& pool);
+  void add_slots(std::uint32_t count);
+  std::uint32_t size() const { return static_cast<std::uint32_t>(members_.size()); }
+  bool is_remote(WorkerId worker) const { return worker.value >= own_; }
+  Presence* find(WorkerId worker);  // It is null if the worker is not enrolled.
+  std::vector<WorkerId> present() const;
+
+  // ---- who comes and goes
+  void enroll(WorkerId worker, const protocol::Enroll& script);
+  void heard(WorkerId worker) { members_[worker.value].heard = out_.now(); }
+  // `failure` is null if the worker leaves in order.
+  void remove(WorkerId worker, std::optional<Failure> failure);
+  void died(const ProcessDied& died);
+  // Returns the workers that have said nothing for too long. They may be sending so many bytes.
+  std::vector<WorkerId> silent(double bytes);
+  // These workers of this host, or of an earlier coordinator, have not reported yet.
+  std::vector<WorkerId> awaited() const;
+  bool is_deserted() const;  // Nobody is there, and no process of this host comes back.
+  Time deserted_since() const { return last_present_; }
+
+  // ---- measurements
+  void take(WorkerId worker, const protocol::Probe& probe, std::size_t model_bytes);
+  // The worker has made so many steps like the one that it reports.
+  void observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps);
+  // It is null until the worker's link is measured.
+  std::optional<Candidate> candidate(WorkerId worker, const sync::Batching& batch) const;
+  // Forgets what is known of workers that have sat out for long, so that they get another trial.
+  // True: there was such a worker.
+  bool renew_trials(const Plan& plan, const Situation& situation);
+
+ private:
+  struct Probing {
+    std::uint64_t number = 0;
+    std::size_t bytes = 0;
+    Time sent{};
+    double round_trip = 0;
+  };
+  struct Member {
+    std::optional<Presence> presence;
+    bool is_awaited = false;
+    bool is_gone = true;  // No process of this host will take the slot.
+    Time heard{};
+    bool is_named = false;  // The user knows that it is silent.
+    std::optional<Link> link;
+    std::optional<Probing> probing;
+    sync::StepTimer timer;
+    std::uint64_t steps = 0;  // The timer has seen so many,
+    std::uint64_t units = 0;  // and the last one had so many positions.
+    std::optional<Time> out_since;
+    std::uint32_t trials = 0;  // It has sat out after so many in a row.
+  };
+
+  void probe(WorkerId worker, std::size_t bytes, double round_trip);
+  void note(Failure failure);
+
+  std::uint32_t own_;
+  const Timeouts& timeouts_;
+  Outbox& out_;
+  RunStats& stats_;
+  BufferPool& pool_;
+  std::vector<Member> members_;
+  std::uint64_t probes_ = 0;
+  std::optional<Time> ticked_;
+  Time last_present_{};
+};
+
+}  // namespace paceline::core::lockstep

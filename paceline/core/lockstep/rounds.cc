@@ -1,0 +1,278 @@
+#include "paceline/core/lockstep/rounds.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "paceline/core/lockstep/stepper.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr std::size_t kMaxOpenRounds = 4;
+
+// Returns the norm of the difference over the norm of `reference`.
+double relative_distance(const std::vector<float>& sample, const std::vector<float>& reference) {
+  if (sample.size() != reference.size()) return 0;
+  double difference = 0;
+  double norm = 0;
+  for (std::size_t i = 0; i < sample.size(); ++i) {
+    const double own = sample[i];
+    const double other = reference[i];
+    if (!std::isfinite(other)) continue;
+    if (!std::isfinite(own)) return HUGE_VAL;
+    difference += (own - other) * (own - other);
+    norm += other * other;
+  }
+  return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
+}
+
+}  // namespace
+
+Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& members, Outbox& out,
+               RunStats& stats, BufferPool& pool)
+    : members_(members),
+      out_(out),
+      stats_(stats),
+      pool_(pool),
+      layout_(script.tensors),
+      units_(script.units),
+      least_(script.least),
+      number_(after) {}
+
+// ---- assigning ----
+
+void Rounds::begin_at(const protocol::Position& position) {
+  step_ = position.step;
+  owed_ = gaps(position.trained, step_ * units_);
+}
+
+// The next exact step follows the first mean. Other workers always have a round in reserve.
+bool Rounds::has_room() const {
+  if (open_.empty()) return true;
+  if (open_.size() >= kMaxOpenRounds) return false;
+  const protocol::Mode mode = open_.back().assign.mode;
+  if (exchanges_gradients(mode)) return open_.back().committed > 0;
+  return std::ranges::count(open_, 0U, &Round::committed) < 2;
+}
+
+void Rounds::assign(const Plan& plan, std::uint64_t until) {
+  const bool is_extra = step_ >= until;
+  const std::uint64_t steps =
+      is_extra ? 1 : std::min({plan.steps, until - step_, protocol::kMaxRoundSteps});
+  Round round{.assign = {.round = next_number(),
+                         .mode = plan.mode,
+                         .step = step_,
+                         .steps = steps,
+                         .is_extra = is_extra,
+                         .compression = plan.compression}};
+  for (const auto& [worker, share] : plan.shares) round.shares[worker];
+  if (is_extra) {
+    for (const auto& [worker, share] : plan.shares) {
+      add_owed(round.shares[worker], step_, plan.mode == protocol::Mode::Whole ? units_ : share);
+    }
+  } else if (plan.mode == protocol::Mode::Whole) {
+    deal_steps(round, plan);
+  } else {
+    for (std::uint64_t i = 0; i < steps; ++i) split_step(round, plan, step_ + i);
+  }
+  if (!is_extra) step_ += steps;
+  for (const auto& [worker, share] : round.shares) {
+    for (const protocol::Part& part : share.parts) add(round.assign.covers, part.range);
+  }
+  for (const auto& [worker, share] : round.shares) {
+    protocol::Assign own = round.assign;
+    own.parts = share.parts;
+    members_.find(worker)->assigned = own.round;
+    out_.send(worker_node(worker), std::move(own));
+  }
+  open_.push_back(std::move(round));
+}
+
+// Owed positions at most double a part, so that one step does not take much longer.
+void Rounds::split_step(Round& round, const Plan& plan, std::uint64_t step) {
+  std::uint64_t begin = step * units_;
+  for (const auto& [worker, count] : plan.shares) {
+    Share& share = round.shares[worker];
+    share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
+    const std::uint64_t capacity = members_.find(worker)->script.capacity;
+    add_owed(share, step, std::min(count, capacity - std::min(capacity, count)));
+  }
+}
+
+// Each step goes to the worker that would end it first.
+void Rounds::deal_steps(Round& round, const Plan& plan) {
+  for (std::uint64_t step = step_; step < step_ + round.assign.steps; ++step) {
+    const auto next = std::ranges::min_element(plan.shares, {}, [&](const auto& each) {
+      return (static_cast<double>(round.shares[each.first].parts.size()) + 0.5) /
+             static_cast<double>(each.second);
+    });
+    round.shares[next->first].parts.push_back({step, {step * units_, units_}});
+  }
+}
+
+// No part crosses the end of a window, and no rest is smaller than the least part.
+void Rounds::add_owed(Share& share, std::uint64_t step, std::uint64_t most) {
+  while (!owed_.empty() && most > 0) {
+    const protocol::Range first = owed_.front();
+    const std::uint64_t in_window = std::min(first.count, units_ - first.begin % units_);
+    std::uint64_t count = std::min(in_window, most);
+    if (count < in_window) count = std::min(count, in_window - std::min(in_window, least_));
+    if (count < std::min(in_window, least_)) {
+      if (!share.parts.empty()) return;
+      count = in_window;  // It cannot be cut, and an extra step must make progress.
+    }
+    share.parts.push_back({step, {first.begin, count}});
+    remove(owed_, {first.begin, count});
+    most -= std::min(most, count);
+  }
+}
+
+// ---- what the workers send ----
+
+bool Rounds::take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) {
+  stats_.bytes.pushed += size_of(payload);
+  const auto round = std::ranges::find(open_, piece.exchange.round,
+                                       [](const Round& each) { return each.assign.round; });
+  if (round == open_.end() || piece.exchange.index < round->committed) return true;
+  const auto share = round->shares.find(worker);
+  if (share == round->shares.end() || share->second.state != State::Working) return true;
+  if (piece.exchange.index > round->committed || piece.steps > round->assign.steps) return false;
+  if (!round->reducer) {
+    std::vector<WorkerId> workers;
+    for (const auto& [id, each] : round->shares) {
+      if (each.state == State::Working) workers.push_back(id);
+    }
+    round->reducer = make_plain_reducer(layout_, workers, round->assign.compression, pool_);
+  }
+  share->second.steps = piece.steps;
+  return round->reducer->take(worker, piece, payload);
+}
+
+void Rounds::take(WorkerId worker, const protocol::Report& report) {
+  for (Round& round : open_) {
+    const std::uint64_t number = round.assign.round;
+    const auto found = round.shares.find(worker);
+    if (number > report.released || found == round.shares.end()) continue;
+    Share& share = found->second;
+    if (share.state != State::Working) continue;
+    if (number > report.finished) return drop(worker, number);
+    share.state = State::Finished;
+    if (round.reducer) round.reducer->drop(worker);
+    if (number < report.finished) continue;
+    share.exchange_nanoseconds = report.exchange_nanoseconds;
+    share.sample = report.sample;
+    const bool is_whole = round.assign.mode == protocol::Mode::Whole;
+    members_.observe(worker, report, is_whole ? share.parts.size() : round.assign.steps);
+    WorkerStats& stats = stats_.workers[worker.value];
+    ++stats.applied.pushes;
+    for (const protocol::Part& part : share.parts) stats.applied.samples += part.range.count;
+    stats.waited += Duration(std::min<std::uint64_t>(
+        exchanges_gradients(round.assign.mode) ? report.exchange_nanoseconds : 0, 1ULL << 44U));
+  }
+}
+
+void Rounds::drop(WorkerId worker) { drop(worker, 0); }
+
+void Rounds::drop(WorkerId worker, std::uint64_t from_round) {
+  for (Round& round : open_) {
+    const auto share = round.shares.find(worker);
+    if (round.assign.round < from_round || share == round.shares.end()) continue;
+    if (share->second.state == State::Working) share->second.state = State::Dropped;
+    if (round.reducer) round.reducer->drop(worker);
+  }
+  if (members_.find(worker)) out_.send(worker_node(worker), protocol::Abandon{from_round});
+  dropouts_.push_back(worker);
+}
+
+void Rounds::flush() {
+  if (open_.empty() || exchanges_gradients(open_.back().assign.mode)) return;
+  for (const auto& [worker, share] : open_.back().shares) {
+    if (share.state == State::Working) out_.send(worker_node(worker), protocol::Flush{0, number_});
+  }
+}
+
+// The workers stay in the plan, so the barrier waits for their reports.
+void Rounds::cancel() {
+  if (open_.empty()) return;
+  for (const auto& [worker, share] : open_.back().shares) {
+    if (members_.find(worker)) out_.send(worker_node(worker), protocol::Abandon{0});
+  }
+  open_.clear();
+}
+
+// ---- exchanges ----
+
+std::vector<Rounds::Closed> Rounds::advance() {
+  for (std::size_t i = 0; i < open_.size(); ++i) {
+    if (open_[i].reducer) reduce(open_[i]);
+  }
+  std::vector<Closed> closed;
+  const auto is_working = [](const auto& each) { return each.second.state == State::Working; };
+  while (!open_.empty() && std::ranges::none_of(open_.front().shares, is_working)) {
+    closed.push_back(close(open_.front()));
+    open_.pop_front();
+  }
+  return closed;
+}
+
+void Rounds::reduce(Round& round) {
+  Reducer::Means means;
+  const std::optional<Reducer::Result> result = round.reducer->advance(means, out_);
+  for (const auto& [index, payload] : means) {
+    for (const auto& [worker, share] : round.shares) {
+      if (share.state != State::Working) continue;
+      stats_.bytes.pulled += size_of(payload);
+      out_.send(worker_node(worker), protocol::Mean{{round.assign.round, round.committed}, index},
+                payload);
+    }
+  }
+  if (!result) return;
+  if (!result->is_failed) return commit(round, result->weight);
+  round.reducer.reset();
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state == State::Working) drop(worker, round.assign.round);
+  }
+}
+
+// A script that ends its step without a gradient has skipped its samples on purpose.
+void Rounds::commit(Round& round, double weight) {
+  protocol::Commit message{.exchange = {round.assign.round, round.committed++}, .weight = weight};
+  const std::unique_ptr<Reducer> reducer = std::move(round.reducer);
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state == State::Finished) {
+      drop(worker, round.assign.round + 1);
+      continue;
+    }
+    const std::uint64_t steps = !reducer->covers(worker)    ? 0
+                                : merges(round.assign.mode) ? share.steps
+                                                            : 1;
+    for (const protocol::Part& part : share.parts) {
+      if (part.step >= round.assign.step + steps) add(message.missing, part.range);
+    }
+  }
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state != State::Working) continue;
+    ++stats_.pushes.applied;
+    out_.send(worker_node(worker), message);
+  }
+}
+
+Rounds::Closed Rounds::close(const Round& round) const {
+  Closed closed{.mode = round.assign.mode, .compression = round.assign.compression};
+  const std::vector<float>* reference = nullptr;
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state != State::Finished) continue;
+    closed.positions = count_of(round.assign.covers);
+    if (round.committed == 0) continue;
+    closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
+                                       1e-9 * static_cast<double>(share.exchange_nanoseconds));
+    if (reference == nullptr) reference = &share.sample;
+    const double drift = relative_distance(share.sample, *reference);
+    if (drift > 0) closed.drift[worker] = drift;
+  }
+  return closed;
+}
+
+}  // namespace paceline::core::lockstep

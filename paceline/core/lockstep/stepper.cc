@@ -1,0 +1,354 @@
+#include "paceline/core/lockstep/stepper.h"
+
+#include <algorithm>
+
+#include "paceline/base/finite.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr std::size_t kMaxQueuedRounds = 16;
+
+// All workers that began a round alike, and took as many means, have the same replica.
+std::uint64_t common_id(std::uint64_t round, std::uint32_t means) {
+  return (round << 8U) | (means & 0xFFU);
+}
+
+std::uint64_t nanoseconds_of(Duration duration) {
+  return static_cast<std::uint64_t>(std::max(duration, Duration{}).count());
+}
+
+}  // namespace
+
+Stepper::Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
+    : out_(out),
+      pool_(pool),
+      units_(script.units),
+      layout_(script.tensors),
+      ids_(script.process_id),
+      vector_(layout_.size()) {
+  make_private();
+}
+
+Stepper::Round* Stepper::find(std::uint64_t round) {
+  const auto found =
+      std::ranges::find(rounds_, round, [](const Round& r) { return r.assign.round; });
+  return found == rounds_.end() ? nullptr : &*found;
+}
+
+Stepper::Round* Stepper::current() {
+  const auto found = std::ranges::find_if(rounds_, [](const Round& r) { return !r.pushed; });
+  return found == rounds_.end() ? nullptr : &*found;
+}
+
+const protocol::Commit* Stepper::commit_of(const protocol::ExchangeId& exchange) const {
+  const auto found = inbound_.find(exchange);
+  return found != inbound_.end() && found->second.commit ? &*found->second.commit : nullptr;
+}
+
+// ---- from the coordinator ----
+
+bool Stepper::take(const protocol::Assign& assign) {
+  if (assign.round <= assigned_ || rounds_.size() >= kMaxQueuedRounds) return false;
+  const bool follows_another_mode = !rounds_.empty() && rounds_.back().assign.mode != assign.mode;
+  if (follows_another_mode) return false;
+  assigned_ = assign.round;
+  rounds_.push_back({assign});
+  return true;
+}
+
+bool Stepper::take(const protocol::Mean& mean, const Payload& payload) {
+  const Round* const round = find(mean.exchange.round);
+  if (round == nullptr) return true;
+  if (mean.index >= layout_.pieces()) return false;
+  if (size_of(payload) != layout_.bytes(mean.index, round->assign.compression)) return false;
+  inbound_[mean.exchange].means[mean.index] = payload;
+  return true;
+}
+
+void Stepper::take(const protocol::Commit& commit) {
+  if (find(commit.exchange.round) == nullptr) return;
+  Inbound& inbound = inbound_[commit.exchange];
+  inbound.commit = commit;
+  inbound.committed = out_.now();
+}
+
+void Stepper::take(const protocol::Extend& question) {
+  if (step_ && step_->encoder) step_->encoder->take(question, out_);
+}
+
+// A merge that is complete still counts.
+void Stepper::abandon(std::uint64_t from_round) {
+  std::erase_if(rounds_, [&](const Round& round) {
+    return round.assign.round >= from_round && !(round.pushed && commit_of({round.assign.round}));
+  });
+  std::erase_if(inbound_, [&](const auto& each) {
+    const std::uint64_t round = each.first.round;
+    return find(round) == nullptr && !(step_ && step_->assign.round == round);
+  });
+}
+
+// ---- between two steps ----
+
+Action Stepper::begin_step(std::uint64_t until) {
+  Round* const round = current();
+  if (round == nullptr || round->is_over()) return Action::Wait;
+  const protocol::Assign& assign = round->assign;
+  const std::uint64_t step = assign.step + round->passed;
+  if (step != position_.step) {  // The script has cut the round before.
+    abandon(assign.round);
+    return Action::Wait;
+  }
+  const bool is_first = round == &rounds_.front() && round->passed == 0;
+  if (merges(assign.mode) && is_first && base_id_ != position_.weights) {
+    copy_ = Copy::Base;
+    return Action::ReadModel;
+  }
+  if (assign.mode == protocol::Mode::Whole) skip_steps_of_others(*round);
+  if (round->is_over()) return merge().value_or(Action::Wait);
+  if (position_.step >= until && !assign.is_extra) return Action::Return;
+  turn_ = {.step = position_.step, .mode = assign.mode, .is_extra = assign.is_extra};
+  auto part = std::ranges::lower_bound(assign.parts, turn_.step, {}, &protocol::Part::step);
+  for (; part != assign.parts.end() && part->step == turn_.step; ++part) {
+    turn_.parts.push_back(part->range);
+  }
+  step_ = {.assign = {.round = assign.round}, .began = out_.now(), .pass_began = out_.now()};
+  if (exchanges_gradients(assign.mode)) step_->assign = assign;
+  return Action::Train;
+}
+
+void Stepper::skip_steps_of_others(Round& round) {
+  const protocol::Assign& assign = round.assign;
+  const auto next =
+      std::ranges::lower_bound(assign.parts, assign.step + round.passed, {}, &protocol::Part::step);
+  round.passed =
+      next == assign.parts.end() ? assign.steps : std::min(assign.steps, next->step - assign.step);
+  if (!assign.is_extra) position_.step = assign.step + round.passed;
+  position_.is_exact = false;
+}
+
+std::optional<Action> Stepper::merge() {
+  if (copy_ == Copy::Merged) return Action::WriteModel;
+  if (!has_unmerged_steps()) return std::nullopt;
+  const Round& round = rounds_.front();
+  if (!round.pushed) {
+    copy_ = Copy::Change;
+    return round.is_over() ? std::optional(Action::ReadModel) : std::nullopt;
+  }
+  if (commit_of({round.assign.round}) == nullptr) return std::nullopt;
+  if (position_.weights != pushed_id_) {
+    copy_ = Copy::Rebase;
+    return Action::ReadModel;
+  }
+  apply_mean(false);
+  return Action::WriteModel;
+}
+
+bool Stepper::done() {
+  switch (copy_) {
+    case Copy::Base:
+      base_.assign(vector_.begin(), vector_.end());
+      base_id_ = position_.weights;
+      return true;
+    case Copy::Change:
+      return rounds_.empty() || !rounds_.front().is_over() || push(rounds_.front());
+    case Copy::Rebase:
+      apply_mean(true);
+      return true;
+    case Copy::Merged:
+      end_merge();
+      return true;
+  }
+  return true;
+}
+
+// What compression drops stays in this worker's model, and travels with its next change.
+bool Stepper::push(Round& round) {
+  const protocol::Assign& assign = round.assign;
+  change_.assign(vector_.size(), 0);
+  for (std::size_t i = layout_.header(); i < change_.size(); ++i) {
+    change_[i] = base_[i] == vector_[i] ? 0 : base_[i] - vector_[i];  // A mask may be infinite.
+  }
+  if (!is_finite(change_)) return false;
+  make_plain_encoder(layout_, {.exchange = {assign.round}, .steps = round.passed},
+                     assign.compression, pool_)
+      ->ready(change_, 0, static_cast<double>(round.computed), out_);
+  for (std::uint32_t p = 0; p < layout_.pieces() && assign.compression != Compression::Float32;
+       ++p) {
+    const auto values = std::span(change_).subspan(layout_.piece(p).begin, layout_.piece(p).count);
+    Layout::unpack(Layout::pack(values, assign.compression, pool_), assign.compression, values);
+  }
+  round.pushed = out_.now();
+  pushed_id_ = position_.weights;
+  return true;
+}
+
+// With `rebases`, the steps since the push stay on top of the merged model.
+void Stepper::apply_mean(bool rebases) {
+  const protocol::Assign& assign = rounds_.front().assign;
+  const Inbound& inbound = inbound_.at({assign.round});
+  std::vector<float> mean;
+  for (std::uint32_t p = 0; p < layout_.pieces(); ++p) {
+    const auto [begin, count] = layout_.piece(p);
+    mean.assign(count, 0);
+    if (const auto found = inbound.means.find(p);
+        found != inbound.means.end() && inbound.commit->weight > 0) {
+      Layout::unpack(found->second, assign.compression, mean);
+    }
+    for (std::size_t i = begin; i < begin + count; ++i) {
+      base_[i] -= mean[i - begin];
+      vector_[i] = rebases ? vector_[i] + (change_[i] - mean[i - begin]) : base_[i];
+    }
+  }
+  copy_ = Copy::Merged;
+}
+
+void Stepper::end_merge() {
+  const Round& round = rounds_.front();
+  const Inbound& inbound = inbound_.at({round.assign.round});
+  note_trained(round.assign, inbound.commit->missing);
+  base_id_ = common_id(round.assign.round, 1);
+  position_.weights = position_.weights == pushed_id_ ? base_id_ : ids_.next();
+  copy_ = Copy::Base;
+  const Duration exchange = inbound.committed - *round.pushed;
+  finish_first_round();
+  finished_.exchange_nanoseconds = nanoseconds_of(exchange);
+}
+
+void Stepper::note_trained(const protocol::Assign& assign, const Ranges& missing) {
+  Ranges trained;
+  for (const protocol::Range& range : assign.covers) add(trained, range);
+  for (const protocol::Range& range : missing) remove(trained, range);
+  for (const protocol::Range& range : trained) add(position_.trained, range);
+}
+
+void Stepper::finish_first_round() {
+  Round& round = rounds_.front();
+  finished_ = {.finished = round.assign.round};
+  if (!round.times.empty()) {
+    std::ranges::sort(round.times);
+    const auto [took, units] = round.times[(round.times.size() - 1) / 2];
+    finished_.units = units;
+    finished_.step_nanoseconds = nanoseconds_of(took);
+  }
+  inbound_.erase(inbound_.begin(), inbound_.lower_bound({round.assign.round + 1}));
+  rounds_.pop_front();
+}
+
+void Stepper::cut() {
+  Round* const round = current();
+  if (round != nullptr && merges(round->assign.mode) && round->passed > 0) round->is_cut = true;
+}
+
+void Stepper::withdraw_step() {
+  if (!step_) return;
+  if (!step_->encoder && step_->exchanges == 0) return step_.reset();
+  step_->is_void = true;
+  end_step({});
+}
+
+bool Stepper::has_unmerged_steps() const {
+  return !rounds_.empty() && merges(rounds_.front().assign.mode) && rounds_.front().passed > 0;
+}
+
+void Stepper::restore(const protocol::Position& position, std::uint64_t number) {
+  position_ = position;
+  assigned_ = std::max(assigned_, number);
+}
+
+protocol::Report Stepper::report() const {
+  protocol::Report report = finished_;
+  report.released = rounds_.empty() ? assigned_ : rounds_.front().assign.round - 1;
+  report.position = position_;
+  return report;
+}
+
+// ---- in a step ----
+
+void Stepper::ready(std::size_t offset, double weight) {
+  if (!step_ || !exchanges_gradients(turn_.mode)) return;
+  const protocol::Assign& assign = step_->assign;
+  if (!has_outcome()) {
+    if (!step_->encoder) {
+      step_->encoder =
+          make_plain_encoder(layout_, {.exchange = {assign.round, step_->exchanges}, .steps = 1},
+                             assign.compression, pool_);
+    }
+    step_->encoder->ready(vector_, offset, weight, out_);
+  }
+  if (offset > 0) return;
+  ++step_->passes;
+  step_->pass_began = out_.now();
+}
+
+bool Stepper::has_outcome() const {
+  if (!step_ || step_->is_void) return true;
+  const std::uint64_t round = step_->assign.round;
+  return commit_of({round, step_->exchanges}) != nullptr || rounds_.empty() ||
+         rounds_.front().assign.round != round;
+}
+
+Outcome Stepper::await_mean() {
+  if (!step_ || step_->is_void || !exchanges_gradients(turn_.mode)) return Outcome::Void;
+  if (!step_->waits_since) step_->waits_since = out_.now();
+  const protocol::ExchangeId exchange{step_->assign.round, step_->exchanges};
+  Inbound& inbound = inbound_[exchange];
+  for (const auto& [index, payload] : std::exchange(inbound.means, {})) {
+    const auto [begin, count] = layout_.piece(index);
+    Layout::unpack(payload, step_->assign.compression, gradient().subspan(begin, count));
+  }
+  if (!has_outcome()) return Outcome::Wait;
+  step_->waited += out_.now() - *std::exchange(step_->waits_since, std::nullopt);
+  step_->encoder.reset();
+  step_->is_void = !inbound.commit;
+  if (step_->is_void) return Outcome::Void;
+  weight_ = inbound.commit->weight;
+  if (weight_ == 0) std::ranges::fill(vector_, 0.0F);
+  step_->missing = std::move(inbound.commit->missing);
+  ++step_->exchanges;
+  inbound_.erase(exchange);
+  return Outcome::Mean;
+}
+
+Time Stepper::floor(Duration of_a_batch) const {
+  if (!step_) return {};
+  const auto share = [&](std::uint64_t count) {
+    return from_seconds(to_seconds(of_a_batch) * static_cast<double>(count) /
+                        static_cast<double>(units_));
+  };
+  if (turn_.mode != protocol::Mode::Coded) return step_->began + share(count_of(turn_.parts));
+  const bool is_needed =
+      step_->passes < turn_.parts.size() && step_->exchanges == 0 && !has_outcome();
+  return is_needed ? step_->pass_began + share(turn_.parts[step_->passes].count) : Time{};
+}
+
+void Stepper::end_step(std::vector<float> sample) {
+  if (!step_) return;
+  const OpenStep step = *std::exchange(step_, std::nullopt);
+  const std::uint64_t number = step.assign.round;
+  const Ranges window{{turn_.step * units_, units_}};
+  const bool is_shared = exchanges_gradients(turn_.mode);
+  const bool is_void = step.is_void || step.encoder != nullptr;
+  if (!turn_.is_extra) position_.step = turn_.step + 1;
+  make_private();
+  if (!is_shared) {
+    for (const protocol::Range& part : turn_.parts) add(position_.trained, part);
+  } else if (!is_void) {
+    note_trained(step.assign, step.missing);
+    position_.weights = position_.optimizer = common_id(number, step.exchanges);
+  }
+  position_.is_exact &= is_shared ? !is_void && step.missing.empty() && step.assign.covers == window
+                                  : turn_.mode == protocol::Mode::Alone && turn_.parts == window;
+
+  Round* const round = find(number);
+  if (round == nullptr || is_void) return abandon(number);
+  ++round->passed;
+  round->computed += count_of(turn_.parts);
+  round->times.emplace_back(out_.now() - step.began - step.waited, count_of(turn_.parts));
+  if (merges(turn_.mode) || !round->is_over()) return;
+  finish_first_round();
+  finished_.exchange_nanoseconds = nanoseconds_of(step.waited);
+  finished_.sample = std::move(sample);
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,167 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <memory>
+#include <optional>
+#include <span>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/random.h"
+#include "paceline/core/lockstep/exchange.h"
+#include "paceline/core/lockstep/replica.h"
+
+namespace paceline::core::lockstep {
+
+// The script does this next.
+enum class Action : std::uint8_t {
+  Wait,        // It asks again when something has happened.
+  Train,       // It trains turn(), and calls end_step().
+  Return,      // Its epoch is complete, or flush() is. The model has the steps of all workers.
+  Behind,      // The others have trained this epoch. They are in run_epoch().
+  ReadModel,   // It copies its model to model(), and calls done().
+  WriteModel,  // It copies model() to its model, and calls done().
+  Snapshot,    // It copies its model to model(), and calls done() with its state.
+  Restore,     // It loads model() and state(), goes on at position(), and calls done().
+  Over,        // The run has ended for this worker.
+};
+
+// A turn is one optimizer step of one worker.
+struct Turn {
+  std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
+  protocol::Mode mode = protocol::Mode::Alone;
+  bool is_extra = false;  // It trains owed positions. Neither the step nor a schedule moves on.
+  Ranges parts;           // It may be empty. Under a code, each one is a pass of its own.
+};
+
+// This is the outcome of an exchange of gradients.
+enum class Outcome : std::uint8_t {
+  Wait,
+  Mean,  // gradient() has the weighted mean, and weight() the sum of the weights.
+  Void,  // There is no mean. The script ends the step without an update.
+};
+
+constexpr bool merges(protocol::Mode mode) {
+  return mode == protocol::Mode::Local || mode == protocol::Mode::Whole;
+}
+constexpr bool exchanges_gradients(protocol::Mode mode) {
+  return mode == protocol::Mode::Exact || mode == protocol::Mode::Coded;
+}
+
+// Leads a script through the rounds that its worker has been assigned, and keeps its position.
+// Worker explains the methods that have the same name there.
+//
+// Invariants:
+//   (1) between two steps the script's state is a replica, and position() describes it;
+//   (2) a step uses the mean of an exchange whole or not at all;
+//   (3) one merge travels at most, while the script trains the next round.
+class Stepper {
+ public:
+  Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool);
+
+  // ---- from the coordinator. False: the message does not fit.
+  bool take(const protocol::Assign& assign);
+  bool take(const protocol::Mean& mean, const Payload& payload);
+  void take(const protocol::Commit& commit);
+  void take(const protocol::Extend& question);
+  void abandon(std::uint64_t from_round);
+
+  // ---- between two steps
+
+  // Returns what the merges need next, or null. After ReadModel or WriteModel, call done().
+  std::optional<Action> merge();
+  // Returns Train, Wait, Return if the next step is not before `until`, or ReadModel.
+  Action begin_step(std::uint64_t until);
+  // False: the script's model is not finite.
+  bool done();
+  // Ends a round of local steps that has begun, so that its steps are merged.
+  void cut();
+  // The script has not made the step that it was given.
+  void withdraw_step();
+  bool has_unmerged_steps() const;
+  void restore(const protocol::Position& position, std::uint64_t number);
+  void set_epoch(std::uint64_t epoch) { position_.epoch = epoch; }
+
+  // ---- in a step
+  void ready(std::size_t offset, double weight);
+  bool has_outcome() const;
+  Outcome await_mean();
+  Time floor(Duration of_a_batch) const;
+  void end_step(std::vector<float> sample);
+
+  bool is_in_step() const { return step_.has_value(); }
+  bool has_rounds() const { return !rounds_.empty(); }
+  protocol::Report report() const;  // The worker adds what it knows of the script.
+  std::span<float> gradient() { return vector_; }
+  std::span<float> model() { return gradient().subspan(layout_.header()); }
+  const Turn& turn() const { return turn_; }
+  const protocol::Position& position() const { return position_; }
+  double weight() const { return weight_; }
+
+ private:
+  struct Round {
+    protocol::Assign assign;
+    std::uint64_t passed = 0;    // The script is beyond so many of its steps.
+    std::uint64_t computed = 0;  // positions
+    std::vector<std::pair<Duration, std::uint64_t>> times = {};  // Each step has its positions.
+    bool is_cut = false;
+    std::optional<Time> pushed = {};  // Its change of the model left then.
+
+    bool is_over() const { return is_cut || passed == assign.steps; }
+  };
+  struct Inbound {
+    std::map<std::uint32_t, Payload> means;  // These pieces are not unpacked yet.
+    std::optional<protocol::Commit> commit;
+    Time committed{};
+  };
+  struct OpenStep {
+    protocol::Assign assign;  // It has no parts, and outlives an abandoned round.
+    Time began{};
+    Time pass_began{};
+    std::size_t passes = 0;  // So many vectors of this exchange are complete.
+    std::uint32_t exchanges = 0;
+    std::unique_ptr<Encoder> encoder = {};
+    std::optional<Time> waits_since = {};
+    Duration waited{};
+    Ranges missing = {};
+    bool is_void = false;
+  };
+  enum class Copy : std::uint8_t { Base, Change, Rebase, Merged };
+
+  Round* find(std::uint64_t round);
+  Round* current();  // It is the first round that is not pushed.
+  const protocol::Commit* commit_of(const protocol::ExchangeId& exchange) const;
+  void skip_steps_of_others(Round& round);
+  bool push(Round& round);
+  void apply_mean(bool rebases);
+  void end_merge();
+  void note_trained(const protocol::Assign& assign, const Ranges& missing);
+  void finish_first_round();
+  void make_private() { position_.weights = position_.optimizer = ids_.next(); }
+
+  Outbox& out_;
+  BufferPool& pool_;
+  std::uint64_t units_;
+  Layout layout_;
+  Rng ids_;
+  std::vector<float> vector_;
+  protocol::Position position_;
+
+  std::deque<Round> rounds_;
+  std::uint64_t assigned_ = 0;  // This is the newest round.
+  protocol::Report finished_;   // It describes the round that was finished last.
+  std::map<protocol::ExchangeId, Inbound> inbound_;
+  std::optional<OpenStep> step_;
+  Turn turn_;
+  double weight_ = 0;
+
+  Copy copy_ = Copy::Base;       // The script copies its model for this purpose.
+  std::vector<float> base_;      // All workers have this model after the last merge.
+  std::uint64_t base_id_ = 0;    // A replica with these weights equals `base_`.
+  std::vector<float> change_;    // The others got this change with the last push.
+  std::uint64_t pushed_id_ = 0;  // The replica had these weights then.
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,455 @@
+#include "paceline/core/lockstep/training.h"
+
+#include <algorithm>
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/lockstep/stepper.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr WorkerId kMainWorker{0};  // Its script prints, validates and saves.
+constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
+constexpr Duration kBackUpLoneWorker = std::chrono::seconds(2);
+// Another host keeps a copy of the newest checkpoint, in case this host is lost.
+constexpr Duration kCheckpointWithOtherHosts = std::chrono::seconds(10);
+constexpr double kRoundingDrift = 1e-5;  // The run repairs more than this if that is cheap,
+constexpr double kGrossDrift = 1e-2;     // and more than this at once.
+constexpr double kLeastStepsLeft = 200;
+
+Situation situation_of(const Options& options, const protocol::Enroll& script) {
+  const Layout layout(script.tensors);
+  return {.batch = {script.units, std::min(script.least, script.units), script.grain},
+          .float32_bytes = static_cast<double>(layout.bytes(Compression::Float32)),
+          .int8_bytes = static_cast<double>(layout.bytes(Compression::Int8)),
+          .pieces = static_cast<double>(layout.pieces()),
+          .epoch_steps = script.epoch_steps,
+          .local_steps = script.local_steps.value_or(options.local_steps),
+          .must_split = script.must_split || options.must_split,
+          .compression = options.compression};
+}
+
+}  // namespace
+
+void Speedometer::count(Time now, double batches, std::optional<double> alone) {
+  if (const auto last = std::exchange(last_, now)) {
+    seconds_ += to_seconds(now - *last);
+    unpriced_ += batches;
+  }
+  if (alone) seconds_alone_ += *alone * std::exchange(unpriced_, 0);
+}
+
+std::optional<double> Speedometer::speedup() const {
+  if (unpriced_ > 0 || seconds_ <= 0 || seconds_alone_ <= 0) return std::nullopt;
+  return seconds_alone_ / seconds_;
+}
+
+Training::Training(const Options& options, const protocol::Enroll& script,
+                   std::optional<Replica> first, Members& members, Outbox& out, RunStats& stats,
+                   BufferPool& pool)
+    : script_(script),
+      members_(members),
+      out_(out),
+      stats_(stats),
+      situation_(situation_of(options, script)),
+      rounds_(script, first_incarnation(options.history.term), members, out, stats, pool),
+      backup_(script_, options.seed, options.checkpoints, std::move(first), out, stats) {
+  stats_.split->units = script.units;
+  stats_.split->samples = script.samples;
+  stats_.model.parameter_count = Layout(script.tensors).size() - Layout(script.tensors).header();
+  stats_.samples.budget = script.last_step;
+}
+
+// ---- inputs ----
+
+bool Training::take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) {
+  return rounds_.take(worker, piece, payload);
+}
+
+bool Training::take(WorkerId worker, const protocol::ReplicaPart& part, const Payload& payload) {
+  return backup_.take(worker, part, payload);
+}
+
+void Training::take(WorkerId worker, const protocol::Report& report) {
+  Presence& presence = *members_.find(worker);
+  presence.report = report;
+  const bool is_in_plan = plan_.shares.contains(worker);
+  if (report.has_ended) {
+    wants_barrier_ = true;
+    if (report.is_sound) ended_after_ = std::max(ended_after_, count_of(report.position.trained));
+    // The run ends with the main script, so the others must not make a step without it.
+    if (report.is_sound && worker == kMainWorker) wind_down(exchanges_gradients(plan_.mode));
+  }
+  rounds_.take(worker, report);
+  if (report.has_ended) rounds_.drop(worker);
+  if (!is_in_plan || rounds_.is_empty()) return;
+  std::tie(epoch_, until_) =
+      std::max(std::pair(epoch_, until_), std::pair(report.epoch, report.until));
+  if (count_of(report.position.trained) / script_.units > stats_.samples.applied) {
+    note_progress(report.position);
+  }
+}
+
+void Training::take(WorkerId worker, const protocol::Goodbye&) {
+  out_.log(Level::Info, cat("worker ", worker, " leaves"));
+  members_.find(worker)->is_leaving = wants_barrier_ = true;
+  if (plan_.shares.contains(worker) && plan_.mode == protocol::Mode::Alone) rounds_.flush();
+}
+
+void Training::lost(WorkerId worker) {
+  rounds_.drop(worker);
+  backup_.forget(worker);
+}
+
+void Training::pause(bool is_paused) {
+  if (!std::exchange(is_paused_, is_paused) && is_paused) backup_.want_checkpoint();
+}
+
+void Training::wind_down(bool at_once) {
+  is_ending_ = true;
+  at_once ? rounds_.cancel() : rounds_.flush();
+}
+
+void Training::tick() {
+  if (members_.renew_trials(plan_, situation_)) situation_.corrections = {};
+}
+
+void Training::advance() {
+  for (const Rounds::Closed& closed : rounds_.advance()) learn(closed);
+  for (const WorkerId worker : rounds_.take_dropouts()) {
+    wants_barrier_ = plan_.shares.erase(worker) > 0 || wants_barrier_;
+    stats_.workers[worker.value].share = 0;
+  }
+  if (is_ending_) return;
+  if (is_settled()) hold_barrier();
+  if (!rounds_.is_empty()) continue_rounds();
+  checkpoint_if_due();
+}
+
+// ---- round after round ----
+
+void Training::continue_rounds() {
+  tell_those_behind();
+  while (!wants_barrier_ && !is_paused_ && rounds_.has_room() && rounds_.next_step() < until_) {
+    if (plan_.is_trial || out_.now() - chosen_ >= kChooseEvery) {
+      const std::vector<Candidate> all = candidates(nullptr);
+      std::optional<Plan> plan = choose(situation_, all, plan_);
+      wants_barrier_ = !plan || !plan->continues(plan_);
+      if (wants_barrier_) return;
+      adopt(std::move(*plan), all);
+    }
+    rounds_.assign(plan_, until_);
+  }
+}
+
+// Without a lead, rounds are open. Then just the workers of the plan have the run's replica.
+std::vector<Candidate> Training::candidates(const Lead* lead) {
+  const std::uint64_t step = lead != nullptr ? lead->position.step : rounds_.next_step();
+  const std::uint64_t end = script_.last_step > 0     ? script_.last_step
+                            : script_.epoch_steps > 0 ? until_
+                                                      : 0;
+  situation_.steps_left = static_cast<double>(end - std::min(end, step));
+  if (script_.last_step == 0) {  // A run that has lasted long will probably go on for as long.
+    situation_.steps_left =
+        std::max({situation_.steps_left, static_cast<double>(step), kLeastStepsLeft});
+  }
+  std::vector<Candidate> found;
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    std::optional<Candidate> candidate = members_.candidate(worker, situation_.batch);
+    if (!candidate || !presence.is_willing()) continue;
+    if (lead != nullptr) {
+      candidate->has_weights = holds(worker, lead->position, false);
+      candidate->has_optimizer = holds(worker, lead->position, true);
+    } else {
+      candidate->has_weights = plan_.shares.contains(worker);
+      candidate->has_optimizer = candidate->has_weights && !merges(plan_.mode);
+    }
+    if (candidate->has_weights || (presence.is_idle() && presence.report->epoch >= epoch_)) {
+      found.push_back(*candidate);
+    }
+  }
+  return found;
+}
+
+void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
+  plan_ = std::move(plan);
+  chosen_ = out_.now();
+  stats_.split->mode = plan_.mode;
+  stats_.local_steps = merges(plan_.mode) ? plan_.steps : 1;
+  for (const Candidate& each : candidates) {
+    const auto share = plan_.shares.find(each.id);
+    const bool is_in = share != plan_.shares.end();
+    WorkerStats& stats = stats_.workers[each.id.value];
+    stats.state = is_in ? WorkerStats::State::Computing : WorkerStats::State::SitsOut;
+    stats.share = !is_in ? 0 : plan_.mode == protocol::Mode::Whole ? script_.units : share->second;
+  }
+  const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& each) {
+    return each.time || !plan_.shares.contains(each.id);
+  });
+  const bool is_news = !plan_.continues(explained_) ||
+                       plan_.compression != explained_.compression ||
+                       candidates.size() > explained_among_;
+  if (plan_.is_trial || !is_measured || !is_news) return;
+  explained_ = plan_;
+  explained_among_ = std::max(explained_among_, candidates.size());
+  stats_.split->reason = explain(situation_, candidates, plan_);
+  out_.log(Level::Info, stats_.split->reason);
+}
+
+void Training::learn(const Rounds::Closed& closed) {
+  std::vector<Candidate> all = candidates(nullptr);
+  const bool is_sure = !plan_.is_trial;
+  speedometer_.count(out_.now(),
+                     static_cast<double>(closed.positions) / static_cast<double>(script_.units),
+                     is_sure ? seconds_alone(situation_, all) : std::nullopt);
+  if (const auto speedup = speedometer_.speedup()) stats_.split->speedup = speedup;
+  std::erase_if(all, [](const Candidate& each) { return !each.has_weights; });
+  if (closed.exchange_seconds && all.size() > 1) {
+    situation_.corrections.observe(
+        merges(closed.mode), std::ranges::any_of(all, &Candidate::is_remote),
+        *closed.exchange_seconds / exchange_seconds(situation_, all, closed.compression));
+  }
+  for (const auto& [worker, drift] : closed.drift) {
+    Presence* const presence = members_.find(worker);
+    if (presence == nullptr || drift < (backup_.is_cheap() ? kRoundingDrift : kGrossDrift))
+      continue;
+    presence->has_drifted = wants_barrier_ = true;
+    out_.log(drift < kGrossDrift ? Level::Info : Level::Warning,
+             cat("the weights of worker ", worker, " differ from the others by ",
+                 fixed(100 * drift, 4), " %; it gets a copy of theirs"));
+  }
+}
+
+void Training::note_progress(const protocol::Position& position) {
+  const std::uint64_t trained = count_of(position.trained);
+  const std::uint64_t batches = trained / script_.units;
+  SampleCounts& counts = stats_.samples;
+  if (batches > counts.applied) stats_.last_applied = stats_.supplied_until = out_.now();
+  if (stats_.training) counts.again.worker += counts.applied - std::min(counts.applied, batches);
+  counts.applied = batches;
+  stats_.version = position.step;
+  stats_.split->is_exact = position.is_exact;
+  // While a merge travels, a replica lacks samples that are not owed.
+  if (rounds_.is_empty() || !merges(plan_.mode)) {
+    stats_.split->owed = count_of(gaps(position.trained, position.step * script_.units));
+  }
+}
+
+// The loss of a worker that trains alone loses all that it has trained since the last copy.
+void Training::checkpoint_if_due() {
+  if (!stats_.training || backup_.is_fetching()) return;
+  const bool has_other_hosts = members_.is_remote({members_.size() - 1});
+  if (backup_.is_due(stats_.version,
+                     has_other_hosts ? std::optional(kCheckpointWithOtherHosts) : std::nullopt)) {
+    backup_.want_checkpoint();
+    if (plan_.shares.empty()) return backup_.write_if_wanted();
+    return backup_.fetch(plan_.shares.begin()->first);
+  }
+  const bool is_alone = plan_.shares.size() == 1 && !rounds_.is_empty();
+  if (!is_alone || !backup_.is_cheap() || out_.now() - backed_up_ < kBackUpLoneWorker) return;
+  backed_up_ = out_.now();
+  backup_.fetch(plan_.shares.begin()->first);
+}
+
+// ---- the barrier ----
+
+bool Training::is_settled() {
+  return rounds_.is_empty() && std::ranges::all_of(plan_.shares, [&](const auto& each) {
+           return members_.find(each.first)->is_idle();
+         });
+}
+
+// Of two replicas that have seen as much, the one that has made no void step is better.
+std::optional<Training::Lead> Training::find_lead() {
+  std::optional<Lead> lead;
+  std::tuple<std::uint64_t, bool, std::uint64_t, bool, std::uint64_t> best;
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    if (!presence.is_idle()) continue;
+    const protocol::Position& position = presence.report->position;
+    const std::tuple merit(count_of(position.trained),
+                           presence.report->is_sound && !presence.has_drifted, ~position.step,
+                           plan_.shares.contains(worker), position.epoch);
+    if (lead && merit <= best) continue;
+    lead = {position, worker};
+    best = merit;
+  }
+  const std::optional<Replica>& copy = backup_.replica();
+  if (copy && (!lead || count_of(copy->position.trained) > std::get<0>(best)))
+    return Lead{copy->position};
+  return lead;
+}
+
+bool Training::holds(WorkerId worker, const protocol::Position& position, bool with_optimizer) {
+  const Presence& presence = *members_.find(worker);
+  if (!presence.is_idle() || presence.has_drifted) return false;
+  const protocol::Position& own = presence.report->position;
+  return own.weights == position.weights && own.step == position.step &&
+         (!with_optimizer || own.optimizer == position.optimizer);
+}
+
+void Training::hold_barrier() {
+  const std::optional<Lead> lead = find_lead();
+  if (!lead) return;
+  if (lead->worker) members_.find(*lead->worker)->has_drifted = false;  // Nothing better is left.
+  note_progress(lead->position);
+  std::optional<std::pair<std::uint64_t, std::uint64_t>> loop;
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    if (!presence.is_willing() || !holds(worker, lead->position, false)) continue;
+    loop = std::max(loop.value_or(std::pair(0, 0)),
+                    std::pair(presence.report->epoch, presence.report->until));
+  }
+  const std::uint64_t trained = count_of(lead->position.trained);
+  is_complete_ = is_complete_ || (!loop && trained > 0 && ended_after_ >= trained);
+  if (!release_departing(*lead, loop.has_value())) return;
+  std::tie(epoch_, until_) = loop.value_or(std::pair(lead->position.epoch, 0));
+  until_ = std::min(until_, protocol::kMaxSteps);
+  if (!loop) return revive(*lead);
+  if (is_paused_) return;
+  const bool is_over = lead->position.step >= until_ && stats_.split->owed == 0;
+  is_over || is_complete_ ? end_epoch(*lead) : begin_rounds(*lead);
+}
+
+// Lets workers go whose script has ended or was told to leave. False: one of them has the only
+// good replica, and must first give it.
+bool Training::release_departing(const Lead& lead, bool has_holders) {
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    const bool has_ended = presence.report && presence.report->has_ended;
+    const bool is_late = is_complete_ && worker != kMainWorker;
+    if (!presence.is_leaving && !is_late && (!has_ended || worker == kMainWorker)) continue;
+    const bool may_be_last = holds(worker, lead.position, false) && (!has_holders || has_ended);
+    if (may_be_last && !backup_.covers(lead.position)) {
+      if (!backup_.is_fetching()) backup_.fetch(worker);
+      if (has_holders) continue;
+      return false;
+    }
+    out_.send(worker_node(worker),
+              protocol::Finish{ExitCode::Ok, "the run needs this worker no more"});
+    members_.remove(worker, std::nullopt);
+    plan_.shares.erase(worker);
+    backup_.forget(worker);
+  }
+  return true;
+}
+
+// No willing worker has the best replica. One of them gets it, and its loop then says how far the
+// epoch goes.
+void Training::revive(const Lead& lead) {
+  plan_.shares.clear();
+  tell_those_behind();
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    if (!presence.is_willing() || !presence.is_idle() || presence.report->epoch < epoch_) continue;
+    if (!has_copy_of(lead)) return;
+    plan_ = {.shares = {{worker, script_.units}}, .is_trial = true};
+    return restore(worker);
+  }
+}
+
+// The main script validates and saves after each epoch, so it gets the replica even if it sits out.
+void Training::end_epoch(const Lead& lead) {
+  speedometer_.pause();
+  const std::uint64_t run_epoch = lead.position.step >= until_ ? epoch_ : kAfterTraining;
+  const Presence* const main = members_.find(kMainWorker);
+  if (main != nullptr && main->is_willing() && main->is_idle() && main->report->epoch == epoch_ &&
+      !holds(kMainWorker, lead.position, false)) {
+    if (!has_copy_of(lead)) return;
+    restore(kMainWorker);
+    tell(kMainWorker, {epoch_, until_, run_epoch});
+  }
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    if (!presence.is_willing() || !holds(worker, lead.position, false)) continue;
+    const bool is_waiting = presence.told != protocol::EpochOver{epoch_, until_, run_epoch};
+    if (is_waiting && backup_.is_cheap() && !backup_.is_fetching() &&
+        !backup_.covers(lead.position)) {
+      backup_.fetch(worker);
+    }
+    tell(worker, {presence.report->epoch, presence.report->until,
+                  presence.report->epoch == epoch_ ? run_epoch : presence.report->epoch});
+  }
+  tell_those_behind();
+}
+
+void Training::begin_rounds(const Lead& lead) {
+  const std::vector<Candidate> all = candidates(&lead);
+  std::optional<Plan> plan = choose(situation_, all, plan_);
+  if (!plan) return;
+  std::vector<WorkerId> lacking;
+  for (const auto& [worker, share] : plan->shares) {
+    if (holds(worker, lead.position, !merges(plan->mode))) continue;
+    // A script that is still in the epoch before must first do what follows its loop.
+    const protocol::Report& report = *members_.find(worker)->report;
+    if (report.epoch < epoch_) return tell(worker, {report.epoch, report.until, report.epoch});
+    lacking.push_back(worker);
+  }
+  if (!lacking.empty() && !has_copy_of(lead)) return;
+  adopt(std::move(*plan), all);
+  for (const WorkerId worker : lacking) restore(worker);
+  if (!lacking.empty()) return;
+  if (!std::exchange(stats_.training, true)) {
+    stats_.phase = Phase::Training;
+    if (stats_.started == Time{}) stats_.started = stats_.last_applied = out_.now();
+    backed_up_ = out_.now();
+    out_.log(Level::Info, cat("training begins at step ", lead.position.step));
+  }
+  wants_barrier_ = false;
+  rounds_.begin_at(lead.position);
+  rounds_.assign(plan_, until_);
+}
+
+// False: the backup must first fetch the replica.
+bool Training::has_copy_of(const Lead& lead) {
+  if (!lead.worker || (backup_.replica() && backup_.replica()->position == lead.position))
+    return true;
+  backup_.fetch(*lead.worker);
+  return false;
+}
+
+void Training::restore(WorkerId worker) {
+  Presence& presence = *members_.find(worker);
+  presence.assigned = rounds_.next_number();
+  presence.has_drifted = false;
+  presence.told.reset();
+  backup_.send_to(worker, presence.assigned);
+  out_.log(Level::Info,
+           cat("worker ", worker, " gets the replica of step ", backup_.replica()->position.step));
+}
+
+void Training::tell(WorkerId worker, protocol::EpochOver over) {
+  Presence& presence = *members_.find(worker);
+  if (presence.told && presence.told->epoch == over.epoch && presence.told->until == over.until)
+    return;
+  presence.told = over;
+  out_.send(worker_node(worker), over);
+}
+
+void Training::tell_those_behind() {
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    if (plan_.shares.contains(worker) || !presence.is_willing() || !presence.is_idle()) continue;
+    const protocol::Report& report = *presence.report;
+    if (report.epoch < epoch_) tell(worker, {report.epoch, report.until, epoch_});
+  }
+}
+
+// ---- the end ----
+
+bool Training::secure() {
+  if (!is_settled()) return false;
+  const std::optional<Lead> lead = find_lead();
+  if (lead && !backup_.covers(lead->position)) {
+    backup_.fetch(*lead->worker);
+    return false;
+  }
+  if (backup_.replica()) note_progress(backup_.replica()->position);
+  return true;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,131 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/core/lockstep/backup.h"
+#include "paceline/core/lockstep/rounds.h"
+
+namespace paceline::core::lockstep {
+
+struct Options {
+  std::uint32_t workers = 1;  // This host starts so many, and training waits for them.
+  std::uint64_t seed = 1;
+  std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
+  bool must_split = false;        // The run splits batches even if one worker alone is faster.
+  std::optional<Compression> compression = {};  // of local steps. If it is null, the run chooses.
+  std::string code = {};
+  Timeouts timeouts = {};
+  CheckpointOptions checkpoints = {};
+  RecordingOptions recording = {};
+  // `resume` is the newest checkpoint, also after the death of a coordinator.
+  RunHistory history = {};
+};
+
+// EpochOver has this epoch when the scripts that trained have ended.
+inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
+
+// Compares the time of the run's steps with that of the fastest worker alone.
+class Speedometer {
+ public:
+  void pause() { last_.reset(); }  // The scripts do something else than training.
+  // `alone` is the time of a whole batch on the fastest worker, if that is known yet.
+  void count(Time now, double batches, std::optional<double> alone);
+  std::optional<double> speedup() const;
+
+ private:
+  std::optional<Time> last_;
+  double unpriced_ = 0;  // batches
+  double seconds_ = 0;
+  double seconds_alone_ = 0;
+};
+
+// Leads the training of a script (ADR 15). While nothing changes, it assigns round after round.
+// Otherwise it lets the open rounds run out, and holds a barrier:
+//
+//   find the best replica -> let departing workers go -> end the epoch, or choose a plan
+//                         -> copy the replica to the workers that lack it -> assign again
+//
+// Each step of the barrier may have to wait. It then begins anew with the next input, from the
+// reports of the workers, so it has no state of its own.
+//
+// Invariant: all workers of the plan have the same replica when they begin a round after a barrier.
+class Training {
+ public:
+  // `first` is the replica of a checkpoint. All references must outlive the object.
+  Training(const Options& options, const protocol::Enroll& script, std::optional<Replica> first,
+           Members& members, Outbox& out, RunStats& stats, BufferPool& pool);
+  Training(const Training&) = delete;  // Its parts refer to each other.
+
+  // These return false if the message does not fit, so that its sender is broken.
+  bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
+  bool take(WorkerId worker, const protocol::ReplicaPart& part, const Payload& payload);
+  void take(WorkerId worker, const protocol::Report& report);
+  void take(WorkerId worker, const protocol::Goodbye& goodbye);
+  void lost(WorkerId worker);  // The members have removed it.
+
+  void advance();  // Call it after each input, once the first workers are there.
+  void tick();
+  // While paused, the run assigns nothing, and writes a checkpoint.
+  void pause(bool is_paused);
+
+  // No round is assigned any more. With `at_once` the workers abandon the open ones.
+  void wind_down(bool at_once);
+  // Fetches the best replica after wind_down(). True: the backup has it, or there is none.
+  bool secure();
+  bool is_complete() const { return is_complete_; }  // The scripts that trained have ended.
+  double step_seconds() const { return plan_.step_seconds; }
+  Backup& backup() { return backup_; }
+
+ private:
+  // This is the replica that has seen most. The backup has it if no worker does.
+  struct Lead {
+    protocol::Position position;
+    std::optional<WorkerId> worker;
+  };
+
+  std::optional<Lead> find_lead();
+  bool holds(WorkerId worker, const protocol::Position& position, bool with_optimizer);
+  std::vector<Candidate> candidates(const Lead* lead);
+  bool is_settled();
+  void hold_barrier();
+  bool release_departing(const Lead& lead, bool has_holders);
+  void revive(const Lead& lead);
+  void end_epoch(const Lead& lead);
+  void begin_rounds(const Lead& lead);
+  void continue_rounds();
+  bool has_copy_of(const Lead& lead);
+  void restore(WorkerId worker);
+  void tell(WorkerId worker, protocol::EpochOver over);
+  void tell_those_behind();
+  void adopt(Plan plan, std::span<const Candidate> candidates);
+  void learn(const Rounds::Closed& closed);
+  void note_progress(const protocol::Position& position);
+  void checkpoint_if_due();
+
+  const protocol::Enroll script_;
+  Members& members_;
+  Outbox& out_;
+  RunStats& stats_;
+  Situation situation_;
+  Rounds rounds_;
+  Backup backup_;
+  Speedometer speedometer_;
+
+  Plan plan_;
+  Plan explained_;                   // The user was told of this plan.
+  std::size_t explained_among_ = 0;  // At most so many workers were there then.
+  Time chosen_{};                    // The run last considered other plans then.
+  std::uint64_t epoch_ = 0;          // The scripts that train are in this epoch,
+  std::uint64_t until_ = 0;          // which ends before this step.
+  bool wants_barrier_ = false;
+  bool is_paused_ = false;
+  bool is_ending_ = false;
+  bool is_complete_ = false;
+  std::uint64_t ended_after_ = 0;  // A script has ended in order after so many positions.
+  Time backed_up_{};
+};
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,260 @@
+#include "paceline/core/lockstep/worker.h"
+
+#include <algorithm>
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr Duration kHeartbeat = std::chrono::milliseconds(500);
+constexpr Duration kLeaveDeadline = std::chrono::seconds(60);
+
+}  // namespace
+
+Worker::Worker(WorkerOptions options, BufferPool& pool)
+    : options_(std::move(options)), pool_(pool), stepper_(options_.script, out_, pool) {}
+
+Outputs Worker::step(Time now, const Input& input) {
+  out_.begin(now, outputs_);
+  if (!ending_) std::visit([this](const auto& what) { on(what); }, input);
+  report();
+  return std::exchange(outputs_, {});
+}
+
+// ---- the link ----
+
+void Worker::on(const Started&) {
+  heard_ = ticked_ = out_.now();
+  out_.emit(Connect{kCoordinator, options_.coordinator});
+  out_.emit(SetTimer{TimerId::Tick, out_.now() + kHeartbeat});
+}
+
+void Worker::on(const PeerUp&) {
+  is_linked_ = true;
+  heard_ = out_.now();
+  out_.send(kCoordinator, options_.script);
+  if (leaving_) out_.send(kCoordinator, protocol::Goodbye{});
+}
+
+void Worker::on(const PeerDown& down) {
+  out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
+  std::erase_if(outputs_, [](const Output& each) { return std::holds_alternative<Send>(each); });
+  is_linked_ = false;
+  stepper_.abandon(0);
+  reported_.reset();
+  fetch_.reset();
+  incoming_.reset();
+}
+
+void Worker::on(const Received& received) {
+  if (received.from != kCoordinator) return;
+  heard_ = out_.now();
+  std::visit([&](const auto& message) { take(message, received.payload); }, received.message);
+}
+
+void Worker::on(const TimerFired& fired) {
+  if (fired.id != TimerId::Tick) return;
+  const Time now = out_.now();
+  out_.emit(SetTimer{TimerId::Tick, now + kHeartbeat});
+  if (now - std::exchange(ticked_, now) > kFrozen) heard_ = now;
+  if (is_linked_) out_.send(kCoordinator, protocol::Ping{});
+  if (leaving_ && (now - leaving_->since > kLeaveDeadline || (!is_linked_ && !saves_))) {
+    return stop(leaving_->request.exit_code, leaving_->request.why);
+  }
+  if (now - heard_ <= options_.give_up) return;
+  stop(ExitCode::Failed, cat("the coordinator at ", options_.coordinator, " has said nothing for ",
+                             fixed(to_seconds(now - heard_), 0),
+                             " s; is it running, and is there a way to it from here?"));
+}
+
+// A worker that drains trains on until the coordinator lets it go, so the run stays exact.
+void Worker::on(const StopRequested& request) {
+  saves_ = saves_ || (request.saves_cache && position().step > 0);
+  if (!saves_ && !request.drains) return stop(request.exit_code, request.why);
+  leaving_ = {request, out_.now()};
+  if (request.drains && is_linked_) out_.send(kCoordinator, protocol::Goodbye{});
+}
+
+void Worker::stop(ExitCode exit_code, std::string why) {
+  if (ending_) return;
+  ending_ = {exit_code, std::move(why)};
+  stepper_.abandon(0);
+  out_.emit(*ending_);
+}
+
+// ---- messages ----
+
+void Worker::take(const protocol::Assign& assign, const Payload&) {
+  if (!stepper_.take(assign))
+    stop(ExitCode::Bug, "the coordinator has assigned a round out of order");
+}
+
+void Worker::take(const protocol::Mean& mean, const Payload& payload) {
+  if (!stepper_.take(mean, payload)) stop(ExitCode::Bug, "a mean does not fit this model");
+}
+
+void Worker::take(const protocol::ReplicaPart& part, const Payload& payload) {
+  over_.reset();
+  if (!part.is_model) {
+    incoming_ = {part.number, {.position = part.position, .state = payload}};
+  } else if (incoming_ && size_of(payload) == model().size_bytes()) {
+    incoming_->replica.model = payload;
+  } else {
+    stop(ExitCode::Bug, "a replica does not fit this model");
+  }
+}
+
+void Worker::take(const protocol::Probe& probe, const Payload& payload) {
+  out_.send(kCoordinator, probe, payload);
+}
+
+void Worker::take(const protocol::Expelled& expelled, const Payload&) {
+  stop(ExitCode::Failed, expelled.why);
+}
+
+void Worker::take(const protocol::Finish& finish, const Payload&) {
+  leaving_ ? stop(leaving_->request.exit_code, leaving_->request.why)
+           : stop(ExitCode::Ok, finish.why);
+}
+
+// The first report on a link must not come before an old merge that is still to be applied.
+void Worker::report() {
+  const bool is_settled = loop_ && !stepper_.is_in_step() && doing_ == Action::Wait &&
+                          (reported_ || !stepper_.has_rounds());
+  if (!is_linked_ || ending_ || !is_settled) return;
+  protocol::Report report = stepper_.report();
+  report.epoch = loop_->epoch;
+  report.until = loop_->until;
+  report.has_ended = loop_->has_ended && !stepper_.has_rounds();
+  report.is_sound = loop_->is_sound;
+  const auto news = [](const protocol::Report& r) {
+    return std::tie(r.finished, r.released, r.epoch, r.until, r.has_ended);
+  };
+  if (reported_ && news(*reported_) == news(report)) return;
+  out_.send(kCoordinator, *(reported_ = std::move(report)));
+}
+
+// ---- between two steps ----
+
+// Returns what the script must do before anything else.
+std::optional<Action> Worker::duty() {
+  if (ending_) return Action::Over;
+  if (doing_ != Action::Wait) return doing_;
+  stepper_.withdraw_step();
+  if (const auto action = stepper_.merge()) return action;
+  if (fetch_ || saves_) return Action::Snapshot;
+  if (!incoming_ || !incoming_->replica.model || loop_->has_ended) return std::nullopt;
+  const auto [number, replica] = *std::exchange(incoming_, std::nullopt);
+  std::ranges::copy(floats(replica.model), model().begin());
+  restoring_ = replica.state;
+  stepper_.restore(replica.position, number);
+  return Action::Restore;
+}
+
+// Merges the local steps so far, and then abandons all rounds. It returns null when that is done.
+std::optional<Action> Worker::wind_down() {
+  stepper_.cut();
+  if (const auto action = duty()) return action;
+  if (stepper_.has_unmerged_steps()) return Action::Wait;
+  stepper_.abandon(0);
+  return std::nullopt;
+}
+
+Action Worker::answer(Action action) {
+  report();
+  const bool needs_done = action == Action::ReadModel || action == Action::WriteModel ||
+                          action == Action::Snapshot || action == Action::Restore;
+  if (needs_done) doing_ = action;
+  if (action == Action::Restore) loop_.reset();
+  return action;
+}
+
+Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
+  out_.begin(now, outputs_);
+  loop_ = {epoch, until};
+  stepper_.set_epoch(epoch);
+  report();
+  const bool is_flushed = stepper_.has_rounds() && stepper_.report().released < flushed_;
+  if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
+  if (over_ && over_->epoch == epoch && over_->until == until) {
+    return answer(over_->run_epoch > epoch ? Action::Behind : Action::Return);
+  }
+  return answer(stepper_.begin_step(until));
+}
+
+Action Worker::flush(Time now) {
+  out_.begin(now, outputs_);
+  if (!loop_) return Action::Return;
+  stepper_.withdraw_step();
+  stepper_.cut();
+  if (ending_) return Action::Over;
+  if (const auto action = stepper_.merge()) return answer(*action);
+  return answer(stepper_.has_unmerged_steps() ? Action::Wait : Action::Return);
+}
+
+Action Worker::finish(Time now, bool is_sound) {
+  out_.begin(now, outputs_);
+  if (!loop_ || !loop_->has_ended) {
+    // A script that fails in a copy has half a replica.
+    if (doing_ == Action::WriteModel || doing_ == Action::Restore) {
+      stop(ExitCode::Failed, "the script has failed while it loaded the model");
+    }
+    doing_ = Action::Wait;
+    if (!is_sound) stepper_.abandon(0);
+  }
+  loop_ = {position().epoch, loop_ ? loop_->until : 0, true, is_sound};
+  stepper_.withdraw_step();
+  return answer(wind_down().value_or(Action::Wait));
+}
+
+void Worker::done(Time now, Payload state) {
+  out_.begin(now, outputs_);
+  const Action action = std::exchange(doing_, Action::Wait);
+  restoring_ = nullptr;
+  if (ending_) return;
+  if (action == Action::Snapshot) give_replica(std::move(state));
+  if ((action == Action::ReadModel || action == Action::WriteModel) && !stepper_.done()) {
+    const std::string why =
+        "the model is not finite after some local steps; a smaller learning rate, or "
+        "--local-steps 1, may help";
+    out_.send(kCoordinator, protocol::Failed{ExitCode::Failed, why});
+    stop(ExitCode::Failed, why);
+  }
+  report();
+}
+
+void Worker::give_replica(Payload state) {
+  const Replica replica{position(), Layout::pack(model(), Compression::Float32, pool_),
+                        std::move(state)};
+  if (const auto number = std::exchange(fetch_, std::nullopt)) {
+    out_.send(kCoordinator, protocol::ReplicaPart{*number, replica.position, false}, replica.state);
+    out_.send(kCoordinator, protocol::ReplicaPart{*number, replica.position, true}, replica.model);
+  }
+  if (!std::exchange(saves_, false)) return;
+  out_.emit(Save{Save::When::Running, to_checkpoint(replica, options_.script, options_.seed)});
+  if (leaving_ && !leaving_->request.drains)
+    stop(leaving_->request.exit_code, leaving_->request.why);
+}
+
+// ---- in a step ----
+
+void Worker::ready(Time now, std::size_t offset, double weight) {
+  out_.begin(now, outputs_);
+  stepper_.ready(offset, weight);
+}
+
+Outcome Worker::await_mean(Time now) {
+  out_.begin(now, outputs_);
+  return stepper_.await_mean();
+}
+
+void Worker::end_step(Time now, std::vector<float> sample) {
+  out_.begin(now, outputs_);
+  stepper_.end_step(std::move(sample));
+  report();
+}
+
+}  // namespace paceline::core::lockstep
