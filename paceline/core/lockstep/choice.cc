@@ -28,10 +28,14 @@ double real(std::uint64_t number) { return static_cast<double>(number); }
 
 // Local steps keep this share of the time that they save. Whole batches keep far less, because the
 // model makes fewer steps one after the other.
-double learning_speedup(Mode mode, std::uint64_t local_steps, double speedup) {
-  if (!merges(mode) || speedup <= 1) return speedup;
-  if (mode == Mode::Whole) return 0.95 + 0.25 * (speedup - 1);
-  return 1 + (speedup - 1) * 0.8 / (1 + real(local_steps) / 25);
+double learning_speedup(const Plan& plan, double speedup) {
+  if (plan.mode == Mode::Local && speedup > 1) {
+    return 1 + (speedup - 1) * 0.8 / (1 + real(plan.steps) / 25);
+  }
+  if (plan.mode != Mode::Whole) return speedup;
+  std::uint64_t steps = kMinWholeSteps;
+  for (const auto& [worker, share] : plan.shares) steps = std::max(steps, share);
+  return std::min(speedup, 0.95 + 0.25 * (speedup - 1)) / (1 + real(steps - kMinWholeSteps) / 35);
 }
 
 // Estimates plans. It takes a worker that is not measured yet to be as fast as the fastest one.
@@ -88,7 +92,7 @@ class Estimator {
 
   // The score is the expected speed-up of learning, less the time to copy replicas.
   double score(const Plan& plan) const {
-    const double speedup = learning_speedup(plan.mode, plan.steps, alone_ / step_seconds(plan));
+    const double speedup = learning_speedup(plan, alone_ / step_seconds(plan));
     double copies = 0;
     for (const Candidate& worker : members(plan)) {
       if (worker.has_weights && (worker.has_optimizer || merges(plan.mode))) continue;
