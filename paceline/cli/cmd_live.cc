@@ -10,6 +10,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
+#include "paceline/report/json_field.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 #include "paceline/report/throughput.h"
@@ -45,20 +46,30 @@ auto ask_run(const ShowArgs& args, const Ask& ask) -> decltype(ask(net::JoinToke
 
 std::string status_text(const report::Json& status) {
   using report::Table;
+  const bool is_split = !report::field(status, "mode").is_null();
   Table table({{"worker", Table::Align::Right},
                {"host"},
                {"state"},
                {"steps", Table::Align::Right},
                {"a second", Table::Align::Right},
-               {"alone", Table::Align::Right}});
+               {is_split ? "share" : "alone", Table::Align::Right}});
   for (const report::Json& worker : status.at("workers")) {
-    table.add({cat(worker.value("rank", 0)), worker.value("host", ""), worker.value("state", ""),
+    table.add({cat(worker.value("rank", 0)), worker.value("host", ""),
+               report::field(worker, "sits_out") == true ? "sits out" : worker.value("state", ""),
                cat(worker.value("steps", 0)), fixed(worker.value("steps_per_second", 0.0), 1),
-               fixed(worker.value("steps_per_second_alone", 0.0), 1)});
+               is_split ? cat(fixed(100 * report::number(worker, "share").value_or(0), 0), " %")
+                        : fixed(report::number(worker, "steps_per_second_alone").value_or(0), 1)});
   }
-  return cat(status.value("run", ""), ": ", status.value("phase", ""), " for ",
-             fixed(status.value("seconds", 0.0), 0), " s\n", report::throughput_text(status),
-             "\n\n", table.text());
+  std::string text =
+      cat(status.value("run", ""), ": ", status.value("phase", ""), " for ",
+          fixed(status.value("seconds", 0.0), 0), " s\n", report::throughput_text(status), "\n");
+  if (const std::string reason = report::text(status, "reason"); !reason.empty())
+    text += reason + "\n";
+  text += "\n" + table.text();
+  if (const auto sum = report::number(status, "sum_of_parts")) {
+    text += cat("\n", fixed(*sum, 2), " of the sum of the parts\n");
+  }
+  return text;
 }
 
 }  // namespace

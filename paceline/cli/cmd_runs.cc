@@ -45,7 +45,9 @@ Json listed(const store::RunFolder& run) {
   if (summary) return out;
   const auto config = store::read_run_spec(run.config().string());
   if (!config) return out;
-  out["policy"] = config->sync.policy;
+  if (!config->is_script() || config->sync.split_batches == store::SplitBatches::Off) {
+    out["policy"] = config->sync.policy;
+  }
   out["model"] = config->model.name;
   out["seed"] = config->run.seed;
   out["workers"] = config->cluster.workers;
@@ -70,8 +72,9 @@ std::string runs_text(const std::vector<Json>& runs) {
                {"accuracy", Table::Align::Right}});
   for (const Json& run : runs) {
     const std::string exit = report::text(run, "exit");
+    const std::string policy = report::text(run, "policy");
     table.add({report::text(run, "run"), exit.empty() ? "no summary" : exit,
-               report::text(run, "policy"), report::text(run, "model"), cell(run, "workers", 0),
+               policy.empty() ? "-" : policy, report::text(run, "model"), cell(run, "workers", 0),
                cell(run, "batches", 0), cell(run, "samples", 0), cell(run, "seconds", 1),
                cell(run, "seconds_to_target", 1), cell(run, "test_accuracy", 4)});
   }
@@ -168,7 +171,7 @@ int cmd_show(const ShowArgs& args) {
   }
   const std::vector<report::ReportRun> runs{{*summary, {}}};
   print(report::report_text(runs));
-  print(decisions_text(decisions));
+  if (report::number(decisions, "events") > 0) print(decisions_text(decisions));
   print(cat("\nfolder  ", run->path.string(), "\n"));
   return 0;
 }

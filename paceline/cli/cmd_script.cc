@@ -299,7 +299,10 @@ std::string who_did_what(const core::RunStats& stats) {
       steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ",
       stats.samples.applied - stats.samples.before, " batches in ",
       fixed(to_seconds(stats.last_applied - stats.started), 1), " s (", join(steps), ")",
-      stats.samples.again.all() > 0 ? cat(", and ", stats.samples.again.all(), " again") : "");
+      stats.samples.again.all() > 0 ? cat(", and ", stats.samples.again.all(), " again") : "",
+      !stats.split            ? ""
+      : stats.split->is_exact ? ", exactly as one machine would"
+                              : ", not exactly as one machine would");
 }
 
 // Asks for slots in the run that the job's first process has started, or starts soon.
@@ -355,7 +358,8 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
     return follow(args, *script, await_slots(scheduler, rendezvous, *script), guard);
   }
   // Otherwise other machines may bring more workers.
-  if (!args.open.is_given && scheduler.size <= 1) {
+  if (!args.open.is_given && scheduler.size <= 1 &&
+      config->sync.split_batches == store::SplitBatches::Off) {
     Status fits = sync::check_workers(config->sync.policy, config->cluster.workers);
     if (!fits) {
       fits.error().where = args.sync ? "--sync" : "sync.policy";
@@ -405,7 +409,10 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
     return follow(args, *script, await_leader(*result.leader, *script), guard);
   }
   if (result.setup_seconds) {
-    notify(cat(who_did_what(result.stats), "; ", where_the_model_is(run, result.saved)));
+    const std::string speedup =
+        result.stats.workers.size() > 1 ? report::speedup_text(summary) : "";
+    notify(cat(speedup, speedup.empty() ? "" : "; ", who_did_what(result.stats), "; ",
+               where_the_model_is(run, result.saved)));
   } else if (!result.error && result.exit_code == ExitCode::Ok) {
     notify(
         "the script did not train through Paceline: does it call paceline.prepare(model, "

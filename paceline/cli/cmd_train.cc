@@ -57,7 +57,7 @@ int train(const TrainArgs& args, pid_t guard) {
   auto run = prepare_training(args);
   if (!run) return report_error(run.error(), args.json);
 
-  Progress progress(stderr);
+  Progress progress(stderr, run->config);
   const std::string& code = run->config.code.scheme;
   progress.note(cat(run->config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ",
                     run->config.cluster.workers, " workers, ", run->config.cluster.servers,

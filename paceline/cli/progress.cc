@@ -3,10 +3,12 @@
 #include <algorithm>
 #include <cmath>
 
+#include <nlohmann/json.hpp>
 #include <sys/ioctl.h>
 #include <unistd.h>
 
 #include "paceline/base/text.h"
+#include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 
 namespace paceline::cli {
@@ -61,7 +63,7 @@ std::string waited(const core::RunStats& stats, const core::WorkerStats& worker)
 // Returns a row for each worker. A bar shows the run's progress, scaled by the worker's steps over
 // the fastest worker's.
 std::string workers_table(const core::RunStats& stats, std::size_t most) {
-  constexpr const char* kStates[] = {"out", "waits", "computes", "done"};
+  constexpr const char* kStates[] = {"out", "waits", "computes", "done", "sits out"};
   using Align = report::Table::Align;
   report::Table table(
       {{""}, {""}, {"", Align::Right}, {"", Align::Right}, {"", Align::Right}, {""}});
@@ -92,7 +94,15 @@ std::string cut(std::string_view text, std::size_t columns) {
 
 }  // namespace
 
-Progress::Progress(std::FILE* out) : out_(out), terminal_(isatty(fileno(out)) == 1) {}
+Progress::Progress(std::FILE* out, const store::RunSpec& config)
+    : out_(out), config_(config), terminal_(isatty(fileno(out)) == 1) {}
+
+// The speed-up leads, once it is known.
+std::string Progress::headline(const core::RunStats& stats, std::string_view separator) const {
+  const std::string speedup =
+      stats.workers.size() > 1 ? report::speedup_text(report::training_json(config_, stats)) : "";
+  return cat(speedup, speedup.empty() ? "" : separator, run_text(stats));
+}
 
 void Progress::clear() {
   if (drawn_ > 0) std::fputs(cat("\x1b[", drawn_, "A\x1b[J").c_str(), out_);
@@ -105,7 +115,7 @@ void Progress::draw(const core::RunStats& stats) {
   const std::size_t columns = known ? size.ws_col - 1U : 79U;
   const std::size_t rows = known && size.ws_row > 4 ? size.ws_row : 24U;
   clear();
-  const std::string text = cat(run_text(stats), "\n", workers_table(stats, rows - 4));
+  const std::string text = cat(headline(stats, "\n"), "\n", workers_table(stats, rows - 4));
   for (const std::string_view line : split(trim(text), '\n')) {
     std::fputs((cut(line, columns) + "\n").c_str(), out_);
     ++drawn_;
@@ -119,7 +129,7 @@ void Progress::update(const core::RunStats& stats) {
   if (last_line_ && now - *last_line_ < kLineEvery && stats.phase == last_phase_) return;
   last_line_ = now;
   last_phase_ = stats.phase;
-  std::fputs(cat("paceline: ", run_text(stats), "\n").c_str(), out_);
+  std::fputs(cat("paceline: ", headline(stats, "; "), "\n").c_str(), out_);
   std::fflush(out_);
 }
 

@@ -7,6 +7,7 @@
 #include <string>
 
 #include "paceline/core/run_stats.h"
+#include "paceline/store/run_spec.h"
 
 namespace paceline::cli {
 
@@ -14,7 +15,7 @@ namespace paceline::cli {
 // and then.
 class Progress {
  public:
-  explicit Progress(std::FILE* out);
+  Progress(std::FILE* out, const store::RunSpec& config);  // `config` must outlive it.
   ~Progress() { finish(); }
   Progress(const Progress&) = delete;
   Progress& operator=(const Progress&) = delete;
@@ -26,10 +27,12 @@ class Progress {
   void finish();
 
  private:
+  std::string headline(const core::RunStats& stats, std::string_view separator) const;
   void clear();
   void draw(const core::RunStats& stats);
 
   std::FILE* out_;
+  const store::RunSpec& config_;
   bool terminal_;
   std::size_t drawn_ = 0;  // The next update overwrites this many lines.
   std::optional<std::chrono::steady_clock::time_point> last_line_;

@@ -35,6 +35,11 @@ Result<Json> replayed(const ReplayArgs& args) {
   std::string spec = config->sync.policy;
   // The run may have chosen its local steps, and its script may have chosen the policy.
   const auto summary = report::read_summary(*folder);
+  if (summary && !summary->at("policy").is_string()) {
+    return fail(Code::InvalidArgument,
+                "this run has split batches, so no policy has decided anything",
+                "`paceline show` says what the run has chosen", folder->name());
+  }
   if (summary) {
     local_steps = summary->value("local_steps", std::uint64_t{1});
     spec = summary->value("policy", spec);

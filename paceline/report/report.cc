@@ -6,6 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/report/chart.h"
 #include "paceline/report/json_field.h"
+#include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 
 namespace paceline::report {
@@ -34,6 +35,11 @@ summary { cursor: pointer; }
 
 // ---- what each run is called: its policy, and what tells it from the others ----
 
+std::string policy_of(const Json& summary) {
+  const std::string policy = text(summary, "policy");
+  return policy.empty() ? "split batches" : policy;
+}
+
 std::vector<std::string> names_of(std::span<const ReportRun> runs) {
   const auto named = [&](auto name) {
     std::vector<std::string> names;
@@ -43,10 +49,10 @@ std::vector<std::string> names_of(std::span<const ReportRun> runs) {
   const auto differ = [](const std::vector<std::string>& names) {
     return std::set(names.begin(), names.end()).size() == names.size();
   };
-  const auto policy = named([](const Json& s) { return text(s, "policy"); });
+  const auto policy = named(policy_of);
   if (differ(policy)) return policy;
   const auto seeded = named([](const Json& s) {
-    return cat(text(s, "policy"), ", seed ", fixed(number(s, "seed").value_or(0), 0));
+    return cat(policy_of(s), ", seed ", fixed(number(s, "seed").value_or(0), 0));
   });
   if (differ(seeded)) return seeded;
   return named([](const Json& s) { return text(s, "run"); });
@@ -111,6 +117,7 @@ std::string accuracy(const Json& summary) {
 }
 
 std::string pushes(const Json& summary) {
+  if (number(summary, "servers") == 0) return {};
   const Json& of = field(summary, "pushes");
   std::string text;
   for (const char* what : {"applied", "dropped", "repeated", "failed", "cancelled"}) {
@@ -139,6 +146,13 @@ struct Row {
 
 constexpr Row kRows[] = {
     {"run", [](const Json& s) { return text(s, "run"); }},
+    {"speed-up", speedup_text},
+    {"steps as on one machine",
+     [](const Json& s) -> std::string {
+       if (field(s, "mode").is_null()) return "";
+       return field(s, "exact") == true ? "yes" : "no";
+     }},
+    {"choice", [](const Json& s) { return text(s, "reason"); }},
     {"end",
      [](const Json& s) {
        const auto code = number(s, "exit_code");
@@ -147,7 +161,7 @@ constexpr Row kRows[] = {
     {"policy",
      [](const Json& s) {
        const std::string code = text(s, "code");
-       return cat(text(s, "policy"), code.empty() || code == "none" ? "" : cat(" under ", code));
+       return cat(policy_of(s), code.empty() || code == "none" ? "" : cat(" under ", code));
      }},
     {"time to target", to_target},
     {"test accuracy", accuracy},
@@ -170,6 +184,15 @@ constexpr Row kRows[] = {
        const auto count = number(field(s, "ledger"), "lost");
        return count && *count > 0 ? in_ledger_units(s, count) : std::string();
      }},
+    {"samples not trained",
+     [](const Json& s) {
+       const auto count = number(s, "samples_owed");
+       return count && *count > 0 ? whole(count) : std::string();
+     }},
+    {"share of a batch, by worker",
+     [](const Json& s) {
+       return each(list(s, "share"), [](const auto& share) { return percent(share, 0); });
+     }},
     {"steps, by worker", [](const Json& s) { return each(list(s, "steps"), whole); }},
     {"local steps between two merges",
      [](const Json& s) {
@@ -185,6 +208,7 @@ constexpr Row kRows[] = {
     {"staleness, median / p95 / max",
      [](const Json& s) {
        const Json& of = field(s, "staleness");
+       if (!number(of, "max")) return std::string();
        return cat(whole(number(of, "p50")), " / ", whole(number(of, "p95")), " / ",
                   whole(number(of, "max")));
      }},

@@ -7,6 +7,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/report/json_field.h"
 
 namespace paceline::report {
 namespace {
@@ -19,7 +20,8 @@ Json or_null(std::string_view text) { return text.empty() ? Json(nullptr) : Json
 
 // Returns the time from the first release to the last update, if there was an update.
 std::optional<double> seconds_of(const core::RunStats& stats) {
-  if (stats.pushes.applied == 0) return std::nullopt;
+  if (stats.pushes.applied == 0 && stats.samples.applied <= stats.samples.before)
+    return std::nullopt;
   return to_seconds(stats.last_applied - stats.started);
 }
 
@@ -82,7 +84,7 @@ Json evaluation_json(const core::EvaluationStats& evaluation) {
 }
 
 template <typename Items, typename Make>
-Json list(const Items& items, Make make) {
+Json list_of(const Items& items, Make make) {
   Json out = Json::array();
   for (const auto& item : items) out.push_back(make(item));
   return out;
@@ -97,14 +99,80 @@ std::uint64_t saved_bytes(const core::RunStats& stats) {
   return usual - std::min(usual, stats.bytes.pushed + stats.bytes.pulled);
 }
 
+// With whole batches, this compares the samples a second of the run with those of its fastest
+// worker. The model makes fewer steps one after the other, so that is only an upper bound.
+std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
+  if (stats.split) return stats.split->speedup;
+  const std::vector<std::uint64_t>& sizes = config.cluster.batch_sizes;
+  double fastest = 0;
+  for (std::size_t w = 0; w < stats.workers.size(); ++w) {
+    const core::WorkerStats& worker = stats.workers[w];
+    const std::uint64_t samples =
+        worker.steps * (w < sizes.size() ? sizes[w] : config.train.batch_size);
+    if (worker.busy <= Duration{}) continue;
+    fastest = std::max(fastest, static_cast<double>(samples) / to_seconds(worker.busy));
+  }
+  const double alone = fastest * seconds_of(stats).value_or(0);
+  // Under a code a step has several batches, so a worker's steps do not show its speed.
+  if (alone <= 0 || config.code.scheme != "none") return std::nullopt;
+  return static_cast<double>(stats.samples.applied - stats.samples.before) / alone;
+}
+
+std::optional<std::uint64_t> samples_owed(const core::RunStats& stats) {
+  if (!stats.split) return std::nullopt;
+  const core::SplitStats& split = *stats.split;
+  return split.samples > 0 && split.units > 0 ? split.owed * split.samples / split.units
+                                              : split.owed;
+}
+
+std::optional<std::uint64_t> samples_of(const store::RunSpec& config, const core::RunStats& stats) {
+  if (!config.is_script()) return stats.samples.applied;
+  if (!stats.split || stats.split->samples == 0) return std::nullopt;
+  const std::uint64_t planned = stats.samples.applied * stats.split->samples;
+  return planned - std::min(planned, *samples_owed(stats));
+}
+
+std::optional<std::uint64_t> batches_of(const store::RunSpec& config, const core::RunStats& stats) {
+  if (config.is_script()) return stats.samples.applied;
+  if (!config.cluster.batch_sizes.empty()) return std::nullopt;
+  return (stats.samples.applied + config.train.batch_size - 1) / config.train.batch_size;
+}
+
 }  // namespace
 
-Json trained_json(const store::RunSpec& config, const core::RunStats& stats) {
-  if (config.is_script()) return {{"batches", stats.samples.applied}, {"samples", nullptr}};
-  const std::uint64_t size = config.train.batch_size;
-  const bool is_known = config.cluster.batch_sizes.empty();
-  return {{"batches", is_known ? Json((stats.samples.applied + size - 1) / size) : Json()},
-          {"samples", stats.samples.applied}};
+std::string_view to_string(protocol::Mode mode) {
+  constexpr std::string_view kNames[] = {"alone", "exact", "coded", "local", "whole"};
+  return kNames[static_cast<std::size_t>(mode)];
+}
+
+bool has_servers(const store::RunSpec& config, const core::RunStats& stats) {
+  return !config.is_script() || !stats.split;
+}
+
+Json training_json(const store::RunSpec& config, const core::RunStats& stats) {
+  const std::optional<core::SplitStats>& split = stats.split;
+  Json out;
+  out["speedup"] = or_null(speedup_of(config, stats));
+  out["exact"] = split && split->is_exact;
+  out["mode"] = split ? Json(to_string(split->mode)) : Json();
+  out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
+  out["code"] = split && !split->code.empty() ? split->code : config.code.scheme;
+  out["batches"] = or_null(batches_of(config, stats));
+  out["samples"] = or_null(samples_of(config, stats));
+  out["samples_owed"] = or_null(samples_owed(stats));
+  return out;
+}
+
+Json share_json(const core::RunStats& stats, const core::WorkerStats& worker) {
+  if (!stats.split || stats.split->units == 0) return nullptr;
+  return static_cast<double>(worker.share) / static_cast<double>(stats.split->units);
+}
+
+std::string speedup_text(const Json& training) {
+  const std::optional<double> speedup = number(training, "speedup");
+  if (!speedup) return {};
+  return cat(field(training, "exact") == true ? "" : "at most ", fixed(*speedup, 2),
+             " times as fast as the fastest machine alone");
 }
 
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
@@ -126,8 +194,10 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["exit"] = to_string(outcome.exit_code);
   out["exit_code"] = to_int(outcome.exit_code);
   out["error"] = outcome.error ? error_json(*outcome.error)["error"] : Json(nullptr);
-  out["policy"] = stats.policy.empty() ? config.sync.policy : stats.policy;
-  out["code"] = config.code.scheme;
+  out.update(training_json(config, stats));
+  const bool has_policy = has_servers(config, stats);
+  out["policy"] =
+      has_policy ? Json(stats.policy.empty() ? config.sync.policy : stats.policy) : Json();
   const bool own = !config.model.program.empty();
   out["model"] = own && !config.is_script() ? config.model.program : config.model.name;
   out["data"] = own ? Json(nullptr) : Json(config.data.name);
@@ -138,9 +208,6 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["local_steps_reason"] = or_null(stats.local_steps_reason);
   out["seconds"] = or_null(seconds);
   out["setup_seconds"] = or_null(outcome.setup_seconds);
-  const Json trained = trained_json(config, stats);
-  out["batches"] = trained["batches"];
-  out["samples"] = trained["samples"];
   out["samples_before"] = as_samples(stats.samples.before);
   out["ledger"] = {{"unit", config.unit()},
                    {"trained", stats.samples.applied},
@@ -164,9 +231,16 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                                   : Json(why_not_measured(config, stats, outcome.exit_code));
   out["model_file"] = is_saved ? Json(cat("checkpoints/", outcome.saved.model)) : Json(nullptr);
   out["model_problem"] = is_saved ? Json(nullptr) : or_null(outcome.saved.problem);
-  out["train_loss"] = stats.pushes.applied > 0 ? Json(stats.train_loss) : Json(nullptr);
-  out["steps"] = list(stats.workers, steps);
-  out["wait_share"] = list(stats.workers, wait_share);
+  out["train_loss"] =
+      has_policy && stats.pushes.applied > 0 ? Json(stats.train_loss) : Json(nullptr);
+  out["steps"] = list_of(stats.workers, steps);
+  const auto share = [&](const core::WorkerStats& worker) { return share_json(stats, worker); };
+  const auto sits_out = [](const core::WorkerStats& worker) {
+    return worker.state == core::WorkerStats::State::SitsOut;
+  };
+  out["share"] = stats.split ? list_of(stats.workers, share) : Json();
+  out["sits_out"] = stats.split ? list_of(stats.workers, sits_out) : Json();
+  out["wait_share"] = list_of(stats.workers, wait_share);
   out["staleness"] = staleness_json(stats);
   out["pushes"] = {{"applied", stats.pushes.applied},
                    {"dropped", stats.pushes.dropped},
@@ -175,17 +249,17 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                    {"cancelled", stats.pushes.cancelled}};
   out["bytes"] = {{"pushed", stats.bytes.pushed},
                   {"pulled", stats.bytes.pulled},
-                  {"saved", saved_bytes(stats)}};
+                  {"saved", has_policy ? Json(saved_bytes(stats)) : Json()}};
   out["versions"] = stats.version;
   out["barriers"] = stats.pushes.barriers;
   out["clock_gap_max"] = stats.pushes.clock_gap_max;
   out["leases_lost"] = stats.samples.leases_lost;
-  out["failures"] = list(stats.failures, failure_json);
+  out["failures"] = list_of(stats.failures, failure_json);
   out["samples_skipped"] = as_samples(stats.samples.skipped);
-  out["skipped"] = list(stats.skipped, skipped_json);
+  out["skipped"] = list_of(stats.skipped, skipped_json);
   out["left_out"] = outcome.saved.left_out;
   out["param_sha256"] = or_null(stats.model.sha256);
-  out["accuracy"] = list(stats.evaluations, evaluation_json);
+  out["accuracy"] = list_of(stats.evaluations, evaluation_json);
   out["staleness_histogram"] = histogram_json(stats);
   return out;
 }

@@ -2,6 +2,7 @@
 
 #include <optional>
 #include <string>
+#include <string_view>
 
 #include <nlohmann/json_fwd.hpp>
 
@@ -25,9 +26,19 @@ struct RunOutcome {
   store::SavedFiles saved;
 };
 
-// Returns {"batches": ..., "samples": ...} for what the run has trained. The run does not know how
-// many samples the batches of a script hold, so `samples` is null for a script.
-Json trained_json(const store::RunSpec& config, const core::RunStats& stats);
+std::string_view to_string(protocol::Mode mode);  // "exact"
+
+// Returns false for a script with split batches.
+bool has_servers(const store::RunSpec& config, const core::RunStats& stats);
+
+// Returns the fields that the summary and the status share: the speed-up, how the run trains, and
+// how many batches and samples it has trained.
+Json training_json(const store::RunSpec& config, const core::RunStats& stats);
+// Returns the share of each batch that the worker computes, or null with whole batches.
+Json share_json(const core::RunStats& stats, const core::WorkerStats& worker);
+// Turns these fields into "2.31 times as fast as the fastest machine alone". It begins with "at
+// most" unless the run is exact, and is empty if the speed-up is not known.
+std::string speedup_text(const Json& training);
 
 // Returns the content of summary.json, which `train --json` prints too. A field that does not apply
 // is null.

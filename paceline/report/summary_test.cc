@@ -197,6 +197,34 @@ TEST(SummaryTest, NeverCallsTheBatchesOfAScriptSamples) {
   EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("samples")));
 }
 
+TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
+  store::RunSpec script = store::script_defaults();
+  script.model.script = "train.py";
+  core::RunStats stats = ended();
+  stats.training = true;
+  stats.samples.applied = 20;
+  stats.workers = {{.steps = 15, .busy = 9s}, {.steps = 5, .busy = 9s}};
+  EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
+            "at most 1.20 times as fast as the fastest machine alone");
+
+  stats.split = {
+      .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .owed = 3};
+  stats.workers = {{.share = 6}, {.share = 2}, {.state = core::WorkerStats::State::SitsOut}};
+  Throughput throughput;
+  throughput.update(stats);
+  stats.now += 10s;
+  stats.samples.applied += 50;
+  stats.workers[0].steps = stats.workers[1].steps = 50;
+  throughput.update(stats);
+  EXPECT_EQ(throughput_text(throughput.json(script, {"a", "b", "b"})),
+            "1.50 times as fast as the fastest machine alone; 40 samples a second: a 75 %, b 25 %; "
+            "worker 2 sits out");
+  const Json summary = summary_json(script, stats, {});
+  EXPECT_EQ(summary["samples"], 70 * 8 - 3);
+  EXPECT_EQ(summary["share"], Json::parse("[0.75, 0.25, 0.0]"));
+  EXPECT_TRUE(summary["policy"].is_null());
+}
+
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {
   std::string folder = testing::TempDir() + "summary-XXXXXX";
   const store::RunFolder run{mkdtemp(folder.data())};

@@ -6,6 +6,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/report/json_field.h"
 #include "paceline/report/summary.h"
 
 namespace paceline::report {
@@ -15,8 +16,9 @@ constexpr Duration kApart = std::chrono::seconds(1);
 constexpr std::size_t kMoments = 11;
 
 // Returns the script's batch size, or 0 if the script does not state one.
-double batch_size(const std::string& start) {
-  const Json said = parse_json_or_null(start, kPeerJson);
+double batch_size(const core::RunStats& stats) {
+  if (stats.split) return static_cast<double>(stats.split->samples);
+  const Json said = parse_json_or_null(stats.start, kPeerJson);
   if (!said.is_object() || !said.contains("batch_size")) return 0;
   const Json& size = said["batch_size"];
   return size.is_number_unsigned() ? size.get<double>() : 0;
@@ -27,7 +29,7 @@ double batch_size(const std::string& start) {
 void Throughput::update(const core::RunStats& stats) {
   stats_ = stats;
   if (!stats.training || (!moments_.empty() && stats.now - moments_.back().at < kApart)) return;
-  Moment& moment = moments_.emplace_back(Moment{.at = stats.now});
+  Moment& moment = moments_.emplace_back(Moment{.at = stats.now, .applied = stats.samples.applied});
   for (const core::WorkerStats& worker : stats.workers) {
     moment.steps.push_back(worker.steps);
     moment.busy.push_back(worker.busy);
@@ -61,20 +63,26 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
     workers.push_back({{"rank", rank},
                        {"host", rank < hosts.size() ? hosts[rank] : ""},
                        {"state", kStates[static_cast<std::size_t>(worker.state)]},
+                       {"share", share_json(stats_, worker)},
+                       {"sits_out", worker.state == core::WorkerStats::State::SitsOut},
                        {"steps", worker.steps},
                        {"steps_per_second", rate},
-                       {"steps_per_second_alone", alone}});
+                       {"steps_per_second_alone", stats_.split ? Json() : Json(alone)}});
   }
-  Json status;
+  if (stats_.split && seconds > 0) {  // All workers make the same steps.
+    const std::uint64_t first = std::min(moments_.front().applied, moments_.back().applied);
+    all = static_cast<double>(moments_.back().applied - first) / seconds /
+          static_cast<double>(config.train.batch_size);
+  }
+  Json status = training_json(config, stats_);
   status["phase"] = to_string(stats_.phase);
   status["seconds"] = stats_.training ? to_seconds(stats_.now - stats_.started) : 0;
-  status.update(trained_json(config, stats_));
   status["version"] = stats_.version;
-  status["train_loss"] = stats_.train_loss;
+  status["train_loss"] = has_servers(config, stats_) ? Json(stats_.train_loss) : Json();
   status["steps_per_second"] = all;
-  const double batch = batch_size(stats_.start);
+  const double batch = batch_size(stats_);
   status["samples_per_second"] = batch > 0 ? Json(batch * all) : Json();
-  status["sum_of_parts"] = parts > 0 ? Json(std::min(1.0, all / parts)) : Json();
+  status["sum_of_parts"] = parts > 0 && !stats_.split ? Json(std::min(1.0, all / parts)) : Json();
   status["checkpoint_problem"] = stats_.checkpoints.problem;
   status["workers"] = std::move(workers);
   return status;
@@ -85,23 +93,30 @@ std::string throughput_text(const Json& status) {
   if (all <= 0) return {};
   // Hosts stay in the order in which they joined.
   std::vector<std::pair<std::string, double>> hosts;
+  double work = 0;
+  std::vector<std::string> idle;
   for (const Json& worker : status.at("workers")) {
     const std::string host = worker.value("host", "");
     auto known = std::ranges::find(hosts, host, &std::pair<std::string, double>::first);
     if (known == hosts.end()) known = hosts.insert(hosts.end(), {host, 0});
-    known->second += worker.value("steps_per_second", 0.0);
+    const double rate = worker.value("steps_per_second", 0.0) * number(worker, "share").value_or(1);
+    known->second += rate;
+    work += rate;
+    if (field(worker, "sits_out") == true) idle.push_back(cat(worker.value("rank", 0)));
   }
   std::vector<std::string> shares;
   for (const auto& [host, rate] : hosts) {
-    shares.push_back(cat(host, " ", fixed(100 * rate / all, 0), " %"));
+    shares.push_back(cat(host, " ", fixed(work > 0 ? 100 * rate / work : 0, 0), " %"));
   }
   const Json& samples = status.at("samples_per_second");
   const std::string speed = samples.is_number() ? cat(fixed(samples.get<double>(), 0), " samples")
                                                 : cat(fixed(all, 1), " steps");
-  std::string text = cat(speed, " a second: ", join(shares));
-  const Json& sum = status.at("sum_of_parts");
-  if (sum.is_number()) text += cat("; ", fixed(sum.get<double>(), 2), " of the sum of the parts");
-  return text;
+  std::string line = cat(speed, " a second: ", join(shares));
+  const std::string speedup = status.at("workers").size() > 1 ? speedup_text(status) : "";
+  if (!speedup.empty()) line = cat(speedup, "; ", line);
+  if (idle.size() == 1) line += cat("; worker ", idle.front(), " sits out");
+  if (idle.size() > 1) line += cat("; workers ", join(idle), " sit out");
+  return line;
 }
 
 }  // namespace paceline::report

@@ -12,8 +12,7 @@
 
 namespace paceline::report {
 
-// Throughput measures the last ten seconds of a run: its speed, each machine's share, and how near
-// the run is to the sum of its parts.
+// Throughput measures the last ten seconds of a run: its speed, and each machine's share.
 class Throughput {
  public:
   void update(const core::RunStats& stats);
@@ -27,6 +26,7 @@ class Throughput {
  private:
   struct Moment {
     Time at{};
+    std::uint64_t applied = 0;
     std::vector<std::uint64_t> steps;  // [workers]
     std::vector<Duration> busy;
   };
@@ -34,9 +34,9 @@ class Throughput {
   core::RunStats stats_;
 };
 
-// Turns the result of Throughput::json() into a line such as "682 samples a second: gpubox 71 %,
-// laptop 29 %; 0.97 of the sum of the parts". The line counts steps if the batch size is unknown.
-// It is empty before the first step.
+// Turns the result of Throughput::json() into a line such as "1.38 times as fast as the fastest
+// machine alone; 682 samples a second: gpubox 71 %, laptop 29 %". The line counts steps if the
+// batch size is unknown. It is empty before the first step.
 std::string throughput_text(const nlohmann::ordered_json& status);
 
 }  // namespace paceline::report

@@ -1,5 +1,7 @@
 #include "paceline/report/trace.h"
 
+#include <utility>
+
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
@@ -71,12 +73,27 @@ void Trace::on_input(Time now, const core::Input& input) {
           {"compute_ms", static_cast<double>(progress->compute_nanoseconds) * 1e-6}});
     track = {now, std::nullopt};
   }
+  if (const auto* report = std::get_if<protocol::Report>(&received->message)) {
+    end_round(from, *report, now);
+  }
   if (const auto* evaluated = std::get_if<protocol::Evaluated>(&received->message)) {
     const auto asked = evaluations_.extract(evaluated->number);
     if (asked.empty()) return;
     span(from, cat("version ", asked.mapped().second), asked.mapped().first, now,
          {{"accuracy", evaluated->accuracy}});
   }
+}
+
+// With split batches, a span lasts from one report of a worker to its next.
+void Trace::end_round(NodeId worker, const protocol::Report& report, Time now) {
+  const auto [found, is_new] = tracks_.try_emplace(worker);
+  if (is_new) write(thread_name(track_of(worker), to_string(worker)));
+  const Time since = std::exchange(found->second.since, now);
+  if (std::exchange(found->second.round, report.finished) == report.finished || is_new) return;
+  span(worker, cat("until step ", report.position.step), since, now,
+       {{"share", report.units},
+        {"compute_ms", static_cast<double>(report.step_nanoseconds) * 1e-6},
+        {"exchange_ms", static_cast<double>(report.exchange_nanoseconds) * 1e-6}});
 }
 
 void Trace::begin_step(const protocol::Recipient& worker, Time now) {

@@ -34,10 +34,12 @@ class Trace {
     Time since{};
     std::optional<protocol::Recipient> step;  // This is empty while the worker waits.
     bool is_local = false;                    // The worker makes local steps.
+    std::uint64_t round = 0;  // With split batches, the worker has finished this round last.
   };
   void span(NodeId node, const std::string& name, Time begin, Time end,
             const nlohmann::json& arguments);
   void mark(const std::string& name, Time at);
+  void end_round(NodeId worker, const protocol::Report& report, Time now);
   void begin_step(const protocol::Recipient& worker, Time now);
   void write(const nlohmann::json& event);
 

@@ -216,13 +216,17 @@ std::string ControlService::answer(const std::string& question, const std::strin
 }
 
 Status ControlService::scale(std::uint32_t servers) {
+  const MutexLock lock(mutex_);
+  const core::RunStats& stats = throughput_.stats();
+  if (!report::has_servers(options_.config, stats)) {
+    return fail(Code::InvalidArgument, "this run has no servers: each worker holds the whole model",
+                "add machines with `paceline join`");
+  }
   if (options_.config.code.scheme != "none") {
     return fail(
         Code::InvalidArgument, "the parameters of a run with a gradient code do not move",
         cat("stop the run, and add --set cluster.servers=", servers, " to --resume latest"));
   }
-  const MutexLock lock(mutex_);
-  const core::RunStats& stats = throughput_.stats();
   if (is_stopping_ || stats.phase != core::Phase::Training) {
     return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
   }

@@ -127,7 +127,6 @@ TEST_F(ControlServiceTest, TellsHowTheRunGoes) {
   EXPECT_DOUBLE_EQ((*status)["workers"][1]["steps_per_second_alone"], 4);
   EXPECT_DOUBLE_EQ((*status)["sum_of_parts"], 0.8);
   EXPECT_THAT(control_->throughput(), HasSubstr("8.0 steps a second"));
-  EXPECT_THAT(control_->throughput(), HasSubstr("0.80 of the sum of the parts"));
   EXPECT_TRUE((*status)["samples_per_second"].is_null());
   stats.start = R"({"epoch": 0, "batch_size": 32})";
   control_->update(stats);

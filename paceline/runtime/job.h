@@ -16,6 +16,12 @@
 // The job's secrets travel only this way, never in a command line, environment or file.
 namespace paceline::runtime {
 
+// A run has one of these back ends for its whole life (ADR 15).
+enum class Backend : std::uint8_t {
+  Policy,    // Servers hold the model, and a policy decides.
+  Lockstep,  // Each worker of a script holds the whole state, and the run has no servers.
+};
+
 // A child reads this line first.
 struct Job {
   std::string id;
@@ -33,7 +39,8 @@ struct Job {
   std::uint64_t term = 0;
   std::optional<core::RunStats> before = {};
   bool rolls_back = false;
-  std::string follows = {};  // A replica gets the address of its server.
+  std::optional<Backend> backend = {};  // It is null until a script has shown which one it needs.
+  std::string follows = {};             // A replica gets the address of its server.
 };
 
 // The launcher sends commands after the job. Each command has one member set.
@@ -48,6 +55,7 @@ struct Command {
 struct Event {
   std::optional<std::string> listening;      // The child listens at this address.
   std::optional<std::string> proxy;          // Other machines reach the coordinator here.
+  std::optional<Backend> backend;            // The coordinator has learned the back end.
   std::optional<core::RunStats> metrics;     // The coordinator sends several a second.
   std::optional<std::string> notice;         // The launcher shows this text to the user.
   std::optional<std::string> leader;         // This host steps down for the leader at this address.

@@ -122,6 +122,7 @@ Status Launcher::prepare() {
   job_.epoch = std::chrono::nanoseconds(options_.began.time_since_epoch()).count();
   job_.proxy = options_.proxy;
   job_.script = options_.script_sha256;
+  if (!options_.config.is_script()) job_.backend = Backend::Policy;
   job_.token = options_.token;
   if (!job_.token.empty()) return {};
   protocol::Secret token{};
@@ -181,11 +182,19 @@ Status Launcher::start(NodeId node) {
   return {};
 }
 
+Status Launcher::start_servers() {
+  if (job_.backend != Backend::Policy) return {};
+  for (std::uint32_t s = 0; s < server_count_; ++s) {
+    if (const Status started = start(server_node(s)); !started) return started;
+  }
+  return {};
+}
+
 Status Launcher::start_others() {
   const store::RunSpec& config = options_.config;
   std::vector<NodeId> nodes;
   if (term_ == 0 || rolls_back_) {
-    for (std::uint32_t s = 0; s < server_count_; ++s) nodes.push_back(server_node(s));
+    if (const Status started = start_servers(); !started) return started;
   }
   if (term_ == 0) {
     for (std::uint32_t w = 0; w < config.cluster.workers; ++w) nodes.push_back(worker_node({w}));
@@ -263,6 +272,10 @@ void Launcher::handle_event(Member& member, Event event) {
     has_script_ended_ = true;
     stop(*event.script_ended,
          *event.script_ended == ExitCode::Ok ? "the script has ended" : "the script has failed");
+  }
+  if (event.backend && !std::exchange(job_.backend, event.backend) && !stopping_ && !error_) {
+    if (const Status started = start_servers(); !started) abort(started.error());
+    write_process_list();
   }
   if (event.metrics) handle_metrics(std::move(*event.metrics));
   if (event.notice) notice(*event.notice);
@@ -458,7 +471,7 @@ LaunchResult Launcher::result() {
   LaunchResult result{.stats = std::move(stats_),
                       .setup_seconds = setup_seconds_,
                       .saved = std::move(saved_),
-                      .servers = server_count_};
+                      .servers = job_.backend == Backend::Policy ? server_count_ : 0};
   constexpr Ending kUnknown{-1, 0};  // The coordinator never started, or was ended with all others.
   const Ending ended = members_.empty() ? kUnknown : coordinator().ended.value_or(kUnknown);
   const bool is_asked = is_asked_to_stop();

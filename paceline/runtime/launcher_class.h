@@ -34,6 +34,7 @@ class Launcher {
   Status prepare();
   Status raise_file_limit() const;
   Status start(NodeId node);
+  Status start_servers();
   Status start_others();
   void write_process_list() const;
 

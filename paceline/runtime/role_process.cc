@@ -2,18 +2,14 @@
 
 #include <algorithm>
 #include <chrono>
-#include <cstdlib>
 #include <filesystem>
 #include <optional>
 #include <tuple>
 #include <utility>
 
-#include <fcntl.h>
-#include <sys/random.h>
-
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/lockstep/replica.h"
 #include "paceline/core/push/coded/library.h"
 #include "paceline/core/push/model_trainer.h"
 #include "paceline/core/server/replica.h"
@@ -21,6 +17,7 @@
 #include "paceline/core/worker/evaluator.h"
 #include "paceline/core/worker/worker.h"
 #include "paceline/report/summary.h"
+#include "paceline/runtime/backend.h"
 #include "paceline/runtime/control_service.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
@@ -32,20 +29,8 @@ namespace {
 constexpr Duration kMetricsEvery = std::chrono::milliseconds(250);
 constexpr Duration kThroughputEvery = std::chrono::seconds(10);
 
-// Returns a random id that tells this process from its predecessors. It is never 0.
-std::uint64_t draw_process_id() {
-  std::uint64_t process_id = 0;
-  while (process_id == 0) {
-    if (getrandom(&process_id, sizeof process_id, 0) != sizeof process_id) std::abort();
-  }
-  return process_id;
-}
-
 // Runs one role and returns the exit code. If the role cannot start, the launcher gets the error.
-int as_process(NodeId self, const std::string& folder,
-               const std::function<Result<int>(RunProcess&)>& body,
-               Channel channel = standard_channel(), const EmbeddedWorker* embedded = nullptr) {
-  RunProcess process(self, folder, std::move(channel), embedded);
+int as_process(RunProcess&& process, const std::function<Result<int>(RunProcess&)>& body) {
   Result<int> code = 0;
   if (const Status begun = process.begin(); begun) {
     code = body(process);
@@ -61,7 +46,8 @@ int as_process(NodeId self, const std::string& folder,
 // Returns the checkpoint that the run goes on from, or null if the run begins anew.
 Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& process) {
   const store::RunSpec& config = process.config();
-  const bool rolls_back = process.job().rolls_back;
+  // Without servers, a later coordinator needs the checkpoint in case all workers are lost too.
+  const bool rolls_back = process.job().rolls_back || process.job().backend == Backend::Lockstep;
   if (!rolls_back && (config.run.resume.empty() || process.job().term > 0)) return nullptr;
   auto found =
       store::read_newest_checkpoint(process.folder().checkpoints(), [&](const Error& damage) {
@@ -109,24 +95,64 @@ auto milestones(const core::RunStats& stats) {
 // This wraps a coordinator. It tells the launcher of each milestone before the driver carries out
 // that step's outputs, so the launcher never knows less than the other processes.
 struct Reporting {
-  core::Coordinator& coordinator;
+  BackendSwitch& coordinator;
   RunProcess& process;
+  std::optional<Backend> backend = {};
+  std::string reason = {};
   decltype(milestones({})) told = {};
 
   core::Outputs step(Time now, const core::Input& input) {
     core::Outputs outputs = coordinator.step(now, input);
-    const auto reached = milestones(coordinator.stats());
-    if (std::exchange(told, reached) != reached) process.send({.metrics = coordinator.stats()});
+    const core::RunStats& stats = coordinator.stats();
+    if (backend != coordinator.backend())
+      process.send({.backend = backend = coordinator.backend()});
+    const auto reached = milestones(stats);
+    if (std::exchange(told, reached) != reached) process.send({.metrics = stats});
+    if (stats.split && !stats.split->reason.empty() && stats.split->reason != reason) {
+      process.send({.notice = reason = stats.split->reason});
+    }
     return outputs;
   }
 };
 
-Result<int> coordinate(RunProcess& process) {
-  auto policy =
-      sync::make_policy(process.config().sync.policy, process.config().sync.local_steps.count);
+Result<BackendSwitch::Options> options_of(RunProcess& process) {
+  const store::RunSpec& config = process.config();
+  auto policy = sync::make_policy(config.sync.policy, config.sync.local_steps.count);
   if (!policy) return fail(policy.error());
   auto checkpoint = find_checkpoint(process);
   if (!checkpoint) return fail(checkpoint.error());
+  std::optional<Backend> backend = process.job().backend;
+  if (!backend && *checkpoint) {  // A resumed run keeps its back end.
+    backend = core::lockstep::holds_replica(**checkpoint) ? Backend::Lockstep : Backend::Policy;
+  }
+  core::CoordinatorOptions options = store::coordinator_options(config);
+  options.codes = &core::coded::library();
+  options.history = {
+      .resume = std::move(*checkpoint), .term = process.job().term, .before = process.job().before};
+  if (!options.history.resume && backend == Backend::Policy) {
+    options.history.saved_optimizer = find_saved_optimizer(process);
+  }
+  options.tuning.policy_for = [spec = config.sync.policy](std::uint64_t local_steps) {
+    return std::move(*sync::make_policy(spec, local_steps));
+  };
+  return BackendSwitch::Options{
+      .backend = backend,
+      .lockstep = {.workers = options.workers,
+                   .seed = options.seed,
+                   .local_steps = options.local_steps,
+                   .must_split = config.sync.split_batches == store::SplitBatches::On,
+                   .compression = config.sync.compression,
+                   .code = config.code.scheme == "none" ? "" : config.code.scheme,
+                   .timeouts = options.timeouts,
+                   .checkpoints = options.checkpoints,
+                   .history = options.history},
+      .with_policy = std::move(options),
+      .policy = std::move(*policy)};
+}
+
+Result<int> coordinate(RunProcess& process) {
+  auto options = options_of(process);
+  if (!options) return fail(options.error());
   const store::RunFolder& folder = process.folder();
   // A replay must begin with a coordinator's first decision, so each coordinator has its own file.
   const std::uint64_t term = process.job().term;
@@ -143,16 +169,7 @@ Result<int> coordinate(RunProcess& process) {
       [&](const store::SavedFiles& saved) { process.send({.saved = saved}); });
   auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
   if (!made) return fail(made.error());
-  core::CoordinatorOptions options = store::coordinator_options(process.config());
-  options.codes = &core::coded::library();
-  options.history.resume = std::move(*checkpoint);
-  if (!options.history.resume) options.history.saved_optimizer = find_saved_optimizer(process);
-  options.history.term = process.job().term;
-  options.history.before = process.job().before;
-  options.tuning.policy_for = [spec = process.config().sync.policy](std::uint64_t local_steps) {
-    return std::move(*sync::make_policy(spec, local_steps));
-  };
-  core::Coordinator coordinator(std::move(options), std::move(*policy));
+  BackendSwitch coordinator(std::move(*options), process.pool());
   if (auto address = process.listen(process.job().coordinator); !address) {
     return fail(address.error());
   }
@@ -276,17 +293,8 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
   core::OptimizerStart start = trainer.optimizer_start();
   const std::size_t state_vectors =
       floats(start.vectors).size() / std::max<std::uint64_t>(info.parameter_count(), 1);
-  Effects effects{.trainer = &trainer, .optimizer = std::move(start.vectors)};
-  if (caches_model) {
-    effects.save = [&](const core::Save& save) -> Status {
-      const auto path =
-          store::write_checkpoint(process.folder().cached_model(), save, process.config().unit());
-      if (path) return {};
-      process.log(core::Level::Warning, to_string(path.error()));
-      store::remove_unfinished_model(process.folder().cached_model());
-      return fail(path.error());
-    };
-  }
+  Effects effects{
+      .trainer = &trainer, .optimizer = std::move(start.vectors), .save = process.model_cache()};
   if (auto made = process.make_driver(std::move(effects)); !made) return fail(made.error());
   const WorkerId id{process.self().index};
   core::Worker worker(
@@ -325,20 +333,20 @@ Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
 }  // namespace
 
 int run_coordinator(const std::string& folder) {
-  return as_process(kCoordinator, folder, coordinate);
+  return as_process({kCoordinator, folder}, coordinate);
 }
 
 int run_server(const std::string& folder, std::uint32_t index) {
-  return as_process(server_node(index), folder, serve);
+  return as_process({server_node(index), folder}, serve);
 }
 
 int run_replica(const std::string& folder, std::uint32_t index) {
-  return as_process(replica_node(index), folder, serve);
+  return as_process({replica_node(index), folder}, serve);
 }
 
 int run_worker(const std::string& folder, std::uint32_t index,
                const std::function<Result<WorkerParts>(const store::RunSpec&)>& make) {
-  return as_process(worker_node({index}), folder, [&](RunProcess& process) -> Result<int> {
+  return as_process({worker_node({index}), folder}, [&](RunProcess& process) -> Result<int> {
     auto parts = make(process.config());
     if (!parts) return fail(parts.error());
     core::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs);
@@ -347,10 +355,8 @@ int run_worker(const std::string& folder, std::uint32_t index,
 }
 
 void run_embedded_worker(const EmbeddedWorker& embedded, core::Trainer& trainer) {
-  const NodeId self = worker_node({embedded.index});
-  const std::string log = store::RunFolder{embedded.folder}.log(self).string();
-  Channel channel{Fd(embedded.from_launcher), Fd(embedded.to_launcher),
-                  Fd(open(log.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC))};
+  const std::string log =
+      store::RunFolder{embedded.folder}.log(worker_node({embedded.index})).string();
   bool has_ended = false;
   EmbeddedWorker watched = embedded;
   watched.on_end = [&](const core::Stop& stop) {
@@ -358,8 +364,7 @@ void run_embedded_worker(const EmbeddedWorker& embedded, core::Trainer& trainer)
     embedded.on_end(stop);
   };
   const int code = as_process(
-      self, embedded.folder, [&](RunProcess& process) { return work(process, trainer, &watched); },
-      std::move(channel), &watched);
+      RunProcess(watched), [&](RunProcess& process) { return work(process, trainer, &watched); });
   if (!has_ended)
     embedded.on_end({static_cast<ExitCode>(code), cat("it could not join the run; see ", log)});
 }
@@ -367,7 +372,7 @@ void run_embedded_worker(const EmbeddedWorker& embedded, core::Trainer& trainer)
 int run_evaluator(
     const std::string& folder,
     const std::function<Result<std::unique_ptr<core::Evaluation>>(const store::RunSpec&)>& make) {
-  return as_process(kEvaluator, folder, [&](RunProcess& process) -> Result<int> {
+  return as_process({kEvaluator, folder}, [&](RunProcess& process) -> Result<int> {
     auto evaluation = make(process.config());
     if (!evaluation) return fail(evaluation.error());
     return evaluate(process, **evaluation);

@@ -12,6 +12,7 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <sys/eventfd.h>
+#include <sys/random.h>
 #include <sys/signalfd.h>
 #include <unistd.h>
 
@@ -19,6 +20,7 @@
 #include "paceline/net/address.h"
 #include "paceline/runtime/log.h"
 #include "paceline/runtime/member.h"
+#include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
 namespace {
@@ -34,7 +36,21 @@ int read_once(int& event) {
   return static_cast<int>(value);
 }
 
+Channel channel_of(const EmbeddedWorker& embedded) {
+  const auto log = store::RunFolder{embedded.folder}.log(worker_node({embedded.index}));
+  return {Fd(embedded.from_launcher), Fd(embedded.to_launcher),
+          Fd(open(log.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC))};
+}
+
 }  // namespace
+
+std::uint64_t draw_process_id() {
+  std::uint64_t process_id = 0;
+  while (process_id == 0) {
+    if (getrandom(&process_id, sizeof process_id, 0) != sizeof process_id) std::abort();
+  }
+  return process_id;
+}
 
 Channel standard_channel() {
   const auto copy = [](int fd) { return Fd(fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1)); };
@@ -73,6 +89,11 @@ bool EventSender::write_some() {
 std::string unix_address(const Job& job, NodeId node) {
   return cat("unix:paceline-", job.id.substr(job.id.rfind('-') + 1), "-", to_string(node.role), "-",
              node.index);
+}
+
+RunProcess::RunProcess(const EmbeddedWorker& embedded)
+    : RunProcess(worker_node({embedded.index}), embedded.folder, channel_of(embedded)) {
+  embedded_ = &embedded;
 }
 
 Status RunProcess::begin() {
@@ -127,6 +148,19 @@ void RunProcess::log(core::Level level, const std::string& text) {
   if (self_ == kCoordinator && level == core::Level::Warning) send({.notice = text});
 }
 
+std::function<Status(const core::Save&)> RunProcess::model_cache() {
+  if (embedded_ == nullptr || embedded_->local != 0) return nullptr;
+  return [this](const core::Save& save) -> Status {
+    std::error_code error;
+    std::filesystem::create_directory(folder_.cached_model(), error);
+    const auto path = store::write_checkpoint(folder_.cached_model(), save, config_.unit());
+    if (path) return {};
+    log(core::Level::Warning, to_string(path.error()));
+    store::remove_unfinished_model(folder_.cached_model());
+    return fail(path.error());
+  };
+}
+
 Status RunProcess::make_driver(Effects effects) {
   net::TransportOptions options{.self = self_, .job = job_.id, .secret = job_.secret, .tls = {}};
   options.link_timeout = from_seconds(config_.cluster.lost_after);
@@ -160,7 +194,7 @@ Result<std::string> RunProcess::listen(std::string wanted) {
 
 void RunProcess::become(NodeId node) {
   self_ = node;
-  driver_.reset();
+  drop_driver();
   begin_time();
 }
 
@@ -213,8 +247,7 @@ void RunProcess::listen_to_launcher(int ended) {
     }
     if (wanted[3].revents != 0 && self_.role == Role::Worker) {
       drain = -1;
-      driver_->post(
-          core::StopRequested{ExitCode::Terminated, "it was told to leave, and has left", true});
+      driver_->post(drain_request());
     } else if (wanted[3].revents != 0) {
       signalfd_siginfo info{};
       (void)!read(drain, &info, sizeof info);

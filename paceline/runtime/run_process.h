@@ -51,19 +51,28 @@ class EventSender {
 // Returns the address of a process under cluster.transport = "unix".
 std::string unix_address(const Job& job, NodeId node);
 
+// Returns a random id that tells this process from its predecessors. It is never 0.
+std::uint64_t draw_process_id();
+
+// This asks a worker to leave the run after the step that it is in.
+inline core::StopRequested drain_request() {
+  return {.exit_code = ExitCode::Terminated,
+          .why = "it was told to leave, and has left",
+          .drains = true};
+}
+
 // A RunProcess holds one process's job, spec and driver, and handles the launcher's commands.
 class RunProcess {
  public:
-  // `embedded` is null unless the worker runs inside a script.
-  RunProcess(NodeId self, const std::string& folder, Channel channel,
-             const EmbeddedWorker* embedded)
+  RunProcess(NodeId self, const std::string& folder, Channel channel = standard_channel())
       : self_(self),
         folder_{folder},
-        embedded_(embedded),
         in_(std::move(channel.in)),
         log_(std::move(channel.log)),
         sender_(std::move(channel.out)),
         launcher_(in_.get()) {}
+  // This is the worker inside a script. `embedded` must outlive it.
+  explicit RunProcess(const EmbeddedWorker& embedded);
 
   // Reads the job and the spec. Call it first, while the process has only one thread.
   Status begin();
@@ -79,8 +88,14 @@ class RunProcess {
     return from_seconds(config_.cluster.server_timeout) + std::chrono::seconds(30);
   }
 
+  Time now() const { return loop_->now(); }  // Any thread may call this.
+
+  // The first script of each host writes its model with this function when the run's leader is
+  // lost. Other processes get null.
+  std::function<Status(const core::Save&)> model_cache();
   Status make_driver(Effects effects);
   Driver& driver() { return *driver_; }
+  void drop_driver() { driver_.reset(); }  // This closes all links.
   // Listens, and returns the address that the other processes get. Pass `wanted` if they know an
   // address already.
   Result<std::string> listen(std::string wanted = {});
@@ -107,7 +122,7 @@ class RunProcess {
 
   NodeId self_;
   store::RunFolder folder_;
-  const EmbeddedWorker* embedded_;
+  const EmbeddedWorker* embedded_ = nullptr;
   Fd signals_;  // An embedded worker leaves the signals to its script.
   Fd in_;
   Fd log_;

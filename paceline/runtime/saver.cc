@@ -5,6 +5,7 @@
 #include <thread>
 
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/replica.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -48,7 +49,8 @@ Status Saver::operator()(const core::Save& save) {
 }
 
 Result<std::filesystem::path> Saver::write(const core::Save& save) {
-  const std::string& policy = save.policy.empty() ? config_.sync.policy : save.policy;
+  std::string policy = save.policy.empty() ? config_.sync.policy : save.policy;
+  if (core::lockstep::holds_replica(save.checkpoint)) policy = save.checkpoint.policy;
   auto path = store::write_checkpoint(folder_.checkpoints(), save, config_.unit(),
                                       {{"policy", policy}, {"seed", cat(config_.run.seed)}});
   if (path) {

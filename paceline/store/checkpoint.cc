@@ -558,7 +558,7 @@ Result<fs::path> adopt_cached_model(const fs::path& cached, const fs::path& to) 
       fs::remove_all(cached, error);
       return fs::path();
     }
-    core::take_optimizers(save.checkpoint, **last);
+    if (!save.checkpoint.optimizer) core::take_optimizers(save.checkpoint, **last);
   }
   auto written = write_checkpoint(to, save, "batches");  // Only scripts keep a model.
   if (written) fs::remove_all(cached, error);

@@ -1,0 +1,76 @@
+#include "paceline/runtime/backend.h"
+
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::runtime {
+namespace {
+
+// Returns null unless a worker introduces itself with this input.
+std::optional<Backend> wanted_backend(const core::Input& input) {
+  const auto* received = std::get_if<core::Received>(&input);
+  if (received == nullptr || received->from.role != Role::Worker) return std::nullopt;
+  if (std::holds_alternative<protocol::Enroll>(received->message)) return Backend::Lockstep;
+  if (std::holds_alternative<protocol::Join>(received->message)) return Backend::Policy;
+  return std::nullopt;
+}
+
+core::Outputs refuse(NodeId worker, Backend of_run) {
+  const std::string why =
+      of_run == Backend::Lockstep
+          ? "the run began with split batches, but this script asks for whole batches. Leave out "
+            "--sync and --split-batches off, and `sync` and `split_batches` in prepare()"
+          : "the run began with whole batches under a policy, but this script asks for split "
+            "batches. Add --split-batches off, and leave `split_batches` out of prepare()";
+  return {core::Log{core::Level::Warning, cat(to_string(worker), " may not join: ", why)},
+          core::Send{worker, protocol::Expelled{0, why}, nullptr}};
+}
+
+}  // namespace
+
+BackendSwitch::BackendSwitch(Options options, BufferPool& pool) : backend_(options.backend) {
+  if (backend_ == Backend::Policy) {
+    policy_.emplace(std::move(options.with_policy), std::move(options.policy));
+    return;
+  }
+  lockstep_.emplace(std::move(options.lockstep), pool);
+  if (backend_) return;
+  policy_options_ = std::move(options.with_policy);
+  sync_policy_ = std::move(options.policy);
+}
+
+core::Outputs BackendSwitch::step(Time now, const core::Input& input) {
+  const std::optional<Backend> wanted = wanted_backend(input);
+  if (wanted && backend_ && wanted != backend_) {
+    return refuse(std::get<core::Received>(input).from, *backend_);
+  }
+  if (!backend_) backend_ = wanted;
+  if (!backend_) remember(input);
+  if (backend_ != Backend::Policy) return lockstep_->step(now, input);
+  core::Outputs outputs = policy_ ? core::Outputs{} : switch_to_policy(now);
+  policy_->step(now, input, outputs);
+  return outputs;
+}
+
+void BackendSwitch::remember(const core::Input& input) {
+  if (const auto* added = std::get_if<core::SlotsAdded>(&input)) slots_added_ += added->workers;
+  if (const auto* up = std::get_if<core::PeerUp>(&input)) linked_.insert(up->node);
+  if (const auto* down = std::get_if<core::PeerDown>(&input)) linked_.erase(down->node);
+  const auto* died = std::get_if<core::ProcessDied>(&input);
+  if (died && died->node.index < policy_options_.workers + slots_added_)
+    deaths_[died->node] = *died;
+}
+
+core::Outputs BackendSwitch::switch_to_policy(Time now) {
+  lockstep_.reset();
+  policy_.emplace(std::move(policy_options_), std::move(sync_policy_));
+  core::Outputs outputs;
+  policy_->step(now, core::Started{}, outputs);
+  if (slots_added_ > 0) policy_->step(now, core::SlotsAdded{slots_added_}, outputs);
+  for (const auto& [node, died] : deaths_) policy_->step(now, died, outputs);
+  for (const NodeId node : linked_) policy_->step(now, core::PeerUp{node}, outputs);
+  return outputs;
+}
+
+}  // namespace paceline::runtime

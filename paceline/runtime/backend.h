@@ -1,0 +1,50 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <set>
+
+#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/lockstep/coordinator.h"
+#include "paceline/runtime/job.h"
+
+namespace paceline::runtime {
+
+// A BackendSwitch is the coordinator of either back end. A script may overrule the configuration,
+// so only the first message of its worker shows which back end a new run needs.
+//
+// Until then the lockstep coordinator waits, because it needs no other process. If the first worker
+// asks for a policy, the other coordinator replaces it and learns what has happened so far.
+class BackendSwitch {
+ public:
+  struct Options {
+    std::optional<Backend> backend;  // If this is null, the first worker decides.
+    core::lockstep::Options lockstep;
+    core::CoordinatorOptions with_policy;
+    std::unique_ptr<sync::SyncPolicy> policy;
+  };
+  BackendSwitch(Options options, BufferPool& pool);
+
+  core::Outputs step(Time now, const core::Input& input);
+  const core::RunStats& stats() const { return lockstep_ ? lockstep_->stats() : policy_->stats(); }
+  std::optional<Backend> backend() const { return backend_; }
+
+ private:
+  void remember(const core::Input& input);
+  core::Outputs switch_to_policy(Time now);
+
+  std::optional<Backend> backend_;
+  std::optional<core::lockstep::Coordinator> lockstep_;  // Exactly one of these two exists.
+  std::optional<core::Coordinator> policy_;
+
+  // The switch keeps these only until the back end is known.
+  core::CoordinatorOptions policy_options_;
+  std::unique_ptr<sync::SyncPolicy> sync_policy_;
+  std::uint32_t slots_added_ = 0;
+  std::set<NodeId> linked_;
+  std::map<NodeId, core::ProcessDied> deaths_;
+};
+
+}  // namespace paceline::runtime

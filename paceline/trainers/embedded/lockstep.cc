@@ -1,0 +1,375 @@
+#include "paceline/trainers/embedded/lockstep.h"
+
+#include <algorithm>
+#include <chrono>
+#include <exception>
+#include <memory>
+#include <new>
+#include <optional>
+#include <string>
+#include <thread>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/json.h"
+#include "paceline/base/mutex.h"
+#include "paceline/base/text.h"
+#include "paceline/core/lockstep/worker.h"
+#include "paceline/protocol/validate.h"
+#include "paceline/report/summary.h"
+#include "paceline/runtime/run_process.h"
+
+namespace paceline::script {
+namespace {
+
+using core::lockstep::Action;
+using core::lockstep::Outcome;
+using core::lockstep::Worker;
+using nlohmann::json;
+
+constexpr auto kLongestWait = std::chrono::milliseconds(100);
+// The first pieces of a large gradient travel while the worker packs the others.
+constexpr std::size_t kFloatsAtOnce = std::size_t{1} << 20U;
+
+// Throws if the description is wrong.
+protocol::Enroll enroll_of(const json& description) {
+  protocol::Enroll script{.process_id = runtime::draw_process_id(),
+                          .untrained = description.value("untrained", ""),
+                          .units = description.at("units"),
+                          .least = description.at("least"),
+                          .grain = description.at("grain"),
+                          .capacity = description.at("capacity"),
+                          .epoch_steps = description.at("epoch_steps"),
+                          .last_step = description.at("last_step"),
+                          .samples = description.at("samples"),
+                          .must_split = description.value("must_split", false)};
+  if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
+    script.local_steps = steps.get<std::uint64_t>();
+  }
+  for (const json& each : description.at("tensors")) {
+    script.tensors.push_back(
+        {.name = each.at("name"),
+         .shape = each.at("shape"),
+         .kind = each.at("is_buffer") ? TensorKind::Buffer : TensorKind::Trained,
+         .aliases = each.at("aliases")});
+  }
+  return script;
+}
+
+// A SharedWorker lets two threads use one core::lockstep::Worker: the script's thread, and the
+// driver's loop. Both read the clock under the mutex, so the worker's time never goes back.
+class SharedWorker {
+ public:
+  explicit SharedWorker(runtime::EmbeddedWorker embedded)
+      : embedded_(std::move(embedded)), process_(embedded_) {}
+  ~SharedWorker() { leave(); }
+  SharedWorker(const SharedWorker&) = delete;
+  SharedWorker& operator=(const SharedWorker&) = delete;
+
+  Status start(protocol::Enroll script) PACELINE_EXCLUDES(mutex_) {
+    if (auto ok = process_.begin(); !ok) return ok;
+    if (auto ok = process_.make_driver({.save = process_.model_cache()}); !ok) return ok;
+    const MutexLock lock(mutex_);
+    worker_.emplace(core::lockstep::WorkerOptions{.id = {embedded_.index},
+                                                  .coordinator = process_.job().coordinator,
+                                                  .script = std::move(script),
+                                                  .seed = process_.config().run.seed,
+                                                  .step_floor = store::step_floor(
+                                                      process_.config(), {embedded_.local}),
+                                                  .give_up = process_.give_up()},
+                    process_.pool());
+    thread_ = std::thread([this] { drive(); });
+    return {};
+  }
+
+  // The driver calls this.
+  core::Outputs step(Time, const core::Input& input) PACELINE_EXCLUDES(mutex_) {
+    core::Outputs outputs;
+    {
+      const MutexLock lock(mutex_);
+      outputs = worker_->step(process_.now(), input);
+      is_posted_ = false;
+      const bool stops = std::ranges::any_of(
+          outputs, [](const auto& each) { return std::holds_alternative<core::Stop>(each); });
+      if (gives_up_ && !stops) outputs.emplace_back(*gives_up_);
+    }
+    changed_.notify_all();
+    return outputs;
+  }
+
+  // Calls the worker once. An exception ends the worker, and the script learns of that as Over.
+  template <typename Call>
+  void use(const Call& call) PACELINE_EXCLUDES(mutex_) {
+    const MutexLock lock(mutex_);
+    use_locked(call);
+  }
+
+  // Repeats the question until its answer is not Wait, or until kLongestWait has passed.
+  template <typename Answer, typename Ask>
+  Answer await(Answer at_the_end, const Ask& ask) PACELINE_EXCLUDES(mutex_) {
+    const auto deadline = std::chrono::steady_clock::now() + kLongestWait;
+    const MutexLock lock(mutex_);
+    while (!gives_up_) {
+      Answer answer = Answer::Wait;
+      use_locked([&](Worker& worker, Time now) { answer = ask(worker, now); });
+      if (answer != Answer::Wait) return answer;
+      if (ended_) break;
+      if (changed_.wait_until(mutex_, deadline) == std::cv_status::timeout) return Answer::Wait;
+    }
+    return at_the_end;
+  }
+
+  void ready(std::size_t offset, double weight) PACELINE_EXCLUDES(mutex_) {
+    if (offset == 0) await_floor(true);
+    while (true) {
+      const MutexLock lock(mutex_);
+      const std::size_t from = std::min(ready_from_, worker_->gradient().size());
+      const std::size_t next = std::max(offset, from - std::min(from, kFloatsAtOnce));
+      use_locked([&](Worker& worker, Time now) { worker.ready(now, next, weight); });
+      ready_from_ = next == 0 ? kNothingReady : next;
+      if (next == offset) return;
+    }
+  }
+
+  void end_step(std::span<const float> sample) PACELINE_EXCLUDES(mutex_) {
+    await_floor(false);
+    const MutexLock lock(mutex_);
+    ready_from_ = kNothingReady;
+    use_locked([&](Worker& worker, Time now) {
+      worker.end_step(now, {sample.begin(), sample.end()});
+    });
+  }
+
+  void done(std::span<const std::byte> state) PACELINE_EXCLUDES(mutex_) {
+    use([&](Worker& worker, Time now) {
+      const MutablePayload copy = state.empty() ? nullptr : process_.pool().take(state.size());
+      if (copy) std::ranges::copy(state, copy->bytes().begin());
+      worker.done(now, copy);
+    });
+  }
+
+  // The launcher stops the run when it hears this from the first worker. So the worker must know of
+  // the end before the launcher does.
+  Action finish(bool is_sound, bool has_failed) PACELINE_EXCLUDES(mutex_) {
+    const auto ask = [&](Worker& worker, Time now) { return worker.finish(now, is_sound); };
+    if (std::exchange(has_finished_, true)) return await(Action::Over, ask);
+    Action action = Action::Over;
+    use([&](Worker& worker, Time now) { action = ask(worker, now); });
+    if (embedded_.index == 0 || has_failed) {
+      process_.send({.script_ended = has_failed ? ExitCode::Failed : ExitCode::Ok});
+    }
+    return action;
+  }
+
+  void drain() PACELINE_EXCLUDES(mutex_) {
+    const MutexLock lock(mutex_);
+    post(runtime::drain_request());
+  }
+
+  core::Stop ending() PACELINE_EXCLUDES(mutex_) {
+    const MutexLock lock(mutex_);
+    while (!ended_ && (worker_->ending() || gives_up_)) changed_.wait(mutex_);
+    return ended_.value_or(core::Stop{ExitCode::Ok, "the worker has not ended"});
+  }
+
+  // The worker's memory stays valid, because the script may still have a view of it.
+  void leave() PACELINE_EXCLUDES(mutex_) {
+    if (!thread_.joinable()) return;
+    {
+      const MutexLock lock(mutex_);
+      give_up({ExitCode::Ok, "the script has ended"});
+    }
+    thread_.join();
+  }
+
+ private:
+  static constexpr std::size_t kNothingReady = SIZE_MAX;
+
+  void drive() PACELINE_EXCLUDES(mutex_) {
+    const core::Stop stop = process_.run(*this);
+    process_.end(stop);
+    const MutexLock lock(mutex_);
+    ended_ = stop;
+    process_.drop_driver();  // The script may run on for long, and the link must not.
+    changed_.notify_all();
+  }
+
+  void post(core::Input input) PACELINE_REQUIRES(mutex_) {
+    if (!ended_) process_.driver().post(std::move(input));
+  }
+
+  template <typename Call>
+  void use_locked(const Call& call) PACELINE_REQUIRES(mutex_) {
+    try {
+      call(*worker_, process_.now());
+      if (!worker_->has_outputs() || std::exchange(is_posted_, true)) return;
+      post(core::TimerFired{core::TimerId::Policy});
+    } catch (const std::bad_alloc&) {
+      give_up({ExitCode::Refused, "the machine has no more memory: fewer workers need less"});
+    } catch (const std::exception& error) {
+      give_up({ExitCode::Bug, cat("this is a bug in Paceline: ", error.what())});
+    }
+  }
+
+  // The worker ends at once, even if it waits for the script.
+  void give_up(const core::Stop& stop) PACELINE_REQUIRES(mutex_) {
+    if (gives_up_) return;
+    gives_up_ = stop;
+    post(core::StopRequested{stop.exit_code, stop.why});
+  }
+
+  // Under a gradient code the others may complete the exchange without this worker.
+  void await_floor(bool is_in_exchange) PACELINE_EXCLUDES(mutex_) {
+    const MutexLock lock(mutex_);
+    while (!ended_ && !(is_in_exchange && worker_->has_outcome())) {
+      const Duration left = worker_->floor() - process_.now();
+      if (left <= Duration{}) return;
+      changed_.wait_for(mutex_, left);
+    }
+  }
+
+  const runtime::EmbeddedWorker embedded_;
+  runtime::RunProcess process_;
+  bool has_finished_ = false;  // Only the script's thread uses it.
+  Mutex mutex_;
+  Condition changed_;
+  std::optional<Worker> worker_ PACELINE_GUARDED_BY(mutex_);
+  bool is_posted_ PACELINE_GUARDED_BY(mutex_) = false;  // The loop will fetch the outputs.
+  std::size_t ready_from_ PACELINE_GUARDED_BY(mutex_) = kNothingReady;
+  std::optional<core::Stop> gives_up_ PACELINE_GUARDED_BY(mutex_);
+  std::optional<core::Stop> ended_ PACELINE_GUARDED_BY(mutex_);  // The driver has returned this.
+  std::thread thread_;
+};
+
+std::unique_ptr<SharedWorker> shared;  // A process takes part in one run.
+
+Status join(const char* text) {
+  if (shared) return fail(Code::InvalidArgument, "this process is a worker already");
+  const auto description = parse_json<json>(text, kLocalJson);
+  if (!description) return fail(description.error());
+  protocol::Enroll script = enroll_of(*description);
+  if (const std::string_view problem = protocol::validate(script); !problem.empty()) {
+    return fail(Code::InvalidArgument, cat("the script has ", problem));
+  }
+  auto worker = std::make_unique<SharedWorker>(
+      runtime::EmbeddedWorker{.folder = description->at("folder"),
+                              .index = description->at("rank"),
+                              .local = description->at("local"),
+                              .from_launcher = description->at("from_launcher"),
+                              .to_launcher = description->at("to_launcher")});
+  if (auto ok = worker->start(std::move(script)); !ok) return ok;
+  shared = std::move(worker);
+  return {};
+}
+
+std::string turn_json(const Worker& worker) {
+  const core::lockstep::Turn& turn = worker.turn();
+  json parts = json::array();
+  for (const protocol::Range& part : turn.parts) parts.push_back({part.begin, part.count});
+  return json{{"step", turn.step},
+              {"mode", report::to_string(turn.mode)},
+              {"is_extra", turn.is_extra},
+              {"parts", std::move(parts)},
+              {"next_step", worker.position().step},
+              {"run_epoch", worker.run_epoch()},
+              {"is_exact", worker.position().is_exact}}
+      .dump();
+}
+
+void put(std::string_view text, char* to, std::size_t size) {
+  if (size > 0) to[text.copy(to, size - 1)] = '\0';
+}
+
+}  // namespace
+}  // namespace paceline::script
+
+using paceline::Time;
+using paceline::core::lockstep::Action;
+using paceline::core::lockstep::Outcome;
+using paceline::core::lockstep::Worker;
+using paceline::script::put;
+using paceline::script::shared;
+
+int paceline_lockstep_join(const char* description, char* error, std::size_t size) {
+  try {
+    const paceline::Status joined = paceline::script::join(description);
+    if (joined) return 0;
+    put(to_string(joined.error()), error, size);
+  } catch (const std::exception& problem) {
+    put(problem.what(), error, size);
+  }
+  return 1;
+}
+
+float* paceline_lockstep_vector() {
+  float* vector = nullptr;
+  shared->use([&](Worker& worker, Time) { vector = worker.gradient().data(); });
+  return vector;
+}
+
+int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until) {
+  return static_cast<int>(shared->await(
+      Action::Over, [&](Worker& worker, Time now) { return worker.next(now, epoch, until); }));
+}
+
+int paceline_lockstep_flush() {
+  return static_cast<int>(
+      shared->await(Action::Over, [](Worker& worker, Time now) { return worker.flush(now); }));
+}
+
+int paceline_lockstep_finish(int is_sound, int has_failed) {
+  return static_cast<int>(shared->finish(is_sound != 0, has_failed != 0));
+}
+
+void paceline_lockstep_done(const char* state, std::size_t size) {
+  shared->done(std::as_bytes(std::span(state, size)));
+}
+
+const char* paceline_lockstep_turn() {
+  static std::string text;
+  shared->use([](Worker& worker, Time) { text = paceline::script::turn_json(worker); });
+  return text.c_str();
+}
+
+const std::byte* paceline_lockstep_state(std::size_t* size) {
+  paceline::Payload state;
+  shared->use([&](Worker& worker, Time) { state = worker.state(); });
+  *size = paceline::size_of(state);
+  return state ? state->bytes().data() : nullptr;
+}
+
+void paceline_lockstep_ready(std::size_t offset, double weight) { shared->ready(offset, weight); }
+
+void paceline_lockstep_end_step(const float* sample, std::size_t count) {
+  shared->end_step({sample, count});
+}
+
+int paceline_lockstep_has_outcome() {
+  bool has_outcome = true;
+  shared->use([&](Worker& worker, Time) { has_outcome = worker.has_outcome(); });
+  return has_outcome ? 1 : 0;
+}
+
+int paceline_lockstep_await_mean(double* weight) {
+  return static_cast<int>(shared->await(Outcome::Void, [&](Worker& worker, Time now) {
+    const Outcome outcome = worker.await_mean(now);
+    if (outcome == Outcome::Mean) *weight = worker.weight();
+    return outcome;
+  }));
+}
+
+void paceline_lockstep_drain() {
+  if (shared) shared->drain();
+}
+
+int paceline_lockstep_ending(char* why, std::size_t size, int* run_exit_code) {
+  const paceline::core::Stop stop = shared->ending();
+  put(stop.why, why, size);
+  *run_exit_code = stop.run_exit_code ? to_int(*stop.run_exit_code) : -1;
+  return to_int(stop.exit_code);
+}
+
+void paceline_lockstep_leave() {
+  if (shared) shared->leave();
+}
