@@ -20,7 +20,6 @@
 #include <asio/read.hpp>
 #include <asio/read_until.hpp>
 #include <asio/redirect_error.hpp>
-#include <asio/ssl/stream.hpp>
 #include <asio/steady_timer.hpp>
 #include <asio/use_awaitable.hpp>
 #include <asio/write.hpp>
@@ -30,7 +29,6 @@
 #include "paceline/net/address.h"
 #include "paceline/net/stream.h"
 #include "paceline/net/tls.h"
-#include "paceline/net/tls_context.h"
 #include "paceline/protocol/handshake.h"
 
 namespace paceline::net {
@@ -38,7 +36,6 @@ namespace {
 
 using namespace std::chrono_literals;
 using Steady = std::chrono::steady_clock;
-using TlsSocket = asio::ssl::stream<Socket>;
 
 // A client must send its request or its hello within this time.
 constexpr auto kHelloTimeout = 5s;
@@ -54,19 +51,63 @@ constexpr std::size_t kRelayBytes = 256U << 10U;
 
 auto into(std::error_code& error) { return asio::redirect_error(asio::use_awaitable, error); }
 
+// std::function copies its target, and the handler of a coroutine can only be moved.
+template <typename Handler>
+auto copyable(Handler handler) {
+  return [shared = std::make_shared<Handler>(std::move(handler))](auto... results) {
+    (*shared)(results...);
+  };
+}
+
+// Asio would move at most 64 KiB in one call.
+std::size_t in_large_steps(const std::error_code& error, std::size_t) {
+  return error ? 0 : kRelayBytes;
+}
+std::size_t whatever_arrives(const std::error_code& error, std::size_t n) {
+  return error || n > 0 ? 0 : kRelayBytes;
+}
+
+// A TlsSocket lets Asio's algorithms and coroutines use a TLS stream.
+class TlsSocket {
+ public:
+  using executor_type = Socket::executor_type;
+  TlsSocket(Socket socket, std::shared_ptr<TlsContext> tls)
+      : stream_(make_tls_stream(std::move(socket), std::move(tls))) {}
+
+  executor_type get_executor() { return next_layer().get_executor(); }
+  Socket& next_layer() { return stream_->socket(); }
+
+  template <typename Token>
+  auto async_handshake(bool as_client, Token&& token) {
+    return asio::async_initiate<Token, void(std::error_code)>(
+        [this, as_client](auto done) { stream_->secure(as_client, copyable(std::move(done))); },
+        token);
+  }
+  template <typename Buffers, typename Done>
+  void async_read_some(const Buffers& buffers, Done&& done) {
+    const asio::mutable_buffer space = *asio::buffer_sequence_begin(buffers);
+    stream_->read_some({static_cast<std::byte*>(space.data()), space.size()},
+                       copyable(std::forward<Done>(done)));
+  }
+  template <typename Buffers, typename Done>
+  void async_write_some(const Buffers& buffers, Done&& done) {
+    writing_ = *asio::buffer_sequence_begin(buffers);
+    stream_->write_some({&writing_, 1}, copyable(std::forward<Done>(done)));
+  }
+
+ private:
+  std::unique_ptr<Stream> stream_;
+  asio::const_buffer writing_;
+};
+
 // A client has its connection from outside, and the connection to which the proxy relays it.
 class Client {
  public:
   Client(Socket socket, std::shared_ptr<TlsContext> tls)
-      : tls_(std::move(tls)),
-        outside(std::move(socket), tls_->context),
+      : outside(std::move(socket), std::move(tls)),
         inside(outside.get_executor()),
         timer_(outside.get_executor()) {}
 
- private:
-  std::shared_ptr<TlsContext> tls_;
-
- public:
   TlsSocket outside;
   Socket inside;
 
@@ -101,8 +142,9 @@ asio::awaitable<bool> relay(std::shared_ptr<Client> client, From& from, To& to) 
   std::error_code error;
   while (!error) {
     std::error_code over;
-    const std::size_t n = co_await from.async_read_some(asio::buffer(bytes), into(over));
-    if (n > 0) co_await asio::async_write(to, asio::buffer(bytes, n), into(error));
+    const std::size_t n =
+        co_await asio::async_read(from, asio::buffer(bytes), whatever_arrives, into(over));
+    if (n > 0) co_await asio::async_write(to, asio::buffer(bytes, n), in_large_steps, into(error));
     if (over) break;
   }
   std::error_code ignored;
@@ -221,7 +263,7 @@ void Proxy::Impl::add(Socket socket) {
 asio::awaitable<void> Proxy::Impl::serve(std::shared_ptr<Client> client) {
   Client::set_deadline(client, kHelloTimeout);
   std::error_code error;
-  co_await client->outside.async_handshake(asio::ssl::stream_base::server, into(error));
+  co_await client->outside.async_handshake(/*as_client=*/false, into(error));
   if (error) co_return;
   char first = 0;
   co_await asio::async_read(client->outside, asio::buffer(&first, 1), into(error));
@@ -310,8 +352,8 @@ asio::awaitable<void> send_request(asio::io_context& io, Address to,
   co_await asio::async_connect(socket, found, into(attempt.error));
   if (attempt.error) co_return;
   attempt.stage = Attempt::Stage::Prove;
-  TlsSocket stream(Socket(std::move(socket)), tls->context);
-  co_await stream.async_handshake(asio::ssl::stream_base::client, into(attempt.error));
+  TlsSocket stream(Socket(std::move(socket)), std::move(tls));
+  co_await stream.async_handshake(/*as_client=*/true, into(attempt.error));
   if (attempt.error) co_return;
   co_await asio::async_write(stream, asio::buffer(line), into(attempt.error));
   if (attempt.error) co_return;

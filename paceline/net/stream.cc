@@ -11,7 +11,6 @@
 #include <asio/error.hpp>
 #include <asio/post.hpp>
 #include <asio/ssl/error.hpp>
-#include <asio/ssl/stream.hpp>
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -21,7 +20,6 @@
 
 #include "paceline/base/text.h"
 #include "paceline/net/pool.h"
-#include "paceline/net/tls_context.h"
 
 namespace paceline::net {
 namespace {
@@ -182,29 +180,6 @@ class UnixStream final : public PlainStream {
   std::deque<Fd> handles_;
 };
 
-class TlsStream final : public Stream {
- public:
-  TlsStream(Socket socket, std::shared_ptr<TlsContext> context)
-      : context_(std::move(context)), stream_(std::move(socket), context_->context) {}
-
-  void secure(bool as_client, Done done) override {
-    stream_.async_handshake(
-        as_client ? asio::ssl::stream_base::client : asio::ssl::stream_base::server,
-        std::move(done));
-  }
-  void read_some(std::span<std::byte> space, IoDone done) override {
-    stream_.async_read_some(buffer_of(space), std::move(done));
-  }
-  void write_some(std::span<const asio::const_buffer> buffers, IoDone done) override {
-    stream_.async_write_some(buffers, std::move(done));
-  }
-  Socket& socket() override { return stream_.next_layer(); }
-
- private:
-  std::shared_ptr<TlsContext> context_;
-  asio::ssl::stream<Socket> stream_;
-};
-
 void set_option(Socket& socket, int level, int name, int value) {
   // Not every system has each option. Without one, a dead peer is noticed later.
   static_cast<void>(setsockopt(socket.native_handle(), level, name, &value, sizeof value));
@@ -230,10 +205,6 @@ std::unique_ptr<Stream> make_unix_stream(Socket socket) {
   return std::make_unique<UnixStream>(std::move(socket));
 }
 
-std::unique_ptr<Stream> make_tls_stream(Socket socket, std::shared_ptr<TlsContext> context) {
-  return std::make_unique<TlsStream>(std::move(socket), std::move(context));
-}
-
 void tune_tcp(Socket& socket, std::chrono::milliseconds timeout) {
   std::error_code error;
   const auto family = socket.local_endpoint(error).protocol().family();
@@ -252,7 +223,7 @@ void tune_tcp(Socket& socket, std::chrono::milliseconds timeout) {
 void close_on_exec(int file) { static_cast<void>(fcntl(file, F_SETFD, FD_CLOEXEC)); }
 
 Error stream_error(const std::error_code& error) {
-  if (error == asio::error::eof || error == asio::ssl::error::stream_truncated) {
+  if (error == asio::error::eof) {
     return {Code::Unavailable, "closed the connection"};
   }
   if (error == asio::error::timed_out) {
