@@ -79,7 +79,7 @@ def _state_of(generator: Any) -> Any:
         return generator.get_state()
     if hasattr(generator, "getstate"):
         return generator.getstate()
-    return _without_arrays(generator.bit_generator.state if hasattr(generator, "bit_generator") else generator.get_state(legacy=False))
+    return _without_arrays(generator.bit_generator.state if isinstance(generator, numpy.random.Generator) else generator.get_state(legacy=False))
 
 
 def _without_arrays(value: Any) -> Any:
