@@ -236,6 +236,37 @@ std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estim
   return plans;
 }
 
+// A user who names a code gets all workers that can compute one of its partitions.
+std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
+                               const Plan& current) {
+  const std::uint64_t units = situation.batch.samples;
+  std::ranges::sort(workers, {}, [&](const Candidate& each) {
+    return std::pair(!current.shares.contains(each.id), each.id);
+  });
+  CodeChoice code = current.code;
+  const auto is_too_small = [&](const Candidate& each) {
+    return each.capacity * code.partitions < units;
+  };
+  do {
+    const auto count = static_cast<std::uint32_t>(workers.size());
+    if (count == 0) return std::nullopt;
+    if (code.offered == count) continue;
+    code = choose_code(situation.code, count, units / situation.batch.least, situation.seed);
+  } while (std::erase_if(workers, is_too_small) > 0);
+  workers.resize(code.coding.workers);
+  const Estimator estimator(situation, workers);
+  std::optional<Plan> plan =
+      workers.size() == 1 ? estimator.one_worker() : Plan{.mode = Mode::Coded};
+  if (!plan) return std::nullopt;
+  std::ranges::sort(workers, {}, &Candidate::id);
+  for (std::size_t slot = 0; slot < workers.size(); ++slot) {
+    plan->shares[workers[slot].id] = code.loads[slot] * units / code.partitions;
+  }
+  plan->code = std::move(code);
+  plan->step_seconds = estimator.step_seconds(*plan);
+  return plan;
+}
+
 std::string time_text(double seconds) {
   if (seconds >= 10) return cat(fixed(seconds, 0), " s");
   if (seconds >= 1) return cat(fixed(seconds, 1), " s");
@@ -266,7 +297,7 @@ std::string obstacle(const Situation& situation, const Estimator& estimator) {
 }  // namespace
 
 bool Plan::continues(const Plan& other) const {
-  return mode == other.mode &&
+  return mode == other.mode && code.coding == other.code.coding &&
          std::ranges::equal(shares, other.shares,
                             [](const auto& a, const auto& b) { return a.first == b.first; });
 }
@@ -310,6 +341,8 @@ double exchange_seconds(const Situation& situation, std::span<const Candidate> w
 
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current) {
+  if (!situation.code.empty())
+    return coded_plan(situation, {candidates.begin(), candidates.end()}, current);
   const Estimator estimator(situation, candidates);
   const auto has_newcomer = [&](const Plan& plan) {
     return plan.mode != Mode::Alone &&
@@ -346,6 +379,7 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
 
 std::string explain(const Situation& situation, std::span<const Candidate> candidates,
                     const Plan& plan) {
+  if (!situation.code.empty()) return plan.code.reason;
   const Estimator estimator(situation, candidates);
   if (plan.mode == Mode::Alone) {
     const std::string who = cat("worker ", plan.shares.begin()->first, " trains alone");

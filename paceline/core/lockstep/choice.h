@@ -9,6 +9,7 @@
 
 #include "paceline/algo/sync/shares.h"
 #include "paceline/base/ids.h"
+#include "paceline/core/lockstep/coded.h"
 #include "paceline/protocol/messages.h"
 
 // This file chooses how a script trains: with which workers, in which mode, and with which shares.
@@ -44,6 +45,7 @@ struct Plan {
   Compression compression = Compression::Float32;
   bool is_trial = false;  // It serves to measure new workers.
   double step_seconds = 0;
+  CodeChoice code = {};  // It is set if the user names a code. The workers have its slots in order.
 
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const;
@@ -70,6 +72,8 @@ struct Situation {
   std::uint64_t local_steps = 0;  // The user asks for so many. With 0 the run chooses.
   bool must_split = false;
   std::optional<Compression> compression = {};
+  std::string code = {};   // The user asks for this gradient code,
+  std::uint64_t seed = 1;  // whose coefficients follow from this seed.
   Corrections corrections = {};
 };
 

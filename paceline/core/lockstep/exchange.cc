@@ -71,6 +71,8 @@ class PlainReducer final : public Reducer {
     return true;
   }
 
+  using Reducer::take;
+
   void drop(WorkerId worker) override {
     const auto found = sources_.find(worker);
     if (found == sources_.end() || found->second.pieces.size() == layout_.pieces()) return;

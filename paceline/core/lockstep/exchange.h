@@ -67,6 +67,8 @@ class Reducer {
   virtual ~Reducer() = default;
   // False: the piece does not fit, so its sender is broken.
   virtual bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) = 0;
+  // The same for more numbers of a low-rank sketch.
+  virtual bool take(WorkerId, const protocol::Extension&, const Payload&) { return true; }
   // The worker sends nothing more.
   virtual void drop(WorkerId worker) = 0;
   // Adds the pieces that are new or have changed to `means`. It returns null until all are final.

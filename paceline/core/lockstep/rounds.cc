@@ -36,6 +36,7 @@ Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& mem
       out_(out),
       stats_(stats),
       pool_(pool),
+      tensors_(script.tensors),
       layout_(script.tensors),
       units_(script.units),
       least_(script.least),
@@ -58,7 +59,8 @@ bool Rounds::has_room() const {
 }
 
 void Rounds::assign(const Plan& plan, std::uint64_t until) {
-  const bool is_extra = step_ >= until;
+  const bool is_coded = plan.mode == protocol::Mode::Coded;
+  const bool is_extra = step_ >= until || (is_coded && !owed_.empty());
   const std::uint64_t steps =
       is_extra ? 1 : std::min({plan.steps, until - step_, protocol::kMaxRoundSteps});
   Round round{.assign = {.round = next_number(),
@@ -68,7 +70,9 @@ void Rounds::assign(const Plan& plan, std::uint64_t until) {
                          .is_extra = is_extra,
                          .compression = plan.compression}};
   for (const auto& [worker, share] : plan.shares) round.shares[worker];
-  if (is_extra) {
+  if (is_coded) {
+    deal_partitions(round, plan.code.coding);
+  } else if (is_extra) {
     for (const auto& [worker, share] : plan.shares) {
       add_owed(round.shares[worker], step_, plan.mode == protocol::Mode::Whole ? units_ : share);
     }
@@ -81,8 +85,10 @@ void Rounds::assign(const Plan& plan, std::uint64_t until) {
   for (const auto& [worker, share] : round.shares) {
     for (const protocol::Part& part : share.parts) add(round.assign.covers, part.range);
   }
+  std::uint32_t slot = 0;
   for (const auto& [worker, share] : round.shares) {
     protocol::Assign own = round.assign;
+    own.slot = slot++;
     own.parts = share.parts;
     members_.find(worker)->assigned = own.round;
     out_.send(worker_node(worker), std::move(own));
@@ -98,6 +104,28 @@ void Rounds::split_step(Round& round, const Plan& plan, std::uint64_t step) {
     share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
     const std::uint64_t capacity = members_.find(worker)->script.capacity;
     add_owed(share, step, std::min(count, capacity - std::min(capacity, count)));
+  }
+}
+
+// The partitions are equal. If few positions are owed, the last partitions stay empty.
+void Rounds::deal_partitions(Round& round, const protocol::Coding& coding) {
+  // choose_code() has made this code before, so it exists.
+  if (!code_ || code_->coding() != coding) code_ = ScriptCode::make(coding, tensors_).value();
+  round.assign.coding = coding;
+  round.assign.ranks = code_->ranks();
+  protocol::Range all{step_ * units_, round.assign.is_extra ? 0 : units_};
+  if (round.assign.is_extra && !owed_.empty()) {
+    all = owed_.front();
+    all.count = std::min(all.count, units_ - all.begin % units_);
+    remove(owed_, all);
+  }
+  const auto filled = std::clamp<std::uint64_t>(all.count / least_, 1, code_->partitions());
+  const auto boundary = [&](std::uint64_t p) { return std::min(p, filled) * all.count / filled; };
+  std::uint32_t slot = 0;
+  for (auto& [worker, share] : round.shares) {
+    for (const std::uint32_t p : code_->partitions_of(slot++)) {
+      share.parts.push_back({step_, {all.begin + boundary(p), boundary(p + 1) - boundary(p)}});
+    }
   }
 }
 
@@ -139,15 +167,33 @@ bool Rounds::take(WorkerId worker, const protocol::Piece& piece, const Payload& 
   const auto share = round->shares.find(worker);
   if (share == round->shares.end() || share->second.state != State::Working) return true;
   if (piece.exchange.index > round->committed || piece.steps > round->assign.steps) return false;
-  if (!round->reducer) {
-    std::vector<WorkerId> workers;
-    for (const auto& [id, each] : round->shares) {
-      if (each.state == State::Working) workers.push_back(id);
-    }
-    round->reducer = make_plain_reducer(layout_, workers, round->assign.compression, pool_);
-  }
+  if (!round->reducer) round->reducer = make_reducer(*round, piece);
   share->second.steps = piece.steps;
   return round->reducer->take(worker, piece, payload);
+}
+
+std::unique_ptr<Reducer> Rounds::make_reducer(const Round& round,
+                                              const protocol::Piece& first) const {
+  const protocol::Assign& assign = round.assign;
+  const bool is_coded = assign.mode == protocol::Mode::Coded && first.index == kCodeWord;
+  std::vector<WorkerId> workers;
+  for (const auto& [worker, share] : round.shares) {
+    if (is_coded || share.state == State::Working) workers.push_back(worker);
+  }
+  if (!is_coded) return make_plain_reducer(layout_, workers, assign.compression, pool_);
+  std::unique_ptr<Reducer> reducer = code_->reducer(assign.round, workers, assign.ranks, pool_);
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state != State::Working) reducer->drop(worker);
+  }
+  return reducer;
+}
+
+bool Rounds::take(WorkerId worker, const protocol::Extension& extension, const Payload& payload) {
+  stats_.bytes.pushed += size_of(payload);
+  const auto round = std::ranges::find(open_, extension.push.step,
+                                       [](const Round& each) { return each.assign.round; });
+  return round == open_.end() || !round->reducer ||
+         round->reducer->take(worker, extension, payload);
 }
 
 void Rounds::take(WorkerId worker, const protocol::Report& report) {

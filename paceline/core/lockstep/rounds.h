@@ -42,11 +42,12 @@ class Rounds {
   void begin_at(const protocol::Position& position);
   bool has_room() const;  // The workers may get another round now.
   // Assigns the steps before `until`, as far as a round goes. If there are none, it assigns an
-  // extra step for owed positions.
+  // extra step for owed positions. Under a code, such steps come first.
   void assign(const Plan& plan, std::uint64_t until);
 
   // False: the piece does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Extension& extension, const Payload& payload);
   void take(WorkerId worker, const protocol::Report& report);
   void drop(WorkerId worker);  // It takes no part in any open round.
   void flush();                // Rounds of several steps are to end now.
@@ -74,6 +75,8 @@ class Rounds {
   };
 
   void split_step(Round& round, const Plan& plan, std::uint64_t step);
+  void deal_partitions(Round& round, const protocol::Coding& coding);
+  std::unique_ptr<Reducer> make_reducer(const Round& round, const protocol::Piece& first) const;
   void deal_steps(Round& round, const Plan& plan);
   void add_owed(Share& share, std::uint64_t step, std::uint64_t most);
   void drop(WorkerId worker, std::uint64_t from_round);
@@ -85,7 +88,9 @@ class Rounds {
   Outbox& out_;
   RunStats& stats_;
   BufferPool& pool_;
+  std::vector<Tensor> tensors_;
   Layout layout_;
+  std::optional<ScriptCode> code_;  // It changes only while no round is open.
   std::uint64_t units_;
   std::uint64_t least_;
   std::uint64_t number_;

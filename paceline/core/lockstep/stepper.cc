@@ -24,6 +24,7 @@ Stepper::Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
     : out_(out),
       pool_(pool),
       units_(script.units),
+      tensors_(script.tensors),
       layout_(script.tensors),
       ids_(script.process_id),
       vector_(layout_.size()) {
@@ -52,6 +53,12 @@ bool Stepper::take(const protocol::Assign& assign) {
   if (assign.round <= assigned_ || rounds_.size() >= kMaxQueuedRounds) return false;
   const bool follows_another_mode = !rounds_.empty() && rounds_.back().assign.mode != assign.mode;
   if (follows_another_mode) return false;
+  if (assign.mode == protocol::Mode::Coded && (!code_ || code_->coding() != assign.coding)) {
+    Result<ScriptCode> code = ScriptCode::make(assign.coding, tensors_);
+    if (!code || !rounds_.empty()) return false;
+    code_ = std::move(*code);
+  }
+  if (assign.mode == protocol::Mode::Coded && !code_->fits(assign)) return false;
   assigned_ = assign.round;
   rounds_.push_back({assign});
   return true;
@@ -265,16 +272,23 @@ protocol::Report Stepper::report() const {
 
 // ---- in a step ----
 
+std::unique_ptr<Encoder> Stepper::make_encoder(bool is_coded) const {
+  const protocol::Assign& assign = step_->assign;
+  if (is_coded) return code_->encoder(assign, step_->exchanges, pool_);
+  return make_plain_encoder(layout_, {.exchange = {assign.round, step_->exchanges}, .steps = 1},
+                            assign.compression, pool_);
+}
+
 void Stepper::ready(std::size_t offset, double weight) {
   if (!step_ || !exchanges_gradients(turn_.mode)) return;
-  const protocol::Assign& assign = step_->assign;
+  const bool is_only_weight = turn_.mode == protocol::Mode::Coded && offset == vector_.size();
+  const bool is_coded = turn_.mode == protocol::Mode::Coded && !is_only_weight;
+  if (is_coded && step_->passes >= turn_.parts.size()) step_->is_void = true;
   if (!has_outcome()) {
-    if (!step_->encoder) {
-      step_->encoder =
-          make_plain_encoder(layout_, {.exchange = {assign.round, step_->exchanges}, .steps = 1},
-                             assign.compression, pool_);
-    }
-    step_->encoder->ready(vector_, offset, weight, out_);
+    if (!step_->encoder) step_->encoder = make_encoder(is_coded);
+    step_->encoder->ready(vector_, is_only_weight ? 0 : offset, weight, out_);
+  } else if (is_coded) {
+    step_->is_overtaken = true;
   }
   if (offset > 0) return;
   ++step_->passes;
@@ -290,6 +304,9 @@ bool Stepper::has_outcome() const {
 
 Outcome Stepper::await_mean() {
   if (!step_ || step_->is_void || !exchanges_gradients(turn_.mode)) return Outcome::Void;
+  const bool is_coded = turn_.mode == protocol::Mode::Coded && step_->passes > 0;
+  // Nobody could decode a mean if all scripts waited before their last pass.
+  if (is_coded && step_->passes < turn_.parts.size() && !has_outcome()) step_->is_void = true;
   if (!step_->waits_since) step_->waits_since = out_.now();
   const protocol::ExchangeId exchange{step_->assign.round, step_->exchanges};
   Inbound& inbound = inbound_[exchange];
@@ -306,6 +323,8 @@ Outcome Stepper::await_mean() {
   if (weight_ == 0) std::ranges::fill(vector_, 0.0F);
   step_->missing = std::move(inbound.commit->missing);
   ++step_->exchanges;
+  step_->pass_began = out_.now();
+  if (is_coded) step_->passes = turn_.parts.size();
   inbound_.erase(exchange);
   return Outcome::Mean;
 }
@@ -317,8 +336,7 @@ Time Stepper::floor(Duration of_a_batch) const {
                         static_cast<double>(units_));
   };
   if (turn_.mode != protocol::Mode::Coded) return step_->began + share(count_of(turn_.parts));
-  const bool is_needed =
-      step_->passes < turn_.parts.size() && step_->exchanges == 0 && !has_outcome();
+  const bool is_needed = step_->passes < turn_.parts.size() && !has_outcome();
   return is_needed ? step_->pass_began + share(turn_.parts[step_->passes].count) : Time{};
 }
 
@@ -344,7 +362,8 @@ void Stepper::end_step(std::vector<float> sample) {
   if (round == nullptr || is_void) return abandon(number);
   ++round->passed;
   round->computed += count_of(turn_.parts);
-  round->times.emplace_back(out_.now() - step.began - step.waited, count_of(turn_.parts));
+  round->times.emplace_back(out_.now() - step.began - step.waited,
+                            step.is_overtaken ? 0 : count_of(turn_.parts));
   if (merges(turn_.mode) || !round->is_over()) return;
   finish_first_round();
   finished_.exchange_nanoseconds = nanoseconds_of(step.waited);

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "paceline/base/random.h"
+#include "paceline/core/lockstep/coded.h"
 #include "paceline/core/lockstep/exchange.h"
 #include "paceline/core/lockstep/replica.h"
 
@@ -120,7 +121,8 @@ class Stepper {
     protocol::Assign assign;  // It has no parts, and outlives an abandoned round.
     Time began{};
     Time pass_began{};
-    std::size_t passes = 0;  // So many vectors of this exchange are complete.
+    std::size_t passes = 0;     // So many vectors of this step are complete.
+    bool is_overtaken = false;  // Under a code, the mean has come before the last pass ended.
     std::uint32_t exchanges = 0;
     std::unique_ptr<Encoder> encoder = {};
     std::optional<Time> waits_since = {};
@@ -133,6 +135,7 @@ class Stepper {
   Round* find(std::uint64_t round);
   Round* current();  // It is the first round that is not pushed.
   const protocol::Commit* commit_of(const protocol::ExchangeId& exchange) const;
+  std::unique_ptr<Encoder> make_encoder(bool is_coded) const;
   void skip_steps_of_others(Round& round);
   bool push(Round& round);
   void apply_mean(bool rebases);
@@ -144,7 +147,9 @@ class Stepper {
   Outbox& out_;
   BufferPool& pool_;
   std::uint64_t units_;
+  std::vector<Tensor> tensors_;
   Layout layout_;
+  std::optional<ScriptCode> code_;  // The rounds in `rounds_` have this code, if any.
   Rng ids_;
   std::vector<float> vector_;
   protocol::Position position_;

@@ -29,7 +29,9 @@ Situation situation_of(const Options& options, const protocol::Enroll& script) {
           .epoch_steps = script.epoch_steps,
           .local_steps = script.local_steps.value_or(options.local_steps),
           .must_split = script.must_split || options.must_split,
-          .compression = options.compression};
+          .compression = options.compression,
+          .code = options.code,
+          .seed = options.seed};
 }
 
 }  // namespace
@@ -67,6 +69,10 @@ Training::Training(const Options& options, const protocol::Enroll& script,
 
 bool Training::take(WorkerId worker, const protocol::Piece& piece, const Payload& payload) {
   return rounds_.take(worker, piece, payload);
+}
+
+bool Training::take(WorkerId worker, const protocol::Extension& extension, const Payload& payload) {
+  return rounds_.take(worker, extension, payload);
 }
 
 bool Training::take(WorkerId worker, const protocol::ReplicaPart& part, const Payload& payload) {
@@ -179,6 +185,7 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   plan_ = std::move(plan);
   chosen_ = out_.now();
   stats_.split->mode = plan_.mode;
+  stats_.split->code = plan_.code.coding.spec;
   stats_.local_steps = merges(plan_.mode) ? plan_.steps : 1;
   for (const Candidate& each : candidates) {
     const auto share = plan_.shares.find(each.id);
@@ -188,7 +195,7 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
     stats.share = !is_in ? 0 : plan_.mode == protocol::Mode::Whole ? script_.units : share->second;
   }
   const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& each) {
-    return each.time || !plan_.shares.contains(each.id);
+    return each.time || !situation_.code.empty() || !plan_.shares.contains(each.id);
   });
   const bool is_news = !plan_.continues(explained_) ||
                        plan_.compression != explained_.compression ||

@@ -61,6 +61,7 @@ class Training {
 
   // These return false if the message does not fit, so that its sender is broken.
   bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Extension& extension, const Payload& payload);
   bool take(WorkerId worker, const protocol::ReplicaPart& part, const Payload& payload);
   void take(WorkerId worker, const protocol::Report& report);
   void take(WorkerId worker, const protocol::Goodbye& goodbye);

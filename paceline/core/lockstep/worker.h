@@ -50,7 +50,10 @@ class Worker {
 
   // With Mode::Exact and Mode::Coded the script exchanges gradient() after each backward pass. It
   // calls ready() as Encoder::ready() says, and then await_mean() until that does not say Wait.
-  // Under a code it calls await_mean() after the last pass, or as soon as has_outcome().
+  //
+  // Under a code a step has one such exchange. The script calls await_mean() after the last pass,
+  // or after any pass if has_outcome(). Before its first pass, it may add up a number of all
+  // workers without the code: it gives the number as `weight`, with the vector's size as `offset`.
   void ready(Time now, std::size_t offset, double weight);
   bool has_outcome() const { return stepper_.has_outcome(); }
   Outcome await_mean(Time now);

@@ -1,0 +1,70 @@
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/core/lockstep/exchange.h"
+
+// A gradient code cuts a step's window into partitions, and gives each partition to several
+// workers. A worker makes one pass for each of its partitions, and then sends one code word. The
+// first words that suffice give the mean (docs/explanation/gradient-codes.md).
+namespace paceline::core::lockstep {
+
+// A code word travels as one Piece with this index.
+inline constexpr std::uint32_t kCodeWord = 0xFFFFFFFF;
+
+// Fails if scripts cannot train with `spec`, whatever the number of workers. If the code exists for
+// no number, the error is the one for `workers`.
+Status check_code(std::string_view spec, std::uint32_t workers);
+
+struct CodeChoice {
+  protocol::Coding coding = {};  // One worker has no code. Then `spec` is empty.
+  std::uint32_t offered = 0;     // So many workers were there. The code may use fewer.
+  std::uint32_t partitions = 1;
+  std::vector<std::uint64_t> loads = {1};  // The worker of each slot has so many partitions.
+  std::string reason = {};                 // It says which code the run has, and why.
+};
+
+// Returns the user's code if it exists for `workers` and has at most `most_partitions` partitions.
+// Otherwise it returns the nearest exact code, for fewer workers if need be. `spec` has passed
+// check_code().
+CodeChoice choose_code(std::string_view spec, std::uint32_t workers, std::uint64_t most_partitions,
+                       std::uint64_t seed);
+
+// This is one code for one script's vector. On the coordinator it also tracks the ranks of a
+// low-rank code from step to step. Its encoders and reducers may outlive it.
+class ScriptCode {
+ public:
+  static Result<ScriptCode> make(const protocol::Coding& coding, std::span<const Tensor> tensors);
+
+  const protocol::Coding& coding() const;
+  std::uint32_t partitions() const;
+  // Returns the partitions of a slot (< coding().workers), in the order of the worker's passes.
+  std::span<const std::uint32_t> partitions_of(std::uint32_t slot) const;
+  // Returns Assign::ranks for a new round.
+  std::vector<Ranks> ranks() const;
+
+  bool fits(const protocol::Assign& round) const;  // Its slot, parts and ranks are this code's.
+
+  // The round must fit. The pool must outlive the results.
+  std::unique_ptr<Encoder> encoder(const protocol::Assign& round, std::uint32_t exchange,
+                                   BufferPool& pool) const;
+  // `workers` has the worker of each slot. In the mean, a float of the script's header is 1 if it
+  // was not 0 in some partition with a weight. Otherwise it is 0.
+  std::unique_ptr<Reducer> reducer(std::uint64_t round, std::span<const WorkerId> workers,
+                                   std::vector<Ranks> ranks, BufferPool& pool) const;
+
+  struct State;
+
+ private:
+  explicit ScriptCode(std::shared_ptr<State> state) : state_(std::move(state)) {}
+
+  std::shared_ptr<State> state_;
+};
+
+}  // namespace paceline::core::lockstep
