@@ -361,6 +361,13 @@ class Session:
         has_gradient = self.turn.weight > 0 or self.turn.assignment.exchange is not None
         return has_gradient and not gradients.is_void and not self.backend.takes_update(optimizer)
 
+    def rate_factor(self, optimizer: Optimizer) -> float:
+        assignment = self.turn.assignment if self.turn else None
+        if assignment is None or assignment.mode != "local":
+            return 1.0
+        positions = sum(each.end - each.begin for each in assignment.parts)
+        return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self.division.units))
+
     def after_update(self, optimizer: Optimizer) -> None:
         turn = self.turn
         if turn and (self._pass is None or self._pass.updates):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -10,7 +11,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 
-__all__ = ["UpdateListener", "guard"]
+__all__ = ["UpdateListener", "guard", "local_rate_factor"]
 
 
 class UpdateListener(Protocol):
@@ -20,6 +21,9 @@ class UpdateListener(Protocol):
     def may_update(self, optimizer: Optimizer) -> bool:
         """The gradients are complete. Returns whether the optimizer applies them."""
 
+    def rate_factor(self, optimizer: Optimizer) -> float:
+        """Returns the factor for the learning rate of this update. The script never sees the product."""
+
     def after_update(self, optimizer: Optimizer) -> None:
         """The call ends, with or without an update."""
 
@@ -28,31 +32,49 @@ class _NoUpdate(Exception):
     """Leaves an optimizer's step from inside its closure."""
 
 
+def local_rate_factor(optimizer: Optimizer, share: float) -> float:
+    """Returns the factor for the learning rate of a local step on that share of a batch, which lies in (0, 1].
+
+    The gradient of a part is noisier than that of the batch, so Adam divides it by more. If the gradient is all noise, the merged
+    step shrinks with the root of the share. Without noise it does not shrink. The factor is the geometric mean of the two
+    corrections. docs/explanation/local-steps.md has the measurements.
+    """
+    return min(2.0, share**-0.25) if isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW)) else 1.0
+
+
 def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
     """Wraps the `step` of any optimizer. A step that is left out still runs its closure once."""
 
     def step(inner: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
         result = None
+        undo = contextlib.ExitStack()
+
+        def begin_update() -> bool:
+            if not listener.may_update(optimizer):
+                return False
+            if (factor := listener.rate_factor(optimizer)) != 1:
+                for group in optimizer.param_groups:
+                    undo.callback(group.update, lr=group["lr"])
+                    group["lr"] = group["lr"] * factor
+            return True
 
         def checked_closure() -> Any:
             nonlocal result
             assert closure
             result = closure()
-            if not listener.may_update(optimizer):
+            if not begin_update():
                 raise _NoUpdate
             return result
 
-        if not listener.before_update(optimizer):
-            with torch.enable_grad():
-                result = closure() if closure else None
-        elif closure is None:
-            result = inner(*args, **kwargs) if listener.may_update(optimizer) else None
-        else:
-            try:
+        with undo, contextlib.suppress(_NoUpdate):
+            if not listener.before_update(optimizer):
+                with torch.enable_grad():
+                    result = closure() if closure else None
+            elif closure is None:
+                result = inner(*args, **kwargs) if begin_update() else None
+            else:
                 result = inner(checked_closure, *args[1:], **kwargs) if args else inner(**kwargs | {"closure": checked_closure})
-            except _NoUpdate:
-                pass
         listener.after_update(optimizer)
         return result
 

@@ -1,0 +1,176 @@
+"""Starts live runs for the benchmarks, on this machine or on hosts that are network namespaces of it."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+import os
+import pathlib
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+
+ROOT = pathlib.Path(__file__).resolve().parents[1]
+PACELINE = ROOT / "build/release/bin/paceline"
+ENVIRONMENT = os.environ | {"PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"}
+DEADLINE = 1800  # No wait takes more seconds.
+
+
+def call(*words: object) -> None:
+    subprocess.run(list(map(str, words)), check=True)
+
+
+def wait_until(condition: Callable[[], object], what: str) -> None:
+    deadline = time.monotonic() + DEADLINE
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"Waited {DEADLINE} s for {what}.")
+        time.sleep(0.02)
+
+
+def limit(space: str, device: str, megabits: float, queue: str) -> None:
+    burst = max(4096, int(megabits * 320))  # These are the bytes of 2.5 ms.
+    call("tc", "-n", space, "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{megabits}mbit", "burst", burst, "latency", queue)
+
+
+def connect(names: Sequence[str], megabits: float, queue: str = "200ms", plug: Callable[[str, str, str], None] | None = None) -> None:
+    """Creates hosts from 10.78.0.1 on. The first name is their switch, which buffers `queue` for a full link.
+
+    `plug(switch, port, host)` may make the cable of the last host.
+    """
+    switch = names[0]
+    call("ip", "netns", "add", switch)
+    call("ip", "-n", switch, "link", "add", "switch", "up", "type", "bridge")
+    for number, name in enumerate(names[1:], 1):
+        port = f"port{number}"
+        call("ip", "netns", "add", name)
+        if plug and name == names[-1]:
+            plug(switch, port, name)
+        else:
+            call("ip", "link", "add", "eth0", "netns", name, "type", "veth", "peer", port, "netns", switch)
+        call("ip", "-n", switch, "link", "set", port, "master", "switch", "up")
+        call("ip", "-n", name, "address", "add", f"10.78.0.{number}/24", "dev", "eth0")
+        call("ip", "-n", name, "link", "set", "lo", "up")
+        call("ip", "-n", name, "link", "set", "eth0", "up")
+        # A host holds back what its link cannot carry yet. Only the switch drops packets.
+        limit(name, "eth0", megabits, "1s")
+        limit(switch, port, megabits, queue)
+
+
+@contextlib.contextmanager
+def process(*words: object, **options: object) -> Iterator[subprocess.Popen]:
+    """Runs a program until the block ends."""
+    child = subprocess.Popen(list(map(str, words)), **{"env": ENVIRONMENT} | options)
+    try:
+        yield child
+    finally:
+        child.terminate()
+        try:
+            child.wait(20)
+        except subprocess.TimeoutExpired:
+            child.kill()
+            child.wait()
+
+
+@contextlib.contextmanager
+def hosts(count: int, megabits: float, delay_ms: int = 0) -> Iterator[list[list[str]]]:
+    """Gives, for each host, the words that start a program on it. This needs root.
+
+    The last host's packets take `delay_ms` longer in each direction. That needs vde-switch and vde-wirefilter.
+    """
+    with contextlib.ExitStack() as stack:
+        folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
+        names = [f"{folder.name}-{number}" for number in range(count + 1)]
+        for name in names:
+            stack.callback(subprocess.run, ["ip", "netns", "delete", name], check=False)
+
+        def plug(switch: str, port: str, host: str) -> None:
+            quiet = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+            for space, device in ((switch, port), (host, "eth0")):
+                stack.enter_context(process("ip", "netns", "exec", space, "vde_switch", "-s", folder / device, "-t", device, **quiet))
+                wait_until(lambda: not subprocess.run(["ip", "-n", space, "link", "show", device], capture_output=True).returncode, device)
+            stack.enter_context(process("wirefilter", "-v", f"{folder / port}:{folder / 'eth0'}", "-d", delay_ms, **quiet))
+
+        connect(names, megabits, plug=plug if delay_ms else None)
+        yield [["ip", "netns", "exec", name] for name in names[1:]]
+
+
+@dataclasses.dataclass
+class Machine:
+    prefix: Sequence[object] = ()  # These words come before `paceline`.
+    options: Sequence[object] = ()  # These come after `run` or `join`.
+    workers: int = 1
+
+
+@dataclasses.dataclass
+class Run:
+    script: Sequence[object]  # The script calls wait_for_all(), and its first worker calls report().
+    machines: Sequence[Machine]
+
+
+def wait_for_all() -> None:
+    """A worker calls this before it trains, so that no other worker's start competes with its steps."""
+    if folder := os.environ.get("BENCH_FOLDER"):
+        pathlib.Path(folder, f"ready-{os.getpid()}").touch()
+        wait_until(pathlib.Path(folder, "go").exists, "the other workers")
+
+
+def report(**result: object) -> None:
+    pathlib.Path("result.json").write_text(json.dumps(result))
+
+
+def train(runs: Sequence[Run]) -> list[dict]:
+    """Trains the runs side by side. Returns what each one has reported, with its summary under "summary"."""
+    with contextlib.ExitStack() as stack:
+        base = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
+        children: dict[pathlib.Path, subprocess.Popen] = {}
+
+        def start(folder: pathlib.Path, run: Run, machine: Machine, *words: str) -> None:
+            folder.mkdir()
+            log = stack.enter_context((folder / "log").open("w"))
+            command = [*machine.prefix, PACELINE, *words, "-np", machine.workers, *machine.options, *run.script]
+            environment = ENVIRONMENT | {"BENCH_FOLDER": str(base)}
+            children[folder] = stack.enter_context(process(*command, cwd=folder, env=environment, stdout=log, stderr=log))
+
+        def are_sound() -> bool:
+            for folder, child in children.items():
+                if child.poll():
+                    sys.exit(f"{(folder / 'log').read_text()[-4000:]}\n{' '.join(child.args)} ended with {child.returncode}.")
+            return True
+
+        firsts = [base / str(number) for number in range(len(runs))]
+        for first, run in zip(firsts, runs):
+            start(first, run, run.machines[0], "run", *["--open"] * (len(run.machines) > 1))
+            for number, machine in enumerate(run.machines[1:]):
+                def key() -> list[str]:
+                    return re.findall(r"paceline join (\S+) ", (first / "log").read_text())
+
+                wait_until(lambda: are_sound() and key(), "the run's token")
+                start(base / f"{first.name}-{number}", run, machine, "join", key()[0])
+        workers = sum(machine.workers for run in runs for machine in run.machines)
+        wait_until(lambda: are_sound() and len(list(base.glob("ready-*"))) >= workers, "the workers' start")
+        (base / "go").touch()
+        wait_until(lambda: are_sound() and all(children[first].poll() == 0 for first in firsts), "the runs' end")
+        return [
+            json.loads((first / "result.json").read_text()) | {"summary": json.loads((first / "runs/latest/summary.json").read_text())}
+            for first in firsts
+        ]
+
+
+def table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+    """Returns a Markdown table. Floats get two decimals."""
+    lines = [head, ["---"] * len(head), *rows]
+    return "\n".join("| " + " | ".join(f"{cell:.2f}" if isinstance(cell, float) else str(cell) for cell in line) + " |" for line in lines)
+
+
+def publish(page: str, name: str, text: str) -> None:
+    """Replaces what stands between the markers <!-- NAME --> and <!-- end --> of a page."""
+    path = ROOT / page
+    before, marker, rest = path.read_text().partition(f"<!-- {name} -->\n")
+    if not marker:
+        sys.exit(f"{page} lacks the line <!-- {name} -->.")
+    path.write_text(f"{before}{marker}{text}\n{rest[rest.index('<!-- end -->'):]}")
