@@ -4,7 +4,7 @@
 Two workers train a network of 25 million parameters with momentum, in turns with and without checkpoints. Prints the
 seconds that a checkpoint adds, and their share if one is written every minute.
 
-    bench/checkpoint.py                 about 7 minutes; needs the target ddp_worker
+    bench/checkpoint.py                 about 7 minutes; needs the target large_worker
 """
 
 import argparse
@@ -23,7 +23,7 @@ def train(programs, steps, every):
     with tempfile.TemporaryDirectory() as folder:
         settings = {"run.dir": folder, "run.seed": 1, "run.checkpoint_every": every, "train.samples": steps * 64,
                     "train.batch_size": 32, "train.evaluate": "false", "optimizer.lr": 0.01, "optimizer.momentum": 0.9,
-                    "cluster.workers": 2, "model.program": programs / "ddp_worker"}
+                    "cluster.workers": 2, "model.program": programs / "large_worker"}
         config = pathlib.Path(folder) / "run.toml"
         config.write_text("")
         command = [programs / "paceline", "train", config, "--sync", "bsp", "--json"]

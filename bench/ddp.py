@@ -1,177 +1,161 @@
 #!/usr/bin/env python3
-"""How long does a BSP step take, beside PyTorch's DistributedDataParallel?
+"""How long does an exact step take, beside PyTorch's DistributedDataParallel (DDP) over gloo?
 
-Two workers with one thread each train the same network on the same machine, in turns: Paceline under
-bsp, then DDP over gloo. Prints the median time of a step and the ratio: below 1, Paceline is faster.
+Two hosts with a link of 1 Gbit/s train a model of 25 million parameters, with the same global batch
+under both tools. The hosts are network namespaces of this machine, so this needs root. The layers
+sleep instead of computing, in proportion to their samples: a third of the time in the forward pass,
+and two thirds in the backward pass. Gradients, their exchange and the optimizer are real.
 
-    cmake --build --preset release --target ddp_worker
-    bench/ddp.py                                    `paceline train`, about ten minutes
-    bench/ddp.py --scripts                          the same PyTorch script under both
-    bench/ddp.py --models cnn --paceline build/release/bin other/build/release/bin
+    bench/ddp.py                 all cases, about four minutes
+    bench/ddp.py exchange        gloo's bare all-reduce, and a whole step of Paceline without sleep or update
+    bench/ddp.py equal unequal   a step on speeds 1 and 1, and on speeds 1 and 1/3
+
+--write puts the table into docs/explanation/speedup.md.
 """
 
+from __future__ import annotations
+
 import argparse
+import contextlib
 import json
 import os
 import pathlib
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterable
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
-WORKERS = 2
-BATCH = 32  # samples of each worker
-LR = 0.01
+import live
+import torch
+from torch import Tensor, nn
 
-# Steps of a run. The MLP has 25 million parameters, the others have a tenth and a quarter of a million.
-STEPS = {"cnn": 600, "mlp": 120, "resnet20": 60}
-
-# Fresh pages cost more than the arithmetic: paceline-worker keeps its memory, so DDP does too.
-KEEP_MEMORY = {"MALLOC_MMAP_MAX_": "0", "MALLOC_TRIM_THRESHOLD_": str(2**31 - 1)}
-
-
-def paceline_step(programs, model, steps, folder):
-    """Returns the seconds of a step under bsp."""
-    settings = {
-        "run.dir": f'"{folder}"', "train.samples": steps * WORKERS * BATCH, "train.batch_size": BATCH,
-        "train.evaluate": "false", "optimizer.lr": LR, "cluster.workers": WORKERS,
-    }
-    if model == "mlp":
-        settings["model.program"] = f'"{programs / "ddp_worker"}"'
-    config = folder / "run.toml"
-    config.write_text("".join(f"{key} = {value}\n" for key, value in settings.items()))
-    command = [programs / "paceline", "train", config, "--sync", "bsp", "--json"]
-    run = subprocess.run(command, capture_output=True, text=True, check=False)
-    if run.returncode != 0:
-        sys.exit(run.stderr)
-    summary = json.loads(run.stdout)
-    return summary["seconds"] / summary["versions"]
+FILE = pathlib.Path(__file__).resolve()
+LAYERS = 24
+BATCH = 64  # of both hosts together
+CASES = {"exchange": ("the exchange alone", 0, 0), "equal": ("a step, speeds 1 and 1", 1, 1), "unequal": ("a step, speeds 1 and 1/3", 1, 3)}
+# Fresh pages would cost more than the copies, so both tools keep their memory.
+KEEP_MEMORY = ["env", "MALLOC_MMAP_MAX_=0", f"MALLOC_TRIM_THRESHOLD_={2**31 - 1}"]
 
 
-def script_step(programs, model, steps, folder):
-    """Returns the seconds of a step of this file as a script of `paceline run`, which pushes each gradient."""
-    command = [programs / "paceline", "run", "-np", str(WORKERS), "--sync", "bsp", "--local-steps", "1",
-               "--set", f"run.dir={folder}", __file__, "--rank", "-1", "--models", model, "--steps", str(steps)]
-    path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
-    run = subprocess.run(command, capture_output=True, text=True, check=False,
-                         env=os.environ | KEEP_MEMORY | {"PATH": path, "OMP_NUM_THREADS": "1"})
-    if run.returncode != 0:
-        sys.exit(run.stderr)
-    return float(run.stdout.split()[-1])
+class Sleep(torch.autograd.Function):
+    """Imitates a layer whose two passes take `seconds` together."""
+
+    @staticmethod
+    def forward(context, x: Tensor, weight: Tensor, seconds: float) -> Tensor:
+        context.shape, context.seconds = weight.shape, seconds
+        time.sleep(seconds / 3)
+        return x.clone()
+
+    @staticmethod
+    def backward(context, gradient: Tensor) -> tuple[Tensor, Tensor, None]:
+        time.sleep(context.seconds * 2 / 3)
+        return gradient, torch.full(context.shape, 1e-3), None
 
 
-def ddp_step(model, steps, folder):
-    """Returns the seconds of a step under DDP. It starts this file once for each worker."""
-    meeting = folder / f"gloo{time.monotonic_ns()}"
-    workers = [
-        subprocess.Popen([sys.executable, __file__, "--rank", str(rank), "--meeting", meeting,
-                          "--models", model, "--steps", str(steps)],
-                         stdout=subprocess.PIPE, text=True, env=os.environ | KEEP_MEMORY)
-        for rank in range(WORKERS)
-    ]
-    outputs = [worker.communicate()[0] for worker in workers]
-    if any(worker.returncode != 0 for worker in workers):
-        sys.exit("DDP failed")
-    return max(map(float, outputs))
+class Model(nn.Module):
+    def __init__(self, width: int, sample_seconds: float) -> None:
+        super().__init__()
+        self.weights = nn.ParameterList(torch.zeros(width, width) for _ in range(LAYERS))
+        self.sample_seconds = sample_seconds
+
+    def forward(self, x: Tensor) -> Tensor:
+        for weight in self.weights:
+            x = Sleep.apply(x, weight, self.sample_seconds * len(x) / LAYERS)
+        return x.mean()
 
 
-def make_resnet20():
-    """This follows He et al. 2016, for small grey images."""
-    from torch import nn
-
-    class Block(nn.Module):
-        def __init__(self, inputs, outputs, stride):
-            super().__init__()
-            self.main = nn.Sequential(
-                nn.Conv2d(inputs, outputs, 3, stride, 1, bias=False), nn.BatchNorm2d(outputs), nn.ReLU(),
-                nn.Conv2d(outputs, outputs, 3, 1, 1, bias=False), nn.BatchNorm2d(outputs))
-            self.short = nn.Conv2d(inputs, outputs, 1, stride, bias=False) if stride == 2 else nn.Identity()
-
-        def forward(self, x):
-            return (self.main(x) + self.short(x)).relu()
-
-    layers = [nn.Conv2d(1, 16, 3, padding=1, bias=False), nn.BatchNorm2d(16), nn.ReLU()]
-    for inputs, outputs in ((16, 16), (16, 32), (32, 64)):
-        layers += [Block(inputs, outputs, outputs // inputs), Block(outputs, outputs, 1), Block(outputs, outputs, 1)]
-    return nn.Sequential(*layers, nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(64, 10))
+class NoUpdate(torch.optim.SGD):
+    def step(self, closure: None = None) -> None:
+        pass
 
 
-def train(rank, meeting, model, steps):
-    """Runs one worker under DDP or, without a rendezvous, under Paceline. It prints the seconds of a step."""
-    import torch
-    from torch import nn
-    from torch.nn import functional
+def time_steps(model: nn.Module, optimizer: torch.optim.Optimizer, batches: Iterable[Tensor]) -> dict:
+    """Returns the seconds and the samples of each step."""
+    begins, samples = [], []
+    for batch in batches:
+        begins.append(time.perf_counter())
+        samples.append(len(batch))
+        optimizer.zero_grad()
+        model(batch).backward()
+        optimizer.step()
+        end = time.perf_counter()
+    return {"seconds": [after - before for before, after in zip(begins, [*begins[1:], end])], "samples": samples}
 
-    torch.set_num_threads(1)
-    torch.manual_seed(1)
-    x = torch.randint(256, (60000, 1, 28, 28), dtype=torch.uint8)
-    if model == "cnn":  # as paceline/trainers/catalog/catalog.cc has it
-        net = nn.Sequential(
-            nn.Conv2d(1, 16, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2),
-            nn.Conv2d(16, 32, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2),
-            nn.Flatten(), nn.Linear(32 * 7 * 7, 64), nn.ReLU(), nn.Linear(64, 10),
-        ).to(memory_format=torch.channels_last)
-    elif model == "resnet20":
-        net = make_resnet20()
-    else:  # as ddp_worker.cc has it
-        net = nn.Sequential(nn.Linear(784, 4620), nn.ReLU(), nn.Linear(4620, 4620), nn.ReLU(),
-                            nn.Linear(4620, 10))
-        x = torch.randn(4096, 784)
-    y = torch.randint(10, (len(x),))
-    order = torch.randint(len(x), (steps + 1, BATCH))
-    optimizer = torch.optim.SGD(net.parameters(), lr=LR)
-    if meeting:
-        torch.distributed.init_process_group(
-            "gloo", init_method=f"file://{meeting}", rank=rank, world_size=WORKERS)
-        net = nn.parallel.DistributedDataParallel(net)
-    else:
+
+def work(args: argparse.Namespace) -> None:
+    """Runs one worker, under DDP if it has a rank."""
+    model = Model(args.width, args.slowness * args.compute / (BATCH / 2))
+    optimizer = (torch.optim.SGD if args.slowness else NoUpdate)(model.parameters(), lr=0.01)
+    if args.rank is None:
         import paceline
 
-        net, optimizer = paceline.prepare(net, optimizer)
-    for step, rows in enumerate(order):
-        if step == 1:  # all are there
-            begun = time.perf_counter()
-        batch = x[rows]
-        if batch.dtype == torch.uint8:
-            batch = batch.float().div_(255).sub_(0.5)
-        optimizer.zero_grad()
-        functional.cross_entropy(net(batch), y[rows]).backward()
-        optimizer.step()
-    print((time.perf_counter() - begun) / steps)
+        loader = torch.utils.data.DataLoader(torch.zeros(BATCH * args.steps, 1), BATCH)
+        live.wait_for_all()
+        result = time_steps(*paceline.prepare(model, optimizer, loader))
+    else:
+        torch.distributed.init_process_group("gloo", init_method="tcp://10.78.0.1:29500", rank=args.rank, world_size=2)
+        if args.slowness:
+            wrapped = nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True)
+            result = time_steps(wrapped, optimizer, torch.zeros(args.steps, BATCH // 2, 1))
+        else:
+            vector, result = torch.ones(LAYERS * args.width**2), {"seconds": []}
+            for _ in range(args.steps):
+                begun = time.perf_counter()
+                torch.distributed.all_reduce(vector)
+                result["seconds"].append(time.perf_counter() - begun)
+        torch.distributed.destroy_process_group()
+    live.report(**result)
 
 
-def main():
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--paceline", type=pathlib.Path, nargs="+", metavar="FOLDER",
-                        default=[ROOT / "build/release/bin"], help="of the programs; one or more")
-    parser.add_argument("--scripts", action="store_true", help="`paceline run` instead of `paceline train`")
-    parser.add_argument("--models", nargs="+", choices=STEPS)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--steps", type=int, help=argparse.SUPPRESS)
+def measure(args: argparse.Namespace, hosts: list[list[str]], case: str) -> dict:
+    name, *slowness = CASES[case]
+    script = [FILE, "--width", args.width, "--compute", args.compute, "--worker", "--steps"]
+    prefixes = [[*host, *KEEP_MEMORY, "GLOO_SOCKET_IFNAME=eth0", f"SLOWNESS={each}"] for host, each in zip(hosts, slowness)]
+    exact = ["--local-steps", 1, "--split-batches", "on"]
+    steps = args.settle + args.steps
+    [ours] = live.train([live.Run([*script, steps], [live.Machine(prefixes[0], exact), live.Machine(prefixes[1])])])
+    if max(ours["samples"][-args.steps :]) == BATCH:
+        sys.exit(f"The first host has trained alone, with the parts {ours['samples']}. Raise --settle.")
+    with contextlib.ExitStack() as stack:
+        folders = [stack.enter_context(tempfile.TemporaryDirectory()) for _ in hosts]
+        # DDP orders its buckets after the first step.
+        workers = [stack.enter_context(live.process(*prefix, sys.executable, *script, 1 + args.steps, "--rank", rank, cwd=folder))
+                   for rank, (prefix, folder) in enumerate(zip(prefixes, folders))]
+        if any(worker.wait(live.DEADLINE) for worker in workers):
+            sys.exit("DDP has failed.")
+        theirs = json.loads(pathlib.Path(folders[0], "result.json").read_text())
+    print(case, "parts", ours["samples"], *(" ".join(f"{each:.2f}" for each in run["seconds"]) for run in (ours, theirs)),
+          sep=" | ", file=sys.stderr, flush=True)
+    seconds, reference = (statistics.median(run["seconds"][-args.steps :]) for run in (ours, theirs))
+    return {"case": name, "Paceline, s": seconds, "gloo or DDP, s": reference, "ratio": seconds / reference}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("cases", nargs="*", metavar="CASE", help=", ".join(CASES))
+    parser.add_argument("--width", type=int, default=1021, help=f"of the {LAYERS} square layers (default: 1021)")
+    parser.add_argument("--compute", type=float, default=4.5, help="seconds for half the batch at speed 1 (default: 4.5)")
+    parser.add_argument("--settle", type=int, default=4, help="so many steps find the shares, and do not count (default: 4)")
+    parser.add_argument("--steps", type=int, default=3, help="the median of so many steps counts (default: 3)")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
+    parser.add_argument("--write", action="store_true", help="put the table into docs/explanation/speedup.md")
+    parser.add_argument("--worker", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--rank", type=int, help=argparse.SUPPRESS)
-    parser.add_argument("--meeting", help=argparse.SUPPRESS)
     args = parser.parse_args()
-    if args.rank is not None:
-        train(args.rank, args.meeting, args.models[0], args.steps)
+    if args.worker:
+        args.slowness = float(os.environ["SLOWNESS"])
+        work(args)
         return
-    step = script_step if args.scripts else paceline_step
-    print(f"step of {WORKERS} workers, median of {args.rounds} runs in turns")
-    for model in args.models or (["mlp", "resnet20"] if args.scripts else ["cnn", "mlp"]):
-        steps = args.steps or STEPS[model]
-        ours = {programs.resolve(): [] for programs in args.paceline}
-        ddp = []
-        with tempfile.TemporaryDirectory() as folder:
-            for _ in range(args.rounds):
-                for programs, times in ours.items():
-                    times.append(step(programs, model, steps, pathlib.Path(folder)))
-                ddp.append(ddp_step(model, steps, pathlib.Path(folder)))
-        for programs, times in ours.items():
-            ratio = statistics.median(times) / statistics.median(ddp)
-            print(f"{model}: {1e3 * statistics.median(times):7.1f} ms, DDP "
-                  f"{1e3 * statistics.median(ddp):7.1f} ms, ratio {ratio:.2f}   {programs}", flush=True)
+    if unknown := set(args.cases) - set(CASES):
+        parser.error(f"there is no case {unknown.pop()}; use {', '.join(CASES)}")
+    with live.hosts(2, 1000) as hosts:
+        rows = [measure(args, hosts, case) for case in args.cases or CASES]
+    text = (f"{live.table(list(rows[0]), [list(row.values()) for row in rows])}\n\nThe model has {LAYERS * args.width**2:,} parameters. "
+            f"Half the batch takes {args.compute} s at speed 1. Each time is the median of {args.steps} steps.")
+    print(json.dumps({"cases": rows}) if args.json else text)
+    if args.write:
+        live.publish("docs/explanation/speedup.md", "ddp", text)
 
 
 if __name__ == "__main__":

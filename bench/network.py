@@ -21,7 +21,7 @@ import sys
 import tempfile
 import time
 
-from lora_hosts import connect
+from live import connect
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 BIN = ROOT / "build/release/bin"
@@ -63,7 +63,7 @@ def events(folder):
     return [json.loads(line) for line in lines if line.endswith("}")]
 
 
-def live(hosts, folder, model, policy, local_steps):
+def measure(hosts, folder, model, policy, local_steps):
     """Returns the seconds of a follower's step, after all have joined."""
     seconds = MODELS[model][-1]
     first = start(hosts[0], folder / "0", model, "run", "--open", "--set", "cluster.replicas=0",  # as simulated
@@ -125,9 +125,9 @@ def main():
         for policy in args.policies * args.runs:
             names = [f"paceline-{os.getpid()}-{i}" for i in range(5)]
             try:
-                connect(names, f"{rate}mbit", "50ms")
+                connect(names, rate, "50ms")
                 with tempfile.TemporaryDirectory() as folder:
-                    measured[policy].append(live(names[1:], pathlib.Path(folder), model, policy, POLICIES[policy]))
+                    measured[policy].append(measure(names[1:], pathlib.Path(folder), model, policy, POLICIES[policy]))
             finally:
                 for each in names:
                     subprocess.run(["ip", "netns", "delete", each], check=False)

@@ -26,7 +26,7 @@ import sys
 import tempfile
 import time
 
-from lora_hosts import connect
+from live import connect
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 FLOORS = [20, 20, 40, 60]  # ms
@@ -102,7 +102,7 @@ class HostsRun:
     def __init__(self, args, settings, base):
         self.names = [f"paceline-{os.getpid()}-{i}" for i in range(args.hosts + 1)]
         self.followers = []
-        connect(self.names, "1gbit")
+        connect(self.names, 1000)
         self.folder = base / "0/runs/latest"
         self.errors = base / "0/err"
         self.paceline = args.paceline / "paceline"

@@ -1,5 +1,5 @@
-// A worker that trains a network of 25 million parameters on random points: ddp.py times it beside
-// the same network under PyTorch.
+// A worker that trains a network of 25 million parameters on random points.
+// checkpoint.py times its checkpoints.
 #include "paceline/trainers/libtorch/worker_main.h"
 
 using namespace paceline::train;
