@@ -6,7 +6,7 @@ BUILD = build/release
 PYTEST = .venv/bin/python -m pytest -q -n $$(($(JOBS) + 1))
 
 help:
-	@echo "make demo       train a small network twice and compare: ready in about five minutes"
+	@echo "make demo       train one script alone and on four unequal workers, and compare: seven minutes"
 	@echo "make build      build all programs: $(BUILD)/bin/paceline"
 	@echo "make wheel      build one file in dist/, which pip installs on other machines"
 	@echo "make test       run unit tests, simulated faults, Python tests and a live case of each kind"
@@ -15,14 +15,14 @@ help:
 	@echo "make format     format the C++ sources"
 	@echo "make tidy       run clang-tidy on what differs from origin/main"
 	@echo "make fuzz       fuzz each decoder for a minute (SECONDS=600 for ten)"
-	@echo "All of them first install what is missing. make demo FULL=1 trains for six minutes."
+	@echo "All of them first install what is missing."
 
-# This builds only what trains. `make build` later adds the rest to the same folder.
+# This builds only what trains a script. `make build` later adds the rest to the same folder.
 demo:
 	@tools/setup demo
 	@[ -f $(BUILD)/build.ninja ] || cmake --preset demo --log-level=WARNING
-	@cmake --build $(BUILD) -j $(JOBS) --target paceline-worker paceline
-	@tools/demo $(if $(FULL),--full)
+	@cmake --build $(BUILD) -j $(JOBS) --target paceline paceline_worker_library
+	@tools/demo
 
 CONFIGURE = grep -qs PACELINE_PYTHON:BOOL=ON $(BUILD)/CMakeCache.txt && [ -f $(BUILD)/build.ninja ] || \
 	cmake --preset release --log-level=WARNING

@@ -1,6 +1,20 @@
 # The Python package `paceline`: two libraries, without LibTorch, and plain Python around them. The
 # build's tree can be used as it is: PYTHONPATH=build/release/python python -c 'import paceline'.
-#
+set(package ${CMAKE_CURRENT_BINARY_DIR}/paceline)
+
+# Links, so that what is edited is what is imported.
+file(GLOB files RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paceline CONFIGURE_DEPENDS
+     paceline/*.py paceline/*.pyi paceline/py.typed)
+file(MAKE_DIRECTORY ${package})
+foreach(name ${files})
+  file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paceline/${name} ${package}/${name} SYMBOLIC)
+endforeach()
+
+# A script trains without the laboratory's module, so `make demo` needs nothing below.
+if(NOT PACELINE_PYTHON)
+  return()
+endif()
+
 # Python is .venv's (or the one Python_EXECUTABLE names); nanobind is taken from its packages.
 if(NOT Python_EXECUTABLE AND EXISTS ${PROJECT_SOURCE_DIR}/.venv/bin/python)
   set(Python_EXECUTABLE ${PROJECT_SOURCE_DIR}/.venv/bin/python)
@@ -21,17 +35,8 @@ paceline_sources(paceline_python ${sources})
 target_link_libraries(paceline_python PRIVATE paceline_lab Eigen3::Eigen)
 target_link_options(paceline_python PRIVATE -Wl,--exclude-libs,ALL)
 add_dependencies(programs paceline_python)
-set(package ${CMAKE_CURRENT_BINARY_DIR}/paceline)
 set_target_properties(paceline_python PROPERTIES OUTPUT_NAME _paceline
                       LIBRARY_OUTPUT_DIRECTORY ${package})
-
-# Links, so that what is edited is what is imported.
-file(GLOB files RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paceline CONFIGURE_DEPENDS
-     paceline/*.py paceline/*.pyi paceline/py.typed)
-file(MAKE_DIRECTORY ${package})
-foreach(name ${files})
-  file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paceline/${name} ${package}/${name} SYMBOLIC)
-endforeach()
 
 # The wheel takes this file. scikit-build-core adds the Python files.
 install(TARGETS paceline_python LIBRARY DESTINATION paceline COMPONENT python EXCLUDE_FROM_ALL)

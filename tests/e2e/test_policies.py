@@ -4,10 +4,9 @@ import json
 import re
 import shlex
 import subprocess
-import sys
 
 import pytest
-from conftest import BIN, CONFIG, ROOT
+from conftest import BIN, CONFIG
 
 def test_trains_to_the_end_of_its_budget(train):
     policy = "elastic_bsp:15"
@@ -80,21 +79,6 @@ def test_auto_measures_the_network_and_says_why(train):
     summary = train("elastic_bsp", train__samples=4000, sync__local_steps="auto").finish()
     assert summary["local_steps"] >= 1 and summary["samples"] == 4000
     assert re.search(r"a step takes .* ms, a push and a fetch .* ms", summary["local_steps_reason"])
-
-
-@pytest.mark.full
-def test_the_demo_says_what_happened(tmp_path, data):
-    """tools/demo on a small part of its budget."""
-    command = [sys.executable, ROOT / "tools/demo", "--paceline", BIN / "paceline", "--seed", "2"]
-    for setting in [f"run.dir={tmp_path}", "train.samples=3200", "train.eval_every_samples=800",
-                    "train.target_accuracy=0.2", "model.name=mlp", f"data.path={data}",
-                    "cluster.step_floor_ms=[10, 10, 10, 30]"]:
-        command += ["--set", setting]
-    demo = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert demo.returncode == 0, demo.stderr
-    assert "time to 20 %" in demo.stdout
-    assert re.search(r"^ElasticBSP reached 20 % accuracy in \d+ s, BSP in \d+ s:", demo.stdout, re.M)
-    assert f"{BIN}/paceline report" in demo.stdout
 
 
 @pytest.mark.full

@@ -9,7 +9,7 @@ import tutorial
 
 pytestmark = pytest.mark.full
 
-COPIED = ["CMakeLists.txt", "CMakePresets.json", "bench", "cmake", "examples", "paceline", "tests/transcripts"]
+COPIED = ["CMakeLists.txt", "CMakePresets.json", "bench", "cmake", "examples", "paceline", "python", "tests/transcripts"]
 
 
 def copy_tree(folder):
