@@ -1,7 +1,7 @@
-"""A run on a Ray cluster.
+"""Runs a training function on a Ray cluster.
 
-Ray decides which machine a worker gets, and brings new ones for those that are lost. On each machine an actor starts
-what people type elsewhere: `paceline run --open` on the first one, and `paceline join` on the others.
+Ray places the workers, and replaces lost machines. On each machine an actor starts the command that people type elsewhere:
+`paceline run --open` on the first machine, and `paceline join` on the others.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import collections
 import contextlib
+import dataclasses
 import json
 import os
 import pathlib
@@ -18,97 +19,83 @@ import subprocess
 import sys
 import tempfile
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import pandas
 import ray
 import ray.train
 from ray import cloudpickle
 
-from paceline import script
+import paceline
+from paceline import _compat
 from paceline.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 __all__ = ["Trainer", "report"]
 
-_POLL = 0.5  # seconds
-_REPORTS = "RAY_REPORTS_TO"  # environment variable: a folder
-# Ray may run in a job of Slurm or Open MPI, which then seems to have started Paceline.
+_POLL_SECONDS = 0.5
+_REPORTS_VARIABLE = "RAY_REPORTS_TO"  # It names the folder that `report` writes to.
+_REPORTS_FILE = "reports.jsonl"
+_TAIL = 2000  # An error quotes so many characters of the first worker's output.
+# Ray may run in a job of Slurm or Open MPI. Paceline would then believe that the job scheduler has started it.
 _SCHEDULER_VARIABLES = {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
-_FIRST_IS_LOST = "the machine of the first worker was lost"
 
 
-def report(metrics: dict[str, Any], checkpoint: Any = None, **_: Any) -> None:
-    """In the training function: `ray.train.report`, which does the same there. Only the main worker's counts.
+def report(metrics: Mapping[str, Any], checkpoint: ray.train.Checkpoint | None = None) -> None:
+    """Reports results from the training function. `ray.train.report` does the same there. Only the main worker's reports count.
 
     Parameters
     ----------
     metrics
-        Whatever JSON can hold.
+        Values that JSON can hold, tensors and NumPy arrays.
     checkpoint
-        A `ray.train.Checkpoint`. Its files are copied.
+        Its files are copied to the `storage_path` of the `Trainer`.
     """
-    if not script.is_main() or _REPORTS not in os.environ:
+    if not paceline.is_main() or _REPORTS_VARIABLE not in os.environ:
         return
-    folder = pathlib.Path(os.environ[_REPORTS])
-    lines = folder / "reports.jsonl"
-    number = len(lines.read_text().splitlines()) if lines.exists() else 0
+    folder = pathlib.Path(os.environ[_REPORTS_VARIABLE])
     path = None
     if checkpoint is not None:
-        path = str(folder / f"checkpoint_{number:06d}")
+        path = str(folder / f"checkpoint_{len(list(folder.glob('checkpoint_*'))):06d}")
         with checkpoint.as_directory() as source:
             shutil.copytree(source, path)
-    with lines.open("a") as file:
-        file.write(json.dumps({"metrics": metrics, "checkpoint": path}) + "\n")
+    line = json.dumps({"metrics": metrics, "checkpoint": path}, default=lambda value: value.tolist())
+    with (folder / _REPORTS_FILE).open("a") as file:
+        file.write(line + "\n")
 
 
-class _Context:
-    """Stands in for the result of `ray.train.get_context()`."""
-
-    def get_world_rank(self) -> int:
-        return script.rank()
-
-    def get_world_size(self) -> int:
-        return script.size()
-
-    def get_local_rank(self) -> int:
-        return 0  # each worker has a machine, or a part of one, for itself
-
-    def get_local_world_size(self) -> int:
-        return 1
-
-
-def call(function: str) -> None:
-    """Runs the training function, in the script that each machine starts."""
-    ray.train.report = report
-    ray.train.get_context = _Context
-    ray.train.get_checkpoint = lambda: None  # the run itself goes on from its checkpoints
-    train, config = cloudpickle.loads(base64.b64decode(function))
-    train(config) if config is not None else train()
+def call(pickled: str) -> None:
+    """Runs the training function. The script that each actor starts calls this."""
+    _compat.serve_ray_train(report, paceline.rank(), paceline.size)
+    function, arguments = cloudpickle.loads(base64.b64decode(pickled))
+    function(*arguments)
 
 
 class Trainer:
-    """Trains one model on a Ray cluster, with as many workers as it can give.
+    """Trains one model on a Ray cluster, with as many workers as the cluster can give.
 
     Parameters
     ----------
     train_fn
-        What your script does, with `paceline.prepare`. It may call `ray.train.report(metrics, checkpoint=...)`.
+        It does what your script does, with `paceline.prepare`. It may call `ray.train.report` and `ray.train.get_context`.
     workers
-        The least and the most workers, or one number for both. Training begins with the least, and the others join
-        when the cluster has room.
+        The least and the most workers, or one number for both. Training begins when the least number has a place. The others
+        join when the cluster has room.
     config
-        Given to `train_fn`, if it is not None.
+        The argument of `train_fn`. With None, `train_fn` gets no argument.
     resources
-        Of each worker, as Ray has them: `{"CPU": 1, "GPU": 1}`.
+        What each worker needs, in Ray's terms: `{"CPU": 1, "GPU": 1}`. The default is one CPU.
     storage_path
-        Folder of the run, on the machine of the first worker. Put it on a disk that all machines share.
+        The run makes its folder there, on the first worker's machine. Choose a disk that all machines share.
     options
-        More arguments for `paceline run`: `["--local-steps", "16"]`.
+        More arguments for `paceline run`, such as `["--sync", "bsp"]`.
     max_failures
-        How often a worker is started again whose function has failed or was killed. Lost machines do not count.
+        A worker whose function fails or is killed starts again so many times. Lost machines do not count.
+
+    Raises
+    ------
+    InvalidArgument
+        `workers` is not a range that begins at 1 or more.
 
     Examples
     --------
@@ -117,45 +104,42 @@ class Trainer:
 
     def __init__(
         self,
-        train_fn: Callable[..., None],
+        train_fn: Callable[..., object],
         workers: int | tuple[int, int] = 1,
         *,
-        config: dict[str, Any] | None = None,
-        resources: dict[str, float] | None = None,
+        config: Mapping[str, Any] | None = None,
+        resources: Mapping[str, float] | None = None,
         storage_path: str | os.PathLike[str] = "~/ray_results",
         options: Sequence[str] = (),
         max_failures: int = 3,
     ) -> None:
         self._least, self._most = (workers, workers) if isinstance(workers, int) else workers
         if not 1 <= self._least <= self._most:
-            raise InvalidArgument(f"workers = {workers} is no range from 1 on", "write workers=(2, 8)")
-        function = base64.b64encode(cloudpickle.dumps((train_fn, config))).decode()
-        self._script = f"import paceline.ray\n\npaceline.ray.call({function!r})\n"
-        wanted = dict(resources or {"CPU": 1})
-        self._machine = ray.remote(_Machine).options(
-            num_cpus=wanted.pop("CPU", 0),
-            num_gpus=wanted.pop("GPU", 0),
-            resources=wanted,
-            max_restarts=-1,
-            max_task_retries=-1,
-        )
-        self._folder = str(pathlib.Path(storage_path).expanduser().resolve())
+            raise InvalidArgument(f"workers = {workers} is not a range that begins at 1 or more", "write workers=(2, 8)")
+        pickled = base64.b64encode(cloudpickle.dumps((train_fn, () if config is None else (config,)))).decode()
+        self._script = f"import paceline.ray\n\npaceline.ray.call({pickled!r})\n"
+        self._resources = dict(resources or {"CPU": 1})
+        self._storage = str(pathlib.Path(storage_path).expanduser().resolve())
         self._options = list(options)
         self._max_failures = max_failures
 
     def fit(self) -> ray.train.Result:
-        """Trains until the function of the first worker returns.
+        """Trains until the first worker's function returns.
 
         Returns
         -------
-        What was reported last, and the folder of the run. The merged model is in its `checkpoints`.
+        The last report, and the run's folder as `path`. The trained model is in that folder's `checkpoints`.
 
         Raises
         ------
         ray.train.TrainingFailedError
-            The training function failed, or the machine of the first worker was lost.
+            The training function failed on the first worker, or that worker's machine was lost.
         """
-        machines = [self._machine.remote(self._script) for _ in range(self._most)]
+        custom = dict(self._resources)
+        actor: Any = ray.remote(_Machine).options(
+            num_cpus=custom.pop("CPU", 0), num_gpus=custom.pop("GPU", 0), resources=custom, max_restarts=-1, max_task_retries=-1
+        )
+        machines = [actor.remote(self._script) for _ in range(self._most)]
         try:
             return self._watch(machines)
         finally:
@@ -163,40 +147,39 @@ class Trainer:
                 ray.kill(machine)
 
     def _watch(self, machines: list[Any]) -> ray.train.Result:
-        placed = {machine.node.remote(): machine for machine in machines}
-        there, _ = ray.wait(list(placed), num_returns=self._least)
-        first, node = placed[there[0]], ray.get(there[0])
-        ray.get(first.run.remote(self._folder, self._options))
+        placing = {machine.node.remote(): machine for machine in machines}
+        placed, _ = ray.wait(list(placing), num_returns=self._least)
+        first, node = placing[placed[0]], ray.get(placed[0])
+        ray.get(first.run.remote(self._storage, self._options))
         reports: list[dict[str, Any]] = []
         failures: collections.Counter[Any] = collections.Counter()
-        key = None
-        questions = {first.state.remote(0): first}
-        while True:
-            # In a full cluster Ray cannot start the first actor again, so no answer would tell us.
-            if not any(each["Alive"] and each["NodeID"] == node for each in ray.nodes()):
-                raise ray.train.TrainingFailedError(_FIRST_IS_LOST)
-            answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL)
+        token = None
+        questions = {first.poll.remote(0): first}
+        # In a full cluster Ray cannot restart the first actor, so only the list of nodes shows its loss.
+        while any(each["Alive"] and each["NodeID"] == node for each in ray.nodes()):
+            answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL_SECONDS)
             for question in answered:
                 machine = questions.pop(question)
-                state = ray.get(question)
+                state: _State = ray.get(question)
                 if machine is first:
-                    reports += state["reports"]
-                    if not state["has_begun"]:
-                        raise ray.train.TrainingFailedError(_FIRST_IS_LOST)
-                    if state["exit_code"] == 0:
-                        return _result(reports, state["folder"])
-                    if state["exit_code"] is not None:
-                        raise ray.train.TrainingFailedError(state["words"])
-                    if key is None and state["key"]:
-                        key = state["key"]
-                        questions |= {each.state.remote(0): each for each in machines if each is not first}
-                elif not state["has_begun"]:  # it is new, or in place of one that was lost
-                    machine.join.remote(key)
-                elif state["exit_code"] and failures[machine] < self._max_failures:
+                    reports += state.reports
+                    if not state.has_begun:
+                        raise ray.train.TrainingFailedError("the first worker's actor was lost")
+                    if state.exit_code == 0:
+                        return _result(reports, state.folder)
+                    if state.exit_code is not None:
+                        raise ray.train.TrainingFailedError(state.tail)
+                    if token is None and state.token:
+                        token = state.token
+                        questions |= {each.poll.remote(0): each for each in machines if each is not first}
+                elif not state.has_begun:  # The actor is new, or replaces a lost one.
+                    machine.join.remote(token)
+                elif state.exit_code and failures[machine] < self._max_failures:
                     failures[machine] += 1
-                    machine.join.remote(key)
-                questions[machine.state.remote(len(reports))] = machine
-            time.sleep(_POLL)  # machines answer at once: ask them twice a second
+                    machine.join.remote(token)
+                questions[machine.poll.remote(len(reports))] = machine
+            time.sleep(_POLL_SECONDS)
+        raise ray.train.TrainingFailedError("the first worker's machine was lost")
 
 
 def _result(reports: list[dict[str, Any]], folder: str) -> ray.train.Result:
@@ -210,75 +193,83 @@ def _result(reports: list[dict[str, Any]], folder: str) -> ray.train.Result:
     )
 
 
+@dataclasses.dataclass(frozen=True)
+class _State:
+    """An actor answers `poll` with this. Only the first actor has a token, a folder and reports."""
+
+    has_begun: bool
+    exit_code: int | None
+    tail: str
+    token: str | None
+    folder: str
+    reports: list[dict[str, Any]]
+
+
 class _Machine:
-    """An actor: one worker of the run. If its machine is lost, Ray makes another one, which has not begun."""
+    """This actor runs one worker. If its machine is lost, Ray makes a new actor, which has not begun."""
 
     def __init__(self, script: str) -> None:
-        self._folder = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
-        self._script = self._folder / "train_fn.py"
-        self._script.write_text(script)
-        self._output = self._folder / "output"
-        self._storage = self._reports = self._folder
-        self._shown = 0
-        self._secret = secrets.token_hex(16)
         self._process: subprocess.Popen[bytes] | None = None
+        self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
+        (self._home / "train_fn.py").write_text(script)
+        self._output = (self._home / "output").open("w+", errors="replace")
+        self._tail = ""
+        self._storage = self._reports = self._home
+        self._secret = secrets.token_hex(16)
+        self._token: str | None = None
+        self._folder: pathlib.Path | None = None
 
     def node(self) -> str:
-        return str(ray.get_runtime_context().get_node_id())
+        return ray.get_runtime_context().get_node_id()
 
-    def run(self, folder: str, options: list[str]) -> None:
+    def run(self, storage: str, options: list[str]) -> None:
         address = ray.util.get_node_ip_address()
-        self._storage = pathlib.Path(folder)
+        self._storage = pathlib.Path(storage)
         self._storage.mkdir(parents=True, exist_ok=True)
-        self._reports = pathlib.Path(tempfile.mkdtemp(prefix="reports-", dir=folder))
-        # No other machine leads a run on Ray, so the first one need not wait for a majority.
-        self._start("run", "-np", "1", f"--open={address}:0", "--set", f"run.dir={folder}",
-                    "--set", "cluster.minority_timeout=0", *options, PACELINE_JOIN=f"{address}:0/{self._secret}")
+        self._reports = pathlib.Path(tempfile.mkdtemp(prefix="reports-", dir=storage))
+        # No other machine leads a run on Ray, so the first machine need not wait for a majority.
+        settings = ["--set", f"run.dir={storage}", "--set", "cluster.minority_timeout=0"]
+        self._start(["run", "-np", "1", f"--open={address}:0", *settings, *options], f"{address}:0/{self._secret}")
 
-    def join(self, key: str) -> None:
-        # The Trainer counts failures, and restarts. The key is not on the command line, where others see it.
-        self._start("join", "-np", "1", "--set", "cluster.restarts=0", PACELINE_JOIN=key)
+    def join(self, token: str) -> None:
+        self._start(["join", "-np", "1", "--set", "cluster.restarts=0"], token)  # The Trainer counts failures, and restarts.
 
-    def _start(self, *words: str, **variables: str) -> None:
+    def poll(self, known_reports: int) -> _State:
+        exit_code = self._process.poll() if self._process else None  # It comes first, so that no last report is missed.
+        text = self._output.read()
+        print(text, end="", flush=True)  # Ray shows an actor's output to the user.
+        self._tail = (self._tail + text)[-_TAIL:]
+        path = self._reports / _REPORTS_FILE
+        lines = path.read_text().split("\n")[known_reports:-1] if path.exists() else []  # The last line may be incomplete.
+        if self._token is None:
+            self._find_run()
+        folder = self._folder or (self._storage / "latest").resolve()
+        return _State(self._process is not None, exit_code, self._tail, self._token, str(folder), [json.loads(each) for each in lines])
+
+    def _start(self, words: list[str], token: str) -> None:
+        """Starts `paceline`. The token goes into the environment, because other users can read a command line."""
         program = shutil.which("paceline")
         command = [program] if program else [sys.executable, "-m", "paceline"]
         environment = {name: value for name, value in os.environ.items() if name not in _SCHEDULER_VARIABLES}
-        environment |= {"PACELINE_PYTHON": sys.executable, _REPORTS: str(self._reports)} | variables
-        with self._output.open("wb") as output:
+        environment |= {"PACELINE_PYTHON": sys.executable, "PACELINE_JOIN": token, _REPORTS_VARIABLE: str(self._reports)}
+        with (self._home / "output").open("ab") as output:
             self._process = subprocess.Popen(
-                [*command, *words, str(self._script)],
-                cwd=self._folder,
+                [*command, *words, str(self._home / "train_fn.py")],
+                cwd=self._home,
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
             )
 
-    def _join_token(self) -> str | None:
-        """The run writes its join token once it has a port. The secret tells it from other runs in the same folder."""
+    def _find_run(self) -> None:
+        """The run writes its join token once it has a port. The secret tells this run from others in the same folder."""
         for path in self._storage.glob("*/join-token"):
-            with contextlib.suppress(OSError):  # another run may end meanwhile, or belong to another user
+            with contextlib.suppress(OSError):  # Another run may end meanwhile, or belong to another user.
                 token = path.read_text().partition("\n")[0]
                 if token.endswith(f"/{self._secret}"):
-                    return token
-        return None
-
-    def state(self, seen: int) -> dict[str, Any]:
-        """seen: reports that the caller has."""
-        words = self._output.read_text(errors="replace") if self._process else ""
-        lines = self._reports / "reports.jsonl"
-        reports = lines.read_text().splitlines()[seen:] if lines.exists() else []
-        print(words[self._shown :], end="", flush=True)  # Ray shows it to the user.
-        self._shown = len(words)
-        return {
-            "has_begun": self._process is not None,
-            "exit_code": self._process.poll() if self._process else None,
-            "words": words[-2000:],
-            "key": self._join_token(),
-            "reports": [json.loads(line) for line in reports],
-            "folder": str((self._storage / "latest").resolve()),
-        }
+                    self._token, self._folder = token, path.parent.resolve()
 
     def __del__(self) -> None:
-        if getattr(self, "_process", None) and self._process.poll() is None:
+        if self._process and self._process.poll() is None:
             self._process.terminate()
