@@ -197,7 +197,6 @@ std::string ControlService::answer(const std::string& question, const std::strin
     return dump(told ? Json::object() : report::error_json(told.error()));
   }
   if (asked.contains("reconcile")) return dump(reconcile(asked["reconcile"], from));
-  if (asked.contains("save")) options_.post(core::SaveNow{});
   const MutexLock lock(mutex_);
   if (asked.contains("standby")) {
     const bool ends = is_stopping_ || throughput_.stats().phase == core::Phase::Finishing;
@@ -384,9 +383,7 @@ Reconciliation reconcile(const FormerRun& former, std::uint64_t samples, std::ui
                                                   : Reconciliation::ItLeads;
 }
 
-Result<Json> ask_for_status(const net::JoinToken& proxy, bool saves) {
-  return ask(proxy, {{saves ? "save" : "status", true}});
-}
+Result<Json> ask_for_status(const net::JoinToken& proxy) { return ask(proxy, {{"status", true}}); }
 
 // A short request measures the latency, and a long one the bandwidth.
 Result<LinkSpeed> measure_link(const net::JoinToken& proxy) {

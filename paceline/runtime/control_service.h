@@ -105,8 +105,8 @@ enum class Reconciliation : std::uint8_t { Nobody, ItLeads, ItStepsDown };
 // seconds.
 Reconciliation reconcile(const FormerRun& former, std::uint64_t samples, std::uint64_t begun = 0);
 
-// Returns what `paceline status --json` prints. With `saves` the run also writes a checkpoint soon.
-Result<nlohmann::ordered_json> ask_for_status(const net::JoinToken& proxy, bool saves = false);
+// Returns what `paceline status --json` prints.
+Result<nlohmann::ordered_json> ask_for_status(const net::JoinToken& proxy);
 // measure_link() sends about a megabyte to the leader to measure this.
 struct LinkSpeed {
   double answer_seconds = 0;

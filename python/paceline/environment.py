@@ -53,11 +53,11 @@ def library() -> ctypes.CDLL:
     return ctypes.CDLL(str(pathlib.Path(__file__).with_name("libpaceline_worker.so")))
 
 
-def ask_for_status(folder: str, saves: bool = False) -> dict[str, Any]:
-    """Returns what `paceline status --json` prints. With `saves` the run also writes a checkpoint soon."""
+def ask_for_status(folder: str) -> dict[str, Any]:
+    """Returns what `paceline status --json` prints."""
     ask = library().paceline_status
-    ask.argtypes = [ctypes.c_char_p, ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t]
+    ask.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t]
     text = ctypes.create_string_buffer(1 << 20)
-    if ask(os.fsencode(folder), saves, text, len(text)):
+    if ask(os.fsencode(folder), text, len(text)):
         raise Unavailable(text.value.decode(errors="replace"))
     return json.loads(text.value)

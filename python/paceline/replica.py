@@ -68,10 +68,14 @@ class Replica:
             for schedule in self.schedules:
                 schedule.skip_steps(updates)
 
-    def snapshot(self, flat: FlatView, run_step: int) -> bytes:
-        """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
+    def snapshot(self, flat: FlatView | None, run_step: int) -> bytes:
+        """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`.
+
+        Without `flat`, the state has nothing of the model.
+        """
         self.skip_to(self.progress.run_start + run_step)
-        self.model.read(flat)
+        if flat:
+            self.model.read(flat)
         return state.pack(
             {
                 "progress": dataclasses.asdict(self.progress),
@@ -79,12 +83,12 @@ class Replica:
                 "schedules": [each.state_dict() for each in self.schedules],
                 "scalers": [each.state_dict() for each in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
-                "tensors": self.model.inexact_tensors(),
-                "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
+                "tensors": self.model.inexact_tensors() if flat else {},
+                "gradients": [each.grad for each in self.model.parameters] if flat and self.progress.open_steps else None,
             }
         )
 
-    def restore(self, flat: FlatView, packed: bytes) -> None:
+    def restore(self, flat: FlatView | None, packed: bytes) -> None:
         """Loads what `snapshot` has given on another worker.
 
         Raises
@@ -118,7 +122,7 @@ class Replica:
         return [value for each in self.model.sample() for value in each.tolist()]
 
     @torch.no_grad()
-    def _load(self, flat: FlatView, received: dict[str, Any]) -> None:
+    def _load(self, flat: FlatView | None, received: dict[str, Any]) -> None:
         for name in ("optimizers", "schedules"):
             if len(received[name]) != len(getattr(self, name)):
                 raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
@@ -133,12 +137,14 @@ class Replica:
             state.load_optimizer(optimizer, values)
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
+        vars(self.progress).update(vars(progress))
+        if flat is None:
+            return
         self.model.write(flat)
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
             parameter.grad = None if gradient is None else state.laid_out_as(parameter, gradient.to(parameter))
-        vars(self.progress).update(vars(progress))
 
     def _refreshed(self) -> None:
         if self.after_refresh:

@@ -52,6 +52,7 @@ class Schedule:
         """The script's loop leaves out the end of these epochs."""
         if self._interval in ("", "epoch"):
             self._repeat(count)
+            self._missed -= max(0, count)  # The scheduler may turn out to follow steps.
 
     def complete_step(self) -> None:
         """Makes the call that the source of a snapshot was about to make."""

@@ -269,7 +269,7 @@ class Session:
 
     def upcoming_passes(self) -> Iterator[Pass]:
         """Yields the likely passes after the open turn, to the end of the epoch."""
-        if self.turn and self.turn.assignment and self.turn.counts:
+        if self.turn and self.turn.assignment:
             for each in self.backend.upcoming(self.turn.assignment):
                 if each.step >= self._until():
                     return
@@ -403,7 +403,7 @@ class Session:
         backend = self._connect(self.settings, options, self._enrollment(), replica)
         if self._order and not backend.replicates:
             self._order.run_seed = self.settings.seed
-        self._joined = backend, replica, GradientAverager(model, components.scalers, options.loss_reduction == "sum")
+        self._joined = backend, replica, GradientAverager(replica.model, components.scalers, options.loss_reduction == "sum")
         return self._joined
 
     def _enrollment(self) -> Enrollment:
@@ -442,7 +442,9 @@ class Session:
         progress = self.progress
         if self._order and progress.step > progress.epoch_start:
             self._order.advance(progress.epoch)
-        progress.epoch, progress.epoch_start = epoch, progress.step
+        # Without replicas all workers share one stream of whole epochs, wherever this script has left its loop.
+        start = progress.step if self.backend.replicates else progress.epoch_start + (epoch - progress.epoch) * self.epoch_steps
+        progress.epoch, progress.epoch_start = epoch, start
         for schedule in self.replica.schedules:
             schedule.skip_epochs(skipped)
 

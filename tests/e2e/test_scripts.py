@@ -1,17 +1,21 @@
-"""PyTorch scripts under `paceline run`: real processes, which share one loader and one model."""
+"""PyTorch scripts under `paceline run`: how they start and end, and whole batches under a policy.
+
+test_split_batches.py tests what the default back end trains.
+"""
 
 import collections
 import json
 import os
 import re
 import signal
-import subprocess
 import sys
 
 import pytest
 import safetensors.torch
 import torch
-from conftest import BIN, run_script, start_script, wait_for
+from conftest import run_script, start_script, wait_for
+
+WHOLE = ["--split-batches", "off"]
 
 SCRIPT = '''
 import os, pathlib, signal, sys
@@ -49,7 +53,6 @@ optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360)
 model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
 assert len(loader) == 120
-assert not (status := paceline.status()) or status["samples"] is None  # A script alone has no status.
 
 with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
     for epoch in range(3):
@@ -70,7 +73,7 @@ paceline.save({"model": model.state_dict(), "scheduler": scheduler}, folder / "m
 '''
 
 
-def run(folder, readers=0, victim=-1, workers=3, script=SCRIPT, exit_code=0, floor=0, options=()):
+def run(folder, readers=0, victim=-1, workers=3, script=SCRIPT, exit_code=0, floor=0, options=WHOLE):
     """Runs the script, and returns what each epoch has trained, sample by sample."""
     (folder / "train.py").write_text(script)
     options = ["-n", workers, "--step-floor-ms", floor, "--set", "cluster.restarts=0", *options]
@@ -203,9 +206,9 @@ def test_the_last_steps_count_when_a_script_ends_in_mid_round(tmp_path, policy, 
     assert loads or f"trained {len(applied)} batches" in done.stderr
 
 
-def test_one_worker_trains_the_model_that_the_script_trains_alone(tmp_path):
+def test_one_worker_under_a_policy_trains_the_model_that_the_script_trains_alone(tmp_path):
     (tmp_path / "train.py").write_text(BY_STEPS)
-    done = run_script(tmp_path / "train.py", False, options=["-n", 1], cwd=tmp_path)
+    done = run_script(tmp_path / "train.py", False, options=["-n", 1, *WHOLE], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
     assert counts.flatten().tolist() == [-1] * 70 + [0] * 530
@@ -215,7 +218,7 @@ def test_one_worker_trains_the_model_that_the_script_trains_alone(tmp_path):
 def test_a_lost_server_costs_what_was_trained_since_the_last_merge(tmp_path):
     """The first worker has the merged model. The next checkpoint would come after a minute."""
     (tmp_path / "train.py").write_text(SCRIPT)
-    run = start_script(tmp_path / "train.py", tmp_path, 0, -1, cwd=tmp_path, options=["-np", 2, "--step-floor-ms", 20])
+    run = start_script(tmp_path / "train.py", tmp_path, 0, -1, cwd=tmp_path, options=["-np", 2, "--step-floor-ms", 20, *WHOLE])
     wait_for("half of the run", lambda: len((tmp_path / "seen-0").read_text().splitlines()) > 90 if (tmp_path / "seen-0").exists() else 0)
     listed = json.loads((tmp_path / "runs/latest/processes.json").read_text())["processes"]
     os.kill(next(each["pid"] for each in listed if each["role"] == "server"), signal.SIGKILL)
@@ -254,20 +257,10 @@ for epoch in range(1000):
 
 @pytest.mark.full
 def test_a_worker_that_is_late_meets_no_empty_epoch(tmp_path):
-    run(tmp_path, workers=2, script=LATE, floor=5, options=["--set", "cluster.restarts=3"])
+    run(tmp_path, workers=2, script=LATE, floor=5, options=[*WHOLE, "--set", "cluster.restarts=3"])
     lines = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text().splitlines()
     again = [line for line in lines if line.startswith("1: ")][1]
     assert again.endswith("True"), "it saw a batch, which changed nothing"
-
-
-@pytest.mark.full
-def test_the_same_script_trains_alone(tmp_path):
-    (tmp_path / "train.py").write_text(SCRIPT)
-    environment = os.environ | {"PYTHONPATH": str(BIN.parent / "python")}
-    done = subprocess.run([sys.executable, tmp_path / "train.py", tmp_path, "0", "-1"],
-                          env=environment, capture_output=True, text=True, timeout=600, check=True)
-    assert "epoch 2: 0.9" in done.stdout
-    assert (tmp_path / "mine.pt").exists()
 
 
 def test_backup_workers_need_others_to_wait_for(tmp_path):
@@ -280,7 +273,7 @@ def test_backup_workers_need_others_to_wait_for(tmp_path):
 
 
 def test_a_script_without_paceline_is_told_so(tmp_path):
-    done, _ = run(tmp_path, workers=2, script="print('alone')")
+    done, _ = run(tmp_path, workers=2, script="print('alone')", options=[])
     assert done.stdout == "alone\n", "the others print into their logs"
     assert "paceline.prepare(" in done.stderr
 
@@ -296,7 +289,7 @@ print(os.environ["CUDA_VISIBLE_DEVICES"], *draws, flush=True)
 def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
     """Else each would split its data in another way, and train on the samples that the first one tests with."""
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "2,5")
-    done, _ = run(tmp_path, workers=2, script=BEFORE_PREPARE)
+    done, _ = run(tmp_path, workers=2, script=BEFORE_PREPARE, options=[])
     log = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text()
     (gpu, *draws), (other_gpu, *other_draws) = done.stdout.split(), log.splitlines()[0].split()
     assert (gpu, other_gpu) == ("2", "5")
@@ -305,7 +298,7 @@ def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
 
 def test_a_script_that_fails_ends_the_run(tmp_path):
     script = SCRIPT.replace("        model.eval()", "        assert not paceline.is_main(), 'a bug'")
-    done, _ = run(tmp_path, workers=2, script=script, exit_code=4)
+    done, _ = run(tmp_path, workers=2, script=script, exit_code=4, options=["--local-steps", 1])
     assert "AssertionError: a bug" in done.stderr
     assert "the model is in" in done.stderr, "what was trained is kept"
 
@@ -325,17 +318,16 @@ model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.D
 for batch in loader:
     model(batch).sum().backward()
     optimizer.step()
-sys.exit(int(sys.argv[2]))
+sys.exit(3)
 '''
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("own_code, exit_code", [(3, 4)])
-def test_a_script_has_its_time_after_the_training(tmp_path, own_code, exit_code):
-    done, _ = run(tmp_path, readers=own_code, workers=2, script=AT_EXIT, exit_code=exit_code)
+def test_a_script_has_its_time_after_the_training(tmp_path):
+    done, _ = run(tmp_path, workers=2, script=AT_EXIT, exit_code=4, options=[])
     assert done.stdout == "uploaded\n"
     assert next(tmp_path.glob("runs/2*/checkpoints/final.safetensors"))
-    assert ("failed with exit code 3" in done.stderr) == (own_code == 3)
+    assert "failed with exit code 3" in done.stderr
 
 
 @pytest.mark.full
@@ -403,102 +395,46 @@ def test_a_script_without_a_loader_draws_other_data_on_each_worker(tmp_path):
 
 
 CURVE = '''
-import os, pathlib, sys
-import torch
+import sys, torch, paceline
 from torch import nn
 
 torch.manual_seed(0)
-torch.set_num_threads(1)
 x = torch.randn(3200, 20)
 y = (x.sum(1) > 0).long()
 model = nn.Sequential(nn.Linear(20, 64), nn.ReLU(), nn.Linear(64, 2))
 parameters = list(model.parameters())
-groups = [{"params": [p for p in parameters if p.dim() == 2], "weight_decay": 0.1},
-          {"params": [p for p in parameters if p.dim() == 1], "lr": 0.02}]
+groups = [{"params": [p for p in parameters if p.dim() == 2], "weight_decay": 0.1}, {"params": [p for p in parameters if p.dim() == 1]}]
 optimizer = getattr(torch.optim, sys.argv[1])(groups, lr=0.01, **eval(sys.argv[2]))
-scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 20, 0.5)
 for _ in range(5):  # as if the optimizer's state came from a checkpoint of the script
     optimizer.zero_grad()
     nn.functional.cross_entropy(model(x[:32]), y[:32]).backward()
     optimizer.step()
-if "MEETING" in os.environ:
-    rank = int(os.environ["RANK"])
-    torch.distributed.init_process_group("gloo", "file://" + os.environ["MEETING"], rank=rank, world_size=2)
-    model = nn.parallel.DistributedDataParallel(model)
-else:
-    import paceline
-    rank = paceline.rank()
-    model, optimizer = paceline.prepare(model, optimizer)
+model, optimizer = paceline.prepare(model, optimizer, sync="bsp", local_steps=1)
 for step in range(50):
-    rows = slice(64 * step + 32 * rank, 64 * step + 32 * rank + 32)
-    loss = nn.functional.cross_entropy(model(x[rows]), y[rows])
+    optimizer.param_groups[1]["lr"] = 0.02 * 0.5 ** (step // 20)
+    rows = torch.arange(64 * step, 64 * step + 64).chunk(int(sys.argv[3]))[paceline.rank()]
     optimizer.zero_grad()
-    loss.backward()
-    nn.utils.clip_grad_norm_(model.parameters(), 10)
+    nn.functional.cross_entropy(model(x[rows]), y[rows]).backward()
     optimizer.step()
-    scheduler.step()
-    print(loss.item(), file=sys.stderr if rank else sys.stdout, flush=True)
-if rank == 0:
-    for state in optimizer.state_dict()["state"].values():
-        for name in sorted(state):
-            print(f"{state[name].norm():.6f}")
+    print(nn.functional.cross_entropy(model(x), y).item())
+optimizer.state_dict()
 '''
 
 
-@pytest.mark.parametrize("optimizer", [
-    ["AdamW", "{}"], pytest.param(["SGD", "{'momentum': 0.9, 'nesterov': True}"], marks=pytest.mark.full)], ids=lambda o: o[0])
-def test_pushed_gradients_give_the_loss_curve_of_ddp(tmp_path, optimizer):
+@pytest.mark.parametrize("optimizer, servers", [
+    (["AdamW", "{}"], 1), pytest.param(["SGD", "{'momentum': 0.9, 'nesterov': True}"], 3, marks=pytest.mark.full)], ids=["AdamW", "SGD"])
+def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypatch, capsys, optimizer, servers):
+    """One process trains the batches of both workers together. The script chooses the policy."""
+    monkeypatch.setattr(sys, "argv", ["train.py", *optimizer, "1"])
+    exec(CURVE, {})
+    expected = list(map(float, capsys.readouterr().out.split()))
     (tmp_path / "train.py").write_text(CURVE)
-    environment = os.environ | {"OMP_NUM_THREADS": "1", "MEETING": str(tmp_path / "meeting")}
-    ddp = [subprocess.Popen([sys.executable, tmp_path / "train.py", *optimizer], env=environment | {"RANK": str(rank)},
-                            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) for rank in range(2)]
-    expected = [process.communicate(timeout=600) for process in ddp]
-    done = run_script(tmp_path / "train.py", *optimizer, options=["-np", 2, "--sync", "bsp", "--local-steps", 1], cwd=tmp_path)
+    done = run_script(tmp_path / "train.py", *optimizer, 2, options=["-np", 2, "--set", f"cluster.servers={servers}"], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
-    other = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text()
-    for ours, theirs in ((done.stdout, expected[0][0]), (other, expected[1][1])):
-        curves = [[float(line) for line in text.split() if line.replace(".", "").isdigit()] for text in (ours, theirs)]
-        assert len(curves[0]) >= (len(curves[1]) if ours is done.stdout else 49), "the other one may be ended in its last step"
-        assert curves[0] == pytest.approx(curves[1][: len(curves[0])], abs=1e-4)
-
-
-PUSHES = '''
-import sys, torch, paceline
-torch.manual_seed(0)
-x = torch.randn(640, 8)
-data = torch.utils.data.TensorDataset(x, (x.sum(1) > 0).long())
-loader = torch.utils.data.DataLoader(data, batch_size=8, shuffle=True, num_workers=2)
-model = torch.nn.Sequential(torch.nn.Linear(8, 2), torch.nn.BatchNorm1d(2))
-optimizer = getattr(torch.optim, sys.argv[1])(model.parameters(), lr=0.05)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
-for epoch in range(5):
-    for number, (inputs, labels) in enumerate(loader):
-        loss = torch.nn.functional.cross_entropy(model(inputs), labels)
-        loss.backward()
-        if number % int(sys.argv[2]) == 0:
-            optimizer.step()
-            optimizer.zero_grad()
-model.eval()
-print((model(x).argmax(1) == data.tensors[1]).float().mean().item())
-'''
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("optimizer, every, error", [
-    ("SGD", 1, None),
-    ("SGD", 2, "this script collects gradients"),
-    ("Adagrad", 1, "apply SGD, Adam and AdamW, and not Adagrad"),
-], ids=["", "collected gradients", "another optimizer"])
-def test_the_servers_apply_pushed_gradients(tmp_path, optimizer, every, error):
-    (tmp_path / "train.py").write_text(PUSHES)
-    done = run_script(tmp_path / "train.py", optimizer, every, options=["-np", 2, "--local-steps", 1], cwd=tmp_path)
-    if error:
-        assert error in done.stderr and "leave local_steps out" in done.stderr
-        assert done.returncode == 4
-    else:
-        assert done.returncode == 0, done.stderr
-        assert "trained 400 batches" in done.stderr
-        assert float(done.stdout) > 0.85
+    assert list(map(float, done.stdout.split())) == pytest.approx(expected, abs=1e-4)
+    assert "optimizer.state_dict() has no momentum" in done.stderr
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    assert (summary["policy"], summary["local_steps"]) == ("bsp", 1)
 
 
 SCALED = '''
@@ -577,48 +513,6 @@ def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path
         run.terminate()
         errors = run.communicate(timeout=300)[1]
     assert all(sentence in errors for sentence in cases), errors
-
-
-HALVES = '''
-import sys, time, torch, paceline
-
-class Slowly(torch.autograd.Function):  # worker 1 needs 20 ms for the way back through each of ten layers
-    @staticmethod
-    def forward(context, x):
-        return x.clone()
-    @staticmethod
-    def backward(context, gradient):
-        time.sleep(0.02 * paceline.rank())
-        return gradient
-
-class Layer(torch.nn.Linear):
-    def forward(self, x):
-        return Slowly.apply(super().forward(x))
-
-torch.manual_seed(0)
-model = torch.nn.Sequential(*[Layer(4, 4) for _ in range(10)])
-optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-loader = torch.utils.data.DataLoader(torch.randn(100, 4))
-model, optimizer, loader = paceline.prepare(model, optimizer, loader, sync="k_sync:1", local_steps=1)
-for batch in loader:
-    optimizer.zero_grad()
-    model(batch).square().sum().backward()
-    print(sum(bool(each.weight.grad.any()) for each in model), flush=True)
-    time.sleep(0.1 * (1 - paceline.rank()))
-    optimizer.step()
-'''
-
-
-@pytest.mark.full
-def test_a_gradient_that_nobody_waits_for_ends_between_two_layers(tmp_path):
-    (tmp_path / "train.py").write_text(HALVES)
-    done = run_script(tmp_path / "train.py", options=["-np", 2], cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
-    layers = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text().split()
-    assert any(0 < int(each) < 10 for each in layers if each.isdigit()), "some end on their way"
-    assert set(done.stdout.split()) == {"10"}, "the fast worker's are whole"
-    summary = json.loads(next(tmp_path.glob("runs/2*/summary.json")).read_text())
-    assert (summary["policy"], summary["local_steps"]) == ("k_sync:1", 1), "as the script asked"
 
 
 BRAIN_FLOAT = '''

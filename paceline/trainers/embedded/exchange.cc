@@ -3,19 +3,15 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/core/sample_stream.h"
-
 namespace paceline::script {
 namespace {
 
-constexpr auto kPatience = std::chrono::seconds(1);
+constexpr auto kLongestWait = std::chrono::milliseconds(100);
 
 }  // namespace
 
 Exchange::Exchange(core::TrainerInfo info, core::OptimizerStart start)
-    : info_(std::move(info)),
-      batches_(std::max<std::uint64_t>(info_.dataset_size, 1)),
-      optimizer_start_(std::move(start)) {}
+    : info_(std::move(info)), optimizer_start_(std::move(start)) {}
 
 // ---- the script's thread ----
 
@@ -31,72 +27,52 @@ std::optional<Exchange::Answer> Exchange::urgent() {
   return std::nullopt;
 }
 
-void Exchange::begin_to_wait() {
+Exchange::Answer Exchange::next(std::uint64_t until, std::uint64_t& position) {
+  const MutexLock lock(mutex_);
   if (!waits_since_) waits_since_ = Clock::now();
-}
-
-Exchange::Answer Exchange::go_on(Answer answer) {
+  while (true) {
+    if (const auto answer = urgent()) return *answer;
+    if (task_ == Task::Step) break;
+    if (changed_.wait_for(mutex_, kLongestWait) == std::cv_status::timeout) return Answer::Wait;
+  }
   const auto now = Clock::now();
   waited_ += now - waits_since_.value_or(now);
   waits_since_.reset();
+  position = position_;
+  if (position_ >= until) {  // What the script does between two epochs is no part of a step.
+    began_.reset();
+    return Answer::Return;
+  }
   if (!began_) {
     began_ = now;
     waited_ = {};
   }
-  return answer;
+  return Answer::Train;
 }
 
-// `index` counts the batches of this incarnation. The result is a position in the run's stream.
-std::optional<std::uint64_t> Exchange::position_at(std::uint64_t index) const {
-  if (!lease_) return std::nullopt;
-  const protocol::Range batch = core::batch_at(lease_->samples, index, 1);
-  return batch.count > 0 ? std::optional(batch.begin) : std::nullopt;
-}
-
-Exchange::Answer Exchange::next_batch(std::uint64_t epoch, bool restarts, std::uint64_t& batch) {
+std::vector<std::uint64_t> Exchange::upcoming(std::size_t most) {
   const MutexLock lock(mutex_);
-  if (restarts) began_.reset();
-  begin_to_wait();
-  if (restarts && lease_) {
-    read_ = lease_->samples.first;
-    bool is_there = false;
-    for (auto index = read_; const auto position = position_at(index); ++index) {
-      if (*position != position_) continue;
-      read_ = index;
-      is_there = true;
-    }
-    if (!is_there && task_ == Task::Step) {  // The coordinator died before the batch was read.
-      is_dropped_ = true;
-      finish(Task::Step);
-    }
+  const auto has_position = [at = position_](const protocol::Range& range) {
+    return at >= range.begin && at - range.begin < range.count;
+  };
+  // The lease may still name the current batch, and batches before it.
+  const auto current = std::ranges::find_if(leased_, has_position);
+  std::vector<std::uint64_t> positions;
+  for (auto range = current == leased_.end() ? leased_.begin() : current; range != leased_.end();
+       ++range) {
+    std::uint64_t at = range == current ? position_ + 1 : range->begin;
+    while (at - range->begin < range->count && positions.size() < most) positions.push_back(at++);
   }
-  while (true) {
-    if (const auto answer = urgent()) return *answer;
-    if (lease_) read_ = std::max(read_, lease_->samples.first);
-    if (const auto position = position_at(read_)) {
-      if (*position / batches_ > epoch) return go_on(Answer::No);
-      ++read_;
-      batch = *position;
-      return go_on(Answer::Yes);
-    }
-    if (lease_ && !lease_->more) return go_on(Answer::No);
-    // More batches may come only after this step, so the loader must hand out what it has read.
-    const bool is_late = changed_.wait_for(mutex_, kPatience) == std::cv_status::timeout;
-    if (is_late && task_ == Task::Step) return go_on(Answer::Late);
-  }
+  return positions;
 }
 
-Exchange::Answer Exchange::next_step(std::uint64_t& epoch) {
+void Exchange::end_step() {
   const MutexLock lock(mutex_);
-  begin_to_wait();
-  while (true) {
-    if (const auto answer = urgent()) return *answer;
-    if (task_ == Task::Step) {
-      epoch = position_ / batches_;
-      return go_on(Answer::Yes);
-    }
-    if (changed_.wait_for(mutex_, kPatience) == std::cv_status::timeout) return Answer::Late;
-  }
+  const auto now = Clock::now();
+  last_.took = std::max<Duration>(now - began_.value_or(now) - waited_, Duration{1});
+  last_.waited = std::exchange(waited_, {});
+  began_ = now;
+  finish(Task::Step);
 }
 
 void Exchange::decline_steps() {
@@ -115,7 +91,7 @@ Exchange::Answer Exchange::await_end() {
   const MutexLock lock(mutex_);
   while (true) {
     if (const auto answer = urgent()) return *answer;
-    if (changed_.wait_for(mutex_, kPatience) == std::cv_status::timeout) return Answer::Late;
+    if (changed_.wait_for(mutex_, kLongestWait) == std::cv_status::timeout) return Answer::Wait;
   }
 }
 
@@ -130,19 +106,15 @@ std::vector<std::span<float>> Exchange::views() {
   return views_;
 }
 
-void Exchange::copied(std::vector<float> rates) {
-  const MutexLock lock(mutex_);
-  if (!std::exchange(is_copying_, false)) return;
-  rates_ = std::move(rates);
-  finish(task_);
-  changed_.notify_all();
-}
-
-void Exchange::give(std::span<const std::byte> state) {
+void Exchange::done(std::vector<float> rates, std::span<const std::byte> state) {
   const MutablePayload copy = state.empty() ? nullptr : HeapPool().take(state.size());
   if (copy) std::ranges::copy(state, copy->bytes().begin());
   const MutexLock lock(mutex_);
+  if (!std::exchange(is_copying_, false)) return;
+  rates_ = std::move(rates);
   state_ = copy;
+  finish(task_);
+  changed_.notify_all();
 }
 
 Payload Exchange::state() {
@@ -155,30 +127,6 @@ void Exchange::leave() {
   is_copying_ = false;
   if (!has_begun_ && !over_) over_ = core::Stop{ExitCode::Ok, "the script has ended"};
   changed_.notify_all();
-}
-
-void Exchange::stepped() {
-  const MutexLock lock(mutex_);
-  const auto now = Clock::now();
-  last_.took = std::max<Duration>(now - began_.value_or(now) - waited_, Duration{1});
-  last_.waited = std::exchange(waited_, {});
-  began_ = now;
-  finish(Task::Step);
-}
-
-bool Exchange::is_cancelled() {
-  const MutexLock lock(mutex_);
-  return cancelled_ != nullptr && *cancelled_;
-}
-
-std::uint64_t Exchange::begun() {
-  const MutexLock lock(mutex_);
-  return position_ + 1;
-}
-
-Version Exchange::version() {
-  const MutexLock lock(mutex_);
-  return version_;
 }
 
 std::string Exchange::start() {
@@ -195,16 +143,12 @@ core::Stop Exchange::ending() {
 
 void Exchange::leased(const protocol::Lease& samples) {
   const MutexLock lock(mutex_);
-  if (lease_ && lease_->incarnation != samples.incarnation) read_ = 0;
-  // A worker without a coordinator has no lease, but more batches will come.
-  lease_ = samples.incarnation > 0 ? std::optional(samples) : std::nullopt;
-  changed_.notify_all();
+  leased_ = samples.samples.ranges;
 }
 
 void Exchange::heard(const protocol::Message& message) {
   const MutexLock lock(mutex_);
   if (const auto* welcome = std::get_if<protocol::Welcome>(&message)) start_ = welcome->start;
-  if (const auto* model = std::get_if<protocol::Parameters>(&message)) version_ = model->version;
 }
 
 void Exchange::end(const core::Stop& stop) {
@@ -232,12 +176,8 @@ Result<core::BatchResult> Exchange::step(const core::BatchRequest& batch) {
   const MutexLock lock(mutex_);
   if (declines_) return core::BatchResult{.is_declined = true};
   position_ = batch.begin;
-  cancelled_ = &batch.cancelled;
-  is_dropped_ = false;
   ask(Task::Step);
-  cancelled_ = nullptr;
   if (over_) return fail(Code::Cancelled, "the script has ended");
-  if (is_dropped_) return fail(Code::Cancelled, "the run gave its batch to another worker");
   return last_;
 }
 
@@ -258,7 +198,6 @@ Result<core::BatchResult> Exchange::compute_gradient(const core::BatchRequest& b
   copy(Task::Write, model);
   auto result = step(batch);
   if (!result || result->is_declined) return result;
-  // The script may have stopped in the middle of its backward pass.
   if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
   copy(Task::Gradient, gradient);
   const MutexLock lock(mutex_);

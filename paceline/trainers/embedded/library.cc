@@ -15,7 +15,6 @@
 #include <nlohmann/json.hpp>
 #include <sys/eventfd.h>
 
-#include "paceline/base/finite.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/push/push.h"
@@ -23,30 +22,35 @@
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/trainers/embedded/exchange.h"
+#include "paceline/trainers/embedded/policy.h"
 
 namespace {
 
 using namespace paceline;
 
-// [{"name": "conv.weight", "shape": [3, 3], "is_buffer": false, "aliases": [], "group": 0}, ...]
-std::vector<Tensor> tensors_of(const nlohmann::json& list) {
-  std::vector<Tensor> tensors;
-  for (const nlohmann::json& each : list) {
-    tensors.push_back({.name = each.at("name"),
-                       .shape = each.at("shape"),
-                       .kind = each.at("is_buffer") ? TensorKind::Buffer : TensorKind::Trained,
-                       .aliases = each.at("aliases"),
-                       .group = each.at("group")});
+// Throws if the description is wrong.
+core::TrainerInfo info_of(const nlohmann::json& description) {
+  core::TrainerInfo info{.tensors = {},
+                         .dataset_size = description.at("epoch_steps"),
+                         .reads_ahead = description.at("reads_ahead"),
+                         .untrained = description.at("untrained"),
+                         .policy = description.at("policy"),
+                         .start = description.at("start").dump(),
+                         .max_steps = description.at("last_step"),
+                         .keeps_optimizer = true};
+  if (const nlohmann::json& steps = description.at("local_steps"); !steps.is_null()) {
+    info.local_steps = steps.get<std::uint64_t>();
   }
-  return tensors;
-}
-
-// [{"name": "sgd", "momentum": 0.9}, ...]: of each group of parameters
-std::vector<protocol::OptimizerConfig> optimizer_configs_of(const nlohmann::json& list) {
-  std::vector<protocol::OptimizerConfig> optimizer_configs;
-  for (const nlohmann::json& each : list) {
+  for (const nlohmann::json& each : description.at("tensors")) {
+    info.tensors.push_back({.name = each.at("name"),
+                            .shape = each.at("shape"),
+                            .kind = each.at("is_buffer") ? TensorKind::Buffer : TensorKind::Trained,
+                            .aliases = each.at("aliases"),
+                            .group = each.value("group", 0U)});
+  }
+  for (const nlohmann::json& each : description.at("optimizers")) {
     const optim::OptimizerConfig usual;
-    optimizer_configs.push_back(
+    info.optimizer_configs.push_back(
         core::to_protocol({.name = each.at("name"),
                            .momentum = each.value("momentum", usual.momentum),
                            .nesterov = each.value("nesterov", usual.nesterov),
@@ -55,13 +59,14 @@ std::vector<protocol::OptimizerConfig> optimizer_configs_of(const nlohmann::json
                            .beta2 = each.value("beta2", usual.beta2),
                            .eps = each.value("eps", usual.eps)}));
   }
-  return optimizer_configs;
+  return info;
 }
 
+// A Member runs the worker on a thread of its own.
 class Member {
  public:
   Member(runtime::EmbeddedWorker worker, std::shared_ptr<script::Exchange> exchange)
-      : exchange_(std::move(exchange)) {
+      : exchange_(std::move(exchange)), is_first_(worker.index == 0) {
     worker.leave = leave_.get();
     worker.drain = drain_.get();
     worker.script_ended = script_ended_.get();
@@ -78,12 +83,22 @@ class Member {
     thread_.join();
   }
   void drain() { signal(drain_); }
-  void retire(bool pushes) {
-    pushes ? exchange_->decline_steps() : exchange_->withhold_model();
-    signal(retire_,
-           pushes ? runtime::EmbeddedWorker::kPushesSteps : runtime::EmbeddedWorker::kDropsSteps);
+  // The run ends with its first script, whose worker answers until the model is saved.
+  script::Exchange::Answer finish(bool is_sound, bool has_failed) {
+    const bool has_local_steps = exchange_->info().optimizer_configs.empty();
+    const bool pushes = has_local_steps && is_sound && !has_failed;
+    const bool is_new = !std::exchange(has_finished_, true);
+    if (is_new && (is_first_ || has_failed)) {
+      const int code = to_int(has_failed ? ExitCode::Failed : ExitCode::Ok);
+      signal(script_ended_, 1 + static_cast<eventfd_t>(code));
+    }
+    if (is_new && has_local_steps) {
+      pushes ? exchange_->decline_steps() : exchange_->withhold_model();
+      signal(retire_,
+             pushes ? runtime::EmbeddedWorker::kPushesSteps : runtime::EmbeddedWorker::kDropsSteps);
+    }
+    return is_first_ || pushes ? exchange_->await_end() : script::Exchange::Answer::Return;
   }
-  void end_script(int exit_code) { signal(script_ended_, 1 + static_cast<eventfd_t>(exit_code)); }
   Member(const Member&) = delete;
   Member& operator=(const Member&) = delete;
 
@@ -95,6 +110,8 @@ class Member {
   }
 
   std::shared_ptr<script::Exchange> exchange_;
+  const bool is_first_;
+  bool has_finished_ = false;
   runtime::Fd leave_{eventfd(0, EFD_CLOEXEC)};
   runtime::Fd drain_{eventfd(0, EFD_CLOEXEC)};
   runtime::Fd script_ended_{eventfd(0, EFD_CLOEXEC)};
@@ -121,39 +138,19 @@ void put(const std::string& text, char* to, std::size_t size) {
 
 extern "C" {
 
-// Makes this process a worker of the run in `folder`. `tensors` and `optimizer_configs` are JSON as
-// above, and `optimizer_configs` is empty for local steps. core::TrainerInfo has most other
-// arguments, and a negative `local_steps` leaves the choice to the run. `vectors` and `scalars` are
-// a core::OptimizerStart. Returns 0, or 1 with a message in `error`.
-int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, int from_launcher,
-                  int to_launcher, const char* tensors, const char* optimizer_configs,
-                  std::uint64_t batches, std::uint64_t reads_ahead, const char* untrained,
-                  const char* policy, std::int64_t local_steps, const char* start,
-                  std::uint64_t max_steps, const float* vectors, std::size_t vector_count,
-                  const float* scalars, std::size_t scalar_count, char* error, std::size_t size) {
+int paceline_policy_join(const char* description, const float* vectors, std::size_t count,
+                         char* error, std::size_t size) {
   try {
+    const nlohmann::json given = parse_json<nlohmann::json>(description, kLocalJson).value();
     const auto exchange = std::make_shared<script::Exchange>(
-        core::TrainerInfo{
-            .tensors = tensors_of(parse_json<nlohmann::json>(tensors, kLocalJson).value()),
-            .dataset_size = batches,
-            .reads_ahead = reads_ahead,
-            .untrained = untrained,
-            .optimizer_configs = optimizer_configs_of(
-                parse_json<nlohmann::json>(optimizer_configs, kLocalJson).value()),
-            .policy = policy,
-            .local_steps =
-                local_steps < 0 ? std::nullopt : std::optional<std::uint64_t>(local_steps),
-            .start = start,
-            .max_steps = max_steps,
-            .keeps_optimizer = true},
-        core::OptimizerStart{payload_of({vectors, vector_count}),
-                             {scalars, scalars + scalar_count}});
-    member = std::make_unique<Member>(runtime::EmbeddedWorker{.folder = folder,
-                                                              .index = index,
-                                                              .local = local,
-                                                              .from_launcher = from_launcher,
-                                                              .to_launcher = to_launcher},
-                                      exchange);
+        info_of(given), core::OptimizerStart{payload_of({vectors, count}), given.at("scalars")});
+    member =
+        std::make_unique<Member>(runtime::EmbeddedWorker{.folder = given.at("folder"),
+                                                         .index = given.at("rank"),
+                                                         .local = given.at("local"),
+                                                         .from_launcher = given.at("from_launcher"),
+                                                         .to_launcher = given.at("to_launcher")},
+                                 exchange);
     return 0;
   } catch (const std::exception& problem) {
     put(problem.what(), error, size);
@@ -161,80 +158,66 @@ int paceline_join(const char* folder, std::uint32_t index, std::uint32_t local, 
   }
 }
 
-// The answers are those of exchange.h, as numbers.
-int paceline_next_batch(std::uint64_t epoch, int restarts, std::uint64_t* batch) {
-  return static_cast<int>(member->exchange().next_batch(epoch, restarts != 0, *batch));
+int paceline_policy_next(std::uint64_t until, std::uint64_t* position) {
+  return static_cast<int>(member->exchange().next(until, *position));
 }
-int paceline_next_step(std::uint64_t* epoch) {
-  return static_cast<int>(member->exchange().next_step(*epoch));
+
+std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most) {
+  const std::vector<std::uint64_t> found = member->exchange().upcoming(most);
+  std::ranges::copy(found, positions);
+  return found.size();
 }
-// Writes the addresses and sizes of at most `most` views (Exchange::views). Returns how many exist.
-std::size_t paceline_views(float** at, std::uint64_t* counts, std::size_t most) {
+
+void paceline_policy_end_step() { member->exchange().end_step(); }
+
+int paceline_policy_finish(int is_sound, int has_failed) {
+  return static_cast<int>(member->finish(is_sound != 0, has_failed != 0));
+}
+
+std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std::size_t most) {
   const auto views = member->exchange().views();
   for (std::size_t i = 0; i < std::min(most, views.size()); ++i) {
-    at[i] = views[i].data();
+    addresses[i] = views[i].data();
     counts[i] = views[i].size();
   }
   return views.size();
 }
-// Copies to or from a view. Returns 1 if all values are finite.
-int paceline_copy(const float* from, float* to, std::size_t count) {
-  return copy_finite({from, count}, {to, count}) ? 1 : 0;
-}
-// A gradient comes with its learning rates (Exchange::copied).
-void paceline_copied(const float* rates, std::size_t count) {
-  member->exchange().copied({rates, rates + count});
-}
-// These two pass the optimizer's state to the worker and back, in the script's own format. The
-// returned state is valid until paceline_copied().
-void paceline_give(const char* state, std::size_t size) {
-  member->exchange().give(std::as_bytes(std::span(state, size)));
-}
-const std::byte* paceline_state(std::size_t* size) {
+
+const std::byte* paceline_policy_state(std::size_t* size) {
   const Payload state = member->exchange().state();
   *size = size_of(state);
   return state ? state->bytes().data() : nullptr;
 }
-void paceline_stepped() { member->exchange().stepped(); }
-int paceline_is_cancelled() { return member && member->exchange().is_cancelled() ? 1 : 0; }
-std::uint64_t paceline_begun() { return member->exchange().begun(); }
-// Returns the version of the merged model that the script has, or gets next.
-std::uint64_t paceline_version() { return member->exchange().version(); }
-// Writes where the run's first script began. That is known once a step has begun.
-void paceline_start(char* text, std::size_t size) { put(member->exchange().start(), text, size); }
 
-// After the answer Over, this writes the reason and returns the exit code.
-int paceline_ending(char* why, std::size_t size) {
+void paceline_policy_done(const float* rates, std::size_t count, const char* state,
+                          std::size_t size) {
+  member->exchange().done({rates, rates + count}, std::as_bytes(std::span(state, size)));
+}
+
+void paceline_policy_start(char* text, std::size_t size) {
+  put(member->exchange().start(), text, size);
+}
+
+void paceline_policy_drain() {
+  if (member) member->drain();
+}
+
+int paceline_policy_ending(char* why, std::size_t size, int* run_exit_code) {
   const core::Stop stop = member->exchange().ending();
   put(stop.why, why, size);
+  *run_exit_code = stop.run_exit_code ? to_int(*stop.run_exit_code) : -1;
   return to_int(stop.exit_code);
 }
-// Once an answer was Over, this returns the exit code of the whole run, or -1 if the run goes on.
-int paceline_run_exit_code() {
-  const std::optional<ExitCode> code = member->exchange().ending().run_exit_code;
-  return code ? to_int(*code) : -1;
-}
 
-// Writes the status of the run in `folder` as JSON. With `saves`, the run also writes a checkpoint.
+void paceline_policy_leave() { member.reset(); }
+
+// Writes the status of the run in `folder` as JSON.
 // Returns 0, or 1 with a message in `text`.
-int paceline_status(const char* folder, int saves, char* text, std::size_t size) {
+int paceline_status(const char* folder, char* text, std::size_t size) {
   const auto key = runtime::read_join_token({folder});
-  const auto status = key ? runtime::ask_for_status(*key, saves != 0) : fail(key.error());
+  const auto status = key ? runtime::ask_for_status(*key) : fail(key.error());
   put(status ? status->dump() : to_string(status.error()), text, size);
   return status ? 0 : 1;
 }
-
-// This worker is to leave the run after the step that it is in.
-void paceline_drain() {
-  if (member) member->drain();
-}
-// The script makes no more local steps. pushes: the worker pushes the last ones, while the script
-// calls paceline_await_end().
-void paceline_retire(int pushes) { member->retire(pushes != 0); }
-// The script has ended. exit_code: 0 or 4. The run ends with its first script, whose worker answers
-// until the model is saved. The other scripts call this only after an exception.
-void paceline_end_script(int exit_code) { member->end_script(exit_code); }
-int paceline_await_end() { return static_cast<int>(member->exchange().await_end()); }
-void paceline_leave() { member.reset(); }
 
 }  // extern "C"

@@ -1,0 +1,49 @@
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+
+// The Python package reaches a core::Worker through these functions, for whole batches under a
+// policy. exchange.h explains them, and Exchange::Answer gives the numbers. One thread calls them
+// at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python can look for
+// signals in between.
+extern "C" {
+
+// Makes this process a worker. Returns 0, or 1 with a message in `error`. `description` is JSON:
+//
+//   {"folder": "...", "rank": 0, "local": 0, "from_launcher": 5, "to_launcher": 6,
+//    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": [], "group": 0}],
+//    "untrained": "", "epoch_steps": 100, "last_step": 0, "reads_ahead": 0, "policy": "",
+//    "local_steps": null, "start": {"step": 0, "batch_size": 32},
+//    "optimizers": [{"name": "sgd", "momentum": 0.9}], "scalars": []}
+//
+// core::TrainerInfo explains most keys. `optimizers` has an entry for each parameter group if the
+// servers apply the gradients, and is empty otherwise. `vectors` and `scalars` are the state that
+// the servers begin with (core::OptimizerStart).
+int paceline_policy_join(const char* description, const float* vectors, std::size_t count,
+                         char* error, std::size_t size);
+
+int paceline_policy_next(std::uint64_t until, std::uint64_t* position);
+// Writes at most `most` positions, and returns how many it wrote.
+std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most);
+void paceline_policy_end_step();
+// The script has ended. With `is_sound` the worker pushes its last local steps. `has_failed` says
+// that the script has raised an exception. Returns Return if the script need not wait for the run.
+int paceline_policy_finish(int is_sound, int has_failed);
+
+// Writes the addresses and sizes of at most `most` shards. Returns how many exist.
+std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std::size_t most);
+const std::byte* paceline_policy_state(std::size_t* size);  // It is valid until done().
+void paceline_policy_done(const float* rates, std::size_t count, const char* state,
+                          std::size_t size);
+// Writes the `start` of the run's first script. It is known once next() has given a position.
+void paceline_policy_start(char* text, std::size_t size);
+
+// The worker is to leave the run after the step that it is in. Any thread may call this.
+void paceline_policy_drain();
+// After Over, this writes the reason and returns the worker's exit code. `run_exit_code` gets the
+// code of the whole run, or -1 if the run goes on.
+int paceline_policy_ending(char* why, std::size_t size, int* run_exit_code);
+void paceline_policy_leave();
+
+}  // extern "C"
