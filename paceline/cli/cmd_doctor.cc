@@ -15,6 +15,7 @@
 #include "paceline/cli/python.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/control_service.h"
+#include "paceline/runtime/process.h"
 
 namespace paceline::cli {
 namespace {
@@ -26,7 +27,7 @@ constexpr const char* kLook = R"(
 import json, platform
 found = {"python": platform.python_version()}
 import torch
-found |= {"torch": torch.__version__, "gpus": torch.cuda.device_count()}
+found |= {"torch": torch.__version__, "gpus": getattr(torch, "accelerator", torch.cuda).device_count()}
 import paceline
 found["paceline"] = paceline.__file__
 print(json.dumps(found))
@@ -38,29 +39,41 @@ struct Finding {
   std::string fix = {};
 };
 
-Finding look_at_python() {
+// Runs Python with these arguments, and returns the JSON object in the last line of its output.
+Result<Json> ask_python(const std::string& arguments) {
   const auto python = find_python();
-  if (!python) return {false, python.error().what, python.error().fix};
-  set_package_path();
-  std::FILE* const output =
-      popen(cat(quoted(*python), " -c ", quoted(kLook), " 2>&1").c_str(), "re");
-  if (output == nullptr) return {false, cat(*python, " cannot be started")};
+  if (!python) return fail(python.error());
+  std::FILE* const output = popen(cat(quoted(*python), " ", arguments, " 2>&1").c_str(), "re");
+  if (output == nullptr) return fail(Code::Refused, cat(*python, " cannot be started"));
   std::string text;
   for (int c = std::fgetc(output); c != EOF; c = std::fgetc(output)) text += static_cast<char>(c);
   const bool is_good = pclose(output) == 0;
   const std::string_view last = split(trim(text), '\n').back();
   if (!is_good) {
-    return {false, cat(*python, ": ", last),
-            "activate the environment that has PyTorch and Paceline, or install what is missing"};
+    return fail(
+        Code::NotFound, cat(*python, ": ", last),
+        "activate the environment that has PyTorch and Paceline, or install what is missing");
   }
-  const Json found = parse_json_or_null(last, kLocalJson);
-  if (!found.is_object()) {
-    return {false, cat(*python, " printed something unexpected: ", last),
-            "set PACELINE_PYTHON to a Python that has PyTorch and Paceline"};
-  }
+  Json found = parse_json_or_null(last, kLocalJson);
+  if (found.is_object()) return found;
+  return fail(Code::Corruption, cat(*python, " printed something unexpected: ", last),
+              "set PACELINE_PYTHON to a Python that has PyTorch and Paceline");
+}
+
+Finding look_at_python() {
+  const auto found = ask_python(cat("-c ", quoted(kLook)));
+  if (!found) return {false, found.error().what, found.error().fix};
   return {true,
-          cat("Python ", found.value("python", ""), ", PyTorch ", found.value("torch", ""), ", ",
-              found.value("gpus", 0), " GPUs, Paceline in ", found.value("paceline", ""))};
+          cat("Python ", found->value("python", ""), ", PyTorch ", found->value("torch", ""), ", ",
+              found->value("gpus", 0), " GPUs, Paceline in ", found->value("paceline", ""))};
+}
+
+// Trains some steps on this machine's device, with and without Paceline.
+Finding look_at_training() {
+  const auto found =
+      ask_python(cat("-m paceline.doctor ", quoted(cat(runtime::program_folder(), "/paceline"))));
+  if (!found) return {false, found.error().what, found.error().fix};
+  return {found->value("good", false), found->value("what", ""), found->value("fix", "")};
 }
 
 std::vector<Finding> look_at_run(const net::JoinToken& proxy) {
@@ -86,7 +99,9 @@ std::vector<Finding> look_at_run(const net::JoinToken& proxy) {
 }  // namespace
 
 int cmd_doctor(const DoctorArgs& args) {
+  set_package_path();
   std::vector<Finding> findings{look_at_python()};
+  if (args.key.empty() && findings.front().is_good) findings.push_back(look_at_training());
   if (!args.key.empty()) {
     const auto key = net::parse_join_token(args.key);
     if (!key) return report_error(key.error(), args.json);

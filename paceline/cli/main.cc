@@ -147,7 +147,7 @@ int main(int argc, char** argv) {
        [&] { return cmd_stop(show); }},
       {"doctor",
        "paceline doctor 192.168.1.20:7077/TOKEN",
-       "What is wrong on this machine, or between it and a run, and what helps.",
+       "Trains twenty steps here, with and without Paceline, or checks the way to a run.",
        {{"ADDRESS:PORT/TOKEN", "A run, as its first machine prints it", &doctor.key},
         json_option(doctor.json)},
        [&] {

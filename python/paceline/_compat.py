@@ -84,9 +84,9 @@ def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> 
 
     @functools.wraps(inner)
     def step(_: object, *args: Any, **kwargs: Any) -> Any:
-        optimizer._opt_called = True  # type: ignore[attr-defined] # Otherwise a scheduler warns after a step that was left out.
         return wrapper(inner, *args, **kwargs)
 
+    optimizer._opt_called = True  # type: ignore[attr-defined] # Otherwise a scheduler warns if other workers have made the first steps.
     optimizer.step = types.MethodType(step, optimizer)  # type: ignore[method-assign]
 
 
@@ -109,10 +109,11 @@ def set_sampler(loader: DataLoader[Any], sampler: Iterable[Any]) -> None:
     vars(loader).update({"sampler" if loader.batch_sampler is None else "batch_sampler": sampler, "_iterator": None})
 
 
-def with_sampler(loader: DataLoader[T], sampler: Iterable[Any]) -> DataLoader[T]:
-    """Returns a copy of the loader that reads these batches. It keeps the loader's class and attributes."""
+def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: object) -> DataLoader[T]:
+    """Returns a copy of the loader that reads these batches. It keeps the loader's class and its other attributes."""
     result = copy.copy(loader)
     set_sampler(result, sampler)
+    vars(result).update(options)
     return result
 
 

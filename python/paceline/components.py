@@ -40,18 +40,17 @@ class Components:
         elif hasattr(obj := getattr(obj, "scheduler", obj), "step") and hasattr(obj, "optimizer"):
             group = self.schedulers
         else:
-            raise InvalidArgument(f"paceline.prepare() cannot use a {type(obj).__name__}", "leave it out; of a loader, give the DataLoader inside")
+            fix = "leave it out; of a loader, give the DataLoader inside"
+            raise InvalidArgument(f"paceline.prepare() cannot use a {type(obj).__name__}", fix)
         if all(obj is not each for each in group):
             group.append(obj)
 
     def complete(self) -> None:
         """Adds the optimizers, schedulers and scalers of each kind that the script has given none of. A joiner needs their state too."""
-        if any(not isinstance(each, _compat.GradScaler) for each in self._find()):
-            gc.collect()  # An optimizer that the script has replaced must not count.
-        elif self.scalers:
-            return
-        for each in self._find():
-            self.add(each)
+        if self._find():
+            gc.collect()  # An object that the script has replaced must not count.
+            for each in self._find():
+                self.add(each)
 
     def _find(self) -> list[Any]:
         found = _compat.find_instances(Optimizer, _compat.GradScaler, *_SCHEDULERS)

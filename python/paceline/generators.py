@@ -79,7 +79,9 @@ def _state_of(generator: Any) -> Any:
         return generator.get_state()
     if hasattr(generator, "getstate"):
         return generator.getstate()
-    return _without_arrays(generator.bit_generator.state if isinstance(generator, numpy.random.Generator) else generator.get_state(legacy=False))
+    if isinstance(generator, numpy.random.Generator):
+        return _without_arrays(generator.bit_generator.state)
+    return _without_arrays(generator.get_state(legacy=False))
 
 
 def _without_arrays(value: Any) -> Any:

@@ -59,14 +59,14 @@ class GradientAverager:
             if scales:
                 parameter.register_hook(lambda gradient: gradient * self.factor)  # type: ignore[no-untyped-call]
 
-    def begin(self, exchange: Exchange | None) -> None:
+    def begin(self, exchange: Exchange | None, is_void: bool = False) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._exchange = exchange
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._unsent = len(self._model.buckets)
         self.factor = 1.0
         self.deferred = self.backward_passes = 0
-        self.is_pending = self.is_void = False
+        self.is_pending, self.is_void = False, is_void
         if exchange and self._flat is None:
             self._flat = self._model.view(exchange.vector[-self._model.size :])
 
@@ -76,6 +76,15 @@ class GradientAverager:
         if self._exchange and not self.is_void:
             self.send()
             self.receive()
+
+    def mean_of(self, value: float) -> float:
+        """Returns the weighted mean of one number, at the cost of a whole exchange."""
+        if not self._exchange or self.is_void:
+            return value
+        self._exchange.vector[0] = value
+        self._exchange.ready(0, self.weight)
+        self.is_void = self._exchange.await_mean() is None
+        return value if self.is_void else float(self._exchange.vector[0])
 
     @torch.no_grad()
     def send(self) -> None:

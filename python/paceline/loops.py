@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import collections
 import dataclasses
-import sys
+import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,64 +13,161 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat
+from paceline.errors import InvalidArgument
 from paceline.process import logger
-from paceline.session import Session, Turn
+from paceline.reader import are_equal
+from paceline.session import Pass, Session, Turn
 
-__all__ = ["LoaderLoop", "OwnDataLoop"]
+__all__ = ["EpochLoop", "HiddenLoop", "LoaderLoop", "OwnDataLoop"]
 
 
-class LoaderLoop:
-    """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
+class EpochLoop:
+    """What the loops over a shared loader have in common."""
 
-    def __init__(self, session: Session, loader: DataLoader[Any], accumulation: int) -> None:
+    def __init__(self, session: Session) -> None:
         self._session = session
         self._loop: object = None  # This marks the newest loop. Python may close an older one late.
-        self._has_looked = False  # The script has taken the first batch of an epoch, and has not trained on it.
+        self._first_turn: Turn | None = None
         self._next_epoch: int | None = None
-        session.use_loader(loader, accumulation)
-        whole = type(loader).__iter__
-        # Without gradients the script evaluates on its training data, and needs all of it.
-        _compat.override(loader, "__iter__", lambda _: self._batches() if torch.is_grad_enabled() else whole(loader))
 
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from this one on that the run has not left. The next loop trains it."""
         session = self._session
         if not session.has_joined:
             self._begin(epoch)
-            while session.is_behind and not session.is_done:
-                self._begin(session.run_epoch)
-        self._next_epoch = max(epoch, session.progress.epoch if session.is_done else session.run_epoch)
+        while session.is_behind and not session.is_done:
+            self._begin(session.run_epoch)
+        self._next_epoch = max(epoch, session.progress.epoch)
         return self._next_epoch
 
-    def _begin(self, epoch: int | None) -> Turn | None:
-        """Begins an epoch, and returns its first turn. The turn that the script has only looked at comes again."""
+    def _begin(self, epoch: int | None = None) -> Turn | None:
+        """Begins an epoch, and returns its first turn. If the script has only looked at that turn, it comes again."""
         session = self._session
-        if self._has_looked and session.turn and not session.has_trained and epoch in (None, session.epoch):
-            return session.turn
-        session.begin_epoch(epoch)
-        self._has_looked = True
-        return session.next_turn(or_dummy=True)
+        epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
+        if not self._is_looking() or epoch not in (None, session.epoch):
+            session.begin_epoch(epoch)
+            self._first_turn = session.next_turn(or_dummy=True)
+        return self._first_turn
+
+    def _is_looking(self) -> bool:
+        """The script has an epoch's first turn and has not trained on it, as after `next(iter(loader))`."""
+        return self._first_turn is not None and self._first_turn is self._session.turn and not self._session.has_trained
+
+
+class LoaderLoop(EpochLoop):
+    """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
+
+    def __init__(self, session: Session, loader: DataLoader[Any], accumulation: int) -> None:
+        super().__init__(session)
+        session.use_loader(loader, accumulation)
+        whole = type(loader).__iter__
+        # Without gradients the script evaluates on its training data, and needs all of it.
+        _compat.override(loader, "__iter__", lambda _: self._batches() if torch.is_grad_enabled() else whole(loader))
 
     def _batches(self) -> Iterator[Any]:
         session = self._session
         loop = self._loop = object()
-        turn = self._begin(self._next_epoch)
-        self._next_epoch = None
         try:
-            while turn:
+            for turn in self._turns():
                 for each in turn.passes:
                     batch = session.read(each)
                     session.begin_pass(each)
                     yield batch
                     if self._loop is not loop:
                         return
-                    self._has_looked = False
-                turn = session.next_turn()
         except GeneratorExit:
-            # An exception in the loop's body comes here too. So a turn without an update stays open.
-            if self._loop is loop and session.turn and session.turn.has_updated and not sys.is_finalizing():
+            # An exception in the loop's body comes here too. So a turn that is half trained stays open.
+            is_whole = session.turn is not None and (session.turn.has_updated or not session.has_trained)
+            if self._loop is loop and is_whole and not self._is_looking():
                 session.leave_epoch()
             raise
+
+    def _turns(self) -> Iterator[Turn]:
+        """A script may count batches to accumulate their gradients. After steps without this worker, dummies put its count right."""
+        session, progress = self._session, self._session.progress
+        count, turn = 0, self._begin()
+        while turn:
+            missed = (turn.index - count) % progress.period if progress.period else min(turn.index - count, progress.open_steps)
+            if missed > 0 and turn.assignment and turn.counts and turn.assignment.mode != "whole":
+                turn = session.dummy_turn()
+            yield turn
+            count, turn = count + 1, session.next_turn()
+
+
+class HiddenLoop(EpochLoop):
+    """Serves as the sampler of a loader whose loop is out of sight. Something may read ahead of the training.
+
+    The oldest batch that was read is trained when the next one is asked for after a backward pass. Batches that are read ahead are
+    guesses. If one is wrong, the script gets it in a dummy turn, and the right one is read again.
+    """
+
+    def __init__(self, session: Session, loader: DataLoader[Any]) -> None:
+        self._whole: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
+        super().__init__(session)
+        session.use_loader(_compat.with_sampler(loader, self._whole), is_hidden=True)
+        self._given: collections.deque[Any] = collections.deque()  # These batches are read, and not trained.
+        self._is_read_out = False
+        self._thread = threading.current_thread()
+        session.on_update = self._on_update
+        _compat.set_sampler(loader, self)
+
+    def __len__(self) -> int:
+        return len(self._whole)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._whole, name)  # Scripts ask for `batch_size` or call `set_epoch`.
+
+    def __iter__(self) -> Iterator[Any]:
+        session = self._session
+        if not session.components.models or not torch.is_grad_enabled():
+            yield from self._whole
+            return
+        if threading.current_thread() is not self._thread:
+            raise InvalidArgument("another thread reads the shared loader", "read it in the training loop, and raise its num_workers")
+        loop = self._loop = object()
+        given = self._given = collections.deque()
+        self._is_read_out = False
+        guesses: Iterator[Pass] = iter(())
+        for wanted in self._passes():
+            before = session.gradients.backward_passes
+            while not given or not (session.turn is None or session.turn.has_updated or session.gradients.backward_passes > before):
+                if any(are_equal(each, wanted.indices) for each in given):
+                    given.append(next(guesses, wanted).indices)
+                else:
+                    given.append(wanted.indices)
+                    guesses = session.passes_after(wanted)
+                yield given[-1]
+                if self._loop is not loop:
+                    return
+            given.popleft()
+        if given:
+            self._is_read_out = True
+            session.begin_pass(session.dummy_turn().passes[0])
+
+    def _passes(self) -> Iterator[Pass]:
+        """Begins a pass or a dummy for each batch that the script trains. Yields the pass that the run waits for."""
+        session = self._session
+        turn = self._begin()
+        while turn:
+            while self._given and not are_equal(self._given[0], turn.passes[0].indices):
+                session.begin_pass(session.dummy_turn().passes[0])
+                yield turn.passes[0]
+                session.next_turn()
+            for each in turn.passes:
+                if self._given and not are_equal(self._given[0], each.indices):
+                    raise InvalidArgument("the batches of a step were read in another order", "give the loader to paceline.prepare()")
+                session.begin_pass(each)
+                yield each
+            turn = session.next_turn()
+
+    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
+        """After the end of the epoch nothing is read, so only the optimizer shows when the last dummy is over."""
+        if is_after and self._is_read_out and optimizer is self._session.components.optimizers[-1]:
+            self._given.popleft()
+            if not self._given:
+                self._is_read_out = False
+                self._session.end_turn()
+        return True
 
 
 class OwnDataLoop:
@@ -88,10 +186,9 @@ class OwnDataLoop:
             session.division = dataclasses.replace(session.division, batch_size=whole)
             self._begin()
         assert session.turn
-        if session.turn.assignment is None:
-            return whole
         division = session.division
-        size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in session.turn.assignment.parts)
+        parts = session.turn.assignment.parts if session.turn.assignment else []
+        size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in parts)
         return min(whole, max(size, division.least))
 
     def _begin(self) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import zlib
+from collections.abc import Sized
 from typing import Any
 
 import torch
-from torch.utils.data import DataLoader, IterableDataset
+from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 
 from paceline.errors import InvalidArgument
 from paceline.generators import Generators
@@ -37,27 +38,35 @@ class Order:
 
     The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
     differ. Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of these
-    seeds at an epoch's first step, and `foreign_seeds` skips them.
+    seeds at an epoch's first step, and `foreign_seeds` skips them. If the script itself loops over this loader (`is_hidden`), the seed
+    of that loop is one of them.
     """
 
-    def __init__(self, loader: DataLoader[Any]) -> None:
+    def __init__(self, loader: DataLoader[Any], is_hidden: bool = False) -> None:
         self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
         self._generator: torch.Generator = loader.generator or torch.default_generator
         self._generators = Generators(loader)
-        self._keeps_processes = loader.persistent_workers  # Such a loader draws its own seed only once.
+        self._draws_seed_again = not is_hidden and not loader.persistent_workers
         self.length = len(loader)
         self.foreign_seeds = 0
         self.run_seed: int | None = None  # If it is set, each epoch's order follows from it alone.
         self._states: list[Any] = []  # The generators had them before the current epoch.
-        self._draws_seed = True
+        self._draws_seed = not is_hidden
         self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
         self._mark = self._generator.get_state()
         self._drawn: tuple[tuple[int, int], list[Any], list[Any]] | None = None  # It has a key, the batches and the states after them.
 
+    def has_even_windows(self, accumulation: int) -> bool:
+        """Says whether all windows of so many batches have the same number of samples."""
+        batches = self._sampler
+        if type(batches) is not BatchSampler or not isinstance(batches.sampler, Sized) or self.length % accumulation:
+            return False
+        return batches.drop_last or len(batches.sampler) % batches.batch_size == 0
+
     def begin(self, epoch: int) -> None:
         """Copies the generators as they are now."""
         self._states = self._generators.states()
-        self._epoch_shift = next((int(getattr(each, "epoch", epoch)) - epoch for each in self._epoch_samplers()), 0)
+        self._epoch_shift = next((int(getattr(each, "epoch", 0) or epoch) - epoch for each in self._epoch_samplers()), 0)
         self._drawn = None
 
     def batches(self, epoch: int) -> list[Any]:
@@ -77,8 +86,8 @@ class Order:
                 if self._draws_seed or self.run_seed is not None:
                     _draw_seed(self._generator)
                 self._drawn = key, list(iterator), self._generators.states()
-            if len(self._drawn[1]) != self.length:
-                raise InvalidArgument(f"the loader's sampler gives {len(self._drawn[1])} batches, and says {self.length}", "fix its __len__")
+            if (count := len(self._drawn[1])) != self.length:
+                raise InvalidArgument(f"the loader's sampler gives {count} batches, and says {self.length}", "fix its __len__")
         return self._drawn[1]
 
     def any_batch(self, epoch: int) -> Any:
@@ -90,7 +99,7 @@ class Order:
         if self.run_seed is None:
             self.batches(epoch)
             assert self._drawn
-            self._states, self._draws_seed, self.foreign_seeds = self._drawn[2], not self._keeps_processes, 0
+            self._states, self._draws_seed, self.foreign_seeds = self._drawn[2], self._draws_seed_again, 0
 
     def count_foreign_seeds(self) -> int:
         """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""

@@ -12,7 +12,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat
 
-__all__ = ["Reader"]
+__all__ = ["Reader", "are_equal"]
 
 
 class Reader:
@@ -36,7 +36,9 @@ class Reader:
 
     def read(self, indices: Any, expected: Iterator[Any]) -> Any:
         """Returns the batch with these indices. `expected` yields the indices that will probably follow."""
-        if not self._requested or not _are_equal(self._requested[0], indices):
+        if self._requested and are_equal(self._requested[0], indices):
+            self._plan = itertools.islice(expected, len(self._requested) - 1, None)
+        else:
             self._plan = itertools.chain([indices], expected)
             if self._requested or self._batches is None or self.depth:
                 self._restart()
@@ -69,13 +71,14 @@ class Reader:
         if self._loader is None:
             # The seeds of the loader's processes differ between workers, and are not taken from the script's generator.
             self._generator = self._generator or torch.Generator().manual_seed(torch.initial_seed() ^ 0x5EED)
-            self._loader = _compat.with_sampler(self._original, self)
-            vars(self._loader).update(generator=self._generator, persistent_workers=self.depth > 0, in_order=True)
+            options = {"generator": self._generator, "persistent_workers": self.depth > 0, "in_order": True}
+            self._loader = _compat.with_sampler(self._original, self, **options)
         self._requested.clear()
         self._batches = iter(self._loader)
 
 
-def _are_equal(first: Any, second: Any) -> bool:
+def are_equal(first: Any, second: Any) -> bool:
+    """Compares the indices of two batches."""
     try:
         return first is second or bool(first == second)
     except (ValueError, RuntimeError):  # Arrays compare by element.

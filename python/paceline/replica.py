@@ -28,7 +28,14 @@ class Progress:
     run_start: int = 0  # The run has begun with this step. A script may resume from a file of its own.
     updates: int = 0  # The optimizers of all workers have stepped so often.
     open_steps: int = 0  # So many steps have accumulated gradients since the last update.
-    period: int = 1  # The last update had the gradients of so many steps.
+    period: int = 0  # The script accumulates the gradients of so many steps. It is 0 until its first update.
+
+    def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
+        """This worker has made the step."""
+        self.step = max(self.step, step + 1)
+        if has_updated and (step + 1 != self.epoch_start + epoch_steps or epoch_steps == 1):  # An epoch's last window may be short.
+            self.period = min(self.period or self.open_steps + 1, self.open_steps + 1)
+        self.open_steps = self.open_steps + 1 if has_gradients and not has_updated else 0
 
 
 @dataclasses.dataclass
@@ -62,7 +69,8 @@ class Replica:
         """Other workers have made the steps before this one."""
         progress = self.progress
         if step > progress.step:
-            updates = step // progress.period - progress.step // progress.period
+            period = max(1, progress.period)
+            updates = step // period - progress.step // period
             progress.step = step
             progress.updates += updates
             for schedule in self.schedules:
@@ -127,7 +135,7 @@ class Replica:
             if len(received[name]) != len(getattr(self, name)):
                 raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
         progress = Progress(**{name: int(value) for name, value in received["progress"].items()})
-        if progress.period < 1 or not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
+        if not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
             raise ValueError(f"its position is {progress}")
         if self.order:
             self.order.load_state_dict(received["order"], progress.epoch)

@@ -34,12 +34,14 @@ class Schedule:
         self._updates = 0  # This worker's optimizer has stepped so often since the last call.
         self._missed = 0  # Other workers have made so many steps that the scheduler has not.
         self._interval = ""  # It is "step", "epoch" or "other" once the script has shown it.
+        self._follows_dummy = False
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Its step takes no arguments.
         _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
-    def note_update(self) -> None:
-        """The script has called its optimizer."""
-        self._updates += 1
+    def note_update(self, counts: bool) -> None:
+        """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
+        self._updates += counts
+        self._follows_dummy = not counts and not self._updates
 
     def skip_steps(self, count: int) -> None:
         """Other workers have made these steps. If it is not clear yet that the scheduler follows steps, its next call catches up."""
@@ -56,9 +58,9 @@ class Schedule:
 
     def complete_step(self) -> None:
         """Makes the call that the source of a snapshot was about to make."""
-        if self._interval == "step" and self._updates:
-            self._updates = 0
-            self._repeat(1)
+        if self._interval in ("", "step"):
+            count, self._updates = self._updates, 0
+            self.skip_steps(count)
 
     def state_dict(self) -> dict[str, Any]:
         return {"counts": [self._calls, self._updates, self._missed], "interval": self._interval, "state": self._own_state()}
@@ -85,7 +87,8 @@ class Schedule:
 
     def _on_step(self, *args: Any, **kwargs: Any) -> Any:
         self._is_repeatable &= not args and not kwargs
-        if self._is_held():
+        follows_dummy, self._follows_dummy = self._follows_dummy, False
+        if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
             return None
         if not self._is_in_step():
             self._interval = "epoch"

@@ -21,17 +21,17 @@ import os
 import pathlib
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import torch
-from torch.utils.data import BatchSampler, DataLoader, Dataset, RandomSampler, SequentialSampler
+from torch.utils.data import DataLoader, Dataset
 
 from paceline import environment
 from paceline.errors import InvalidArgument, Unavailable
 from paceline.generators import seed_apart
-from paceline.loops import LoaderLoop, OwnDataLoop
+from paceline.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
 from paceline.order import can_share
-from paceline.session import current
+from paceline.session import Options, current
 
 if TYPE_CHECKING:
     from torch.utils.hooks import RemovableHandle
@@ -45,7 +45,7 @@ AnyOptimizer = TypeVar("AnyOptimizer", bound=torch.optim.Optimizer)
 class _Script:
     """What this module remembers between calls."""
 
-    loop: LoaderLoop | OwnDataLoop | None = None
+    loop: EpochLoop | OwnDataLoop | None = None
     size: int = 0
     size_time: float = float("-inf")
     steps_alone: int = 0
@@ -116,7 +116,7 @@ def epochs(*bounds: int) -> Iterator[int]:
     """
     epoch, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
     while epoch < end:
-        if isinstance(loop := _script.loop, LoaderLoop):
+        if isinstance(loop := _script.loop, EpochLoop):
             epoch = loop.enter(epoch)
         if epoch < end:
             yield epoch
@@ -242,10 +242,7 @@ def prepare(
         session = current()
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
-        steps = 0 if local_steps == "auto" else local_steps
-        session.options = dataclasses.replace(
-            session.options, local_steps=steps, sync=sync, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh
-        )
+        session.options = Options(0 if local_steps == "auto" else local_steps, sync, split_batches, loss_reduction, after_refresh)
         _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0
@@ -264,6 +261,8 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
         raise InvalidArgument("paceline.prepare() got no model", fix)
     if loaders and can_share(loaders[0]):
         _script.loop = LoaderLoop(session, loaders[0], accumulation)
+    elif loaders and can_share(inner := getattr(loaders[0], "loader", None)):
+        _script.loop = HiddenLoop(session, cast("DataLoader[Any]", inner))
     elif not session.components.optimizers:
         what = "the workers cannot share this loader, and paceline.prepare() got" if loaders else "paceline.prepare() got no DataLoader and"
         raise InvalidArgument(f"{what} no optimizer", fix)
@@ -323,6 +322,8 @@ def Sampler(data: DataLoader[Any] | Dataset[Any], batch_size: int = 1, shuffle: 
 
     Use it with `Optimizer` instead of `prepare` if the script loads its data inside another object.
 
+    If something reads batches ahead, the loop gets some more batches than `len(loader)`. Steps on them change nothing.
+
     Parameters
     ----------
     data
@@ -350,7 +351,7 @@ def Sampler(data: DataLoader[Any] | Dataset[Any], batch_size: int = 1, shuffle: 
     >>> len(loader)
     4
     """
-    if isinstance(data, DataLoader):
-        return data
-    samples: Any = data
-    return BatchSampler(RandomSampler(samples) if shuffle else SequentialSampler(samples), batch_size, drop_last=False)
+    loader = data if isinstance(data, DataLoader) else DataLoader(data, batch_size, shuffle, num_workers=num_workers)
+    if in_run() and can_share(loader):
+        _script.loop = HiddenLoop(current(), loader)
+    return loader if loader is data else loader.batch_sampler

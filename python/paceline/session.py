@@ -145,7 +145,8 @@ class Session:
         self._is_in_epoch = False
         self._has_had_turn = False  # in this epoch
         self._is_aligned = True  # The script's last update came at the end of a turn.
-        self._undo: list[tuple[torch.Tensor, torch.Tensor]] = []  # These buffers get their values back after the turn.
+        self._postponed: tuple[Turn, bool] | None = None  # It has the turn, and whether that is void.
+        self._undo: Callable[[], None] | None = None
         self._device_event: Any = None
 
     # ---- before the first turn ----
@@ -164,12 +165,12 @@ class Session:
             self.components.add(each)
         self._guard_optimizers()
 
-    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True) -> None:
+    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True, is_hidden: bool = False) -> None:
         """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
 
-        A step has `accumulation` batches. `keeps_passes` is explained in `Division`.
+        A step has `accumulation` batches. `keeps_passes` is explained in `Division`, and `is_hidden` in `Order`.
         """
-        self._order, self._reader = Order(loader), Reader(loader)
+        self._order, self._reader = Order(loader, is_hidden), Reader(loader)
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
@@ -237,6 +238,9 @@ class Session:
         With `or_dummy`, an epoch without a turn for this worker gets one dummy turn, because scripts expect a batch.
         """
         self.end_turn()
+        if self._postponed:
+            postponed, self._postponed = self._postponed, None
+            return self._open(*postponed)
         while self._is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             answer = self.backend.next(self.progress.epoch, self._until())
             if isinstance(answer, Assignment):
@@ -254,7 +258,14 @@ class Session:
         return None
 
     def dummy_turn(self) -> Turn:
-        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler."""
+        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler.
+
+        If the script has not begun to train the open turn, `next_turn` returns that one again.
+        """
+        if self.turn and self.turn.assignment and not self.has_trained:
+            self._postponed, self.turn = (self.turn, self.gradients.is_void), None
+            if self._undo:
+                self._undo()
         self.end_turn()
         batch = self._order.any_batch(self.progress.epoch) if self._order else None
         passes = [Pass(batch, 0.0, updates=False)] * (self.division.accumulation if self.division.keeps_passes else 1)
@@ -262,18 +273,17 @@ class Session:
 
     def read(self, one: Pass) -> Any:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
-        assert self._reader and self.turn
-        later = itertools.dropwhile(lambda each: each is not one, self.turn.passes)
-        expected = itertools.chain(itertools.islice(later, 1, None), self.upcoming_passes())
-        return self._reader.read(one.indices, (each.indices for each in expected))
+        assert self._reader
+        return self._reader.read(one.indices, (each.indices for each in self.passes_after(one)))
 
-    def upcoming_passes(self) -> Iterator[Pass]:
-        """Yields the likely passes after the open turn, to the end of the epoch."""
-        if self.turn and self.turn.assignment:
-            for each in self.backend.upcoming(self.turn.assignment):
-                if each.step >= self._until():
-                    return
-                yield from self._passes(each)
+    def passes_after(self, one: Pass) -> Iterator[Pass]:
+        """Returns the passes that will probably follow this one of the open turn, to the end of the epoch."""
+        turn = self._postponed[0] if self._postponed and one.updates else self.turn
+        assert turn
+        own = itertools.islice(itertools.dropwhile(lambda each: each is not one, turn.passes), 1, None)
+        later = self.backend.upcoming(turn.assignment) if turn.assignment else iter(())
+        steps = itertools.takewhile(lambda each: each.step < self._until(), later)
+        return itertools.chain(own, itertools.chain.from_iterable(map(self._passes, steps)))
 
     def begin_pass(self, one: Pass) -> None:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
@@ -285,7 +295,7 @@ class Session:
             gradients.factor = 1 / one.weight if one.weight else 1.0
 
     def weigh(self, weight: float) -> None:
-        """The accumulated gradient is a mean over so many tokens. Call it after `begin_pass`, before the backward pass that is exchanged."""
+        """The accumulated gradient is a mean over so many tokens. Call it between `begin_pass` and the backward pass."""
         if self.turn and self._pass and self.options.loss_reduction == "mean":
             self.gradients.weight = float(weight) if self.gradients.weight else 0.0
 
@@ -297,17 +307,12 @@ class Session:
         backend, replica, gradients = self._join()
         if gradients.is_pending:
             gradients.average()
-        for buffer, value in self._undo:
-            buffer.copy_(value)
-        self.turn, self._pass, self._undo = None, None, []
-        if turn.assignment is None:
-            for each in replica.model.parameters:
-                each.grad = None
-        else:
+        if self._undo:
+            self._undo()
+        self.turn = self._pass = self._undo = None
+        if turn.assignment:
             if turn.counts:
-                progress.step = max(progress.step, turn.step + 1)
-                progress.period = progress.open_steps + 1 if turn.has_updated and not replica.scalers else progress.period
-                progress.open_steps = 0 if turn.has_updated or not gradients.backward_passes else progress.open_steps + 1
+                progress.count_step(turn.step, turn.has_updated, gradients.backward_passes > 0, self.epoch_steps)
                 self._is_aligned &= not progress.open_steps
                 if self._order and gradients.is_void and turn.index == 0:
                     self._order.foreign_seeds = 0  # Some workers may not have heard the number.
@@ -319,6 +324,11 @@ class Session:
 
     def leave_epoch(self) -> None:
         """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
+        if self._postponed:
+            self.next_turn()
+        if self.turn and self.turn.counts and not self.has_trained and self.backend.replicates:
+            self.turn = self._pass = self._undo = None  # The step does not count, because `flush` withdraws it.
+            self.gradients.begin(None)
         self.end_turn()
         if self._is_in_epoch and self.has_joined:
             while (answer := self.backend.flush()).reason is Reason.RESTORED:
@@ -368,14 +378,19 @@ class Session:
         positions = sum(each.end - each.begin for each in assignment.parts)
         return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self.division.units))
 
-    def after_update(self, optimizer: Optimizer) -> None:
-        turn = self.turn
-        if turn and (self._pass is None or self._pass.updates):
-            if turn.counts and not turn.has_updated:
-                self.progress.updates += 1
+    def mean_loss(self, loss: torch.Tensor) -> torch.Tensor:
+        return loss.new_tensor(self.gradients.mean_of(loss.item() * self.gradients.factor)) if self.turn else loss
+
+    def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
+        if turn := self.turn:
+            counts = was_allowed and turn.counts
+            if not (counts and turn.has_updated):
+                self.progress.updates += counts
                 for schedule in self.replica.schedules:
-                    schedule.note_update()
-            turn.has_updated = True
+                    schedule.note_update(counts)
+            turn.has_updated |= was_allowed or turn.assignment is None
+        elif self.has_joined:
+            _warn_of_step_outside_loop()
         if self.on_update:
             self.on_update(optimizer, True)
 
@@ -408,6 +423,7 @@ class Session:
 
     def _enrollment(self) -> Enrollment:
         division, options = self.division, self.options
+        is_even = self._order is None or self._order.has_even_windows(division.accumulation)
         return Enrollment(
             units=division.units,
             least=division.least,
@@ -415,7 +431,7 @@ class Session:
             capacity=division.units,
             epoch_steps=self.epoch_steps,
             last_step=max(0, options.last_step - self.progress.run_start),
-            samples=division.batch_size * division.accumulation,
+            samples=division.batch_size * division.accumulation if is_even else 0,
             local_steps=options.local_steps,
             must_split=options.split_batches is True,
             sync=options.sync or "",
@@ -454,15 +470,12 @@ class Session:
         step = progress.run_start + assignment.step
         self.replica.skip_to(step)
         is_void = self._order is not None and step == progress.epoch_start and not self._agree_on_order(self._order, assignment)
-        turn = self._open(Turn(step, progress.epoch, step - progress.epoch_start, self._passes(assignment), assignment))
-        self.gradients.is_void = is_void
-        return turn
+        return self._open(Turn(step, progress.epoch, step - progress.epoch_start, self._passes(assignment), assignment), is_void)
 
-    def _open(self, turn: Turn) -> Turn:
+    def _open(self, turn: Turn, is_void: bool = False) -> Turn:
         exchange = turn.assignment.exchange if turn.assignment else None
-        self.gradients.begin(exchange)
-        if not turn.weight and not exchange:
-            self._undo = [(each, each.clone()) for each in self.replica.model.all_buffers().values()]
+        self.gradients.begin(exchange, is_void)
+        self._undo = None if turn.weight or exchange else self.replica.model.set_aside()
         self.turn, self._has_had_turn = turn, True
         return turn
 
@@ -506,6 +519,14 @@ class Session:
             self._device_event.record()
             if earlier is not None:
                 earlier.synchronize()
+
+
+@functools.cache  # It warns once.
+def _warn_of_step_outside_loop() -> None:
+    logger.warning(
+        "paceline: optimizer.step() was called outside the loop over the prepared loader, so the workers do not share this training. "
+        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`"
+    )
 
 
 @functools.cache

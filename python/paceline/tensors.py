@@ -158,6 +158,20 @@ class FlatModel:
             if for_merge and each.element_size() < 4
         }
 
+    def set_aside(self) -> Callable[[], None]:
+        """Takes the gradients away. Returns a function that brings them back, and the present values of the buffers."""
+        gradients = [each.grad for each in self.parameters]
+        buffers = {name: each.clone() for name, each in self.all_buffers().items()}
+        for each in self.parameters:
+            each.grad = None
+
+        def bring_back() -> None:
+            for each, gradient in zip(self.parameters, gradients):
+                each.grad = gradient
+            _compat.copy_all(list(self.all_buffers().values()), list(buffers.values()))
+
+        return bring_back
+
     def check_frozen(self) -> None:
         """Raises InvalidArgument if a parameter has begun to train that does not travel."""
         if thawed := [self._aliases[each][0] for each in self._frozen if each.requires_grad]:

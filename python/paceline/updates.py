@@ -24,8 +24,11 @@ class UpdateListener(Protocol):
     def rate_factor(self, optimizer: Optimizer) -> float:
         """Returns the factor for the learning rate of this update. The script never sees the product."""
 
-    def after_update(self, optimizer: Optimizer) -> None:
-        """The call ends, with or without an update."""
+    def mean_loss(self, loss: torch.Tensor) -> torch.Tensor:
+        """Returns the loss of the whole batch."""
+
+    def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
+        """The call ends. `was_allowed` is what `before_update` has returned."""
 
 
 class _NoUpdate(Exception):
@@ -47,7 +50,7 @@ def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
 
     def step(inner: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
-        result = None
+        result: Any = None
         undo = contextlib.ExitStack()
 
         def begin_update() -> bool:
@@ -63,19 +66,22 @@ def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
             nonlocal result
             assert closure
             result = closure()
+            if isinstance(optimizer, torch.optim.LBFGS):  # It decides by the loss how often it calls the closure.
+                result = listener.mean_loss(result)
             if not begin_update():
                 raise _NoUpdate
             return result
 
+        is_allowed = listener.before_update(optimizer)
         with undo, contextlib.suppress(_NoUpdate):
-            if not listener.before_update(optimizer):
+            if not is_allowed:
                 with torch.enable_grad():
                     result = closure() if closure else None
             elif closure is None:
                 result = inner(*args, **kwargs) if begin_update() else None
             else:
                 result = inner(checked_closure, *args[1:], **kwargs) if args else inner(**kwargs | {"closure": checked_closure})
-        listener.after_update(optimizer)
+        listener.after_update(optimizer, is_allowed)
         return result
 
     _compat.wrap_step(optimizer, step)

@@ -1,0 +1,110 @@
+"""A run of several sessions in one process. Each has a thread, and only one of them runs at a time."""
+
+import itertools
+import threading
+
+import conftest
+import torch
+from paceline.backend import Assignment, Part, Pause, Reason
+from paceline.environment import Settings
+from paceline.session import Session
+
+
+class FakeRun:
+    """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share."""
+
+    def __init__(self, shares, void=()):
+        self.shares, self.void = shares, void
+        self.baton = threading.Condition()
+        self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
+
+    def train(self, script, workers):
+        """Returns what `script(session)` returns on each worker."""
+        results = [None] * workers
+
+        def work(rank):
+            with self.baton:
+                try:
+                    results[rank] = script(Session(Settings(rank=rank), lambda *arguments: FakeBackend(self, *arguments)))
+                except BaseException as error:
+                    self.errors.append(error)
+                self.baton.notify_all()
+
+        threads = [threading.Thread(target=work, args=[rank]) for rank in range(workers)]
+        for each in threads:
+            each.start()
+        for each in threads:
+            each.join()
+        if self.errors:
+            raise self.errors[0]
+        return results
+
+    def wait(self, is_ready):
+        own = torch.get_rng_state()
+        self.baton.notify_all()
+        assert self.baton.wait_for(lambda: self.errors or is_ready(), conftest.DEADLINE) and not self.errors
+        torch.set_rng_state(own)
+
+
+class FakeBackend:
+    replicates = True
+
+    def __init__(self, run, settings, options, enrollment, replica):
+        self.run, self.rank, self.replica = run, settings.rank, replica
+        header = len(replica.model.names) + 1
+        self.vector = torch.zeros(header + replica.model.size)
+        self.sent, self.unsent = self.vector.clone(), len(self.vector)
+        self.flat = replica.model.view(self.vector[header:])
+        self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
+        self.is_in, self.exchanges = self.rank == 0, 0
+
+    def next(self, epoch, until):
+        run = self.run
+        if not self.is_in:
+            run.wait(lambda: self.step in run.snapshots)
+            run_epoch, state, vector = run.snapshots[self.step]
+            if epoch < run_epoch:
+                return Pause(Reason.BEHIND, 0, run_epoch)
+            self.flat.vector.copy_(vector)
+            self.replica.restore(self.flat, state)
+            self.is_in = True
+            return Pause(Reason.RESTORED, self.step)
+        if self.step >= until:
+            return self.flush()
+        if self.rank == 0 and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
+            run.snapshots[self.step] = epoch, self.replica.snapshot(self.flat, self.step), self.flat.vector.clone()
+        return self.assignment(self.step, self.step)
+
+    def assignment(self, step, like):
+        shares = self.run.shares(like)
+        begin = sum(shares[: self.rank])
+        return Assignment(step, "exact", [Part(step, begin, begin + shares[self.rank])], exchange=self)
+
+    def upcoming(self, after):
+        return (self.assignment(step, after.step) for step in itertools.count(after.step + 1))
+
+    def takes_update(self, optimizer):
+        return False
+
+    def end_step(self, sample):
+        self.step, self.exchanges = self.step + 1, 0
+
+    def flush(self):
+        return Pause(Reason.COMPLETE, self.step)
+
+    def ready(self, offset, weight):
+        self.run.offsets.append(offset)
+        self.sent[offset : self.unsent] = self.vector[offset : self.unsent]
+        self.unsent = offset or len(self.vector)
+        if offset == 0:
+            self.run.vectors.setdefault((self.step, self.exchanges), {})[self.rank] = weight, self.sent.double()
+
+    def await_mean(self):
+        vectors = self.run.vectors[self.step, self.exchanges]
+        self.run.wait(lambda: len(vectors) == len(self.run.shares(self.step)))
+        self.exchanges += 1
+        if self.step in self.run.void:
+            return None
+        total = sum(weight for weight, _ in vectors.values())
+        self.vector[:] = sum(weight / total * vector for _, (weight, vector) in sorted(vectors.items()) if weight)
+        return total

@@ -1,0 +1,58 @@
+"""One test for each use of a private name. A new version of PyTorch must pass these first."""
+
+import copy
+import pickle
+
+import conftest  # noqa: F401, it finds the package
+import pytest
+import torch
+from paceline import _compat
+from torch import nn
+from torch.optim import lr_scheduler
+from torch.utils.checkpoint import checkpoint
+from torch.utils.data import DataLoader
+
+
+def test_copies_count_as_writes():
+    targets = [torch.zeros(2), torch.zeros(3, dtype=torch.bfloat16)]
+    _compat.copy_all(targets, [torch.ones(2), torch.ones(3)])
+    assert all(each.all() for each in targets) and _compat.count_writes(targets) == 2
+
+
+def test_a_callback_waits_for_the_outermost_backward_pass():
+    first, last, seen = nn.Linear(2, 2), nn.Linear(2, 2), []
+    last.weight.register_post_accumulate_grad_hook(lambda _: _compat.after_backward(lambda: seen.append(first.weight.grad is not None)))
+    checkpoint(last, first(torch.ones(2)), use_reentrant=True).sum().backward()
+    assert seen == [True]
+
+
+def test_wrappers_leave_the_names_of_a_model_alone():
+    model = nn.Sequential(nn.BatchNorm3d(2))
+    assert _compat.unwrap(nn.DataParallel(torch.compile(model, backend="eager"))) is model
+    assert isinstance(model[0], _compat.BatchNorm)
+    model[0] = torch.compile(model[0], backend="eager")
+    assert [_compat.plain_name(name) for name, _ in model.named_parameters()] == ["0.weight", "0.bias"]
+
+
+@pytest.mark.filterwarnings("error")
+def test_schedulers_accept_a_wrapped_step_and_keep_their_state():
+    optimizer, calls = torch.optim.SGD([torch.zeros(1)], 1.0), []
+    before = lr_scheduler.StepLR(optimizer, 5)
+    _compat.wrap_step(optimizer, lambda step: calls.append("optimizer"))
+    chained = lr_scheduler.ChainedScheduler([before, lr_scheduler.StepLR(optimizer, 5)])
+    keys = chained.state_dict().keys()
+    _compat.override(chained, "step", lambda self: calls.append("scheduler"))
+    optimizer.step()
+    before.step()
+    chained.step()
+    assert calls == ["optimizer", "scheduler"] and chained.state_dict().keys() == keys
+    assert type(pickle.loads(pickle.dumps(chained))) is type(copy.copy(chained)) is lr_scheduler.ChainedScheduler
+    assert _compat.inner_schedulers(chained)[0] is before
+    assert any(each is before for each in _compat.find_instances(lr_scheduler.LRScheduler, _compat.GradScaler))
+
+
+def test_a_loader_takes_another_sampler():
+    loader = DataLoader(range(9), 2)
+    assert [each.tolist() for each in _compat.with_sampler(loader, [[7, 3]])] == [[7, 3]] and len(loader) == 5
+    _compat.set_sampler(single := DataLoader(range(9), None), [4])
+    assert list(single) == [4]

@@ -1,0 +1,184 @@
+"""What travels between a script and the run. State from another machine is checked before it is loaded."""
+
+import random
+
+import conftest  # noqa: F401, it finds the package
+import numpy
+import pytest
+import torch
+from paceline import state, tensors
+from paceline.errors import InvalidArgument
+from paceline.order import Order
+from paceline.schedules import Schedule
+from paceline.tensors import FlatModel
+from torch import nn
+from torch.optim import lr_scheduler
+
+DEVICES = ["cpu", *([torch.accelerator.current_accelerator().type] if torch.accelerator.is_available() else [])]
+
+
+def travelled(tree):
+    return state.unpack(state.pack(tree))
+
+
+@pytest.mark.parametrize("device", DEVICES)
+@pytest.mark.parametrize(("dtype", "by_bucket"), [(torch.float32, False), (torch.bfloat16, True)])
+def test_a_model_travels_and_comes_back(monkeypatch, device, dtype, by_bucket):
+    monkeypatch.setattr(tensors, "_share_an_accelerator", lambda _: by_bucket)
+    module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(device, dtype, memory_format=torch.channels_last)
+    model = FlatModel([module])
+    flat = model.view(torch.zeros(model.size))
+
+    def values():
+        return torch.cat([module.state_dict()[name].float().cpu().reshape(-1) for name in model.names])
+
+    model.read(flat)
+    assert flat.vector.equal(values())
+    merged = flat.vector.add_(0.001).clone()
+    model.write(flat, for_merge=True)
+    assert values().equal(merged.to(dtype).float())
+    model.read(flat, for_merge=True)  # It also gets what bfloat16 has no bits for.
+    torch.testing.assert_close(flat.vector, merged, rtol=1e-6, atol=1e-8)
+    assert model.least_part() == 2
+
+
+def test_a_frozen_parameter_is_hashed_and_must_stay_frozen():
+    module = nn.Sequential(nn.Linear(3, 2), nn.Linear(2, 1).requires_grad_(False))
+    model = FlatModel([module])
+    before = model.frozen_hash()
+    module[1].bias += 1
+    assert model.frozen_hash() != before and model.names == ["0.weight", "0.bias"]
+    module.requires_grad_(True)
+    with pytest.raises(InvalidArgument, match="1.weight"):
+        model.check_frozen()
+
+
+class NeedsAClosure(torch.optim.AdamW):
+    """No trial step can find out what this optimizer keeps."""
+
+    def step(self, closure):
+        return super().step(closure)
+
+
+def make(kind, steps=0, dtype=torch.float32, **options):
+    weight = nn.Parameter(torch.ones(3, 2, 2, 2, dtype=dtype).to(memory_format=torch.channels_last))
+    optimizer = kind([weight], lr=0.1, **options)
+    for _ in range(steps):
+        weight.grad = torch.empty_like(weight).copy_(torch.arange(24.0).view(3, 2, 2, 2))
+        optimizer.step(lambda: 0.0)
+    return optimizer
+
+
+@pytest.mark.parametrize("name", ["AdamW", "Adafactor", "Adagrad", "ASGD", "NAdam", "RMSprop", "Rprop", "NeedsAClosure"])
+def test_state_that_fits_is_loaded(name):
+    kind, dtype = getattr(torch.optim, name, NeedsAClosure), torch.bfloat16 if name == "NAdam" else torch.float32
+    first, second = make(kind, 2, dtype), make(kind, 0, dtype)
+    state.load_optimizer(second, travelled(first.state_dict()))
+    torch.testing.assert_close(second.state_dict()["state"], first.state_dict()["state"], rtol=0, atol=0, check_stride=name == "AdamW")
+
+
+FORGERIES = {
+    "short": lambda own: own[0].update(exp_avg=torch.zeros(1)),
+    "scalar": lambda own: own[0].update(exp_avg=torch.zeros(())),
+    "integers": lambda own: own[0].update(exp_avg=own[0]["exp_avg"].long()),
+    "number for a tensor": lambda own: own[0].update(exp_avg=1),
+    "object": lambda own: own[0].update(extra=object()),
+    "empty step": lambda own: own[0].update(step=torch.zeros(0)),
+    "negative step": lambda own: own[0].update(step=torch.tensor(-1.0)),
+    "other parameter": lambda own: own.update({1: own[0]}),
+    "missing key": lambda own: own[0].pop("exp_avg_sq"),
+}
+
+
+@pytest.mark.parametrize(("kind", "forgery"), [*((torch.optim.AdamW, each) for each in FORGERIES), (NeedsAClosure, "short")])
+def test_state_that_does_not_fit_is_refused(kind, forgery):
+    optimizer, forged = make(kind, fused=True), make(kind, steps=1).state_dict()
+    FORGERIES[forgery](forged["state"])
+    with pytest.raises(ValueError):
+        state.load_optimizer(optimizer, travelled(forged))
+    assert not optimizer.state
+
+
+class Counting:
+    """A scheduler of another package, without `state_dict`."""
+
+    def __init__(self, optimizer):
+        self.optimizer, self.count = optimizer, 0
+
+    def step(self):
+        self.count += 1
+        self.optimizer.param_groups[0]["lr"] = 1 / self.count
+
+
+SCHEDULERS = {
+    "one cycle": lambda optimizer: lr_scheduler.OneCycleLR(optimizer, 1.0, total_steps=100),
+    "milestones": lambda optimizer: lr_scheduler.MultiStepLR(optimizer, [20, 55]),
+    "lambda": lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: 1 / (1 + step)),
+    "built-in function": lambda optimizer: lr_scheduler.LambdaLR(optimizer, range(1, 100).__getitem__),
+    "warm-up": lambda optimizer: lr_scheduler.SequentialLR(
+        optimizer, [lr_scheduler.LinearLR(optimizer), lr_scheduler.ExponentialLR(optimizer, 0.9)], [10]),
+    "other package": Counting,
+}
+
+
+class Scheduled:
+    def __init__(self, kind):
+        self.optimizer = make(torch.optim.Adam)
+        self.schedule = Schedule(SCHEDULERS[kind](self.optimizer), lambda: False, lambda: True)
+
+    def train(self, steps):
+        """Returns the learning rate and the momentum after each step."""
+        seen = []
+        for _ in range(steps):
+            self.optimizer.step()
+            self.schedule.note_update(True)
+            self.schedule.scheduler.step()
+            seen.append([self.optimizer.param_groups[0][key] for key in ("lr", "betas")])
+        return seen
+
+
+@pytest.mark.parametrize("kind", SCHEDULERS)
+def test_a_schedule_goes_on_from_a_snapshot_or_after_steps_of_others(kind):
+    first, restored, skipping = Scheduled(kind), Scheduled(kind), Scheduled(kind)
+    first.train(50)
+    restored.schedule.load_state_dict(travelled(first.schedule.state_dict()))
+    state.load_optimizer(restored.optimizer, travelled(first.optimizer.state_dict()))
+    skipping.schedule.skip_steps(30)
+    skipping.train(1)
+    skipping.schedule.skip_steps(19)
+    assert restored.train(10) == first.train(10) == skipping.train(10)
+
+
+def test_a_scheduler_refuses_values_of_another_type():
+    schedule = Scheduled("milestones").schedule
+    forged = schedule.state_dict()
+    forged["state"]["last_epoch"] = "5"
+    with pytest.raises(ValueError, match="last_epoch"):
+        schedule.load_state_dict(travelled(forged))
+
+
+class Shuffled(torch.utils.data.Sampler):
+    """Draws its order from a generator of its own."""
+
+    def __init__(self, generator):
+        self.generator = generator
+
+    def __len__(self):
+        return 50
+
+    def __iter__(self):
+        self.generator.shuffle(order := list(range(50)))
+        return iter(order)
+
+
+@pytest.mark.parametrize("kind", [random.Random, numpy.random.default_rng, numpy.random.RandomState])
+def test_an_order_travels_with_the_generators_of_its_sampler(kind):
+    alone, *loaders = (torch.utils.data.DataLoader(range(50), 5, sampler=Shuffled(kind(seed))) for seed in (1, 1, 2))
+    first, second = map(Order, loaders)
+    first.begin(0)
+    assert first.batches(0) == list(alone.batch_sampler)
+    first.advance(0)
+    second.load_state_dict(travelled(first.state_dict(1)), 1)
+    assert second.batches(1) == list(alone.batch_sampler)
+    first.run_seed = second.run_seed = 7
+    assert first.batches(5) == second.batches(5) != second.batches(4)

@@ -1,0 +1,274 @@
+"""A script on several workers must end with the weights that it reaches alone."""
+
+import copy
+import dataclasses
+import itertools
+import pickle
+
+import pytest
+import torch
+from fake_run import FakeRun
+from paceline import tensors
+from paceline.backend import Assignment, Part
+from paceline.division import Division
+from paceline.errors import InvalidArgument
+from paceline.loops import HiddenLoop, LoaderLoop, OwnDataLoop
+from torch import nn
+from torch.optim import lr_scheduler
+from torch.utils.checkpoint import checkpoint
+from torch.utils.data import DataLoader, TensorDataset
+
+pytestmark = pytest.mark.filterwarnings("error:.*lr_scheduler.step")
+
+
+def shares(step):
+    """Batches have 8 samples. The shares change, and a third worker joins in the second epoch."""
+    return [6, 2] if step < 2 else [3, 5] if step < 13 else [1, 4, 3]
+
+
+@dataclasses.dataclass
+class Script:
+    """Trains 77 samples for three epochs. Its main worker validates with another loader."""
+
+    optimizer: object = lambda parameters: torch.optim.NAdam(parameters, 0.01)
+    accumulation: int = 1
+    is_told: bool = True  # prepare() gets the accumulation.
+    reduction: str = "mean"
+    has_tokens: bool = False
+    loader_options: dict = dataclasses.field(default_factory=dict)
+    loop: type = LoaderLoop
+    stops_at: int = -1
+    uses_epochs: bool = False
+
+    def make_model(self):
+        return nn.Sequential(nn.Linear(4, 6), nn.Tanh(), nn.Linear(6, 6), nn.Tanh(), nn.Linear(6, 1))
+
+    def forward(self, model, inputs):
+        return model(inputs)
+
+    def __call__(self, session):
+        torch.manual_seed(0)
+        inputs = torch.randn(77, 4)
+        data = TensorDataset(inputs, inputs.sum(1, keepdim=True).sin())
+        loader = DataLoader(data, 8, shuffle=True, **copy.deepcopy(self.loader_options))
+        model = self.make_model()
+        optimizer = self.optimizer(model.parameters())
+        by_step, by_epoch = lr_scheduler.CosineAnnealingLR(optimizer, 40), lr_scheduler.ExponentialLR(optimizer, 0.7)
+        if session:
+            session.add(model, optimizer, by_step, by_epoch)
+            session.options.loss_reduction = self.reduction
+            loop = self.loop(session, loader, *[self.accumulation if self.is_told else 1] * (self.loop is LoaderLoop))
+        epoch = updates = 0
+        while (epoch := loop.enter(epoch) if session and self.uses_epochs else epoch) < 3:
+            for number, batch in enumerate(loader):
+                if number == self.stops_at:
+                    break
+                if isinstance(optimizer, torch.optim.LBFGS):
+                    optimizer.step(lambda: optimizer.zero_grad() or self.backward(session, model, *batch))
+                else:
+                    self.backward(session, model, *batch)
+                    if (number + 1) % self.accumulation and number + 1 < len(loader):
+                        continue
+                    nn.utils.clip_grad_norm_(model[1:].parameters(), 0.5)
+                    optimizer.step()
+                optimizer.zero_grad()
+                by_step.step()
+                updates += 1
+            by_epoch.step()
+            if not session or session.settings.rank == 0:
+                list(DataLoader(data, 77))
+            epoch += 1
+        return model.state_dict(), by_step.last_epoch, by_epoch.last_epoch, session.progress.updates if session else updates
+
+    def backward(self, session, model, inputs, targets):
+        errors = (self.forward(model, inputs) - targets).square()
+        if self.has_tokens:
+            errors = errors[inputs[:, 0] > -0.5]
+            if session:
+                session.weigh(len(errors))
+        loss = errors.sum() if self.reduction == "sum" else errors.mean()
+        (loss / self.accumulation).backward()
+        return loss
+
+
+class Checkpointed(Script):
+    """It uses one layer twice, so that layer's gradient leaves before it is complete."""
+
+    def forward(self, model, inputs):
+        hidden = model[:2](inputs)
+        for _ in range(2):
+            hidden = checkpoint(model[2:4], hidden, use_reentrant=True)
+        return model[4](hidden)
+
+
+class Experts(Script):
+    """Some workers have no gradient for an expert, and nobody has one for the last."""
+
+    def make_model(self):
+        return nn.ModuleList([nn.Embedding(9, 4, sparse=True), *(nn.Linear(4, 1) for _ in range(3))])
+
+    def forward(self, model, inputs):
+        inputs = inputs + model[0](inputs.argmax(1))
+        return torch.stack([model[1 if each[0] < 1 else 2](each) for each in inputs])
+
+
+SCRIPTS = {
+    "plain": Script(),
+    "epochs()": Script(uses_epochs=True),
+    "own generator": Script(loader_options={"generator": torch.Generator().manual_seed(3)}),
+    "processes": Script(loader_options={"num_workers": 1, "persistent_workers": True}),
+    "accumulation": Script(accumulation=2),
+    "accumulation that prepare() does not know": Script(accumulation=4, is_told=False),
+    "summed loss": Script(accumulation=2, reduction="sum", optimizer=lambda each: torch.optim.SGD(each, 0.1)),
+    "tokens": Script(has_tokens=True),
+    "break": Script(stops_at=3),
+    "hidden loop": Script(loop=HiddenLoop),
+    "hidden loop that reads ahead": Script(loop=HiddenLoop, loader_options={"num_workers": 1, "persistent_workers": True}),
+    "closure": Script(optimizer=lambda each: torch.optim.LBFGS(each, 0.1, max_iter=2)),
+    "checkpointing": Checkpointed(),
+    "unused and sparse": Experts(optimizer=lambda each: torch.optim.SGD(each, 0.1, momentum=0.9)),
+}
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_workers_train_what_the_script_trains_alone(monkeypatch, name):
+    monkeypatch.setattr(tensors, "_BUCKET", 5)
+    script = SCRIPTS[name]
+    stride = 2 if name in ("accumulation", "summed loss") else 1  # These have half as many steps.
+    run = FakeRun(lambda step: shares(stride * step))
+    weights, *counts = script(None)
+    for own, *own_counts in run.train(script, 2 if name == "break" else 3):
+        assert own_counts == counts
+        torch.testing.assert_close(own, weights, rtol=1e-4, atol=1e-5)
+    assert max(run.offsets) > 0 or isinstance(script, Experts), "gradients travel during the backward pass"
+    if name == "accumulation":
+        assert [index for step, index in run.vectors if step == 1] == [0]
+
+
+def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
+    def script(session):
+        torch.manual_seed(0)
+        model, loader = nn.Linear(3, 1), DataLoader(torch.randn(23, 3), 4, shuffle=True)
+        optimizer, sizes = torch.optim.SGD(model.parameters(), 0.1), []
+        if session is None:
+            batches = iter(loader)
+            while window := list(itertools.islice(batches, 3)):
+                sum(model(each).square().mean() / 3 for each in window).backward()
+                optimizer.step()
+                optimizer.zero_grad()
+            return model.weight
+        session.add(model, optimizer)
+        session.use_loader(loader, 3, keeps_passes=False)
+        session.begin_epoch()
+        while turn := session.next_turn():
+            for each in turn.passes:
+                batch = session.read(each)
+                session.begin_pass(each)
+                (model(batch).square().mean() * turn.scale(each)).backward()
+                sizes.append(len(batch))
+            optimizer.step()
+            optimizer.zero_grad()
+        return model.weight, sizes
+
+    first, second = FakeRun(lambda _: [8, 4]).train(script, 2)
+    torch.testing.assert_close(first[0], script(None))
+    assert (first[1], second[1]) == ([4, 4, 4, 3], [4, 1, 3])
+
+
+@pytest.mark.parametrize("keeps_passes", [True, False])
+def test_parts_cover_each_sample_once_and_are_large_enough(keeps_passes):
+    division = Division(8, 2, keeps_passes, least=3)
+    for last, cut in itertools.product(range(3, 12), range(3, division.units - 2)):
+        window = [list(range(8)), list(range(8, 8 + last))]
+        parts = [Part(0, 0, cut), Part(0, cut, division.units)]
+        passes = [each for part in parts for each in division.passes(Assignment(0, "exact", [part]), lambda _: window, window[0])]
+        assert sorted(index for each in passes if each.weight for index in each.indices) == list(range(8 + last))
+        assert min(len(each.indices) for each in passes) >= 3
+
+
+def test_two_optimizers_share_batch_norm_and_keep_constants():
+    def script(session):
+        torch.manual_seed(0)
+        maker = nn.Sequential(nn.Conv1d(2, 2, 1), nn.Unflatten(2, (1, 3)), nn.BatchNorm2d(2), nn.Flatten())
+        judge = nn.Linear(6, 1)
+        judge.register_buffer("mask", torch.tensor([0.1, -torch.inf]))
+        first, second = (torch.optim.Adam(each.parameters()) for each in (judge, maker))
+        session.add(maker, judge, first, second)
+        loop, sizes = OwnDataLoop(session, 1), []
+        torch.manual_seed(session.settings.rank)
+        while session.progress.updates < 15:
+            sizes.append(loop.batch_size(8))
+            made = maker(torch.randn(sizes[-1], 2, 3))
+            first.zero_grad()
+            judge(made.detach()).mean().backward()
+            first.step()
+            second.zero_grad()
+            judge(made).square().mean().backward()
+            second.step()
+        return maker.state_dict() | judge.state_dict(), sizes
+
+    results = FakeRun(lambda step: [5, 3] if step < 13 else [2, 4, 2]).train(script, 3)
+    assert [sizes for _, sizes in results] == [[5] * 13 + [2] * 2, [3] * 13 + [4] * 2, [2] * 2]
+    for weights, _ in results:
+        torch.testing.assert_close(weights, results[0][0])
+        assert weights["mask"].equal(torch.tensor([0.1, -torch.inf])) and weights["2.num_batches_tracked"] == 15
+
+
+@pytest.mark.parametrize("splits", [True, False], ids=["batch_size()", "whole batches"])
+def test_a_script_with_its_own_data_keeps_its_schedule_and_scale(splits):
+    """It gives neither its scheduler nor its scaler. Step 1 is void."""
+
+    def script(session):
+        model = nn.Linear(2, 1)
+        optimizer = torch.optim.SGD(model.parameters(), 1.0)
+        scheduler = lr_scheduler.LambdaLR(optimizer, lambda step: 0.1 / (1 + step))
+        scaler = torch.amp.GradScaler("cpu", 2.0 ** (3 + session.settings.rank))
+        session.add(model, optimizer, scaler)
+        loop, biases = OwnDataLoop(session, 1), {}
+        while session.progress.updates < 6:
+            optimizer.zero_grad()
+            scaler.scale(model(torch.randn(loop.batch_size(8) if splits else 8, 2)).mean()).backward()
+            scaler.step(optimizer)
+            scaler.update()
+            scheduler.step()
+            biases[session.progress.updates] = model.bias.item()
+        assert pickle.loads(pickle.dumps(optimizer)).param_groups[0]["lr"] == 0.1 / 7
+        return [biases[step - 1] - biases[step] for step in range(2, 7) if step - 1 in biases], scaler.get_scale()
+
+    parts = ([4, 4], [4, 2, 2]) if splits else ([1, 0], [0, 0, 1])
+    for changes, scale in FakeRun(lambda step: parts[step >= 3], void=[1]).train(script, 3):
+        assert changes == pytest.approx([0, 0.1 / 3, 0.1 / 4, 0.1 / 5, 0.1 / 6][-len(changes) :], abs=1e-6)
+        assert scale == 8
+
+
+def test_a_look_at_the_loader_and_an_evaluation_train_nothing():
+    def script(session):
+        model, loader = nn.Linear(1, 1), DataLoader(torch.arange(16.0)[:, None], 8)
+        session.add(model)
+        optimizer = torch.optim.SGD(model.parameters(), 0.001)
+        LoaderLoop(session, loader, 1)
+        next(iter(loader))
+        with torch.no_grad():
+            assert [len(each) for each in loader] == [8, 8]
+        for batch in loader:
+            model(batch).sum().backward()
+            optimizer.step()
+        return session.epoch, session.progress.updates, type(copy.deepcopy(loader))
+
+    assert FakeRun(shares).train(script, 2) == [(0, 2, DataLoader)] * 2
+
+
+def test_a_sampler_that_draws_from_elsewhere_is_refused():
+    shifts = itertools.count()
+
+    class Rotating(torch.utils.data.SequentialSampler):
+        def __iter__(self):
+            return iter(torch.arange(16).roll(next(shifts)).tolist())
+
+    def script(session):
+        session.add(nn.Linear(1, 1))
+        LoaderLoop(session, loader := DataLoader(range(16), 8, sampler=Rotating(range(16))), 1)
+        list(loader)
+
+    with pytest.raises(InvalidArgument, match="another order"):
+        FakeRun(shares).train(script, 2)
