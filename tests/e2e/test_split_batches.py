@@ -1,0 +1,104 @@
+"""Scripts under `paceline run` with split batches: real processes that train what the script would train alone."""
+
+import json
+import runpy
+import sys
+
+import pytest
+import safetensors.torch
+import torch
+from conftest import run_script
+
+SCRIPT = '''
+import torch
+import paceline
+
+torch.manual_seed(0)
+x = torch.randn(1590, 8)
+data = torch.utils.data.TensorDataset(x, (x @ torch.arange(-3.0, 5.0) > 0).long())
+loader = torch.utils.data.DataLoader(data, batch_size=32, shuffle=True)
+model = torch.nn.Sequential(torch.nn.Linear(8, 16), torch.nn.Tanh(), torch.nn.Linear(16, 2))
+optimizer = torch.optim.NAdam(model.parameters(), eps=1e-6)
+scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=150)
+model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
+for epoch in range(3):
+    for inputs, labels in loader:
+        optimizer.zero_grad()
+        torch.nn.functional.cross_entropy(model(inputs), labels).backward()
+        torch.nn.utils.clip_grad_norm_(model.parameters(), 0.2)
+        optimizer.step()
+        scheduler.step()
+    if paceline.is_main():
+        for inputs, labels in torch.utils.data.DataLoader(data, batch_size=len(data)):
+            loss = torch.nn.functional.cross_entropy(model(inputs), labels).item()
+if paceline.is_main():
+    print(paceline.steps(), scheduler.last_epoch, loss)
+'''
+
+
+def run(folder, script, *options):
+    """Returns the words that the main script has printed, the summary and the saved weights."""
+    (folder / "train.py").write_text(script)
+    done = run_script("train.py", options=["--split-batches", "on", *options], cwd=folder)
+    assert done.returncode == 0, done.stderr + "".join(path.read_text()[-2000:] for path in folder.glob("runs/2*/logs/*"))
+    latest = folder / "runs/latest"
+    weights = safetensors.torch.load_file(latest / "checkpoints/final.safetensors")
+    return done.stdout.split(), json.loads((latest / "summary.json").read_text()), weights
+
+
+def test_three_unequal_workers_reach_the_weights_of_one_process(tmp_path):
+    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 3, "--local-steps", 1, "--step-floor-ms", "30,40,90")
+    alone = runpy.run_path(tmp_path / "train.py")["model"].state_dict()
+    shared, own = (torch.cat([each[name].flatten() for name in alone]) for each in (weights, alone))
+    assert (shared - own).norm() < 1e-4 * own.norm()
+    assert printed[:2] == ["150", "150"]
+    assert summary["batches"] == 150 and all(summary["steps"]), "each worker has trained"
+
+
+@pytest.mark.full
+def test_local_steps_keep_the_steps_and_the_schedule(tmp_path):
+    printed, summary, _ = run(tmp_path, SCRIPT, "-n", 2, "--local-steps", 4, "--step-floor-ms", "30,60")
+    assert printed[:2] == ["150", "150"] and all(summary["steps"])
+    assert float(printed[2]) < 2 * runpy.run_path(tmp_path / "train.py")["loss"]
+
+
+COUNTING = '''
+import itertools, os, pathlib, signal
+import torch
+import paceline
+
+loader = torch.utils.data.DataLoader(range(100), batch_size=12, shuffle=True, num_workers=1)
+model = torch.nn.Embedding(100, 1, _weight=torch.zeros(100, 1))  # Weight i counts the steps that had sample i.
+optimizer = torch.optim.SGD(model.parameters(), lr=1, maximize=True)
+paceline.prepare(model, optimizer, loader)
+killed, joined = pathlib.Path("killed"), pathlib.Path("joined")
+for epoch in paceline.epochs(10**6):
+    for samples in loader:
+        if paceline.rank() == 1 and killed.exists():
+            joined.touch()
+        elif paceline.rank() == 1:
+            killed.touch()
+            os.kill(os.getpid(), signal.SIGKILL)
+        optimizer.zero_grad()
+        model(samples).mean().backward()
+        model.weight.grad.sign_()
+        optimizer.step()
+    if paceline.is_main() and joined.exists():
+        print(epoch + 1, paceline.steps())
+        break
+'''
+
+
+@pytest.mark.full
+def test_no_sample_is_lost_when_a_worker_dies_and_joins_again(tmp_path):
+    printed, summary, weights = run(tmp_path, COUNTING, "-n", 2, "--local-steps", 1, "--step-floor-ms", 60)
+    epochs, steps = map(int, printed)
+    assert weights["weight"].unique().tolist() == [epochs] and steps == 9 * epochs
+    assert [each["rank"] for each in summary["failures"]] == [1]
+
+
+@pytest.mark.full
+def test_doctor_trains_with_and_without_paceline(paceline):
+    done = paceline("doctor", "--json", env={"PACELINE_PYTHON": sys.executable})
+    assert done.code == 0, done
+    assert "give the weights of one process" in done.json["findings"][1]["what"]
