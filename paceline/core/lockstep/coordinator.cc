@@ -209,7 +209,12 @@ void Coordinator::on(const TimerFired& fired) {
   training_->tick();
   if (const Duration empty = out_.now() - members_.deserted_since();
       empty > options_.timeouts.workers) {
-    end({ExitCode::Failed, cat("no worker is left since ", seconds_text(empty))});
+    const char* const problem =
+        members_.present().empty()
+            ? "no worker is left since "
+            : "the workers that are left cannot compute a whole batch since ";
+    end(training_->is_complete() ? Stop{ExitCode::Ok, "the scripts have ended"}
+                                 : Stop{ExitCode::Failed, cat(problem, seconds_text(empty))});
   }
   if (stats_.training && out_.now() - recorded_ >= options_.recording.metrics_every) record();
 }
@@ -298,8 +303,10 @@ void Coordinator::advance_ending() {
     const bool is_secure = training_->secure();
     if (!is_secure && waited <= std::min(kLastReplica, options_.timeouts.save)) return;
     Stop& reason = ending_->reason;
-    if (!is_secure) {
-      const std::string problem = cat("no worker gave its model within ", seconds_text(waited));
+    if (!is_secure || training_->has_lost_the_result()) {
+      const std::string problem =
+          is_secure ? "the workers that had the last model were lost before they gave it"
+                    : cat("no worker gave its model within ", seconds_text(waited));
       out_.log(Level::Warning, cat(problem, backup.replica() ? cat("; the run saves that of step ",
                                                                    backup.replica()->position.step)
                                                              : ""));

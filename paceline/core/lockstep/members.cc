@@ -110,11 +110,10 @@ std::vector<WorkerId> Members::silent(double bytes) {
   const Time now = out_.now();
   const bool was_frozen = !ticked_ || now - *ticked_ > kFrozen;
   ticked_ = now;
-  if (was_frozen) last_present_ = now;
+  if (was_frozen || can_train()) last_present_ = now;
   std::vector<WorkerId> found;
   for (const WorkerId worker : present()) {
     Member& member = members_[worker.value];
-    last_present_ = now;
     if (was_frozen) member.heard = now;
     const Duration transfer = from_seconds(member.link ? 2 * member.link->seconds(bytes) : 0);
     const Duration silence = now - member.heard - transfer;
@@ -124,6 +123,19 @@ std::vector<WorkerId> Members::silent(double bytes) {
                                  fixed(to_seconds(now - member.heard), 0), " s"));
   }
   return found;
+}
+
+bool Members::can_train() const {
+  sync::Batching batch;
+  std::vector<sync::Capability> workers;
+  for (const Member& member : members_) {
+    if (!member.presence) continue;
+    const protocol::Enroll& script = member.presence->script;
+    if (script.capacity >= script.units) return true;
+    batch = {script.units, script.least};
+    workers.push_back({{0, 1}, script.capacity});
+  }
+  return sync::divide(batch, workers).has_value();
 }
 
 std::vector<WorkerId> Members::awaited() const {

@@ -50,6 +50,7 @@ class Members {
   // These workers of this host, or of an earlier coordinator, have not reported yet.
   std::vector<WorkerId> awaited() const;
   bool is_deserted() const;  // Nobody is there, and no process of this host comes back.
+  // Since then the workers that are there cannot compute a batch together.
   Time deserted_since() const { return last_present_; }
 
   // ---- measurements
@@ -84,6 +85,7 @@ class Members {
     std::uint32_t trials = 0;  // It has sat out after so many in a row.
   };
 
+  bool can_train() const;
   void probe(WorkerId worker, std::size_t bytes, double round_trip);
   void note(Failure failure);
 

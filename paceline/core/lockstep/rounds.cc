@@ -286,9 +286,13 @@ void Rounds::reduce(Round& round) {
 void Rounds::commit(Round& round, double weight) {
   protocol::Commit message{.exchange = {round.assign.round, round.committed++}, .weight = weight};
   const std::unique_ptr<Reducer> reducer = std::move(round.reducer);
-  for (const auto& [worker, share] : round.shares) {
-    if (share.state == State::Finished) {
+  bool has_skipped = false;
+  for (auto& [worker, share] : round.shares) {
+    if (share.state == State::Finished) {  // Its position claims this mean, which it lacks.
+      if (Presence* const presence = members_.find(worker)) presence->has_drifted = true;
       drop(worker, round.assign.round + 1);
+      share.sample.clear();
+      has_skipped = true;
       continue;
     }
     const std::uint64_t steps = !reducer->covers(worker)    ? 0
@@ -298,6 +302,7 @@ void Rounds::commit(Round& round, double weight) {
       if (part.step >= round.assign.step + steps) add(message.missing, part.range);
     }
   }
+  if (has_skipped) message.missing.emplace_back();  // Nothing is owed, but the step is not exact.
   for (const auto& [worker, share] : round.shares) {
     if (share.state != State::Working) continue;
     ++stats_.pushes.applied;
@@ -314,7 +319,7 @@ Rounds::Closed Rounds::close(const Round& round) const {
     if (round.committed == 0) continue;
     closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));
-    if (reference == nullptr) reference = &share.sample;
+    if (reference == nullptr || reference->empty()) reference = &share.sample;
     const double drift = relative_distance(share.sample, *reference);
     if (drift > 0) closed.drift[worker] = drift;
   }

@@ -214,6 +214,10 @@ void Stepper::end_merge() {
   const Round& round = rounds_.front();
   const Inbound& inbound = inbound_.at({round.assign.round});
   note_trained(round.assign, inbound.commit->missing);
+  if (!position_.trained.empty()) {  // Others may have made steps after this worker's cut.
+    const auto [begin, count] = position_.trained.back();
+    position_.step = std::max(position_.step, (begin + count - 1) / units_ + 1);
+  }
   base_id_ = common_id(round.assign.round, 1);
   position_.weights = position_.weights == pushed_id_ ? base_id_ : ids_.next();
   copy_ = Copy::Base;

@@ -264,9 +264,11 @@ void Training::checkpoint_if_due() {
 
 // ---- the barrier ----
 
+// A worker that has dropped out of the plan may still have the best replica.
 bool Training::is_settled() {
-  return rounds_.is_empty() && std::ranges::all_of(plan_.shares, [&](const auto& each) {
-           return members_.find(each.first)->is_idle();
+  return rounds_.is_empty() && std::ranges::all_of(members_.present(), [&](WorkerId worker) {
+           const Presence& presence = *members_.find(worker);
+           return presence.assigned == 0 || presence.is_idle();
          });
 }
 
@@ -296,6 +298,7 @@ bool Training::holds(WorkerId worker, const protocol::Position& position, bool w
   if (!presence.is_idle() || presence.has_drifted) return false;
   const protocol::Position& own = presence.report->position;
   return own.weights == position.weights && own.step == position.step &&
+         own.trained == position.trained &&
          (!with_optimizer || own.optimizer == position.optimizer);
 }
 
@@ -314,6 +317,7 @@ void Training::hold_barrier() {
   const std::uint64_t trained = count_of(lead->position.trained);
   is_complete_ = is_complete_ || (!loop && trained > 0 && ended_after_ >= trained);
   if (!release_departing(*lead, loop.has_value())) return;
+  if (lead->worker && members_.find(*lead->worker) == nullptr) return hold_barrier();
   std::tie(epoch_, until_) = loop.value_or(std::pair(lead->position.epoch, 0));
   until_ = std::min(until_, protocol::kMaxSteps);
   if (!loop) return revive(*lead);
@@ -457,6 +461,11 @@ bool Training::secure() {
   }
   if (backup_.replica()) note_progress(backup_.replica()->position);
   return true;
+}
+
+bool Training::has_lost_the_result() const {
+  const std::optional<Replica>& copy = backup_.replica();
+  return (copy ? count_of(copy->position.trained) : 0) < ended_after_;
 }
 
 }  // namespace paceline::core::lockstep

@@ -77,6 +77,7 @@ class Training {
   // Fetches the best replica after wind_down(). True: the backup has it, or there is none.
   bool secure();
   bool is_complete() const { return is_complete_; }  // The scripts that trained have ended.
+  bool has_lost_the_result() const;  // The backup lacks steps of a script that has ended.
   double step_seconds() const { return plan_.step_seconds; }
   Backup& backup() { return backup_; }
 
