@@ -3,6 +3,7 @@
 //   paceline-swarm --seeds 1-1000         runs all seeds, and prints each first broken promise
 //   paceline-swarm --seed 17 --verbose    runs one seed, and prints every message
 //   paceline-swarm tests/scenarios/fast --seeds 1-200    runs the scenarios of a file or folder
+//   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep.h)
 #include <algorithm>
 #include <chrono>
 #include <cstdio>
@@ -15,6 +16,7 @@
 #include <vector>
 
 #include "paceline/base/text.h"
+#include "paceline/sim/lockstep.h"
 #include "paceline/sim/scenario.h"
 #include "paceline/sim/simulate.h"
 
@@ -25,6 +27,7 @@ struct Arguments {
   std::uint64_t first = 1;
   std::uint64_t last = 100;
   bool verbose = false;
+  bool is_lockstep = false;
   std::vector<std::filesystem::path> files;  // Without files, everything is drawn.
 };
 
@@ -33,6 +36,8 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
   for (std::size_t i = 0; i < words.size(); ++i) {
     if (words[i] == "--verbose") {
       arguments.verbose = true;
+    } else if (words[i] == "--lockstep") {
+      arguments.is_lockstep = true;
     } else if (words[i] == "--seeds" && i + 1 < words.size()) {
       const auto ends = split(words[++i], '-');
       const auto first = parse_uint(ends.front());
@@ -65,6 +70,15 @@ struct Sum {
 };
 
 // `how` holds the arguments, besides the seed, that repeat this run.
+void note_failure(std::uint64_t seed, const std::string& failure, const std::string& description,
+                  const std::string& how, Sum& sum) {
+  ++sum.failed;
+  std::printf("%s\n", cat("seed ", seed, ": ", failure, "\n  ", description,
+                          "\n  again: paceline-swarm ", how, "--seed ", seed, " --verbose")
+                          .c_str());
+  std::fflush(stdout);
+}
+
 void run_one(std::uint64_t seed, const Scenario& scenario, const std::string& how, bool verbose,
              Sum& sum) {
   const SimResult result = run(scenario, {.keep_log = verbose});
@@ -76,19 +90,26 @@ void run_one(std::uint64_t seed, const Scenario& scenario, const std::string& ho
                 result.exit_code, result.why.c_str(), fixed(to_seconds(result.ended), 3).c_str(),
                 static_cast<unsigned long long>(result.hash));
   }
-  if (result.failure.empty()) return;
-  ++sum.failed;
-  std::printf("%s\n", cat("seed ", seed, ": ", result.failure, "\n  ", describe(scenario),
-                          "\n  again: paceline-swarm ", how, "--seed ", seed, " --verbose")
-                          .c_str());
-  std::fflush(stdout);
+  if (!result.failure.empty()) note_failure(seed, result.failure, describe(scenario), how, sum);
+}
+
+void run_lockstep(std::uint64_t seed, bool verbose, Sum& sum) {
+  const lockstep::Setup setup = lockstep::draw_setup(seed);
+  const lockstep::Outcome outcome = lockstep::run(setup, verbose);
+  sum.events += outcome.events;
+  if (outcome.end.exit_code != ExitCode::Ok) ++sum.ended_early;
+  for (const std::string& line : outcome.log) std::printf("%s\n", line.c_str());
+  if (!outcome.failure.empty())
+    note_failure(seed, outcome.failure, describe(setup), "--lockstep ", sum);
 }
 
 // Returns null if a file is not a scenario.
 std::optional<Sum> run_all(const Arguments& arguments) {
   Sum sum;
   for (std::uint64_t seed = arguments.first; seed <= arguments.last; ++seed) {
-    if (arguments.files.empty()) {
+    if (arguments.is_lockstep) {
+      run_lockstep(seed, arguments.verbose, sum);
+    } else if (arguments.files.empty()) {
       run_one(seed, draw_scenario(seed), "", arguments.verbose, sum);
     }
     for (const std::filesystem::path& path : arguments.files) {
@@ -126,9 +147,9 @@ int swarm(const Arguments& arguments) {
 int main(int argc, char** argv) {
   const auto arguments = paceline::sim::parse({argv + 1, argv + argc});
   if (!arguments) {
-    std::fprintf(
-        stderr,
-        "usage: paceline-swarm [FILE|FOLDER] [--seeds FIRST-LAST | --seed SEED] [--verbose]\n");
+    std::fprintf(stderr,
+                 "usage: paceline-swarm [FILE|FOLDER|--lockstep] [--seeds FIRST-LAST | --seed "
+                 "SEED] [--verbose]\n");
     return 2;
   }
   return paceline::sim::swarm(*arguments);

@@ -1,0 +1,67 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/core/lockstep/coordinator.h"
+#include "paceline/sim/scenario.h"
+
+// This file runs the roles of core/lockstep on virtual time, with simulated scripts and faults.
+namespace paceline::sim::lockstep {
+
+// All workers run this script.
+struct Program {
+  std::uint64_t units = 32;  // These three are as in protocol::Enroll.
+  std::uint64_t least = 1;
+  std::uint64_t grain = 1;
+  std::uint64_t steps = 100;      // The script makes so many, unless it leaves its epochs early.
+  std::uint64_t epoch_steps = 0;  // With 0 the script has no loader.
+  bool names_last_step = true;    // Otherwise the run does not know when the script ends.
+  // The script leaves each epoch after so many steps, or with 0 not at all.
+  std::uint64_t breaks_after = 0;
+  bool breaks_in_step = false;    // It takes the next batch first.
+  std::uint32_t exchanges = 1;    // A step has so many backward passes.
+  std::uint64_t skips_every = 0;  // Each such step has none,
+  bool skips_alone = false;       // either on all workers or on one.
+  Duration validation{};          // The main script takes so long after each epoch.
+  Duration copy{};                // A copy of the model takes so long.
+  bool counts = true;             // The model counts how often it has seen each position.
+  std::uint64_t padding = 0;      // It has so many further floats.
+};
+
+struct Setup {
+  // The run uses the seed, the speeds, the network, the start times and the faults. Each worker has
+  // a speed. A Stop of the coordinator with `restart_after` resumes the run from its checkpoint.
+  Scenario cluster;
+  core::lockstep::Options run;  // The workers after `run.workers` are on other hosts.
+  Program program;
+  std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
+};
+
+struct Outcome {
+  std::string failure;  // This names the first broken promise, if there is one.
+  core::Stop end;       // The last coordinator ended with this.
+  core::RunStats stats;
+  std::optional<protocol::Position> saved;  // The last checkpoint has this position.
+  double seconds = 0;                 // from the begin of the first step to the last one's end
+  std::vector<std::uint64_t> steps;   // [workers] The scripts have made so many.
+  std::vector<std::uint64_t> shares;  // [workers] The last step was divided so.
+  std::uint64_t events = 0;
+  std::vector<std::string> log;
+};
+
+Setup draw_setup(std::uint64_t seed);
+std::string describe(const Setup& setup);
+
+// The run stops at the first broken promise. These are the promises:
+//   (1) a replica has seen each position once at most, and its Position says which ones;
+//   (2) replicas with the same id have the same weights, and so have those that end an epoch;
+//   (3) an exact replica has the weights of the script alone;
+//   (4) a part fits the worker's capacity, and is not below the least one;
+//   (5) the run ends, and it fails only if Scenario::may_fail;
+//   (6) a complete run saves every step, and a stopped one saves all that was trained.
+Outcome run(const Setup& setup, bool keeps_log = false);
+
+}  // namespace paceline::sim::lockstep

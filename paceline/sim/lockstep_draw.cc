@@ -1,0 +1,157 @@
+#include <algorithm>
+#include <cmath>
+#include <set>
+
+#include "paceline/base/text.h"
+#include "paceline/sim/lockstep.h"
+
+// This file draws a Setup from a seed.
+namespace paceline::sim::lockstep {
+namespace {
+
+using std::chrono::milliseconds;
+using std::chrono::seconds;
+
+class SetupDrawer {
+ public:
+  explicit SetupDrawer(std::uint64_t seed) : rng_(Rng(seed).stream("lockstep")) {
+    setup_.cluster.seed = setup_.run.seed = seed;
+  }
+
+  Setup draw() {
+    draw_program();
+    draw_workers();
+    draw_options();
+    if (!one_in(4)) draw_faults();
+    return std::move(setup_);
+  }
+
+ private:
+  bool one_in(std::uint64_t n) { return rng_.chance(1, n); }
+  Duration up_to(Duration most) { return Duration{rng_.between(0, most.count())}; }
+  // Each order of magnitude between the two is as likely.
+  double scale(double low, double high) { return low * std::pow(high / low, rng_.unit()); }
+
+  void draw_program() {
+    Program& program = setup_.program;
+    program.units = one_in(8) ? 1 : 2 + rng_.below(15);
+    if (one_in(3)) program.least = 1 + rng_.below(std::min<std::uint64_t>(program.units, 4));
+    if (one_in(4)) program.grain = 1 + rng_.below(4);
+    program.steps = 1 + rng_.below(one_in(4) ? 80 : 30);
+    program.names_last_step = one_in(2);
+    if (!one_in(4)) {
+      program.epoch_steps = 1 + program.steps / (1 + rng_.below(5));
+      if (!program.names_last_step) program.steps = program.epoch_steps * (1 + rng_.below(4));
+      if (one_in(5) && program.epoch_steps > 1)
+        program.breaks_after = 1 + rng_.below(program.epoch_steps - 1);
+      program.breaks_in_step = one_in(2);
+    }
+    if (one_in(5)) program.exchanges = 2;
+    if (one_in(6)) program.skips_every = 2 + rng_.below(9);
+    program.skips_alone = program.skips_every > 0 && one_in(2);
+    if (one_in(2)) program.validation = from_seconds(scale(0.001, 25));
+    if (!one_in(4)) program.copy = from_seconds(scale(1e-5, 0.03));
+    if (one_in(25) && program.steps < 20) program.padding = 70'000;  // It travels in three pieces.
+  }
+
+  void draw_workers() {
+    Scenario& cluster = setup_.cluster;
+    const auto workers = static_cast<std::uint32_t>(1 + rng_.below(one_in(4) ? 8 : 4));
+    setup_.run.workers = one_in(2) ? workers : static_cast<std::uint32_t>(1 + rng_.below(workers));
+    const double step = scale(0.01, 1);
+    length_ = from_seconds(step * static_cast<double>(setup_.program.steps)) + milliseconds(100);
+    if (one_in(2)) cluster.network.jitter = up_to(milliseconds(2));
+    const bool has_capacities = one_in(5);
+    for (std::uint32_t w = 0; w < workers; ++w) {
+      const double own = one_in(2) ? step : step * scale(0.5, one_in(4) ? 20 : 3);
+      Speed speed{.step = from_seconds(own)};
+      if (one_in(2)) speed.jitter = 0.5 * rng_.unit();
+      if (one_in(2)) speed.fixed = up_to(from_seconds(one_in(3) ? own : own / 4));
+      if (one_in(3)) {
+        const Time from = up_to(length_);
+        speed.slow.push_back({std::min(scale(0.3, 10), 20 / own), from, from + up_to(length_)});
+      }
+      cluster.speeds.push_back(speed);
+      const bool is_remote = w >= setup_.run.workers;
+      cluster.start_at.push_back(up_to(is_remote && one_in(2) ? length_ : milliseconds(50)));
+      LinkOptions link{.latency = std::chrono::microseconds(50)};
+      if (is_remote)
+        link = {from_seconds(scale(1e-4, 0.1)), static_cast<std::uint64_t>(scale(1e5, 1e9))};
+      cluster.links.emplace_back(link);
+      const Program& program = setup_.program;
+      const bool is_small = w > 0 && one_in(2);
+      if (has_capacities) {
+        setup_.capacities.push_back(is_small ? program.least + rng_.below(program.units)
+                                             : program.units * (1 + rng_.below(2)));
+      }
+    }
+  }
+
+  void draw_options() {
+    core::lockstep::Options& run = setup_.run;
+    if (one_in(2)) run.local_steps = one_in(2) ? 1 : 2 + rng_.below(7);
+    run.must_split = one_in(4);
+    if (!one_in(4)) run.compression = Compression::Float32;
+    if (one_in(2)) run.checkpoints.every_samples = 1 + rng_.below(setup_.program.steps);
+  }
+
+  // The run may fail unless a worker that can compute a whole batch is there all the time.
+  void draw_faults() {
+    using enum Fault::Kind;
+    Scenario& cluster = setup_.cluster;
+    std::set<std::uint32_t> troubled;
+    for (std::uint64_t n = 1 + rng_.below(one_in(2) ? 2 : 6); n > 0; --n) {
+      const auto worker = static_cast<std::uint32_t>(rng_.below(cluster.speeds.size()));
+      constexpr Fault::Kind kKinds[] = {Kill, Kill, Kill, Pause, BreakLink, Stop};
+      Fault fault{.kind = kKinds[rng_.below(std::size(kKinds))],
+                  .node = worker_node({worker}),
+                  .at = up_to(one_in(2) ? length_ : length_ / 3),
+                  .length = from_seconds(scale(0.01, 40))};
+      // Faults often come together.
+      if (!cluster.faults.empty() && one_in(3))
+        fault.at = cluster.faults.back().at + up_to(milliseconds(50));
+      if (fault.kind != BreakLink && one_in(4)) fault.node = kCoordinator;
+      if (fault.node == kCoordinator || !one_in(3))
+        fault.restart_after = milliseconds(10) + up_to(one_in(2) ? seconds(3) : milliseconds(100));
+      if (fault.node != kCoordinator && fault.kind != BreakLink) troubled.insert(worker);
+      if (fault.node != kCoordinator && fault.kind == Pause && one_in(2)) {
+        cluster.cuts.push_back(
+            {fault.node, kCoordinator, one_in(2), fault.at, fault.at + fault.length});
+      } else {
+        cluster.faults.push_back(fault);
+      }
+    }
+    cluster.may_fail = true;
+    for (std::uint32_t w = 0; w < setup_.run.workers; ++w) {
+      const bool is_able =
+          setup_.capacities.empty() || setup_.capacities[w] >= setup_.program.units;
+      if (is_able && !troubled.contains(w)) cluster.may_fail = false;
+    }
+  }
+
+  Rng rng_;
+  Setup setup_;
+  Duration length_{};  // One worker would train for about so long.
+};
+
+}  // namespace
+
+Setup draw_setup(std::uint64_t seed) { return SetupDrawer(seed).draw(); }
+
+std::string describe(const Setup& setup) {
+  const Program& program = setup.program;
+  return cat(setup.cluster.speeds.size(), " workers (", setup.run.workers, " local), ",
+             program.steps, " steps of ", program.units, ", least ", program.least, ", epochs of ",
+             program.epoch_steps, program.names_last_step ? ", a last step" : "",
+             program.breaks_after > 0 ? cat(", breaks after ", program.breaks_after) : "",
+             program.skips_every == 0 ? ""
+             : program.skips_alone    ? ", one skips"
+                                      : ", all skip",
+             ", local steps ", setup.run.local_steps, setup.run.must_split ? ", must split" : "",
+             setup.run.code.empty() ? "" : cat(", ", setup.run.code),
+             setup.capacities.empty() ? "" : ", capacities", ", ",
+             setup.cluster.faults.size() + setup.cluster.cuts.size(), " faults",
+             setup.cluster.may_fail ? ", may fail" : "");
+}
+
+}  // namespace paceline::sim::lockstep

@@ -1,0 +1,66 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/core/lockstep/stepper.h"
+#include "paceline/sim/lockstep.h"
+
+namespace paceline::sim::lockstep {
+
+// A replica of the simulated script's model shows how it was trained. It has
+//   - a few weights with a nonlinear optimizer, which show the order and the size of the steps;
+//   - a counter for each position, which a step raises by 1, and a merge by a fraction;
+//   - a tag for each position, which is the counter times the number of the attempt. So a merge of
+//     two attempts has a tag that is no whole multiple of its counter.
+struct Model {
+  static constexpr std::size_t kWeights = 3;
+  std::vector<float> values;  // weights, counters, tags, padding
+  float momentum = 0;
+
+  std::span<const float> weights() const { return std::span(values).first(kWeights); }
+};
+
+// The Judge trains the models of all scripts, and checks promises 1 to 3 of lockstep.h.
+class Judge {
+ public:
+  // `has_faults` is false if the run loses no worker and no link.
+  Judge(const Program& program, bool has_faults);
+
+  std::vector<Tensor> tensors() const;
+  Model first_model(std::uint64_t seed) const;
+
+  // Writes the mean gradient of these parts. Only the last pass of a step counts positions.
+  void gradient(const Model& model, const core::lockstep::Ranges& parts, bool is_last,
+                bool is_shared, std::span<float> gradient);
+  // The gradient is the mean over `weight` positions.
+  void update(Model& model, std::span<const float> gradient, double weight) const;
+
+  bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
+  void skipped(const core::lockstep::Ranges& parts);
+  void see(const protocol::Assign& assign);
+
+  void forget_ids() { sums_.clear(); }  // A resumed run numbers its rounds anew.
+
+  // These return what is wrong, or nothing.
+  std::string check(std::span<const float> model, const protocol::Position& position);
+  std::string check_id(std::span<const float> model, const protocol::Position& position);
+
+ private:
+  std::string check_counters(std::span<const float> model,
+                             const protocol::Position& position) const;
+
+  const Program& program_;
+  bool has_faults_;
+  std::size_t counters_;
+  bool is_rounded_ = false;  // A merge was compressed, so the counters mean nothing.
+  std::vector<std::uint32_t> attempts_;
+  std::vector<bool> may_lack_;             // A script has skipped these positions on purpose.
+  std::vector<std::vector<float>> alone_;  // [steps + 1] The script alone has these weights.
+  std::map<std::pair<std::uint64_t, std::uint64_t>, double> sums_;  // by the id and the step
+};
+
+}  // namespace paceline::sim::lockstep

@@ -1,0 +1,226 @@
+#include "paceline/sim/lockstep_script.h"
+
+#include <algorithm>
+#include <cstring>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/protocol/validate.h"
+
+namespace paceline::sim::lockstep {
+namespace {
+
+using core::lockstep::Action;
+using core::lockstep::count_of;
+
+std::uint64_t capacity_of(const Setup& setup, WorkerId id) {
+  return setup.capacities.empty() ? setup.program.units : setup.capacities[id.value];
+}
+
+}  // namespace
+
+Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
+               Judge& judge, Listener& listener, BufferPool& pool)
+    : setup_(setup),
+      program_(setup.program),
+      id_(id),
+      clock_(clock),
+      judge_(judge),
+      listener_(listener),
+      pool_(pool),
+      worker_({.id = id,
+               .coordinator = to_string(kCoordinator),
+               .script = {.process_id = process_id,
+                          .tensors = judge.tensors(),
+                          .units = program_.units,
+                          .least = program_.least,
+                          .grain = program_.grain,
+                          .capacity = capacity_of(setup, id),
+                          .epoch_steps = program_.epoch_steps,
+                          .last_step = program_.names_last_step ? program_.steps : 0}},
+              pool),
+      model_(judge.first_model(process_id)) {}
+
+std::optional<Time> Script::advance(Time now) {
+  now_ = now;
+  while (now >= busy_until_) {
+    if (!(this->*state_)()) return std::nullopt;
+  }
+  return busy_until_;
+}
+
+bool Script::go(State state, Duration after) {
+  state_ = state;
+  busy_until_ = now_ + after;
+  return true;
+}
+
+void Script::check(std::string wrong) {
+  if (!wrong.empty()) listener_.fail(cat(wrong, " (worker ", id_, ")"));
+}
+
+// ---- between two steps ----
+
+bool Script::is_past_break(std::uint64_t step) const {
+  return program_.breaks_after > 0 && step >= loop_.first + program_.breaks_after;
+}
+
+// A script with a loader runs a number of epochs. One without a loader counts its steps.
+bool Script::ask() {
+  const std::uint64_t epochs =
+      program_.epoch_steps == 0 ? 1 : (program_.steps - 1) / program_.epoch_steps + 1;
+  const bool counts_steps = program_.epoch_steps == 0 && !program_.names_last_step;
+  if (loop_.epoch >= epochs || (counts_steps && worker_.position().step >= program_.steps)) {
+    return go(&Script::finish);
+  }
+  std::uint64_t until =
+      program_.epoch_steps > 0 ? loop_.first + program_.epoch_steps : protocol::kMaxSteps;
+  if (program_.names_last_step) until = std::min(until, program_.steps);
+  const Action action = worker_.next(now_, loop_.epoch, until);
+  if (action == Action::Train) return begin_step();
+  if (action != Action::Return && action != Action::Behind) return serve(action);
+  listener_.note(id_, cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
+  if (action == Action::Return) {
+    listener_.returned(loop_.epoch, model_);
+    return go(&Script::end_epoch, id_.value == 0 ? program_.validation : Duration{});
+  }
+  const bool is_over = worker_.run_epoch() == core::lockstep::kAfterTraining;
+  return go(is_over ? &Script::finish : &Script::end_epoch, program_.copy);
+}
+
+bool Script::flush() {
+  const Action action = worker_.flush(now_);
+  if (action != Action::Return) return serve(action);
+  listener_.note(id_, cat("leaves epoch ", loop_.epoch, " at step ", worker_.position().step));
+  return go(&Script::end_epoch, id_.value == 0 ? program_.validation : Duration{});
+}
+
+bool Script::end_epoch() {
+  ++loop_.epoch;
+  loop_.first = worker_.position().step;
+  return go(&Script::ask);
+}
+
+bool Script::finish() {
+  const Action action = worker_.finish(now_, true);
+  if (!std::exchange(has_ended_, true)) listener_.ended(id_);
+  return serve(action);
+}
+
+// Messages may arrive while the script copies.
+bool Script::serve(Action action) {
+  if (action == Action::Wait) return false;
+  if (action == Action::Over) return go(&Script::rest);
+  copying_ = action;
+  after_copy_ = state_;
+  return go(&Script::copy, program_.copy);
+}
+
+bool Script::copy() {
+  const std::span<float> shared = worker_.model();
+  if (copying_ == Action::ReadModel || copying_ == Action::Snapshot) {
+    std::ranges::copy(model_.values, shared.begin());
+  } else {
+    std::ranges::copy(shared, model_.values.begin());
+  }
+  MutablePayload state;
+  if (copying_ == Action::Snapshot) {
+    loop_.momentum = model_.momentum;
+    state = pool_.take(sizeof loop_);
+    std::memcpy(state->bytes().data(), &loop_, sizeof loop_);
+  } else if (copying_ == Action::Restore) {
+    std::memcpy(&loop_, worker_.state()->bytes().data(), sizeof loop_);
+    model_.momentum = loop_.momentum;
+    listener_.note(id_, cat("restores step ", worker_.position().step, " of epoch ", loop_.epoch));
+  }
+  worker_.done(now_, state);
+  if (worker_.ending()) return go(&Script::rest);
+  if (copying_ == Action::WriteModel || copying_ == Action::Restore) {
+    check(judge_.check(model_.values, worker_.position()));
+  }
+  return go(after_copy_);
+}
+
+// ---- in a step ----
+
+bool Script::begin_step() {
+  const core::lockstep::Turn& turn = worker_.turn();
+  if (!turn.is_extra && is_past_break(turn.step)) return go(&Script::flush);
+  // With whole batches a script that counts its steps may be given one after its last.
+  if (!turn.is_extra && turn.step >= program_.steps) return go(&Script::finish);
+  std::string parts;
+  for (const protocol::Range& part : turn.parts) {
+    parts += cat(" ", part.begin, "+", part.count);
+    if (turn.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
+    check(cat("promise 4: a part has only ", part.count, " positions"));
+  }
+  listener_.note(id_, cat(turn.is_extra ? "extra step " : "step ", turn.step, ":", parts));
+  if (turn.mode != protocol::Mode::Coded && count_of(turn.parts) > capacity_of(setup_, id_)) {
+    check(cat("promise 4: a step has ", count_of(turn.parts), " positions"));
+  }
+  began_ = now_;
+  exchanges_ = 0;
+  passes_ = 0;
+  const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
+  if (!judge_.skips(turn.step, id_.value, workers)) return go(&Script::begin_pass);
+  judge_.skipped(turn.parts);
+  return go(&Script::end_step, std::chrono::milliseconds(1));
+}
+
+core::lockstep::Ranges Script::parts_of_pass() const {
+  const core::lockstep::Turn& turn = worker_.turn();
+  if (turn.mode != protocol::Mode::Coded || turn.parts.empty()) return turn.parts;
+  return {turn.parts[passes_]};
+}
+
+bool Script::begin_pass() {
+  const core::lockstep::Ranges parts = parts_of_pass();
+  judge_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
+                  worker_.model());
+  const double part = static_cast<double>(count_of(parts)) / static_cast<double>(program_.units);
+  half_ = clock_.next(now_, part) / (2 * program_.exchanges);
+  return go(&Script::send_half, half_);
+}
+
+bool Script::send_half() {
+  const auto weight = static_cast<double>(count_of(parts_of_pass()));
+  if (is_shared()) worker_.ready(now_, worker_.gradient().size() / 2, weight);
+  return go(&Script::end_pass, half_);
+}
+
+bool Script::end_pass() {
+  const auto weight = static_cast<double>(count_of(parts_of_pass()));
+  if (!is_shared()) {
+    if (weight > 0) judge_.update(model_, worker_.model(), weight);
+    return go(&Script::end_exchange);
+  }
+  worker_.ready(now_, 0, weight);
+  const core::lockstep::Turn& turn = worker_.turn();
+  const bool has_more = turn.mode == protocol::Mode::Coded && ++passes_ < turn.parts.size();
+  return go(has_more && !worker_.has_outcome() ? &Script::begin_pass : &Script::await_mean);
+}
+
+bool Script::await_mean() {
+  const core::lockstep::Outcome outcome = worker_.await_mean(now_);
+  if (outcome == core::lockstep::Outcome::Wait) return false;
+  if (outcome == core::lockstep::Outcome::Mean)
+    judge_.update(model_, worker_.model(), worker_.weight());
+  return go(&Script::end_exchange);
+}
+
+bool Script::end_exchange() {
+  passes_ = 0;
+  return go(++exchanges_ < program_.exchanges ? &Script::begin_pass : &Script::end_step);
+}
+
+bool Script::end_step() {
+  worker_.end_step(now_, {model_.weights().begin(), model_.weights().end()});
+  const protocol::Position& position = worker_.position();
+  // After a skipped step only the coordinator knows whether the others have skipped it too.
+  if (exchanges_ > 0) check(judge_.check(model_.values, position));
+  listener_.stepped(id_, began_, position);
+  const bool breaks = !program_.breaks_in_step && is_past_break(position.step);
+  return go(breaks ? &Script::flush : &Script::ask);
+}
+
+}  // namespace paceline::sim::lockstep

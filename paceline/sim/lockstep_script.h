@@ -1,0 +1,87 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+
+#include "paceline/core/lockstep/worker.h"
+#include "paceline/sim/lockstep_model.h"
+
+namespace paceline::sim::lockstep {
+
+// A Script calls its worker as the Python package does. Each of its states is a method, which
+// returns false if the script must wait for its worker.
+class Script {
+ public:
+  class Listener {
+   public:
+    virtual ~Listener() = default;
+    virtual void fail(const std::string& what) = 0;  // It ignores an empty text.
+    virtual void note(WorkerId worker, const std::string& text) = 0;
+    virtual void stepped(WorkerId worker, Time began, const protocol::Position& position) = 0;
+    virtual void returned(std::uint64_t epoch, const Model& model) = 0;
+    virtual void ended(WorkerId worker) = 0;
+  };
+
+  // The references outlive the script.
+  Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock, Judge& judge,
+         Listener& listener, BufferPool& pool);
+
+  core::lockstep::Worker& worker() { return worker_; }
+  // Runs until the script waits. Returns when it goes on by itself, or null.
+  std::optional<Time> advance(Time now);
+
+ private:
+  using State = bool (Script::*)();
+  // A checkpoint has this besides the model.
+  struct Loop {
+    std::uint64_t epoch = 0;
+    std::uint64_t first = 0;  // The epoch begins with this step.
+    float momentum = 0;
+  };
+
+  bool ask();
+  bool flush();
+  bool finish();
+  bool end_epoch();
+  bool copy();
+  bool begin_pass();
+  bool send_half();
+  bool end_pass();
+  bool await_mean();
+  bool end_exchange();
+  bool end_step();
+  bool rest() { return false; }
+
+  bool go(State state, Duration after = {});
+  bool serve(core::lockstep::Action action);
+  bool begin_step();
+  bool is_shared() const { return core::lockstep::exchanges_gradients(worker_.turn().mode); }
+  bool is_past_break(std::uint64_t step) const;
+  core::lockstep::Ranges parts_of_pass() const;
+  void check(std::string wrong);
+
+  const Setup& setup_;
+  const Program& program_;
+  WorkerId id_;
+  StepClock& clock_;
+  Judge& judge_;
+  Listener& listener_;
+  BufferPool& pool_;
+  core::lockstep::Worker worker_;
+  Model model_;
+  Loop loop_;
+
+  State state_ = &Script::ask;
+  State after_copy_ = nullptr;
+  core::lockstep::Action copying_ = core::lockstep::Action::Wait;
+  Time now_{};
+  Time busy_until_{};
+  Time began_{};     // The step began then.
+  Duration half_{};  // Half of the pass takes so long.
+  std::uint32_t exchanges_ = 0;
+  std::size_t passes_ = 0;  // Under a code an exchange has several.
+  bool has_ended_ = false;
+};
+
+}  // namespace paceline::sim::lockstep
