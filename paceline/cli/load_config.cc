@@ -5,6 +5,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/coded.h"
 #include "paceline/core/push/coded/library.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_folder.h"
@@ -61,20 +62,11 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
   return fits ? Status{} : too_many(tensors.size(), "tensors");
 }
 
-// Machines may join a script's run later, so its code only has to exist for some number of workers.
-Status check_script_code(store::RunSpec config) {
-  constexpr std::uint32_t kMaxWorkers = 32;
-  const auto plan = plan_code(config);
-  if (plan) return {};
-  for (config.cluster.workers = 1; config.cluster.workers <= kMaxWorkers;
-       ++config.cluster.workers) {
-    if (plan_code(config)) return {};
-  }
-  return fail(plan.error());
-}
-
 Status check_names(const store::RunSpec& config) {
-  if (config.code.scheme != "none" && config.is_script()) return check_script_code(config);
+  if (config.code.scheme != "none" && config.is_script()) {
+    const Status ok = core::lockstep::check_code(config.code.scheme, config.cluster.workers);
+    return ok ? ok : fail(Code::InvalidArgument, ok.error().what, ok.error().fix, "code.scheme");
+  }
   if (config.code.scheme != "none") {
     if (const auto plan = plan_code(config); !plan) return fail(plan.error());
   }

@@ -189,7 +189,7 @@ constexpr Row kRows[] = {
        const auto count = number(s, "samples_owed");
        return count && *count > 0 ? whole(count) : std::string();
      }},
-    {"share of a batch, by worker",
+    {"share, by worker",
      [](const Json& s) {
        return each(list(s, "share"), [](const auto& share) { return percent(share, 0); });
      }},

@@ -163,11 +163,6 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats) {
   return out;
 }
 
-Json share_json(const core::RunStats& stats, const core::WorkerStats& worker) {
-  if (!stats.split || stats.split->units == 0) return nullptr;
-  return static_cast<double>(worker.share) / static_cast<double>(stats.split->units);
-}
-
 std::string speedup_text(const Json& training) {
   const std::optional<double> speedup = number(training, "speedup");
   if (!speedup) return {};
@@ -234,7 +229,11 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["train_loss"] =
       has_policy && stats.pushes.applied > 0 ? Json(stats.train_loss) : Json(nullptr);
   out["steps"] = list_of(stats.workers, steps);
-  const auto share = [&](const core::WorkerStats& worker) { return share_json(stats, worker); };
+  double computed = 0;
+  for (const auto& worker : stats.workers) computed += static_cast<double>(worker.applied.samples);
+  const auto share = [&](const core::WorkerStats& worker) {
+    return computed > 0 ? Json(static_cast<double>(worker.applied.samples) / computed) : Json();
+  };
   const auto sits_out = [](const core::WorkerStats& worker) {
     return worker.state == core::WorkerStats::State::SitsOut;
   };

@@ -34,8 +34,6 @@ bool has_servers(const store::RunSpec& config, const core::RunStats& stats);
 // Returns the fields that the summary and the status share: the speed-up, how the run trains, and
 // how many batches and samples it has trained.
 Json training_json(const store::RunSpec& config, const core::RunStats& stats);
-// Returns the share of each batch that the worker computes, or null with whole batches.
-Json share_json(const core::RunStats& stats, const core::WorkerStats& worker);
 // Turns these fields into "2.31 times as fast as the fastest machine alone". It begins with "at
 // most" unless the run is exact, and is empty if the speed-up is not known.
 std::string speedup_text(const Json& training);

@@ -209,7 +209,9 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
 
   stats.split = {
       .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .owed = 3};
-  stats.workers = {{.share = 6}, {.share = 2}, {.state = core::WorkerStats::State::SitsOut}};
+  stats.workers = {{.share = 6, .applied = {.samples = 70}},
+                   {.share = 2, .applied = {.samples = 30}},
+                   {.state = core::WorkerStats::State::SitsOut}};
   Throughput throughput;
   throughput.update(stats);
   stats.now += 10s;
@@ -221,7 +223,7 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
             "worker 2 sits out");
   const Json summary = summary_json(script, stats, {});
   EXPECT_EQ(summary["samples"], 70 * 8 - 3);
-  EXPECT_EQ(summary["share"], Json::parse("[0.75, 0.25, 0.0]"));
+  EXPECT_EQ(summary["share"], Json::parse("[0.7, 0.3, 0.0]"));
   EXPECT_TRUE(summary["policy"].is_null());
 }
 

@@ -24,6 +24,11 @@ double batch_size(const core::RunStats& stats) {
   return size.is_number_unsigned() ? size.get<double>() : 0;
 }
 
+Json share_json(const core::RunStats& stats, const core::WorkerStats& worker) {
+  if (!stats.split || stats.split->units == 0) return nullptr;
+  return static_cast<double>(worker.share) / static_cast<double>(stats.split->units);
+}
+
 }  // namespace
 
 void Throughput::update(const core::RunStats& stats) {

@@ -29,7 +29,8 @@ core::Outputs refuse(NodeId worker, Backend of_run) {
 
 }  // namespace
 
-BackendSwitch::BackendSwitch(Options options, BufferPool& pool) : backend_(options.backend) {
+BackendSwitch::BackendSwitch(Options options, BufferPool& pool)
+    : backend_(options.backend), budget_(options.with_policy.samples) {
   if (backend_ == Backend::Policy) {
     policy_.emplace(std::move(options.with_policy), std::move(options.policy));
     return;
@@ -47,9 +48,19 @@ core::Outputs BackendSwitch::step(Time now, const core::Input& input) {
   }
   if (!backend_) backend_ = wanted;
   if (!backend_) remember(input);
-  if (backend_ != Backend::Policy) return lockstep_->step(now, input);
+  if (backend_ != Backend::Policy) return step_lockstep(now, input);
   core::Outputs outputs = policy_ ? core::Outputs{} : switch_to_policy(now);
   policy_->step(now, input, outputs);
+  return outputs;
+}
+
+// The script decides how long it trains, unless the configuration has a budget.
+core::Outputs BackendSwitch::step_lockstep(Time now, const core::Input& input) {
+  core::Outputs outputs = lockstep_->step(now, input);
+  if (budget_ > 0 && stats().phase == core::Phase::Training && stats().samples.applied >= budget_) {
+    const core::StopRequested stop{ExitCode::Ok, "the budget is trained"};
+    for (core::Output& output : lockstep_->step(now, stop)) outputs.push_back(std::move(output));
+  }
   return outputs;
 }
 

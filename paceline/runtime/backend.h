@@ -32,10 +32,12 @@ class BackendSwitch {
   std::optional<Backend> backend() const { return backend_; }
 
  private:
+  core::Outputs step_lockstep(Time now, const core::Input& input);
   void remember(const core::Input& input);
   core::Outputs switch_to_policy(Time now);
 
   std::optional<Backend> backend_;
+  std::uint64_t budget_;                                 // batches, or 0
   std::optional<core::lockstep::Coordinator> lockstep_;  // Exactly one of these two exists.
   std::optional<core::Coordinator> policy_;
 

@@ -98,7 +98,7 @@ struct Reporting {
   BackendSwitch& coordinator;
   RunProcess& process;
   std::optional<Backend> backend = {};
-  std::string reason = {};
+  std::string reason = coordinator.stats().split.value_or(core::SplitStats{}).reason;
   decltype(milestones({})) told = {};
 
   core::Outputs step(Time now, const core::Input& input) {

@@ -104,7 +104,7 @@ void each_key(C& config, const Visit& visit) {
             "Budget of the whole run, over all workers. Set this or `train.epochs`. 0, with a "
             "program "
             "of your own: epoch after epoch, until the run is stopped. For a script this counts "
-            "batches.",
+            "batches, and with split batches the run also finishes the steps that are under way.",
             {0, 1e15}},
         train.samples);
   visit(Key{"train.epochs", "The budget in passes over the training set.", {0, 1e6, true}},

@@ -36,7 +36,7 @@ def test_files_of_a_run():
 
 def test_summary():
     assert first_column(section(JSON, "How a run trains")) == \
-        assigned("paceline/report/summary.cc", "out", "Json training_json", "Json share_json")
+        assigned("paceline/report/summary.cc", "out", "Json training_json", "std::string speedup_text")
     assert first_column(section(JSON, "summary.json")) == \
         assigned("paceline/report/summary.cc", "out", "Json summary_json", "std::string summary_text")
 

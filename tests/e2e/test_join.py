@@ -47,6 +47,8 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
 ENVIRONMENT = os.environ | {
     "OMP_NUM_THREADS": "1", "PATH": f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"}
 SHORT_TIMEOUTS = ["--set", "cluster.lost_after=6", "--set", "cluster.host_timeout=8"]
+POLICY = ["--sync", "elastic_bsp"]
+SPLIT = ["--split-batches", "on"]  # With "auto" a host could sit out, because the model is tiny.
 
 
 class Hosts:
@@ -127,11 +129,11 @@ def hosts():
 
 
 @contextlib.contextmanager
-def open_run(hosts, folder, epochs=1000, workers=1, floor="5", options=(), script=SCRIPT):
+def open_run(hosts, folder, epochs=1000, workers=1, floor="5", options=(), script=SCRIPT, mode=POLICY):
     """A run on host 0: its process, and what the others have to type."""
     (folder / "train.py").write_text(script)
     run = hosts.start(0, folder / "0", BIN / "paceline", "run", "-np", workers, "--open", "--step-floor-ms", floor,
-                      *SHORT_TIMEOUTS, *options, folder / "train.py", folder, epochs)
+                      *SHORT_TIMEOUTS, *mode, *options, folder / "train.py", folder, epochs)
     line = wait_for("an invitation", lambda: re.search(
         r"paceline join (10.77.0.1:7077/\w+) ", (folder / "0/err").read_text()))
     try:
@@ -158,7 +160,7 @@ def status_of(hosts, i, folder):
 
 @pytest.mark.full
 def test_hosts_join_leave_and_come_back(hosts, tmp_path):
-    with open_run(hosts, tmp_path) as (run, key):
+    with open_run(hosts, tmp_path, mode=SPLIT) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key, "-np", "2")
         wait_for("the second host", lambda: trained(tmp_path, 2))
@@ -234,7 +236,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
     """If it returns, it has trained more than they have. But they are the majority."""
     every = 3 if returns else 60
     options = ["--set", f"run.checkpoint_every={every}", "--set", "cluster.servers=3", *["--local-steps", "1"] * is_killed]
-    with open_run(hosts, tmp_path, floor="10", options=options) as (run, key):
+    with open_run(hosts, tmp_path, floor="10", options=options, mode=SPLIT if is_killed else POLICY) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key, floor="10")
         wait_for("the second host", lambda: trained(tmp_path, 1))
@@ -243,7 +245,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
         wait_for("the third host", lambda: trained(tmp_path, 2))
         if not returns:  # the copy is old by then
             wait_for("more batches", lambda: len(trained(tmp_path, 2)) > 500)
-        before = sum(len(trained(tmp_path, rank)) for rank in range(3))
+        before = sum(len(trained(tmp_path, rank)) for rank in range(1 if is_killed else 3))
         hosts.kill(0) if is_killed else hosts.plug(0, "down")
         wait_for("the second host to lead", lambda: "this one leads the run from now on, from its newest checkpoint"
                  in (tmp_path / "1/err").read_text())
@@ -267,7 +269,7 @@ def test_the_others_go_on_when_the_first_host_is_lost(hosts, tmp_path, returns, 
         spec = (tmp_path / "1/runs/latest/config.toml").read_text()
         assert ("local_steps = 1\n" in spec) == is_killed and "servers = 3\n" in spec
         log = (tmp_path / "1/runs/latest/logs/coordinator-0.log").read_text()
-        assert int(re.search(r"it goes on after (\d+) batches", log).group(1)) > before / 2, "the last merged model"
+        assert int(re.search(r"(?:it goes on after|training begins at step) (\d+)", log).group(1)) > before / 2, "the last merged model"
         saved = safetensors.torch.load_file(tmp_path / "1/runs/latest/checkpoints/final.safetensors")
         assert right(saved) > right(trained_alone(8)) - 0.02
 
@@ -328,7 +330,7 @@ def test_a_host_that_is_cut_off_for_long_waits_and_joins_again(hosts, tmp_path):
 
 
 def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
-    with open_run(hosts, tmp_path) as (run, key):
+    with open_run(hosts, tmp_path, mode=SPLIT) as (run, key):
         wait_for("the first batches", lambda: len(trained(tmp_path, 0)) > 10)
         second = join(hosts, 1, tmp_path, key)
         wait_for("the second host", lambda: len(trained(tmp_path, 1)) > 100)

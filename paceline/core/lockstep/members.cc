@@ -68,12 +68,18 @@ void Members::enroll(WorkerId worker, const protocol::Enroll& script) {
 void Members::remove(WorkerId worker, std::optional<Failure> failure) {
   Member& member = members_[worker.value];
   if (!member.presence) return;
+  const std::optional<protocol::Report>& report = member.presence->report;
+  const bool stays_until_end = report && report->has_ended && report->is_sound;
   member.presence.reset();
   member.probing.reset();
   member.is_awaited = member.is_awaited && failure && !is_remote(worker);
   last_present_ = out_.now();
-  stats_.workers[worker.value].state = WorkerStats::State::Out;
-  stats_.workers[worker.value].share = 0;
+  WorkerStats& stats = stats_.workers[worker.value];
+  // The summary names the workers that sat out until the end.
+  if (failure || !stays_until_end || stats.state != WorkerStats::State::SitsOut) {
+    stats.state = WorkerStats::State::Out;
+  }
+  stats.share = 0;
   if (failure) note(std::move(*failure));
 }
 

@@ -1,0 +1,42 @@
+#include "paceline/runtime/backend.h"
+
+#include <algorithm>
+
+#include <gtest/gtest.h>
+
+#include "paceline/algo/sync/registry.h"
+
+namespace paceline::runtime {
+namespace backend_test {
+
+const std::vector<Tensor> kModel{{.name = "w", .shape = {4}}};
+const protocol::Enroll kEnroll{.process_id = 1, .tensors = kModel};
+const protocol::Join kJoin{.process_id = 1, .parameter_count = 4, .dataset_size = 8, .tensors = kModel};
+
+// Returns true if the coordinator refuses the worker for good.
+bool refuses(BackendSwitch& coordinator, std::uint32_t rank, const protocol::Message& message) {
+  const core::Outputs outputs = coordinator.step({}, core::Received{worker_node({rank}), message, nullptr});
+  return std::ranges::any_of(outputs, [](const core::Output& output) {
+    const auto* send = std::get_if<core::Send>(&output);
+    return send != nullptr && std::holds_alternative<protocol::Expelled>(send->message);
+  });
+}
+
+TEST(BackendSwitchTest, TheFirstWorkerDecidesAndTheOtherKindIsRefused) {
+  for (const Backend first : {Backend::Policy, Backend::Lockstep}) {
+    const bool splits = first == Backend::Lockstep;
+    HeapPool pool;
+    BackendSwitch coordinator({.policy = std::move(*sync::make_policy("bsp"))}, pool);
+    coordinator.step({}, core::Started{});
+    coordinator.step({}, core::SlotsAdded{2});
+    EXPECT_EQ(coordinator.backend(), std::nullopt);
+    EXPECT_FALSE(refuses(coordinator, 0, splits ? protocol::Message(kEnroll) : kJoin));
+    EXPECT_TRUE(refuses(coordinator, 1, splits ? protocol::Message(kJoin) : kEnroll));
+    EXPECT_EQ(coordinator.backend(), first);
+    EXPECT_EQ(coordinator.stats().split.has_value(), splits);
+    EXPECT_EQ(coordinator.stats().workers.size(), 3U) << "the slots that came before count";
+  }
+}
+
+}  // namespace backend_test
+}  // namespace paceline::runtime
