@@ -11,11 +11,13 @@ namespace backend_test {
 
 const std::vector<Tensor> kModel{{.name = "w", .shape = {4}}};
 const protocol::Enroll kEnroll{.process_id = 1, .tensors = kModel};
-const protocol::Join kJoin{.process_id = 1, .parameter_count = 4, .dataset_size = 8, .tensors = kModel};
+const protocol::Join kJoin{
+    .process_id = 1, .parameter_count = 4, .dataset_size = 8, .tensors = kModel};
 
 // Returns true if the coordinator refuses the worker for good.
 bool refuses(BackendSwitch& coordinator, std::uint32_t rank, const protocol::Message& message) {
-  const core::Outputs outputs = coordinator.step({}, core::Received{worker_node({rank}), message, nullptr});
+  const core::Outputs outputs =
+      coordinator.step({}, core::Received{worker_node({rank}), message, nullptr});
   return std::ranges::any_of(outputs, [](const core::Output& output) {
     const auto* send = std::get_if<core::Send>(&output);
     return send != nullptr && std::holds_alternative<protocol::Expelled>(send->message);
