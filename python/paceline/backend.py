@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple, Protocol
 
 import torch
 
-__all__ = ["ENDLESS", "TRAINING_OVER", "Assignment", "Backend", "Enrollment", "Exchange", "Mode", "Part", "Pause", "Reason"]
+__all__ = ["ENDLESS", "TRAINING_OVER", "Assignment", "Backend", "Enrollment", "Exchange", "Mode", "Part", "Partition", "Pause", "Reason"]
 
 ENDLESS = 2**36  # A script without a loader ends its only epoch at this step.
 TRAINING_OVER = 2**63  # The run is in this epoch after its last step.
@@ -59,6 +59,14 @@ class Exchange(Protocol):
         """Waits until the vector holds the weighted mean. Returns the sum of the weights, or None if the step is void."""
 
 
+class Partition(NamedTuple):
+    """Under a gradient code, an assignment is one of the partitions that this worker computes in a step."""
+
+    seed: int  # All workers that compute this partition draw their random numbers from it.
+    is_last: bool  # Only the last one updates the model.
+    run: Exchange | None  # The first one has the run's own exchange, which can add up a number without the code.
+
+
 @dataclasses.dataclass(frozen=True)
 class Assignment:
     """The worker trains these parts in one optimizer step. Steps count from the run's start."""
@@ -68,6 +76,12 @@ class Assignment:
     parts: Sequence[Part]
     is_extra: bool = False  # It trains samples that a lost worker has left. The step count stays.
     exchange: Exchange | None = None  # It is set if gradients are averaged in this step.
+    partition: Partition | None = None
+
+    @property
+    def is_partial(self) -> bool:
+        """More partitions of the same step follow."""
+        return self.partition is not None and not self.partition.is_last
 
 
 class Reason(enum.Enum):

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from paceline.backend import Assignment, Part
+from paceline.generators import mix_seed
 
-__all__ = ["Division", "Pass"]
+__all__ = ["Division", "Pass", "SeededBatch"]
+
+
+class SeededBatch(list[Any]):
+    """The indices of a batch, with the seed for its augmentation. The seed travels with them to a loader's processes."""
+
+    def __init__(self, indices: Iterable[Any], seed: int) -> None:
+        super().__init__(indices)
+        self.seed = seed
 
 
 @dataclasses.dataclass(frozen=True)
@@ -25,12 +34,18 @@ class Pass:
         The workers average their gradients after each backward pass of it. Otherwise gradients only accumulate.
     updates
         The optimizer and the schedulers may step in it.
+    seed
+        Under a gradient code, the global generators get this seed before the pass.
+    factor
+        The gradient of the pass is multiplied by this.
     """
 
     indices: Any
     weight: float
     exchanges: bool = True
     updates: bool = True
+    seed: int | None = None
+    factor: float = 1.0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -69,6 +84,27 @@ class Division:
 
     def passes(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
         """Returns at least one pass. `window` gives the batches of a step, and `dummy` is any batch."""
+        passes = self._divide(assignment, window, dummy)
+        if assignment.partition is None:
+            return passes
+        if self.keeps_passes:
+            passes = self._as_one_gradient(passes, len(window(assignment.parts[0].step)))
+        seeds = [mix_seed(assignment.partition.seed, number) for number in range(len(passes))]
+        return [dataclasses.replace(each, indices=SeededBatch(each.indices, mix_seed(seed)), seed=seed) for each, seed in zip(passes, seeds)]
+
+    def _as_one_gradient(self, slices: list[Pass], batches: int) -> list[Pass]:
+        """A code has one exchange for a partition. So factors must make up for a partition's unequal shares of the window's batches.
+
+        Dummies fill a short window, because the script counts its batches.
+        """
+        total = sum(each.weight for each in slices) or 1.0
+        slices = slices + [Pass(slices[0].indices[: self.least], 0.0)] * (self.accumulation - len(slices))
+        return [
+            dataclasses.replace(each, exchanges=number == len(slices), factor=batches * each.weight / total)
+            for number, each in enumerate(slices, 1)
+        ]
+
+    def _divide(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
         if self.batch_size:
             dummy = dummy[: self.least]
         if self.keeps_passes and self.batch_size:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import random
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -10,15 +11,25 @@ from typing import Any
 import numpy
 import torch
 
-__all__ = ["Generators", "seed_alike", "seed_apart"]
+__all__ = ["Generators", "mix_seed", "seed_all", "seed_alike", "seed_apart"]
+
+
+def mix_seed(*numbers: int) -> int:
+    """Returns a seed that depends on all numbers, and is the same on every machine."""
+    return int.from_bytes(hashlib.blake2b(repr(numbers).encode(), digest_size=7).digest(), "little")
+
+
+def seed_all(seed: int) -> None:
+    """Seeds the global generators, on all devices."""
+    random.seed(seed)
+    numpy.random.seed(seed % 2**32)
+    torch.manual_seed(seed)
 
 
 def seed_alike(seed: int) -> None:
     """Seeds the global generators, unless the script has seeded PyTorch. Then a random split of the data is the same on all workers."""
     if torch.initial_seed() >= 2**32:  # PyTorch's own first seed has 64 random bits.
-        random.seed(seed)
-        numpy.random.seed(seed % 2**32)
-        torch.manual_seed(seed)
+        seed_all(seed)
 
 
 def seed_apart(offset: int) -> None:

@@ -39,7 +39,7 @@ class GradientAverager:
         An exchange of this step has failed, so no optimizer may update.
     """
 
-    def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool) -> None:
+    def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool, overlaps: bool = True) -> None:
         self._model = model
         self._scalers = scalers
         self._exchange: Exchange | None = None
@@ -47,7 +47,7 @@ class GradientAverager:
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # The running backward pass has given these tensors their gradients.
         self._unsent = len(model.buckets)
-        self._overlaps = len(model.buckets) > 1
+        self._overlaps = overlaps and len(model.buckets) > 1
         self._must_repeat = False
         layers = (each for module in model.modules for each in module.modules())
         self._sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}

@@ -85,6 +85,8 @@ class LockstepBackend:
         self._stride = max(1, turn["step"] - self._last_step) if turn["mode"] == "whole" else 1
         self._last_step = turn["step"]
         parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
+        if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
+            parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
         return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], self if turn["mode"] in ("exact", "coded") else None)
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:

@@ -14,6 +14,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat
 from paceline.errors import InvalidArgument
+from paceline.generators import mix_seed, seed_all
 from paceline.process import logger
 from paceline.reader import are_equal
 from paceline.session import Pass, Session, Turn
@@ -176,6 +177,7 @@ class OwnDataLoop:
     def __init__(self, session: Session, accumulation: int) -> None:
         self._session = session
         self._is_stale = False  # The gradient belongs to a model that the run has replaced.
+        self._draws = 0  # The script has drawn so many batches in this turn.
         session.division = dataclasses.replace(session.division, accumulation=accumulation)
         session.on_update = self._on_update
 
@@ -185,11 +187,22 @@ class OwnDataLoop:
         if not session.has_joined:
             session.division = dataclasses.replace(session.division, batch_size=whole)
             self._begin()
+        if torch.is_grad_enabled():
+            self._seed_draw()
         assert session.turn
         division = session.division
         parts = session.turn.assignment.parts if session.turn.assignment else []
         size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in parts)
         return min(whole, max(size, division.least))
+
+    def _seed_draw(self) -> None:
+        """Under a gradient code, all workers of a partition must draw the same batch, whatever one of them has drawn since its step."""
+        session = self._session
+        if session.turn and session.turn.passes[0].seed is not None and session.gradients.backward_passes >= session.division.accumulation:
+            self._next_turn()  # A GradScaler has left out the optimizer's step.
+        if session.turn and (seed := session.turn.passes[0].seed) is not None:
+            self._draws += 1
+            seed_all(mix_seed(seed, self._draws))
 
     def _begin(self) -> None:
         session = self._session
@@ -206,6 +219,7 @@ class OwnDataLoop:
     def _next_turn(self) -> None:
         session = self._session
         turn = session.next_turn() or session.dummy_turn()
+        self._draws = 0
         session.begin_pass(turn.passes[0])
         session.gradients.deferred = session.division.accumulation - 1
 

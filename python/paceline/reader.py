@@ -11,18 +11,40 @@ import torch
 from torch.utils.data import DataLoader
 
 from paceline import _compat
+from paceline.division import SeededBatch
+from paceline.generators import Generators
 
 __all__ = ["Reader", "are_equal"]
+
+
+class _SeededDataset:
+    """Reads a `SeededBatch` with the same random numbers in any process."""
+
+    def __init__(self, dataset: Any) -> None:
+        self._dataset = dataset
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_dataset"), name)  # Pickle asks before `_dataset` exists.
+
+    def __len__(self) -> int:
+        return len(self._dataset)
+
+    def __getitems__(self, indices: Any) -> Any:
+        if isinstance(indices, SeededBatch):
+            Generators(self._dataset).seed(indices.seed)
+        read_all = getattr(self._dataset, "__getitems__", None)
+        return read_all(list(indices)) if read_all else [self._dataset[each] for each in indices]
 
 
 class Reader:
     """Keeps the loader's class, data set, `collate_fn` and processes.
 
-    The processes read ahead what the caller expects. If that was wrong, they begin again.
+    The processes read ahead what the caller expects. If that was wrong, they begin again. With `is_seeded`, a batch may bring its own seed.
     """
 
-    def __init__(self, loader: DataLoader[Any]) -> None:
+    def __init__(self, loader: DataLoader[Any], is_seeded: bool = False) -> None:
         self._original = loader
+        self._is_seeded = is_seeded and loader.batch_sampler is not None
         self._generator: torch.Generator | None = None
         self._loader: DataLoader[Any] | None = None
         self._batches: Iterator[Any] | None = None
@@ -71,7 +93,9 @@ class Reader:
         if self._loader is None:
             # The seeds of the loader's processes differ between workers, and are not taken from the script's generator.
             self._generator = self._generator or torch.Generator().manual_seed(torch.initial_seed() ^ 0x5EED)
-            options = {"generator": self._generator, "persistent_workers": self.depth > 0, "in_order": True}
+            options: dict[str, object] = {"generator": self._generator, "persistent_workers": self.depth > 0, "in_order": True}
+            if self._is_seeded:
+                options["dataset"] = _SeededDataset(self._original.dataset)
             self._loader = _compat.with_sampler(self._original, self, **options)
         self._requested.clear()
         self._batches = iter(self._loader)

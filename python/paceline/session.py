@@ -32,11 +32,12 @@ from torch.utils.data import DataLoader
 
 from paceline import environment, process, updates
 from paceline.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Enrollment, Pause, Reason
+from paceline.coded import CodedBackend
 from paceline.components import Components
 from paceline.division import Division, Pass
 from paceline.environment import Settings
 from paceline.errors import InvalidArgument
-from paceline.generators import seed_apart
+from paceline.generators import seed_all, seed_apart
 from paceline.gradients import GradientAverager
 from paceline.order import Order
 from paceline.process import logger
@@ -93,8 +94,8 @@ class Turn:
 
     @property
     def counts(self) -> bool:
-        """This is false in dummy and extra turns. They move neither the step count nor a scheduler."""
-        return self.assignment is not None and not self.assignment.is_extra
+        """This is false in dummy and extra turns, and before a code's last partition. They move neither the step count nor a scheduler."""
+        return self.assignment is not None and not self.assignment.is_extra and not self.assignment.is_partial
 
     @property
     def weight(self) -> float:
@@ -170,7 +171,7 @@ class Session:
 
         A step has `accumulation` batches. `keeps_passes` is explained in `Division`, and `is_hidden` in `Order`.
         """
-        self._order, self._reader = Order(loader, is_hidden), Reader(loader)
+        self._order, self._reader = Order(loader, is_hidden), Reader(loader, is_seeded=bool(self.settings.code))
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
@@ -291,8 +292,11 @@ class Session:
         self._pass = one
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending else 0)
         gradients.deferred = 0 if one.exchanges or not self._is_aligned else sys.maxsize
-        if self.options.loss_reduction == "sum":  # The gradient becomes that of a whole batch.
-            gradients.factor = 1 / one.weight if one.weight else 1.0
+        gradients.factor = one.factor
+        if self.options.loss_reduction == "sum" and one.weight:  # The gradient becomes that of a whole batch.
+            gradients.factor /= one.weight
+        if one.seed is not None:
+            seed_all(one.seed)
 
     def weigh(self, weight: float) -> None:
         """The accumulated gradient is a mean over so many tokens. Call it between `begin_pass` and the backward pass."""
@@ -312,7 +316,8 @@ class Session:
         self.turn = self._pass = self._undo = None
         if turn.assignment:
             if turn.counts:
-                progress.count_step(turn.step, turn.has_updated, gradients.backward_passes > 0, self.epoch_steps)
+                is_closed = turn.has_updated or turn.assignment.mode == "coded"  # No gradient outlasts a coded step.
+                progress.count_step(turn.step, is_closed, gradients.backward_passes > 0, self.epoch_steps)
                 self._is_aligned &= not progress.open_steps
                 if self._order and gradients.is_void and turn.index == 0:
                     self._order.foreign_seeds = 0  # Some workers may not have heard the number.
@@ -418,7 +423,11 @@ class Session:
         backend = self._connect(self.settings, options, self._enrollment(), replica)
         if self._order and not backend.replicates:
             self._order.run_seed = self.settings.seed
-        self._joined = backend, replica, GradientAverager(replica.model, components.scalers, options.loss_reduction == "sum")
+        is_coded = bool(self.settings.code)
+        if is_coded:
+            backend = CodedBackend(backend, replica, self.settings.seed)
+        scales = options.loss_reduction == "sum" or (is_coded and self.division.accumulation > 1)
+        self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         return self._joined
 
     def _enrollment(self) -> Enrollment:
@@ -481,15 +490,18 @@ class Session:
 
     def _agree_on_order(self, order: Order, assignment: Assignment) -> bool:
         """Tells all workers how many seeds the first one has drawn for other loaders. Returns False if the step is void."""
+        exchange = assignment.partition.run if assignment.partition else assignment.exchange
+        if assignment.partition and not exchange:  # The first partition has done it.
+            return True
         count = order.count_foreign_seeds()
         if assignment.step == 0 or assignment.is_extra or order.run_seed is not None:
             return True
         if assignment.mode == "alone":
             order.foreign_seeds = count
-        elif assignment.mode == "exact" and assignment.exchange:
+        elif exchange and assignment.mode in ("exact", "coded"):
             # The number travels as the weight of an exchange. With a weight of 0, no vector travels.
-            assignment.exchange.ready(0, count if self.settings.rank == 0 else 0)
-            total = assignment.exchange.await_mean()
+            exchange.ready(len(exchange.vector) if assignment.partition else 0, count if self.settings.rank == 0 else 0)
+            total = exchange.await_mean()
             order.foreign_seeds = round(total or 0)
             return total is not None
         return True
@@ -497,7 +509,8 @@ class Session:
     def _passes(self, assignment: Assignment) -> list[Pass]:
         if self._order:
             return self.division.passes(assignment, self._window, self._order.any_batch(self.progress.epoch))
-        return [Pass(None, sum(each.end - each.begin for each in assignment.parts) / self.division.units)]
+        weight = sum(each.end - each.begin for each in assignment.parts) / self.division.units
+        return [Pass(None, weight, seed=assignment.partition.seed if assignment.partition else None)]
 
     def _window(self, run_step: int) -> Sequence[Any]:
         assert self._order
@@ -510,6 +523,8 @@ class Session:
     def _holds_schedulers(self) -> bool:
         if self.turn is None:
             return self.epoch < self.progress.epoch  # The replica has passed the end of this epoch.
+        if self._order is None and self.turn.assignment:  # The optimizer has ended the turn that the call belongs to.
+            return False
         return not self.turn.counts or (self._pass is not None and not self._pass.updates)
 
     def _keep_pace_with_device(self, device: torch.device) -> None:
