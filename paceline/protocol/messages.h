@@ -585,6 +585,7 @@ struct Assign {
   Coding coding = {};
   std::uint32_t slot = 0;  // The worker has this number in the code.
   std::vector<Ranks> ranks = {};
+  std::uint64_t epoch = 0;  // Only a script whose loop is in this epoch may train the round.
   bool operator==(const Assign&) const = default;
 };
 

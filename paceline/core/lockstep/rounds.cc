@@ -44,7 +44,8 @@ Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& mem
 
 // ---- assigning ----
 
-void Rounds::begin_at(const protocol::Position& position) {
+void Rounds::begin_at(const protocol::Position& position, std::uint64_t epoch) {
+  epoch_ = epoch;
   step_ = position.step;
   owed_ = gaps(position.trained, step_ * units_);
 }
@@ -68,7 +69,8 @@ void Rounds::assign(const Plan& plan, std::uint64_t until) {
                          .step = step_,
                          .steps = steps,
                          .is_extra = is_extra,
-                         .compression = plan.compression}};
+                         .compression = plan.compression,
+                         .epoch = epoch_}};
   for (const auto& [worker, share] : plan.shares) round.shares[worker];
   if (is_coded) {
     deal_partitions(round, plan.code.coding);

@@ -39,7 +39,7 @@ class Rounds {
   std::uint64_t next_step() const { return step_; }
 
   // Goes on from this replica, which all workers of the next plan have. No round may be open.
-  void begin_at(const protocol::Position& position);
+  void begin_at(const protocol::Position& position, std::uint64_t epoch);
   bool has_room() const;  // The workers may get another round now.
   // Assigns the steps before `until`, as far as a round goes. If there are none, it assigns an
   // extra step for owed positions. Under a code, such steps come first.
@@ -94,6 +94,7 @@ class Rounds {
   std::uint64_t units_;
   std::uint64_t least_;
   std::uint64_t number_;
+  std::uint64_t epoch_ = 0;
   std::uint64_t step_ = 0;  // No round has this step yet.
   Ranges owed_;             // No round has these positions of earlier steps.
   std::deque<Round> open_;

@@ -102,7 +102,9 @@ Action Stepper::begin_step(std::uint64_t until) {
   if (round == nullptr || round->is_over()) return Action::Wait;
   const protocol::Assign& assign = round->assign;
   const std::uint64_t step = assign.step + round->passed;
-  if (step != position_.step) {  // The script has cut the round before.
+  if (assign.epoch > position_.epoch) return Action::Return;  // Another script has left the epoch.
+  // The script has cut the round before, or has left the round's epoch.
+  if (step != position_.step || assign.epoch < position_.epoch) {
     abandon(assign.round);
     return Action::Wait;
   }

@@ -92,8 +92,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
   if (!is_in_plan || rounds_.is_empty()) return;
-  std::tie(epoch_, until_) =
-      std::max(std::pair(epoch_, until_), std::pair(report.epoch, report.until));
+  wants_barrier_ = wants_barrier_ || report.epoch > epoch_;
   if (count_of(report.position.trained) / script_.units > stats_.samples.applied) {
     note_progress(report.position);
   }
@@ -411,7 +410,7 @@ void Training::begin_rounds(const Lead& lead) {
     out_.log(Level::Info, cat("training begins at step ", lead.position.step));
   }
   wants_barrier_ = false;
-  rounds_.begin_at(lead.position);
+  rounds_.begin_at(lead.position, epoch_);
   rounds_.assign(plan_, until_);
 }
 
