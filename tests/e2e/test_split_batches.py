@@ -48,7 +48,7 @@ def run(folder, script, *options):
 
 def test_three_unequal_workers_reach_the_weights_of_one_process(tmp_path):
     printed, summary, weights = run(tmp_path, SCRIPT, "-n", 3, "--local-steps", 1, "--step-floor-ms", "30,40,90")
-    alone = runpy.run_path(tmp_path / "train.py")["model"].state_dict()
+    alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()
     shared, own = (torch.cat([each[name].flatten() for name in alone]) for each in (weights, alone))
     assert (shared - own).norm() < 1e-4 * own.norm()
     assert printed[:2] == ["150", "150"]
@@ -59,7 +59,7 @@ def test_three_unequal_workers_reach_the_weights_of_one_process(tmp_path):
 def test_local_steps_keep_the_steps_and_the_schedule(tmp_path):
     printed, summary, _ = run(tmp_path, SCRIPT, "-n", 2, "--local-steps", 4, "--step-floor-ms", "30,60")
     assert printed[:2] == ["150", "150"] and all(summary["steps"])
-    assert float(printed[2]) < 2 * runpy.run_path(tmp_path / "train.py")["loss"]
+    assert float(printed[2]) < 2 * runpy.run_path(str(tmp_path / "train.py"))["loss"]
 
 
 COUNTING = '''
