@@ -32,7 +32,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--epochs", type=int, default=3)
     parser.add_argument("--samples", type=int, default=4000)
-    parser.add_argument("--accumulation", type=int, default=1, help="batches for a step of the optimizer")
+    parser.add_argument("--accumulation", type=int, default=4, help="micro-batches in a step, which the workers divide")
     parser.add_argument("--width", type=int, default=64, help="of the model")
     parser.add_argument("--resume", action="store_true", help="go on from the newest checkpoint")
     args = parser.parse_args()
@@ -44,13 +44,13 @@ def main():
     adapters = peft.LoraConfig(r=8, target_modules=["c_attn", "c_fc"], fan_in_fan_out=True, task_type="CAUSAL_LM")
     model = peft.get_peft_model(model, adapters)
     settings = transformers.TrainingArguments(
-        "lora", num_train_epochs=args.epochs, per_device_train_batch_size=16, learning_rate=1e-2,
+        "lora", num_train_epochs=args.epochs, per_device_train_batch_size=4, learning_rate=1e-2,
         gradient_accumulation_steps=args.accumulation,
         logging_steps=10, save_strategy="epoch", report_to=[], disable_tqdm=True)
-    trainer = transformers.Trainer(
-        model, settings, train_dataset=letters(args.samples), callbacks=[paceline.TrainerCallback()])
+    trainer = transformers.Trainer(model, settings, train_dataset=letters(args.samples))
+    trainer = paceline.prepare(trainer)
     trainer.train(resume_from_checkpoint=args.resume)
-    model.save_pretrained("lora")  # the first worker alone comes here
+    model.save_pretrained("lora")  # Only worker 0 comes here.
     print("the adapters are in lora/")
 
 

@@ -49,7 +49,7 @@ def main():
     trainer = Trainer(max_epochs=args.epochs, strategy=paceline.lightning.Strategy(),
                       enable_progress_bar=False, enable_model_summary=False)
     trainer.fit(Autoencoder(), train, test)
-    trainer.save_checkpoint("with_lightning.ckpt")  # the first worker alone comes here
+    trainer.save_checkpoint("with_lightning.ckpt")  # Only worker 0 comes here.
 
 
 if __name__ == "__main__":

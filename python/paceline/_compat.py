@@ -1,4 +1,4 @@
-"""Every use of a private name of PyTorch, every swap of a class and every search of the heap.
+"""Every use of a private name of PyTorch or Lightning, every swap of a class and every search of the heap.
 
 tests/python/test_compat.py has a test for each function, so a new version of PyTorch fails there first.
 """
@@ -6,10 +6,11 @@ tests/python/test_compat.py has a test for each function, so a new version of Py
 from __future__ import annotations
 
 import copy
+import dataclasses
 import functools
 import gc
 import types
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 import torch
@@ -137,3 +138,105 @@ def serve_ray_train(report: Callable[[dict[str, Any], Any], None], rank: int, si
             return LocalTrainContext("paceline", world_size=size(), world_rank=rank, node_rank=rank)
 
     set_train_fn_utils(Functions("paceline"))
+
+
+class LightningLoop:
+    """Steers the training loops of a Lightning `Trainer`, which have no public interface. tests/full/test_lightning.py covers it."""
+
+    def __init__(self, trainer: Any, begin_epoch: Callable[[], None], run_epoch: Callable[[Iterator[Any]], None]) -> None:
+        """Lightning calls `begin_epoch` before the hooks of an epoch, and `run_epoch` with its own batches instead of its loop."""
+        fit = self._fit = trainer.fit_loop
+        loop = self._loop = fit.epoch_loop
+        self._accumulates = self._is_complete = self._zeroes = self._validates = False
+        self._is_validation_due = loop._should_check_val_fx
+        self._is_first_epoch = True
+        usual_start, make_zero_grad = fit.on_advance_start, loop.automatic_optimization._make_zero_grad_fn
+
+        def start() -> None:
+            fit.on_iteration_done()  # Lightning forgets in which hook its checkpoint was made.
+            loop.on_iteration_done()
+            loop.reset()
+            self._is_complete = False
+            begin_epoch()
+            usual_start()
+
+        def run(fetcher: Any) -> None:
+            if not self._is_first_epoch:
+                iter(fetcher)
+            self._is_first_epoch = False
+            run_epoch(batch for batch, _, _ in iter(fetcher.__next__, None))
+
+        fit.on_advance_start, loop.run = start, run
+        loop._should_accumulate = lambda: self._accumulates
+        loop._num_ready_batches_reached = lambda: self._is_complete
+        loop._should_check_val_fx = lambda _: self._validates
+        loop.automatic_optimization._make_zero_grad_fn = lambda _, optimizer: make_zero_grad(0, optimizer) if self._zeroes else None
+
+    @property
+    def batches(self) -> tuple[int, int]:
+        """So many batches were begun in this epoch, and in all epochs."""
+        return self._loop.batch_progress.current.ready, self._loop.batch_progress.total.ready
+
+    @property
+    def wants_to_stop(self) -> bool:
+        """Lightning has reached `max_steps`, or follows `should_stop`."""
+        return self._loop.done
+
+    def set_epoch(self, epoch: int) -> None:
+        """So many epochs are complete."""
+        self._set(self._fit.epoch_progress, epoch, epoch)
+
+    def set_batches(self, in_epoch: int, total: int, is_last: bool = False) -> None:
+        self._set(self._loop.batch_progress, in_epoch, total)
+        self._loop.batch_progress.is_last_batch = is_last
+
+    def set_steps(self, global_step: int, loggers_step: int) -> None:
+        for each in (self._loop.automatic_optimization.optim_progress.optimizer.step, self._loop.manual_optimization.optim_step_progress):
+            each.total.ready = each.total.completed = global_step
+        self._loop._batches_that_stepped = loggers_step
+
+    def train(self, batch: Any, zeroes: bool, accumulates: bool) -> bool:
+        """Runs the hooks and the training step of one batch. Returns False if the script wants to skip the rest of the epoch."""
+        self._zeroes, self._accumulates = zeroes, accumulates
+        try:
+            self._loop.advance(_OneBatch(batch, self._loop.batch_progress.is_last_batch))
+        except StopIteration:
+            return False
+        finally:
+            self._accumulates = False
+        return True
+
+    def is_validation_due(self) -> bool:
+        """Says whether Lightning validates after the batch of `set_batches`."""
+        return self._is_validation_due(None)
+
+    def end_step(self, validates: bool) -> None:
+        """Validates, steps the schedulers that need a metric, and flushes the loggers."""
+        self._validates = validates
+        self._loop.on_advance_end(None)
+
+    def complete_epoch(self) -> None:
+        """Steps the schedulers that follow epochs."""
+        self._is_complete = True
+        self._loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)
+
+    def stop(self) -> None:
+        """Ends the training after this epoch, whatever `min_epochs` and `min_steps` say."""
+        self._fit.trainer.should_stop = True
+        self._fit.min_epochs = self._loop.min_steps = None
+
+    @staticmethod
+    def _set(progress: Any, current: int, total: int) -> None:
+        for tracker, count in ((progress.current, current), (progress.total, total)):
+            tracker.ready = tracker.started = tracker.processed = tracker.completed = count
+
+
+@dataclasses.dataclass
+class _OneBatch:
+    """Stands in for Lightning's data fetcher."""
+
+    batch: Any
+    done: bool
+
+    def __next__(self) -> tuple[Any, int, int]:
+        return self.batch, 0, 0

@@ -38,6 +38,8 @@ class Pass:
         Under a gradient code, the global generators get this seed before the pass.
     factor
         The gradient of the pass is multiplied by this.
+    whole
+        The indices of the script's batch, if `keeps_passes` is false and the pass has only some of them.
     """
 
     indices: Any
@@ -46,6 +48,7 @@ class Pass:
     updates: bool = True
     seed: int | None = None
     factor: float = 1.0
+    whole: Any = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -111,8 +114,8 @@ class Division:
             return self._slices(assignment, window, dummy)
         pieces = [piece for part in assignment.parts for piece in self._pieces(part, window(part.step))]
         if not pieces:
-            pieces = [(dummy, 0.0)] * (self.accumulation if self.keeps_passes else 1)
-        return [Pass(indices, weight, exchanges=number == len(pieces)) for number, (indices, weight) in enumerate(pieces, 1)]
+            pieces = [Pass(dummy, 0.0)] * (self.accumulation if self.keeps_passes else 1)
+        return [dataclasses.replace(each, exchanges=number == len(pieces)) for number, each in enumerate(pieces, 1)]
 
     def _slices(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
         own = [] if assignment.is_extra else window(assignment.step)
@@ -128,16 +131,16 @@ class Division:
         is_even = len({len(each) for each in own}) == 1
         return [Pass(indices[each] or dummy, weights[each], exchanges=not is_even or each == count - 1) for each in range(count)]
 
-    def _pieces(self, part: Part, batches: Sequence[Any]) -> list[tuple[Any, float]]:
+    def _pieces(self, part: Part, batches: Sequence[Any]) -> list[Pass]:
         """Cuts a part where the script's batches end."""
         if not self.batch_size:
-            return [(each, 1.0) for each in batches]
+            return [Pass(each, 1.0) for each in batches]
         samples = sum(map(len, batches))
         begin, end = (self._snapped(self.boundary(each, samples), batches) for each in (part.begin, part.end))
         pieces = []
         for batch in batches:
             if len(piece := batch[max(begin, 0) : max(end, 0)]):
-                pieces.append((piece, len(piece) / len(batch)))
+                pieces.append(Pass(piece, len(piece) / len(batch), whole=batch if len(piece) < len(batch) else None))
             begin, end = begin - len(batch), end - len(batch)
         return pieces
 

@@ -1,163 +1,208 @@
-"""Lightning's `Trainer` as a worker of a run."""
+"""Makes Lightning's `Trainer` a worker of a run."""
 
 from __future__ import annotations
 
-import math
-import warnings
+import inspect
+import sys
+from collections.abc import Iterator
 from typing import Any
 
 import torch
 from lightning.fabric.utilities.rank_zero import rank_zero_only
-from lightning.pytorch.accelerators import CPUAccelerator
-from lightning.pytorch.callbacks import Callback
+from lightning.pytorch import Trainer
 from lightning.pytorch.strategies import SingleDeviceStrategy
-from lightning.pytorch.trainer.states import TrainerFn
-from torch.optim.lr_scheduler import LRScheduler
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader
 
-from paceline import script
+from paceline import _compat, environment
+from paceline.driver import Driver, Work, start_lazily
 from paceline.errors import InvalidArgument
+from paceline.order import can_share
+from paceline.session import Session, current
 
 __all__ = ["Strategy"]
 
 
-class _FollowTheRun(Callback):
-    """A `Trainer` counts only its own steps and epochs. This makes it follow those of all workers."""
+class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
+    """Makes a Lightning `Trainer` a worker of `paceline run`. Without a run it trains on one device as usual.
 
-    def __init__(self) -> None:
-        self._loaded: int | None = None  # batches of all workers, as a checkpoint says
-        self._last = 0  # batch; 0: unknown
-        self._epoch = -1  # the last one that this worker has trained in
+    The workers divide the batches of each optimizer step, by whole batches where `accumulate_grad_batches` allows it. `global_step`,
+    `current_epoch` and the schedulers are those of the run. A loss that `training_step` logs is that of this worker's part.
+    The workers cannot divide an `IterableDataset` or several loaders, so each worker then trains on what it reads.
 
-    def plan(self, trainer: Any, length: int) -> None:
-        """Tells the run at which batch the `Trainer` begins and ends. length: of a shared epoch, or 0."""
-
-        def batches(steps: int) -> int:
-            if length == 0:
-                return steps * trainer.accumulate_grad_batches
-            epochs, rest = divmod(steps, math.ceil(length / trainer.accumulate_grad_batches))
-            return epochs * length + rest * trainer.accumulate_grad_batches
-
-        first, limits = trainer.current_epoch * length, [(trainer.max_epochs or 0) * length]
-        # With manual optimization nobody knows how many steps a batch has.
-        if trainer.max_steps > 0 and trainer.lightning_module.automatic_optimization:
-            first = batches(trainer.global_step)
-            limits.append(batches(trainer.max_steps))
-        self._last = min((each for each in limits if each > 0), default=0)
-        epoch = trainer.fit_loop.epoch_progress.current.processed  # current_epoch is one less after a checkpoint
-        self._epoch = epoch - 1
-        script.plan_steps(first if self._loaded is None else self._loaded, self._last, epoch)
-
-    def on_save_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
-        checkpoint["paceline_batches"] = self._last if script.is_done() else script.first_step() + script.steps()
-
-    def on_load_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
-        self._loaded = checkpoint.get("paceline_batches")
-
-    def on_train_batch_start(self, trainer: Any, module: Any, batch: Any, number: int) -> None:
-        worker, loop = script.current_worker(), trainer.fit_loop
-        worker.begin_batch(number == 0, trainer.is_last_batch)
-        # We count the missed epochs ourselves: after a checkpoint, each of Lightning's counters may be off by one.
-        before, self._epoch = self._epoch, max(self._epoch, worker.first_epoch + worker.epoch)
-        for _ in range(self._epoch - before - 1):
-            with warnings.catch_warnings():
-                warnings.filterwarnings("ignore", "Detected call")  # before optimizer.step(): other workers called that
-                loop.epoch_loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)
-            loop.epoch_progress.increment_ready()
-            loop.epoch_progress.increment_started()
-            loop.epoch_progress.increment_processed()
-            loop.epoch_progress.increment_completed()
-
-    def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
-        script.current_worker().end_batch()
-        self.on_train_epoch_end(trainer)
-
-    def on_train_epoch_end(self, trainer: Any, *_: Any) -> None:  # a worker that joins at the end gets no batch
-        if script.is_done():
-            trainer.should_stop = True
-            trainer.fit_loop.min_epochs = trainer.fit_loop.epoch_loop.min_steps = None
-
-
-class Strategy(SingleDeviceStrategy):
-    """Makes a Lightning `Trainer` a worker of `paceline run`.
-
-    All workers validate, with the same model, so that early stopping and the like decide alike. The first one logs
-    and saves; on the others `fit()` ends the process. Without `paceline run` it trains on one device as usual.
+    All workers validate, so that early stopping and schedulers decide alike. Worker 0 logs and saves. On the other workers `fit()` raises
+    `SystemExit(0)` at its end, so the rest of the script runs once.
 
     Parameters
     ----------
     device
-        Where to train. By default the GPU that `paceline run` gives to this worker; or the CPU, if there is none or
-        the `Trainer` says `accelerator="cpu"`.
+        Where to train. The default is the first device of the `Trainer`'s accelerator. `paceline run` gives each worker its own GPU.
+
+    Raises
+    ------
+    InvalidArgument
+        `fit()` raises it if the `Trainer` reloads a shared loader, changes its accumulation, or fits a second time.
 
     Examples
     --------
     `trainer = Trainer(max_epochs=10, strategy=paceline.lightning.Strategy())`
     """
 
-    def __init__(self, device: Any = None, **options: Any) -> None:
+    def __init__(self, device: torch.device | str | None = None, **options: Any) -> None:
         super().__init__(device or "cpu", **options)
-        self._chooses = device is None
-        if script.in_run():
-            rank_zero_only.rank = self.global_rank = script.rank()
-        self._has_loader = self._is_shared = False
-        self._callback = _FollowTheRun()
+        self._device = None if device is None else torch.device(device)
+        self._fit: _Fit | None = None
+        if environment.settings:
+            rank_zero_only.rank = self.global_rank = environment.settings.rank
 
-    def setup_environment(self) -> None:
-        if self._chooses and not isinstance(self.accelerator, CPUAccelerator):
-            self._root_device = torch.device("cuda:0")
-        super().setup_environment()
-        callbacks = self.lightning_module.trainer.callbacks
-        if script.in_run() and self._callback not in callbacks:
-            callbacks.insert(0, self._callback)
+    @property
+    def root_device(self) -> torch.device:
+        if self._device is None and self.accelerator is not None:
+            first = self.accelerator.get_parallel_devices(self.accelerator.parse_devices(1))[0]
+            self._device = torch.device(first)
+        return self._device or torch.device("cpu")
 
     @property
     def is_global_zero(self) -> bool:
-        return script.is_main()
+        return self._fit.driver.is_main if self._fit else self.global_rank == 0
 
-    def setup(self, trainer: Any) -> None:
-        super().setup(trainer)
-        if script.in_run() and trainer.state.fn == TrainerFn.FITTING:
-            configs = self.lr_scheduler_configs
-            if self.lightning_module.automatic_optimization:  # the callback repeats missed epochs
-                schedulers = [each.scheduler for each in configs if each.interval == "step"]
-            else:  # the script steps them, whatever their interval says
-                schedulers = [each.scheduler for each in configs if isinstance(each.scheduler, LRScheduler)]
-            script.prepare(self.lightning_module, *self.optimizers, *schedulers)
-            worker = script.current_worker()
-            worker.has_trainer, worker.steps_by_hand = True, not self.lightning_module.automatic_optimization
-
-    def process_dataloader(self, dataloader: Any) -> Any:
-        """Lightning asks for the loader of the training set before those that validate while it trains."""
-        module = self.lightning_module
-        is_training = module is not None and module.trainer.state.fn == TrainerFn.FITTING
-        if script.in_run() and is_training and not module.trainer.sanity_checking and not self._has_loader:
-            self._has_loader, self._is_shared = True, script.can_share(dataloader)
-            if self._is_shared and module.trainer.reload_dataloaders_every_n_epochs:
-                raise InvalidArgument(
-                    "the workers share one loader, and reload_dataloaders_every_n_epochs would replace it",
-                    "leave that option out, and change the data set in on_train_epoch_end, with the same length",
-                )
-            self._callback.plan(module.trainer, len(script.Sampler(dataloader)) if self._is_shared else 0)
+    def process_dataloader(self, dataloader: object) -> object:
+        if environment.settings and isinstance(dataloader, DataLoader) and self.lightning_module and self.lightning_module.trainer.training:
+            start_lazily(dataloader)
         return dataloader
 
     def on_train_start(self) -> None:
-        """Nobody knows how many batches of an epoch this worker gets: so one is read ahead, to see the last one."""
-        if not self._is_shared:
-            return
-        trainer = self.lightning_module.trainer
-        if trainer.val_check_batch == trainer.num_training_batches:
-            trainer.val_check_batch = float("inf")  # at the last batch, whichever it is
-        fetcher = trainer.fit_loop._data_fetcher
-        usual = fetcher.reset
+        if environment.settings and self.lightning_module:
+            self._fit = _Fit(self.lightning_module.trainer, current())
 
-        def reset() -> None:
-            usual()
-            fetcher.length = None
-            fetcher.done = False
-
-        fetcher.reset = reset
-        iter(fetcher)
+    def backward(self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any) -> torch.Tensor:
+        return super().backward(self._fit.scale(closure_loss) if self._fit else closure_loss, optimizer, *args, **kwargs)
 
     def on_train_end(self) -> None:
-        if script.rank() > 0:
-            raise SystemExit(0)  # what follows in the script is for one process
+        if self.global_rank > 0:
+            raise SystemExit(0)
+
+
+class _Fit:
+    """Runs the epochs of one `Trainer.fit()` instead of Lightning's loop over batches, and keeps Lightning's counters true."""
+
+    def __init__(self, trainer: Trainer, session: Session) -> None:
+        module, loader = trainer.lightning_module, trainer.train_dataloader
+        is_shared = can_share(loader)
+        if session.has_joined:
+            raise InvalidArgument("the script calls fit() a second time", "start a run for each fit(), and tune without `paceline run`")
+        if is_shared and trainer.reload_dataloaders_every_n_epochs:
+            raise InvalidArgument(
+                "the workers share one loader, and reload_dataloaders_every_n_epochs would replace it",
+                "leave that option out, and change the data set in on_train_epoch_end, with the same length",
+            )
+        if "dataloader_iter" in inspect.signature(module.training_step).parameters:
+            raise InvalidArgument("training_step reads its own batches from dataloader_iter", "let training_step take a batch")
+        self._trainer, self._session = trainer, session
+        self._is_automatic = module.automatic_optimization
+        self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
+        self._pass: tuple[Work, int] | None = None
+        self._seen = 0  # The loop has passed so many batches of the script's epoch.
+        self._epoch_start = self._loop.batches[1]  # So many batches came before this epoch.
+        limit = int(trainer.num_training_batches) if is_shared else None
+        self.driver = Driver(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit)
+
+        scaler = getattr(trainer.precision_plugin, "scaler", None)
+        session.add(module, *trainer.optimizers, *(each.scheduler for each in trainer.lr_scheduler_configs), *([scaler] if scaler else []))
+        # With manual optimization, global_step counts the calls of all optimizers, and a step of the run is a batch.
+        session.start_at(trainer.global_step if self._is_automatic else self._epoch_start)
+        session.progress.calls = trainer.global_step
+        limits = [(trainer.max_epochs or 0) * session.epoch_steps, trainer.max_steps if self._is_automatic else 0]
+        session.options.last_step = min((each for each in limits if each > 0), default=0)
+        for each in trainer.lr_scheduler_configs if self._is_automatic else ():
+            self.driver.expect(each.scheduler, each.interval if each.frequency == 1 else "other")
+
+    def scale(self, loss: torch.Tensor) -> torch.Tensor:
+        """Prepares the backward pass of a micro-batch, and returns its loss."""
+        if self._pass is None or self.driver.accumulation == 1:
+            return loss
+        work, number = self._pass
+        # This undoes a paceline.weight(). Workers have different numbers of micro-batches, so they cannot exchange after each one.
+        self._session.gradients.deferred = 0 if work.passes[number].exchanges else sys.maxsize
+        self._session.weigh(sum(work.shares))
+        return loss * work.factor(number)
+
+    def _begin_epoch(self) -> None:
+        session, driver = self._session, self.driver
+        driver.begin_epoch()
+        if driver.is_shared:
+            self._loop.set_epoch(session.epoch)
+            self._epoch_start = session.epoch * driver.length
+            self._seen = self._trained_batches()
+        else:
+            self._epoch_start, self._seen = self._loop.batches[1], 0
+        self._set_steps()
+
+    def _run_epoch(self, own_data: Iterator[Any]) -> None:
+        session, driver, loop, trainer = self._session, self.driver, self._loop, self._trainer
+        end, is_cut = self._seen, False
+        while not is_cut and (work := driver.next_work(own_data)):
+            first = min(work.turn.index, session.epoch_steps - 1) * driver.accumulation if driver.is_shared else end
+            end = min(first + work.window, driver.length or sys.maxsize)
+            is_cut = not self._train(work, first, end)
+            if not is_cut:
+                session.end_turn()
+            # The last step ends after this loop, when the model has the steps of all workers.
+            if work.turn.counts and not is_cut and not driver.is_last(work.turn) and end < trainer.num_training_batches:
+                if not loop.wants_to_stop:
+                    self._end_step(end, is_last=False)
+                is_cut = loop.wants_to_stop
+        if driver.is_shared:
+            session.leave_epoch()
+            end = self._trained_batches()
+            is_complete = end == driver.length
+        else:
+            is_complete = not is_cut and not session.is_done
+            if trainer.should_stop or loop.wants_to_stop or trainer.current_epoch + 1 == trainer.max_epochs:
+                session.leave_epoch()
+        if is_complete:
+            loop.complete_epoch()
+        if end > self._seen or is_complete:
+            self._end_step(end, is_complete)
+        self._set_steps()
+        if session.is_done:
+            loop.stop()
+
+    def _train(self, work: Work, first: int, end: int) -> bool:
+        """Trains this worker's part of the batches from `first` to `end`. Returns False if the script skips the rest of the epoch."""
+        if self._trainer.accumulate_grad_batches != self.driver.accumulation:
+            raise InvalidArgument("accumulate_grad_batches has changed during the training", "use one value for all epochs")
+        for number, (one, batch) in enumerate(zip(work.passes, work.batches)):
+            index = end - 1 if one.exchanges else min(first + number, end - 1)
+            is_last = one.exchanges and work.turn.counts and end == self._trainer.num_training_batches
+            self._loop.set_batches(index, self._epoch_start + index, is_last)
+            self._set_steps(0 if work.turn.counts or not self._is_automatic else -1)
+            self._session.begin_pass(one)
+            if one.exchanges and self._is_automatic:
+                self._session.gradients.is_pending = True  # The others wait for this worker even if training_step returns None.
+            self._pass = work, number
+            if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
+                return False
+        self._pass = None
+        return True
+
+    def _end_step(self, end: int, is_last: bool) -> None:
+        """Validates if Lightning would have done so after any batch up to `end`, whoever has trained that batch."""
+        is_due = False
+        for count in range(min(self._seen + 1, end), end + 1):
+            self._loop.set_batches(count, self._epoch_start + count, is_last and count == end)
+            is_due = is_due or self._loop.is_validation_due()
+        self._seen = end
+        self._set_steps(loggers_shift=-1)
+        self._loop.end_step(is_due)
+
+    def _trained_batches(self) -> int:
+        """The run has trained so many batches of this epoch."""
+        progress, driver = self._session.progress, self.driver
+        steps = progress.step - progress.epoch_start if progress.epoch == self._session.epoch else self._session.epoch_steps
+        return min(steps * driver.accumulation, driver.length)
+
+    def _set_steps(self, shift: int = 0, loggers_shift: int = 0) -> None:
+        progress = self._session.progress
+        global_step = progress.step if self._is_automatic else progress.calls
+        self._loop.set_steps(max(0, global_step + shift), max(0, progress.step + shift + loggers_shift))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import zlib
 from collections.abc import Sized
 from typing import Any
@@ -42,12 +43,13 @@ class Order:
     of that loop is one of them.
     """
 
-    def __init__(self, loader: DataLoader[Any], is_hidden: bool = False) -> None:
+    def __init__(self, loader: DataLoader[Any], is_hidden: bool = False, limit: int | None = None) -> None:
         self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
         self._generator: torch.Generator = loader.generator or torch.default_generator
         self._generators = Generators(loader)
         self._draws_seed_again = not is_hidden and not loader.persistent_workers
-        self.length = len(loader)
+        self._limit = limit if limit and limit < len(loader) else None
+        self.length = self._limit or len(loader)
         self.foreign_seeds = 0
         self.run_seed: int | None = None  # If it is set, each epoch's order follows from it alone.
         self._states: list[Any] = []  # The generators had them before the current epoch.
@@ -85,7 +87,7 @@ class Order:
                 iterator = iter(self._sampler)
                 if self._draws_seed or self.run_seed is not None:
                     _draw_seed(self._generator)
-                self._drawn = key, list(iterator), self._generators.states()
+                self._drawn = key, list(itertools.islice(iterator, self._limit)), self._generators.states()
             if (count := len(self._drawn[1])) != self.length:
                 raise InvalidArgument(f"the loader's sampler gives {count} batches, and says {self.length}", "fix its __len__")
         return self._drawn[1]

@@ -27,6 +27,7 @@ class Progress:
     epoch_start: int = 0  # The epoch has begun with this step.
     run_start: int = 0  # The run has begun with this step. A script may resume from a file of its own.
     updates: int = 0  # The optimizers of all workers have stepped so often.
+    calls: int = 0  # This counts each optimizer of a step by itself. It is an estimate for steps that were skipped.
     open_steps: int = 0  # So many steps have accumulated gradients since the last update.
     period: int = 0  # The script accumulates the gradients of so many steps. It is 0 until its first update.
 
@@ -71,6 +72,7 @@ class Replica:
         if step > progress.step:
             period = max(1, progress.period)
             updates = step // period - progress.step // period
+            progress.calls += progress.calls * (step - progress.step) // progress.step if progress.step else updates * len(self.optimizers)
             progress.step = step
             progress.updates += updates
             for schedule in self.schedules:

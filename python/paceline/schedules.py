@@ -38,6 +38,10 @@ class Schedule:
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Its step takes no arguments.
         _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
+    def expect(self, interval: str) -> None:
+        """A framework will call the scheduler after each "step" or "epoch". So it can catch up before its first call."""
+        self._interval = interval
+
     def note_update(self, counts: bool) -> None:
         """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
         self._updates += counts

@@ -19,6 +19,7 @@ import contextlib
 import dataclasses
 import os
 import pathlib
+import sys
 import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
@@ -200,6 +201,8 @@ def prepare(
 
         A script that draws its own data gives no loader, and asks `batch_size` for its part. Of several optimizers it gives the one
         last that steps last. The global generators of PyTorch, NumPy and Python differ between its workers from here on.
+
+        A `transformers.Trainer` comes by itself. `TrainerCallback` says what happens then.
     local_steps
         The optimizer steps between two merges, or `"auto"`. With 1, every step is exact. The default is that of `paceline run`.
     sync
@@ -238,12 +241,20 @@ def prepare(
         raise InvalidArgument(f"loss_reduction is {loss_reduction!r}", 'give "mean" or "sum"')
     if split_batches not in (None, True, False):
         raise InvalidArgument(f"split_batches is {split_batches!r}", "give True, False or None")
+    is_trainer = len(objects) == 1 and isinstance(objects[0], getattr(sys.modules.get("transformers.trainer"), "Trainer", ()))
+    if is_trainer and (gradient_accumulation_steps is not None or loss_reduction != "mean"):
+        raise InvalidArgument("a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out")
     if in_run():
         session = current()
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
         session.options = Options(0 if local_steps == "auto" else local_steps, sync, split_batches, loss_reduction, after_refresh)
-        _prepare_loop(objects, accumulation)
+        if is_trainer:
+            from paceline.trainer import attach
+
+            attach(objects[0], session)
+        else:
+            _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0
         for each in objects:

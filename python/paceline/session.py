@@ -166,12 +166,14 @@ class Session:
             self.components.add(each)
         self._guard_optimizers()
 
-    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True, is_hidden: bool = False) -> None:
+    def use_loader(
+        self, loader: DataLoader[Any], accumulation: int = 1, keeps_passes: bool = True, is_hidden: bool = False, limit: int | None = None
+    ) -> None:
         """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
 
-        A step has `accumulation` batches. `keeps_passes` is explained in `Division`, and `is_hidden` in `Order`.
+        A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_passes`, and `Order` `is_hidden`.
         """
-        self._order, self._reader = Order(loader, is_hidden), Reader(loader, is_seeded=bool(self.settings.code))
+        self._order, self._reader = Order(loader, is_hidden, limit), Reader(loader, is_seeded=bool(self.settings.code))
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
@@ -393,6 +395,7 @@ class Session:
                 self.progress.updates += counts
                 for schedule in self.replica.schedules:
                     schedule.note_update(counts)
+            self.progress.calls += counts
             turn.has_updated |= was_allowed or turn.assignment is None
         elif self.has_joined:
             _warn_of_step_outside_loop()

@@ -1,109 +1,172 @@
-"""Lightning's strategy against the imitated run of test_worker.py."""
+"""Lightning trains in a run what it trains alone. The live test runs this file as its script."""
 
-import itertools
+import contextlib
+import json
+import pathlib
+import threading
 
+import paceline.lightning
 import pytest
 import torch
 from lightning.pytorch import LightningModule, Trainer
-from paceline import connection, script
+from lightning.pytorch.callbacks import ModelCheckpoint
+from paceline import environment
 from paceline.errors import InvalidArgument
-from paceline.lightning import Strategy
-from test_worker import OWN, Leases, join
 from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, IterableDataset
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.filterwarnings("ignore::UserWarning")]
 
 
 class Module(LightningModule):
-    """Notes the epoch and the position of its scheduler in each batch."""
+    """Notes its counters and its learning rate after each step, and at each validation."""
 
-    def __init__(self, **schedule):
+    def __init__(self):
         super().__init__()
-        self.first, self.second = torch.nn.Linear(1, 1), torch.nn.Linear(1, 1)
-        self.schedule, self.seen = schedule, []
+        torch.manual_seed(1)
+        self.first, self.second = torch.nn.Linear(3, 3), torch.nn.Linear(3, 3)
+        self.steps, self.validations = set(), []
 
-    def on_train_batch_start(self, *_):
-        self.seen.append((self.current_epoch, self.lr_schedulers().last_epoch))
+    def training_step(self, batch, number):
+        self.steps.add((self.current_epoch, self.global_step, self.trainer.optimizers[0].param_groups[0]["lr"]))
+        return (self.second(self.first(batch).tanh()) - batch).square().mean()
 
-    def training_step(self, batch, _):
-        return self.first(batch).sum()
+    def validation_step(self, batch, number):
+        self.validations.append((self.current_epoch, self.global_step))
 
     def configure_optimizers(self):
-        optimizer = torch.optim.SGD(self.parameters(), lr=0.01)
-        return [optimizer], [{"scheduler": lr_scheduler.StepLR(optimizer, 1000), **self.schedule}]
+        optimizer = torch.optim.SGD(self.parameters(), lr=0.1, momentum=0.9)
+        by_step = {"scheduler": lr_scheduler.ExponentialLR(optimizer, 0.99), "interval": "step"}
+        return [optimizer], [by_step, lr_scheduler.ExponentialLR(optimizer, 0.5)]
 
 
 class Gan(Module):
-    """Its last optimizer steps first, while the graph of the other one is still needed."""
+    """Its generator steps in every second batch, so `global_step` does not follow from the number of batches."""
+
+    def __init__(self):
+        super().__init__()
+        self.automatic_optimization = False
 
     def training_step(self, batch, number):
-        generator, discriminator = self.optimizers()
-        fake = self.first(self.first(batch))
-        self.manual_backward(self.second(fake.detach()).sum())
-        discriminator.step()
-        self.manual_backward(self.second(fake).sum())
-        generator.step()
-        if {"each": True, "first": number == 0, "last": self.trainer.is_last_batch}[self.schedule["batch"]]:
-            self.lr_schedulers().step()
+        generator, critic = self.optimizers()
+        self.steps.add((self.current_epoch, self.global_step))
+        fake = self.first(batch)
+        critic.zero_grad()
+        self.manual_backward((self.second(fake.detach()).tanh() - self.second(batch).tanh()).mean())
+        critic.step()
+        if number % 2:
+            with self.toggled_optimizer(generator):
+                generator.zero_grad()
+                self.manual_backward(-self.second(fake).tanh().mean())
+                generator.step()
+
+    def on_train_epoch_end(self):
+        self.lr_schedulers().step()
 
     def configure_optimizers(self):
-        optimizers = [torch.optim.SGD(each.parameters(), lr=1e-6) for each in (self.first, self.second)]
-        return optimizers, [lr_scheduler.StepLR(optimizers[0], 1000)]
+        optimizers = [torch.optim.SGD(each.parameters(), lr=0.1, momentum=0.5) for each in (self.first, self.second)]
+        return optimizers, [lr_scheduler.ExponentialLR(optimizers[0], 0.5)]
 
 
 class Stream(IterableDataset):
     def __iter__(self):
-        return itertools.repeat(torch.ones(1))
+        return iter(torch.ones(5, 3))
 
 
-def fit(monkeypatch, module, epoch, loader=None, checkpoint=None, **options):
-    """Joins in that epoch. A merge after each batch writes the model. Returns the confirmed batches."""
-    join(monkeypatch, epoch, Leases)
-    monkeypatch.setattr(script, "rank", lambda: 0)  # the others exit
-    connection.library().merge = lambda: [each.detach().add_(0) for each in module.parameters()]
-    if checkpoint:
-        connection.library().start.update(epoch=2, step=64)
-    trainer = Trainer(strategy=Strategy(), accelerator="cpu", logger=False, enable_progress_bar=False,
-                      enable_checkpointing="default_root_dir" in options, **options)
-    trainer.fit(module, DataLoader(torch.ones(32, 1)) if loader is None else loader, ckpt_path=checkpoint)
-    return connection.library().confirmed
+ACCUMULATES = dict(accumulate_grad_batches=3, gradient_clip_val=0.5)
 
 
-@pytest.mark.parametrize("frequency", [1, 2])
-def test_a_late_lightning_worker_finds_the_epoch_of_the_run(monkeypatch, frequency):
-    module = Module(frequency=frequency)
-    assert fit(monkeypatch, module, 3, max_epochs=5) == 2 * OWN
-    assert module.seen == 8 * [(3, 3 // frequency)] + 8 * [(4, 4 // frequency)]
+def fit(module, loader=None, checkpoint=None, **options):
+    usual = dict(max_epochs=3, accelerator="cpu", logger=False, enable_progress_bar=False, enable_model_summary=False)
+    usual |= dict(enable_checkpointing="callbacks" in options, num_sanity_val_steps=0)
+    trainer = Trainer(strategy=paceline.lightning.Strategy(), **usual | options)
+    points = torch.randn(41, 3)
+    loader = DataLoader(points, batch_size=4, shuffle=True) if loader is None else loader
+    trainer.fit(module, loader, DataLoader(points[:1]), ckpt_path=checkpoint)
+    return module
 
 
-def test_a_late_lightning_worker_counts_the_epochs_of_its_checkpoint(monkeypatch, tmp_path):
-    fit(monkeypatch, Module(), 0, max_epochs=2, default_root_dir=tmp_path)
-    module = Module()
-    fit(monkeypatch, module, 1, checkpoint=next(tmp_path.glob("checkpoints/*")), max_steps=128)
-    assert [position for _, position in module.seen] == 8 * [3]
+@pytest.fixture
+def fit_in(monkeypatch):
+    """Returns `fit` for a thread with its own session."""
+    local = threading.local()
+    monkeypatch.setattr(paceline.lightning, "current", lambda: local.session)
+
+    def fit_in(session, module, *args, **options):
+        local.session = session
+        monkeypatch.setattr(environment, "settings", session.settings)
+        monkeypatch.setattr(paceline.lightning.rank_zero_only, "rank", 0)
+        with pytest.raises(SystemExit) if session.settings.rank else contextlib.nullcontext():
+            fit(module, *args, **options)
+        return module
+
+    return fit_in
 
 
-def test_lightning_collects_gradients_and_its_schedule_follows_all_workers(monkeypatch):
-    module = Module(interval="step")
-    loader = DataLoader(torch.ones(32, 1), num_workers=1)
-    assert fit(monkeypatch, module, 0, loader, max_epochs=1, accumulate_grad_batches=2) == OWN
-    assert module.lr_schedulers().last_epoch == 16
+def distance(first, second):
+    first, second = (torch.cat([tensor.flatten() for tensor in each.values()]) for each in (first, second))
+    return float((first - second).norm() / second.norm())
 
 
-@pytest.mark.parametrize("batch, steps", [("each", 160), ("first", 5), ("last", 5)])
-def test_no_merge_comes_between_the_optimizers_of_a_lightning_batch(monkeypatch, batch, steps):
-    module = Gan(batch=batch)
-    module.automatic_optimization = False
-    assert fit(monkeypatch, module, 3, max_epochs=5) == 2 * OWN
-    assert module.lr_schedulers().last_epoch == steps
+@pytest.mark.parametrize(
+    "kind, options, shares",
+    [
+        (Module, ACCUMULATES | dict(max_steps=11, val_check_interval=5), ([8, 4], [7, 5], [1, 9, 2])),
+        (Gan, dict(limit_train_batches=5), ([2, 2], [3, 1], [1, 2, 1])),
+    ],
+)
+def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kind, options, shares):
+    """The shares cut batches, the last window is short, and a worker joins in the second epoch."""
+    from fake_run import FakeRun
+
+    alone = fit(kind(), **options)
+    run = FakeRun(lambda step: shares[0 if step < 2 else 1 if step < 6 else 2])
+    main, other, joiner = run.train(lambda session: fit_in(session, kind(), **options), 3)
+    for each in (main, other, joiner):
+        assert distance(each.state_dict(), alone.state_dict()) < 1e-5
+        assert (each.trainer.global_step, each.trainer.current_epoch) == (alone.trainer.global_step, alone.trainer.current_epoch)
+    assert main.steps == other.steps == alone.steps and sorted(joiner.steps) == sorted(alone.steps)[6:]
+    assert [epoch for epoch, _ in main.validations] == [epoch for epoch, _ in alone.validations]
 
 
-@pytest.mark.parametrize("loader", [DataLoader(Stream()), iter(Stream())], ids=["a stream", "no DataLoader"])
-def test_lightning_reads_its_own_data_if_it_cannot_be_shared(monkeypatch, loader):
-    assert len(fit(monkeypatch, Module(), 0, loader, max_steps=10, accumulate_grad_batches=2)) == 20 // 4
+def test_lightning_resumes_in_the_middle_of_an_epoch(fit_in, tmp_path):
+    from fake_run import FakeRun
+
+    def run(**options):
+        return FakeRun(lambda _: [5, 7]).train(lambda session: fit_in(session, Module(), loader, **ACCUMULATES, **options), 2)[0]
+
+    loader = DataLoader(torch.randn(41, 3), batch_size=4)
+    whole = run(callbacks=[ModelCheckpoint(tmp_path, "{step}", every_n_train_steps=5, save_top_k=-1)])
+    resumed = run(checkpoint=tmp_path / "step=5.ckpt")
+    assert sorted(resumed.steps) == sorted(whole.steps)[5:] and distance(resumed.state_dict(), whole.state_dict()) < 1e-5
 
 
-def test_lightning_cannot_reload_a_shared_loader(monkeypatch):
+def test_lightning_follows_the_steps_that_other_workers_make(fit_in):
+    from fake_run import sparse_session
+
+    alone = fit(Module(), **ACCUMULATES)
+    sparse = fit_in(sparse_session(steps=[1, 2, 9], extra_before=8), Module(), **ACCUMULATES)
+    assert sparse.validations == alone.validations == [(0, 4), (1, 8), (2, 12)]
+    assert max(sparse.steps) == pytest.approx(sorted(alone.steps)[9])
+
+    stream = fit_in(sparse_session(steps=[1, 2, 6, 8]), Module(), DataLoader(Stream()), max_steps=12, max_epochs=-1, **ACCUMULATES)
+    assert [step for _, step, _ in sorted(stream.steps)] == [1, 2, 6, 8] and stream.trainer.global_step == 12
+
     with pytest.raises(InvalidArgument, match="reload_dataloaders_every_n_epochs"):
-        fit(monkeypatch, Module(), 0, max_epochs=2, reload_dataloaders_every_n_epochs=1)
+        fit_in(sparse_session(steps=[]), Module(), reload_dataloaders_every_n_epochs=1)
+
+
+def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_path):
+    from conftest import run_script
+
+    done = run_script(pathlib.Path(__file__), options=["-np", 2, "--local-steps", 1, "--step-floor-ms", "60,120"], cwd=tmp_path)
+    assert done.returncode == 0 and done.stdout.count("saved") == 1, done.stderr
+    assert all(json.loads((tmp_path / "runs/latest/summary.json").read_text())["steps"])
+    saved = torch.load(tmp_path / "last.ckpt")
+    assert saved["global_step"] == 24
+    assert distance(saved["state_dict"], fit(Module(), max_epochs=6, **ACCUMULATES).state_dict()) < 1e-5
+
+
+if __name__ == "__main__":
+    fit(Module(), max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
+    print("saved")

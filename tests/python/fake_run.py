@@ -108,3 +108,38 @@ class FakeBackend:
         total = sum(weight for weight, _ in vectors.values())
         self.vector[:] = sum(weight / total * vector for _, (weight, vector) in sorted(vectors.items()) if weight)
         return total
+
+
+class SparseBackend:
+    """Gives one worker these whole steps, as if others made the rest. It also gives one extra turn before the step `extra_before`."""
+
+    replicates = True
+
+    def __init__(self, steps, extra_before, units):
+        self.steps, self.extra_before, self.units, self.step = list(steps), extra_before, units, 0
+
+    def next(self, epoch, until):
+        if self.steps and self.steps[0] < until:
+            self.step = self.steps.pop(0)
+            return Assignment(self.step, "whole", [Part(self.step, 0, self.units)])
+        self.step = until
+        if until != self.extra_before:
+            return self.flush()
+        self.extra_before = None
+        return Assignment(until, "alone", [Part(until - 2, 2, self.units), Part(until - 3, 0, 1)], is_extra=True)
+
+    def upcoming(self, after):
+        return iter(())
+
+    def takes_update(self, optimizer):
+        return False
+
+    def end_step(self, sample):
+        pass
+
+    def flush(self):
+        return Pause(Reason.COMPLETE, self.step)
+
+
+def sparse_session(steps, extra_before=None):
+    return Session(Settings(), lambda settings, options, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))

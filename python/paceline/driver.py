@@ -1,0 +1,135 @@
+"""What the adapters for Transformers and Lightning share: it feeds a framework's loop from a `Session`."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+from collections.abc import Iterator
+from typing import Any
+
+from torch.utils.data import DataLoader
+
+from paceline import _compat
+from paceline.backend import TRAINING_OVER
+from paceline.division import Pass
+from paceline.generators import seed_apart
+from paceline.process import logger
+from paceline.session import Session, Turn
+
+__all__ = ["Driver", "Work", "start_lazily"]
+
+
+@dataclasses.dataclass
+class Work:
+    """This worker's micro-batches in one turn.
+
+    Attributes
+    ----------
+    window
+        Alone, the framework accumulates so many micro-batches in this step.
+    shares
+        For each micro-batch, the part of the script's micro-batch that it has.
+    """
+
+    turn: Turn
+    passes: list[Pass]
+    batches: list[Any]
+    window: int
+    shares: list[float]
+
+    def factor(self, number: int) -> float:
+        """Returns the factor for a micro-batch's loss that makes this worker's gradient as large as that of the whole window."""
+        total = sum(self.shares)
+        return self.window * self.shares[number] / total if total else 0.0
+
+
+class Driver:
+    """Hands out a worker's work, epoch by epoch. It leaves out the epochs that the run has left.
+
+    Each epoch has at least one `Work`, which may be a dummy, because frameworks and their callbacks expect a batch.
+    Without a shared `loader`, each worker reads whole windows of its own data, and its epochs are its own.
+    """
+
+    def __init__(self, session: Session, loader: DataLoader[Any] | None, accumulation: int, limit: int | None = None) -> None:
+        self.session = session
+        self.accumulation = accumulation
+        self.is_shared = loader is not None
+        self.length = 0  # An epoch of the shared loader has so many micro-batches.
+        self._first: Turn | None = None  # `begin_epoch` has begun this turn.
+        if loader is not None:
+            self.length = min(len(loader), limit or len(loader))
+            session.use_loader(loader, accumulation, keeps_passes=accumulation == 1, limit=self.length)
+        elif session.settings.rank:
+            seed_apart(session.settings.rank)
+        else:
+            logger.warning(
+                "paceline: the workers cannot share this data, so each one trains whole batches of what it reads. Give each worker "
+                "other data, for example by adding paceline.rank() to the seed of the stream"
+            )
+
+    @property
+    def is_main(self) -> bool:
+        """This worker logs and saves now."""
+        return self.session.settings.rank == 0 and not self.session.is_behind
+
+    def is_last(self, turn: Turn) -> bool:
+        """Says whether this is the last step of an epoch or of the training, or comes after it."""
+        session = self.session
+        return _is_added(turn) or turn.index + 1 == session.epoch_steps or turn.step + 1 == session.options.last_step
+
+    def expect(self, scheduler: object, interval: str) -> None:
+        """The framework steps this scheduler after each "step" or "epoch". This joins the run."""
+        for each in self.session.replica.schedules:
+            if each.scheduler is scheduler:
+                each.expect(interval)
+
+    def begin_epoch(self) -> None:
+        """Waits for the first turn of the next epoch. Afterwards `session.epoch` is the true one."""
+        session = self.session
+        if not self.is_shared:
+            if session.epoch < 0:
+                session.begin_epoch()
+            return
+        while True:
+            run_epoch = 0 if session.run_epoch == TRAINING_OVER else session.run_epoch
+            session.begin_epoch(max(session.epoch + 1, session.progress.epoch, run_epoch))
+            turn = session.next_turn()
+            if turn or not session.is_behind:
+                break
+        self._first = turn or session.dummy_turn()
+
+    def next_work(self, own_data: Iterator[Any]) -> Work | None:
+        """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
+
+        It reads `own_data` only if no loader is shared.
+        """
+        session = self.session
+        if self.is_shared:
+            turn, self._first = self._first or session.next_turn(), None
+            if turn is None:
+                return None
+            window = self.accumulation if _is_added(turn) else min(self.accumulation, self.length - turn.index * self.accumulation)
+            return Work(turn, turn.passes, [session.read(each) for each in turn.passes], window, [each.weight for each in turn.passes])
+        batches = list(itertools.islice(own_data, self.accumulation))
+        if not batches or not (turn := session.next_turn(or_dummy=True)):
+            return None
+        passes = [Pass(None, turn.weight, number == len(batches), turn.passes[-1].updates) for number in range(1, len(batches) + 1)]
+        return Work(turn, passes, batches, len(batches), [1.0] * len(batches))
+
+
+def _is_added(turn: Turn) -> bool:
+    """Says whether this is a dummy or an extra turn, which has no window of its own."""
+    return turn.assignment is None or turn.assignment.is_extra
+
+
+def start_lazily(loader: DataLoader[Any]) -> None:
+    """Makes `iter(loader)` do nothing until the first batch is read.
+
+    A framework calls `iter` on a loader that the session reads instead. That must start no processes, and draw no random numbers.
+    """
+    start = type(loader).__iter__
+
+    def batches(self: DataLoader[Any]) -> Iterator[Any]:
+        yield from start(self)
+
+    _compat.override(loader, "__iter__", batches)

@@ -1,0 +1,141 @@
+"""Hugging Face's Trainer trains in a run what it trains alone. The live test runs this file as its script."""
+
+import contextlib
+import itertools
+import json
+import pathlib
+
+import accelerate
+import paceline
+import peft
+import pytest
+import safetensors.torch
+import torch
+import transformers
+
+pytestmark = pytest.mark.full
+
+
+def collate(rows):
+    labels = torch.nn.utils.rnn.pad_sequence([each["input_ids"] for each in rows], batch_first=True, padding_value=-100)
+    return {"input_ids": labels.clamp(min=0), "attention_mask": labels >= 0, "labels": labels}
+
+
+def make_trainer(folder, samples=41, data=None, callbacks=None, **options):
+    """Returns a trainer of a tiny GPT-2 with LoRA adapters. A step has 3 micro-batches of 4 sequences of unequal length."""
+    transformers.set_seed(1)
+    config = transformers.GPT2Config(
+        vocab_size=16, n_positions=16, n_embd=8, n_layer=1, n_head=1, resid_pdrop=0, embd_pdrop=0, attn_pdrop=0, initializer_range=0.5
+    )
+    adapters = peft.LoraConfig(r=2, target_modules=["c_attn"], fan_in_fan_out=True, task_type="CAUSAL_LM")
+    model = peft.get_peft_model(transformers.GPT2LMHeadModel(config), adapters)
+    rows = [{"input_ids": torch.randint(16, [length])} for length in torch.randint(2, 16, [samples]).tolist()]
+    usual = dict(per_device_train_batch_size=4, gradient_accumulation_steps=3, num_train_epochs=3, learning_rate=1e-2, adam_epsilon=1e-3)
+    usual |= dict(max_grad_norm=0.5, logging_steps=2, save_steps=5, eval_strategy="steps", eval_steps=5, disable_tqdm=True, use_cpu=True)
+    args = transformers.TrainingArguments(str(folder), **usual | options)
+    return transformers.Trainer(model, args, collate, data(rows) if data else rows, rows[:2], callbacks=callbacks)
+
+
+def weights(tensors):
+    return torch.cat([each.detach().flatten() for name, each in sorted(tensors.items()) if "lora" in name])
+
+
+def distance(first, second):
+    return float((weights(first) - weights(second)).norm() / weights(second).norm())
+
+
+def column(history, name):
+    return [each[name] for each in history if name in each]
+
+
+def fake_run(shares):
+    """Accelerate has one flag for all threads that says whether the optimizer may step. Here each thread keeps its own."""
+    from fake_run import FakeRun
+
+    class Run(FakeRun):
+        def wait(self, is_ready):
+            own = accelerate.state.GradientState().sync_gradients
+            super().wait(is_ready)
+            accelerate.state.GradientState().sync_gradients = own
+
+    return Run(shares)
+
+
+def train(trainer, session, **options):
+    from paceline.trainer import attach
+
+    attach(trainer, session)
+    with pytest.raises(SystemExit) if session.settings.rank else contextlib.nullcontext():
+        trainer.train(**options)
+    return trainer
+
+
+@pytest.mark.parametrize("takes_count, order", [(True, "group_by_length"), (False, "random")])
+def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_count, order):
+    """The shares cut micro-batches, the last window is short, and a worker joins in the second epoch."""
+
+    def make(folder):
+        trainer = make_trainer(tmp_path / folder, train_sampling_strategy=order)
+        trainer.model_accepts_loss_kwargs = takes_count
+        return trainer
+
+    alone = make("alone")
+    alone.train()
+    run = fake_run(lambda step: [8, 4] if step < 2 else [7, 5] if step < 6 else [1, 9, 2])
+    main, *others = run.train(lambda session: train(make(f"worker{session.settings.rank}"), session), 3)
+    for each in (main, *others):
+        assert distance(each.model.state_dict(), alone.model.state_dict()) < 1e-5
+        assert (each.state.global_step, each.state.epoch) == (12, 3)
+    for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss", "train_loss"):
+        assert column(main.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
+    assert {each.name for each in tmp_path.glob("worker*/*")} == {"checkpoint-5", "checkpoint-10", "checkpoint-12"}
+    assert not list(tmp_path.glob("worker[12]/*")) and not column(others[0].state.log_history, "eval_loss")
+
+    if order == "random":
+        checkpoint = str(tmp_path / "worker0/checkpoint-5")
+        resumed, _ = fake_run(lambda _: [5, 7]).train(lambda session: train(make("resumed"), session, resume_from_checkpoint=checkpoint), 2)
+        assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
+
+
+class Stream(torch.utils.data.IterableDataset):
+    def __init__(self, rows):
+        self.rows = rows
+
+    def __iter__(self):
+        return itertools.islice(self.rows, 20)
+
+
+@pytest.mark.parametrize("data", [None, Stream])
+def test_a_trainer_that_skips_steps_evaluates_and_saves_at_the_steps_of_the_run(tmp_path, data):
+    from fake_run import sparse_session
+
+    trainer = train(make_trainer(tmp_path, data=data, max_steps=12), sparse_session(steps=[1, 2, 6, 8], extra_before=8))
+    assert trainer.state.global_step == trainer.lr_scheduler.last_epoch == 12
+    assert [each["step"] for each in trainer.state.log_history if "eval_loss" in each] == [7, 12]
+    assert {each.name for each in tmp_path.iterdir()} == {"checkpoint-7", "checkpoint-12"}
+    assert all(each > 2 for each in column(trainer.state.log_history, "loss")), "the skipped steps do not count as a loss of 0"
+
+
+LIVE = dict(samples=598, logging_steps=50, save_steps=100, eval_steps=100)
+
+
+def test_three_unequal_workers_end_with_the_weights_of_one_trainer(tmp_path):
+    from conftest import run_script
+
+    done = run_script(pathlib.Path(__file__), options=["-np", 3, "--local-steps", 1, "--step-floor-ms", "60,90,150"], cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("saved after 150 steps") == 1
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    assert summary["batches"] == 150 and all(summary["steps"])
+    alone = make_trainer(tmp_path / "alone", **LIVE)
+    alone.train()
+    assert distance(safetensors.torch.load_file(tmp_path / "adapter_model.safetensors"), alone.model.state_dict()) < 1e-4
+    history = json.loads((tmp_path / "out/checkpoint-150/trainer_state.json").read_text())["log_history"]
+    assert column(history, "loss") == pytest.approx(column(alone.state.log_history, "loss"), rel=1e-4)
+
+
+if __name__ == "__main__":
+    worker = make_trainer("out", callbacks=[paceline.TrainerCallback()], **LIVE)
+    steps = paceline.prepare(worker).train().global_step  # Either line would do, and both together do no harm.
+    worker.model.save_pretrained(".")
+    print(f"saved after {steps} steps")
