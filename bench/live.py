@@ -1,4 +1,7 @@
-"""Starts live runs for the benchmarks, on this machine or on hosts that are network namespaces of it."""
+"""Starts live runs for the benchmarks, on this machine or on hosts that are network namespaces of it.
+
+With BENCH_LOGS=1 in the environment, a benchmark also prints what its runs have said.
+"""
 
 from __future__ import annotations
 
@@ -155,6 +158,8 @@ def train(runs: Sequence[Run]) -> list[dict]:
         wait_until(lambda: are_sound() and len(list(base.glob("ready-*"))) >= workers, "the workers' start")
         (base / "go").touch()
         wait_until(lambda: are_sound() and all(children[first].poll() == 0 for first in firsts), "the runs' end")
+        if os.environ.get("BENCH_LOGS"):
+            print(*((folder / "log").read_text() for folder in children), sep="\n", file=sys.stderr)
         return [
             json.loads((first / "result.json").read_text()) | {"summary": json.loads((first / "runs/latest/summary.json").read_text())}
             for first in firsts
