@@ -6,7 +6,7 @@ under both tools. The hosts are network namespaces of this machine, so this need
 sleep instead of computing, in proportion to their samples: a third of the time in the forward pass,
 and two thirds in the backward pass. Gradients, their exchange and the optimizer are real.
 
-    bench/ddp.py                 all cases, about four minutes
+    bench/ddp.py                 all cases, about six minutes
     bench/ddp.py exchange        gloo's bare all-reduce, and a whole step of Paceline without sleep or update
     bench/ddp.py equal unequal   a step on speeds 1 and 1, and on speeds 1 and 1/3
 
@@ -74,6 +74,8 @@ def time_steps(model: nn.Module, optimizer: torch.optim.Optimizer, batches: Iter
     """Returns the seconds and the samples of each step."""
     begins, samples = [], []
     for batch in batches:
+        if len(batch) == BATCH and isinstance(optimizer, NoUpdate):
+            time.sleep(0.5)  # Otherwise the first host ends before the second one has joined.
         begins.append(time.perf_counter())
         samples.append(len(batch))
         optimizer.zero_grad()
@@ -136,7 +138,7 @@ def main() -> None:
     parser.add_argument("cases", nargs="*", metavar="CASE", help=", ".join(CASES))
     parser.add_argument("--width", type=int, default=1021, help=f"of the {LAYERS} square layers (default: 1021)")
     parser.add_argument("--compute", type=float, default=4.5, help="seconds for half the batch at speed 1 (default: 4.5)")
-    parser.add_argument("--settle", type=int, default=4, help="so many steps find the shares, and do not count (default: 4)")
+    parser.add_argument("--settle", type=int, default=12, help="so many steps find the shares, and do not count (default: 12)")
     parser.add_argument("--steps", type=int, default=3, help="the median of so many steps counts (default: 3)")
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     parser.add_argument("--write", action="store_true", help="put the table into docs/explanation/speedup.md")

@@ -109,7 +109,8 @@ class Estimator {
       if (worker.capacity < units_) continue;
       Plan plan{.mode = Mode::Alone, .shares = {{worker.id, units_}}};
       const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
-      plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : kTrialSteps;
+      // An unknown step may be long, and a machine that joins waits for the open rounds.
+      plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
       const double merit = score(plan) * (worker.id.value == 0 ? 1.1 : 1) * (worker.time ? 1 : 0.5);
       if (!best || merit > best->first) best = {merit, std::move(plan)};
     }
