@@ -57,7 +57,7 @@ class GradientAverager:
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             parameter.register_post_accumulate_grad_hook(functools.partial(self._on_gradient, index))
             if scales:
-                parameter.register_hook(lambda gradient: gradient * self.factor)  # type: ignore[no-untyped-call]
+                parameter.register_hook(lambda gradient: gradient * self.factor)
 
     def begin(self, exchange: Exchange | None, is_void: bool = False) -> None:
         """Begins a step. With None, backward passes are only counted."""

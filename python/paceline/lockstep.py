@@ -111,6 +111,7 @@ class LockstepBackend:
             while not self._is_over:
                 self._is_over = self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
         finally:
+            self._is_over = True
             self._library.paceline_lockstep_leave()
 
     def ready(self, offset: int, weight: float) -> None:
@@ -132,6 +133,8 @@ class LockstepBackend:
 
     def _ask(self, question: Callable[[], int]) -> int:
         """Repeats the question, and serves the requests for the replica, until the session has something to do."""
+        if self._is_over:  # The script has caught the end of the run, and goes on training.
+            raise SystemExit
         while True:
             action, state = question(), b""
             if action == _Action.WAIT:

@@ -30,6 +30,7 @@ class EpochLoop:
         self._loop: object = None  # This marks the newest loop. Python may close an older one late.
         self._first_turn: Turn | None = None
         self._next_epoch: int | None = None
+        self._error: BaseException | None = None  # The next loop raises it.
 
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from this one on that the run has not left. The next loop trains it."""
@@ -44,6 +45,9 @@ class EpochLoop:
     def _begin(self, epoch: int | None = None) -> Turn | None:
         """Begins an epoch, and returns its first turn. If the script has only looked at that turn, it comes again."""
         session = self._session
+        if error := self._error:
+            self._error = None
+            raise error
         epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
         if not self._is_looking() or epoch not in (None, session.epoch):
             session.begin_epoch(epoch)
@@ -80,7 +84,10 @@ class LoaderLoop(EpochLoop):
             # An exception in the loop's body comes here too. So a turn that is half trained stays open.
             is_whole = session.turn is not None and (session.turn.has_updated or not session.has_trained)
             if self._loop is loop and is_whole and not self._is_looking():
-                session.leave_epoch()
+                try:
+                    session.leave_epoch()
+                except BaseException as error:  # Python would ignore it here.
+                    self._error = error
             raise
 
     def _turns(self) -> Iterator[Turn]:
@@ -228,7 +235,6 @@ class OwnDataLoop:
         if not session.has_joined:
             self._begin()
             self._is_stale = session.restores > 0
-            session.gradients.is_pending = not self._is_stale
         if is_after and optimizer is session.components.optimizers[-1]:
             if not self._is_stale:
                 self._next_turn()

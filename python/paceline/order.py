@@ -24,7 +24,7 @@ def can_share(loader: object) -> bool:
     if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset):
         return False
     try:
-        return len(loader) <= _MAX_BATCHES
+        return 0 < len(loader) <= _MAX_BATCHES
     except TypeError:
         raise InvalidArgument("the loader's sampler does not say how many batches an epoch has", "give it a __len__") from None
 

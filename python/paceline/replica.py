@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -30,6 +31,7 @@ class Progress:
     calls: int = 0  # This counts each optimizer of a step by itself. It is an estimate for steps that were skipped.
     open_steps: int = 0  # So many steps have accumulated gradients since the last update.
     period: int = 0  # The script accumulates the gradients of so many steps. It is 0 until its first update.
+    is_aligned: bool = True  # The script's last update came at the end of a step's last pass.
 
     def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
         """This worker has made the step."""
@@ -37,6 +39,7 @@ class Progress:
         if has_updated and (step + 1 != self.epoch_start + epoch_steps or epoch_steps == 1):  # An epoch's last window may be short.
             self.period = min(self.period or self.open_steps + 1, self.open_steps + 1)
         self.open_steps = self.open_steps + 1 if has_gradients and not has_updated else 0
+        self.is_aligned &= not self.open_steps
 
 
 @dataclasses.dataclass
@@ -127,16 +130,19 @@ class Replica:
         writes, values = self._fingerprint
         return writes == _compat.count_writes(self.model.parameters) and all(map(torch.equal, values, self.model.sample(2)))
 
-    def drift_sample(self) -> list[float]:
-        """Returns numbers that are the same on all workers while their replicas are."""
-        return [value for each in self.model.sample() for value in each.tolist()]
+    def drift_sample(self, with_order: bool) -> list[float]:
+        """Returns numbers that are the same on all workers while their replicas are. The run compares them by their norm."""
+        sample = [value for each in self.model.sample() for value in each.tolist()]
+        if with_order and self.order:
+            sample.append(math.hypot(*sample) * (self.order.digest(self.progress.epoch) % 64) / 64)
+        return sample
 
     @torch.no_grad()
     def _load(self, flat: FlatView | None, received: dict[str, Any]) -> None:
         for name in ("optimizers", "schedules"):
             if len(received[name]) != len(getattr(self, name)):
                 raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
-        progress = Progress(**{name: int(value) for name, value in received["progress"].items()})
+        progress = Progress(**{name: type(own)(received["progress"][name]) for name, own in vars(Progress()).items()})
         if not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
             raise ValueError(f"its position is {progress}")
         if self.order:

@@ -145,7 +145,7 @@ class Session:
         self._pass: Pass | None = None
         self._is_in_epoch = False
         self._has_had_turn = False  # in this epoch
-        self._is_aligned = True  # The script's last update came at the end of a turn.
+        self._is_in_part = False  # The script has got less than a whole batch, and has not completed its turn.
         self._postponed: tuple[Turn, bool] | None = None  # It has the turn, and whether that is void.
         self._undo: Callable[[], None] | None = None
         self._device_event: Any = None
@@ -291,9 +291,9 @@ class Session:
     def begin_pass(self, one: Pass) -> None:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
         gradients = self.gradients
-        self._pass = one
+        self._pass, self._is_in_part = one, one.updates and one.weight < 1 and self.division.batch_size > 0
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending else 0)
-        gradients.deferred = 0 if one.exchanges or not self._is_aligned else sys.maxsize
+        gradients.deferred = 0 if one.exchanges or not self.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
         if self.options.loss_reduction == "sum" and one.weight:  # The gradient becomes that of a whole batch.
             gradients.factor /= one.weight
@@ -303,7 +303,7 @@ class Session:
     def weigh(self, weight: float) -> None:
         """The accumulated gradient is a mean over so many tokens. Call it between `begin_pass` and the backward pass."""
         if self.turn and self._pass and self.options.loss_reduction == "mean":
-            self.gradients.weight = float(weight) if self.gradients.weight else 0.0
+            self.gradients.weight = float(weight) if self._pass.weight else 0.0
 
     def end_turn(self) -> None:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
@@ -316,17 +316,17 @@ class Session:
         if self._undo:
             self._undo()
         self.turn = self._pass = self._undo = None
+        self._is_in_part = False
         if turn.assignment:
             if turn.counts:
                 is_closed = turn.has_updated or turn.assignment.mode == "coded"  # No gradient outlasts a coded step.
                 progress.count_step(turn.step, is_closed, gradients.backward_passes > 0, self.epoch_steps)
-                self._is_aligned &= not progress.open_steps
                 if self._order and gradients.is_void and turn.index == 0:
                     self._order.foreign_seeds = 0  # Some workers may not have heard the number.
             replica.mark_trained()
             self._keep_pace_with_device(replica.model.parameters[0].device)
             is_sampled = turn.assignment.exchange is not None and turn.index % _SAMPLE_EVERY == 0
-            backend.end_step(replica.drift_sample() if is_sampled else [])
+            backend.end_step(replica.drift_sample(with_order=turn.index == 0) if is_sampled else [])
         gradients.begin(None)
 
     def leave_epoch(self) -> None:
@@ -350,7 +350,7 @@ class Session:
         if self._joined is None:
             return
         backend, replica, _ = self._joined
-        if has_failed and self._pass and self._pass.weight < 1 and self.division.batch_size:
+        if has_failed and self._is_in_part:
             logger.warning(
                 "paceline: this worker had a part of the batch. If the script needs whole batches, pass split_batches=False to "
                 "paceline.prepare(), or --split-batches off to `paceline run`"
@@ -372,8 +372,8 @@ class Session:
         if self.turn is None or self.turn.assignment is None:
             return self.turn is None
         gradients = self.gradients
-        self._is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
-        if gradients.is_pending:
+        self.progress.is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
+        if gradients.is_pending or not gradients.backward_passes:  # A script may set its gradients by hand.
             gradients.average()
         has_gradient = self.turn.weight > 0 or self.turn.assignment.exchange is not None
         return has_gradient and not gradients.is_void and not self.backend.takes_update(optimizer)
@@ -462,7 +462,6 @@ class Session:
         elif pause.reason is Reason.RESTORED:
             self.restores += 1
             self.run_epoch = self.progress.epoch
-            self._is_aligned = not self.progress.open_steps
             if not self._order and pause.step:  # A worker that starts again must not draw the same data again.
                 seed_apart(pause.step * 1009)
 

@@ -133,9 +133,9 @@ class FlatModel:
 
     def describe(self) -> list[dict[str, Any]]:
         """Returns the tensors as the worker's library wants them."""
-        aliases = [[]] * self.buffer_count + [self._aliases[each][1:] for each in self.parameters]
+        aliases = {self._aliases[each][0]: self._aliases[each][1:] for each in self.parameters}
         return [
-            {"name": name, "shape": list(shape), "is_buffer": index < self.buffer_count, "aliases": aliases[index]}
+            {"name": name, "shape": list(shape), "is_buffer": index < self.buffer_count, "aliases": aliases.get(name, [])}
             for index, (name, shape) in enumerate(zip(self.names, self.shapes))
         ]
 

@@ -1,5 +1,6 @@
 """A run of several sessions in one process. Each has a thread, and only one of them runs at a time."""
 
+import gc
 import itertools
 import threading
 
@@ -31,10 +32,12 @@ class FakeRun:
                 self.baton.notify_all()
 
         threads = [threading.Thread(target=work, args=[rank]) for rank in range(workers)]
+        gc.freeze()  # Each session searches the heap, and need not look at older objects.
         for each in threads:
             each.start()
         for each in threads:
             each.join()
+        gc.unfreeze()
         if self.errors:
             raise self.errors[0]
         return results

@@ -37,6 +37,8 @@ class Script:
     has_tokens: bool = False
     loader_options: dict = dataclasses.field(default_factory=dict)
     loop: type = LoaderLoop
+    sets_gradients: bool = False
+    clips_to: float = 0.5
     stops_at: int = -1
     uses_epochs: bool = False
 
@@ -69,7 +71,7 @@ class Script:
                     self.backward(session, model, *batch)
                     if (number + 1) % self.accumulation and number + 1 < len(loader):
                         continue
-                    nn.utils.clip_grad_norm_(model[1:].parameters(), 0.5)
+                    nn.utils.clip_grad_norm_(model[1:].parameters(), self.clips_to)
                     optimizer.step()
                 optimizer.zero_grad()
                 by_step.step()
@@ -87,7 +89,11 @@ class Script:
             if session:
                 session.weigh(len(errors))
         loss = errors.sum() if self.reduction == "sum" else errors.mean()
-        (loss / self.accumulation).backward()
+        if self.sets_gradients:
+            for each, gradient in zip(model.parameters(), torch.autograd.grad(loss, model.parameters())):
+                each.grad = gradient
+        else:
+            (loss / self.accumulation).backward()
         return loss
 
 
@@ -121,6 +127,7 @@ SCRIPTS = {
     "accumulation that prepare() does not know": Script(accumulation=4, is_told=False),
     "summed loss": Script(accumulation=2, reduction="sum", optimizer=lambda each: torch.optim.SGD(each, 0.1)),
     "tokens": Script(has_tokens=True),
+    "gradients by hand": Script(sets_gradients=True, clips_to=1e9),
     "break": Script(stops_at=3),
     "hidden loop": Script(loop=HiddenLoop),
     "hidden loop that reads ahead": Script(loop=HiddenLoop, loader_options={"num_workers": 1, "persistent_workers": True}),
@@ -140,7 +147,7 @@ def test_workers_train_what_the_script_trains_alone(monkeypatch, name):
     for own, *own_counts in run.train(script, 2 if name == "break" else 3):
         assert own_counts == counts
         torch.testing.assert_close(own, weights, rtol=1e-4, atol=1e-5)
-    assert max(run.offsets) > 0 or isinstance(script, Experts), "gradients travel during the backward pass"
+    assert max(run.offsets) > 0 or name in ("unused and sparse", "gradients by hand"), "gradients travel during the backward pass"
     if name == "accumulation":
         assert [index for step, index in run.vectors if step == 1] == [0]
 
