@@ -244,6 +244,7 @@ TEST_F(CheckpointTest, ACachedModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   core::Save save = save_of(7);
   save.checkpoint.shards = {{5, payload_of({6, 7, 8, 9, 10})}};
   save.checkpoint.optimizer_configs = {};
+  save.checkpoint.optimizer = nullptr;
   save.checkpoint.samples = 7;
   save.checkpoint.settled = {{0, 9}};
   ASSERT_TRUE(write_checkpoint(cached, save, "samples"));
@@ -255,6 +256,14 @@ TEST_F(CheckpointTest, ACachedModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   EXPECT_THAT((*adopted)->shards.at(0).vector(1), ElementsAre(10, 20, 30, 40, 50));
   EXPECT_FALSE(std::filesystem::exists(cached));
   EXPECT_EQ(adopt_cached_model(cached, folder_).value(), "") << "there is none any more";
+
+  std::filesystem::create_directory(cached);
+  save.checkpoint.version = save.checkpoint.samples = 8;
+  save.checkpoint.settled = {{0, 10}};
+  save.checkpoint.optimizer = payload_of({42});
+  ASSERT_TRUE(write_checkpoint(cached, save, "samples"));
+  ASSERT_TRUE(adopt_cached_model(cached, folder_));
+  EXPECT_THAT(floats((*newest())->optimizer), ElementsAre(42)) << "a replica keeps its own state";
 }
 
 TEST_F(CheckpointTest, WhatCannotBeWrittenOrReadIsAnError) {
