@@ -100,6 +100,9 @@ void Coordinator::on(const Received& received) {
   if (from.role != Role::Worker) return;
   const WorkerId worker{from.index};
   if (worker.value < members_.size()) members_.heard(worker);
+  // Only this host's script defines a new run, so workers of other hosts wait for it.
+  const bool is_early = !script_ && members_.is_remote(worker) && options_.history.term == 0;
+  if (is_early && worker.value < members_.size()) return hold_back(worker, received.message);
   if (const auto* script = std::get_if<protocol::Enroll>(&received.message)) {
     return enroll(worker, *script);
   }
@@ -129,12 +132,14 @@ bool Coordinator::from_member(WorkerId worker, const protocol::Message& message,
       message);
 }
 
-// Only this host's script defines a new run. Another host comes back with its next link.
+void Coordinator::hold_back(WorkerId worker, const protocol::Message& message) {
+  if (const auto* script = std::get_if<protocol::Enroll>(&message)) early_[worker] = {*script};
+  const auto* report = std::get_if<protocol::Report>(&message);
+  if (report != nullptr && early_.contains(worker)) early_[worker].report = *report;
+}
+
 void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   const NodeId node = worker_node(worker);
-  if (!script_ && members_.is_remote(worker) && options_.history.term == 0) {
-    return out_.emit(Disconnect{node});
-  }
   remove(worker, std::nullopt);
   if (const Status admitted = admit(worker, script); !admitted) {
     const std::string why = to_string(admitted.error());
@@ -142,6 +147,10 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
     return out_.send(node, protocol::Expelled{0, why});
   }
   members_.enroll(worker, script);
+  for (const auto& [other, early] : std::exchange(early_, {})) {
+    enroll(other, early.script);
+    if (early.report && members_.find(other) != nullptr) training_->take(other, *early.report);
+  }
 }
 
 Status Coordinator::admit(WorkerId worker, const protocol::Enroll& script) {
@@ -179,6 +188,7 @@ void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
 
 void Coordinator::on(const PeerDown& down) {
   if (down.node.role != Role::Worker) return;
+  early_.erase({down.node.index});
   remove({down.node.index}, failure_of(down.node, FailureCause::Connection, down.why));
 }
 

@@ -40,6 +40,7 @@ class Coordinator {
 
   // False: the message does not fit.
   bool from_member(WorkerId worker, const protocol::Message& message, const Payload& payload);
+  void hold_back(WorkerId worker, const protocol::Message& message);
   void enroll(WorkerId worker, const protocol::Enroll& script);
   Status admit(WorkerId worker, const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<Failure> failure);
@@ -57,6 +58,7 @@ class Coordinator {
   Members members_;
   std::optional<protocol::Enroll> script_;  // The first worker of this host has described it.
   std::optional<Training> training_;        // It exists from then on.
+  std::map<WorkerId, Presence> early_;      // These have enrolled before.
   Time began_{};
   bool has_started_ = false;  // The first workers are there.
   Reminder reminder_;
