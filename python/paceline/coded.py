@@ -24,7 +24,7 @@ class _Step:
 
     whole: Assignment  # It has all partitions of this worker.
     exchange: Exchange
-    generators: list[Any]  # The global generators had these states before the step,
+    generators: list[Any] | None  # The global generators had these states before the step,
     buffers: dict[str, torch.Tensor]  # and the model had these buffers.
     number: int = 0  # The script is in the partition with this index.
     is_last: bool = False
@@ -152,6 +152,8 @@ class CodedBackend:
         self._is_after_update = step.is_last
         total = step.exchange.await_mean() if step.is_last else 0.0
         step.is_complete = total is not None
+        if step.is_last:  # A validation after the step draws what it would draw alone.
+            self._restore_generators(step)
         for view, before in self._buffer_views(step) if total else ():
             view.add_(before)
         return total
@@ -181,8 +183,13 @@ class CodedBackend:
 
     def _leave_step(self) -> None:
         if self._step:
-            self._generators.load(self._step.generators)
+            self._restore_generators(self._step)
             self._step = None
+
+    def _restore_generators(self, step: _Step) -> None:
+        if step.generators:
+            self._generators.load(step.generators)
+            step.generators = None
 
     def _held(self, update: Callable[..., None]) -> Callable[..., None]:
         """A GradScaler must forget what it has unscaled after each partition, but it must count only the last one."""

@@ -93,7 +93,7 @@ class Division:
         if self.keeps_passes:
             passes = self._as_one_gradient(passes, len(window(assignment.parts[0].step)))
         seeds = [mix_seed(assignment.partition.seed, number) for number in range(len(passes))]
-        return [dataclasses.replace(each, indices=SeededBatch(each.indices, mix_seed(seed)), seed=seed) for each, seed in zip(passes, seeds)]
+        return [dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed) for one, seed in zip(passes, seeds)]
 
     def _as_one_gradient(self, slices: list[Pass], batches: int) -> list[Pass]:
         """A code has one exchange for a partition. So factors must make up for a partition's unequal shares of the window's batches.

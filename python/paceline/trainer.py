@@ -112,7 +112,7 @@ class _Loss:
         if work.passes[number].exchanges:
             is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
             session.weigh(float(items.sum()) if is_token_mean and items is not None else sum(work.shares))
-            if assignment and assignment.exchange and assignment.mode == "exact":
+            if assignment and assignment.exchange:
                 self._shared = assignment.exchange.vector[len(session.replica.model.names)]
         trainer.current_gradient_accumulation_steps = work.window
         return step(work.batches[number], None if items is None else items.clamp(min=1) * (self._factor or 1.0))

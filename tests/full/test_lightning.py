@@ -129,6 +129,14 @@ def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kin
     assert [epoch for epoch, _ in main.validations] == [epoch for epoch, _ in alone.validations]
 
 
+def test_lightning_gives_the_weights_of_one_machine_under_a_gradient_code(fit_in):
+    from fake_run import Partitions
+
+    alone = fit(Module(), **ACCUMULATES)
+    coded = fit_in(Partitions([(0, 3), (3, 6), (6, 12)]).session(), Module(), **ACCUMULATES)
+    assert distance(coded.state_dict(), alone.state_dict()) < 1e-5 and coded.validations == alone.validations
+
+
 def test_lightning_resumes_in_the_middle_of_an_epoch(fit_in, tmp_path):
     from fake_run import FakeRun
 

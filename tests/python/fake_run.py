@@ -146,3 +146,50 @@ class SparseBackend:
 
 def sparse_session(steps, extra_before=None):
     return Session(Settings(), lambda settings, options, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
+
+
+class Partitions:
+    """Gives one worker these partitions of every step, and averages what it sends. The others are first in the `overtaken` steps."""
+
+    replicates = True
+
+    def __init__(self, bounds, overtaken=()):
+        self.bounds, self.overtaken, self.step, self.sent = bounds, overtaken, 0, {}
+
+    def session(self, rank=0):
+        return Session(Settings(rank=rank, code="frc:s=1"), self.connect)
+
+    def connect(self, settings, options, enrollment, replica):
+        self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
+        return self
+
+    def next(self, epoch, until):
+        return self.assignment(self.step) if self.step < until else self.flush()
+
+    def assignment(self, step):
+        return Assignment(step, "coded", [Part(step, *each) for each in self.bounds], exchange=self)
+
+    def upcoming(self, after):
+        return map(self.assignment, itertools.count(after.step + 1))
+
+    def ready(self, offset, weight):
+        self.number = weight if offset else None  # It is added up without the code.
+        if offset == 0:
+            self.sent.setdefault(self.step, []).append((weight, self.vector.clone()))
+
+    def has_outcome(self):
+        return self.step in self.overtaken and self.step in self.sent
+
+    def await_mean(self):
+        if self.number is not None:
+            return self.number
+        sent = [each for each in self.sent.get(self.step, []) if each[0]]
+        total = sum(weight for weight, _ in sent)
+        self.vector[:] = sum(weight / total * vector for weight, vector in sent)
+        return total
+
+    def end_step(self, sample):
+        self.step += 1
+
+    def flush(self):
+        return Pause(Reason.COMPLETE, self.step)

@@ -1,62 +1,18 @@
 """The passes of a script under a gradient code, without processes."""
 
 import dataclasses
-import itertools
 import random
 
 import pytest
 import torch
-from paceline.backend import Assignment, Part, Pause, Reason
-from paceline.environment import Settings
+from fake_run import Partitions
 from paceline.errors import InvalidArgument
 from paceline.loops import LoaderLoop, OwnDataLoop
-from paceline.session import Session
 from torch.utils.data import DataLoader
 
 
-class Partitions:
-    """Gives one worker these partitions of every step, and averages what it sends. The others are first in the `overtaken` steps."""
-
-    replicates = True
-
-    def __init__(self, bounds, overtaken=()):
-        self.bounds, self.overtaken, self.step, self.sent = bounds, overtaken, 0, {}
-
-    def connect(self, settings, options, enrollment, replica):
-        self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
-        return self
-
-    def next(self, epoch, until):
-        return self.assignment(self.step) if self.step < until else self.flush()
-
-    def assignment(self, step):
-        return Assignment(step, "coded", [Part(step, *each) for each in self.bounds], exchange=self)
-
-    def upcoming(self, after):
-        return map(self.assignment, itertools.count(after.step + 1))
-
-    def ready(self, offset, weight):
-        if offset == 0:
-            self.sent.setdefault(self.step, []).append((weight, self.vector.clone()))
-
-    def has_outcome(self):
-        return self.step in self.overtaken and self.step in self.sent
-
-    def await_mean(self):
-        sent = [each for each in self.sent.get(self.step, []) if each[0]]
-        total = sum(weight for weight, _ in sent)
-        self.vector[:] = sum(weight / total * vector for weight, vector in sent)
-        return total
-
-    def end_step(self, sample):
-        self.step += 1
-
-    def flush(self):
-        return Pause(Reason.COMPLETE, self.step)
-
-
 def prepared(run, *objects, rank=0, **options):
-    session = Session(Settings(rank=rank, code="frc:s=1"), run.connect)
+    session = run.session(rank)
     session.options = dataclasses.replace(session.options, **options)
     session.add(*objects)
     return session
@@ -128,6 +84,20 @@ def test_two_workers_send_the_same_vector_for_a_partition(data):
     torch.testing.assert_close(*gradients)
     assert not torch.equal(gradients[0][0], gradients[0][1])
     assert [weight for weight, _ in second[2]] == [8 / 24, 0], "a late worker makes one dummy pass instead of two partitions"
+
+
+def test_a_scaler_skips_one_step_of_a_script_with_its_own_data():
+    model = torch.nn.Linear(4, 1)
+    optimizer, scaler = torch.optim.SGD(model.parameters(), lr=0.1), torch.amp.GradScaler("cpu", init_scale=8, growth_interval=3)
+    scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1)
+    session = prepared(Partitions([(0, 2), (2, 4)]), model, optimizer, scheduler, scaler)
+    loop = OwnDataLoop(session, 1)
+    for number in range(8):
+        scaler.scale(model(torch.randn(loop.batch_size(4), 4)).mean() * (torch.inf if number == 2 else 1)).backward()
+        scaler.step(optimizer)
+        scaler.update()
+        scheduler.step()
+    assert (session.progress.updates, scheduler.last_epoch, scaler.get_scale()) == (3, 4, 4) and model.weight.isfinite().all()
 
 
 @pytest.mark.parametrize("backward_passes,period,advice", [(2, 1, r"call backward\(\) once"), (1, 2, "gradient_accumulation_steps")])

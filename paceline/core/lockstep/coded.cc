@@ -24,7 +24,7 @@ struct ScriptCode::State {
   protocol::Coding coding;
   coding::RunCode code;
   Layout layout;
-  std::vector<protocol::Range> segments = {};  // They are parts of the vector.
+  std::vector<protocol::Range> segments = {};  // The weight follows the vector.
   std::size_t segment_floats = 0;              // A code word needs so many floats for them.
   std::vector<protocol::Range> matrices = {};  // A low-rank code sketches these parts.
   coding::LayeredShard shard = {};             // It consists of the matrices, without gaps.
@@ -92,7 +92,7 @@ class CodedEncoder final : public Encoder {
     // Without a weight the vector may hold anything, even NaN.
     if (weight > 0) {
       floats(word_)[matrices_.size() - 1] = fingerprint_of(vector.subspan(code_->layout.header()));
-      add(vector, encoding, weight);
+      add(vector, encoding);
       for (const protocol::Range matrix : code_->matrices) {
         const auto values = vector.subspan(matrix.begin, matrix.count);
         matrices.insert(matrices.end(), values.begin(), values.end());
@@ -120,19 +120,22 @@ class CodedEncoder final : public Encoder {
   bool is_sent() const { return matrices_.size() == passes_; }
 
   // Adds the segments of one partition to the code word.
-  void add(std::span<const float> vector, std::span<const double> encoding, double weight) {
+  void add(std::span<const float> vector, std::span<const double> encoding) {
     // The flags are counted, not weighted. So rounding cannot hide a partition of little weight.
-    std::vector<float> header(code_->layout.header(), static_cast<float>(weight));
-    for (std::size_t i = 0; i + 1 < header.size(); ++i) header[i] = vector[i] != 0 ? 1 : 0;
+    std::vector<float> flags(code_->layout.header() - 1);
+    for (std::size_t i = 0; i < flags.size(); ++i) flags[i] = vector[i] != 0 ? 1 : 0;
+    const float one[] = {1};
     const auto weighted = std::span<const double>(weights_).last(encoding.size());
     std::span<float> word = floats(word_).subspan(passes_);
     std::vector<float> encoded;
     for (const protocol::Range segment : code_->segments) {
-      const bool is_header = segment.begin < header.size();
-      const std::span<const float> values[] = {
-          (is_header ? header : vector).subspan(segment.begin, segment.count)};
+      const bool is_flags = segment.begin < flags.size();
+      const std::span<const float> values[] = {is_flags ? flags
+                                               : segment.begin == vector.size()
+                                                   ? one
+                                                   : vector.subspan(segment.begin, segment.count)};
       encoded.resize(code_->length_of(segment));
-      coding::encode<float>(is_header ? encoding : weighted, code_->components(), values, encoded);
+      coding::encode<float>(is_flags ? encoding : weighted, code_->components(), values, encoded);
       for (std::size_t i = 0; i < encoded.size(); ++i) word[i] += encoded[i];
       word = word.subspan(encoded.size());
     }
@@ -280,7 +283,7 @@ class CodedReducer final : public Reducer {
   Status decode_segments(coding::Survivors survivors, std::span<std::span<const float>> words) {
     const auto decoding = code_->code.linear->decoding_of(survivors);
     if (!decoding) return fail(decoding.error());
-    sum_.resize(code_->layout.size());
+    sum_.resize(code_->layout.size() + 1);
     std::vector<std::span<const float>> encoded(words.size());
     for (const protocol::Range segment : code_->segments) {
       for (std::size_t i = 0; i < words.size(); ++i) {
@@ -334,11 +337,11 @@ class CodedReducer final : public Reducer {
 
   Result finish(Means& means) {
     const Layout& layout = code_->layout;
-    const float weight = std::exchange(sum_[layout.header() - 1], 0.0F);
+    const float weight = sum_.back();
     if (!(weight >= 0 && weight < 1e18F)) return {.is_failed = true};
-    for (float& flag : std::span(sum_).first(layout.header())) flag = flag > 0.5F ? 1 : 0;
+    for (float& flag : std::span(sum_).first(layout.header() - 1)) flag = flag > 0.5F ? 1 : 0;
     if (weight > 0) {
-      for (float& value : std::span(sum_).subspan(layout.header())) value /= weight;
+      for (float& value : std::span(sum_).subspan(layout.header() - 1)) value /= weight;
     }
     for (std::uint32_t i = 0; i < layout.pieces(); ++i) {
       means.emplace_back(i, Layout::pack(part(layout.piece(i)), Compression::Float32, pool_));
@@ -461,7 +464,7 @@ Result<ScriptCode> ScriptCode::make(const protocol::Coding& coding,
   state->layout = Layout(tensors);
   state->shard.seed = coding.seed;
   std::size_t begin = state->layout.header();
-  state->segments = {{0, begin - 1}, {begin - 1, 1}};
+  state->segments = {{0, begin - 1}, {begin - 1, 1}, {state->layout.size(), 1}};
   for (const Tensor& tensor : tensors) {
     const TensorShape shape = tensor.matrix();
     const bool is_matrix = state->code.low_rank && shape.rows > 1 && shape.columns > 1;

@@ -54,7 +54,7 @@ class ScriptCode {
   // The round must fit. The pool must outlive the results.
   std::unique_ptr<Encoder> encoder(const protocol::Assign& round, std::uint32_t exchange,
                                    BufferPool& pool) const;
-  // `workers` has the worker of each slot. In the mean, a float of the script's header is 1 if it
+  // `workers` has the worker of each slot. In the mean, a tensor's float in the header is 1 if it
   // was not 0 in some partition with a weight. Otherwise it is 0.
   std::unique_ptr<Reducer> reducer(std::uint64_t round, std::span<const WorkerId> workers,
                                    std::vector<Ranks> ranks, BufferPool& pool) const;

@@ -32,6 +32,7 @@ class CodedExchange {
     vectors.assign(4, std::vector<float>(layout_.size()));
     for (std::vector<float>& vector : vectors) {
       vector[0] = 1;
+      vector[3] = 2 + number();  // Scripts average their loss here.
       for (std::size_t i = kHeader; i < kMatrix; ++i) vector[i] = 65536 * number();
       vector[kBuffer] = number();
       for (std::size_t r = 0; r < rank; ++r) {
@@ -141,7 +142,8 @@ TEST(ScriptCode, GivesTheWeightedMeanWithoutAnyOneWorker) {
     exchange.draw(1);
     for (std::uint32_t dead = 0; dead < 4; ++dead) {
       EXPECT_NEAR(exchange.run({dead}).weight / exchange.kWeight, 1, 1e-6);
-      EXPECT_THAT(std::span(exchange.mean).first(exchange.kHeader), ElementsAre(1, 1, 0, 0));
+      EXPECT_THAT(std::span(exchange.mean).first(3), ElementsAre(1, 1, 0));
+      EXPECT_LT(exchange.error(3, exchange.kHeader), 1e-5);
       EXPECT_LT(exchange.error(exchange.kHeader, exchange.kMatrix), 1e-5);
       EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
     }
@@ -165,6 +167,32 @@ TEST(ScriptCode, ExtendsSketchesWithOtherWorkersAndKeepsTheRank) {
   EXPECT_EQ(exchange.extensions, 0);
   EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
   EXPECT_LT(exchange.word_bytes, exchange.kBuffer * sizeof(float) / 3);
+}
+
+TEST(ScriptCode, WarnsOnceIfTwoWorkersComputeDifferentGradients) {
+  const std::vector<Tensor> tensors{{.name = "bias", .shape = {1}}};
+  const ScriptCode code = ScriptCode::make({"frc:s=1", 2, 1}, tensors).value();
+  const std::vector<WorkerId> workers{{0}, {1}};
+  HeapPool pool;
+  const auto warnings = [&](float other) {
+    Outputs outputs;
+    Outbox out;
+    out.begin({}, outputs);
+    const auto reducer = code.reducer(1, workers, {}, pool);
+    for (std::uint32_t slot = 0; slot < 2; ++slot) {
+      const auto encoder = code.encoder({.round = 1, .parts = {{}, {}}, .slot = slot}, 0, pool);
+      for (const float value : {5.0F, slot == 0 ? 1 : other})
+        encoder->ready(std::vector<float>{1, 0, value}, 0, 1, out);
+      const Send& send = std::get<Send>(outputs.back());
+      reducer->take(workers[slot], std::get<protocol::Piece>(send.message), send.payload);
+    }
+    Reducer::Means means;
+    reducer->advance(means, out);
+    return outputs.size() - 2;
+  };
+  EXPECT_EQ(warnings(1.001F), 0U);
+  EXPECT_EQ(warnings(1.2F), 1U);
+  EXPECT_EQ(warnings(1.2F), 0U);
 }
 
 TEST(ScriptCode, IsTheUsersOrTheNearestExactOne) {
