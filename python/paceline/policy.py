@@ -61,7 +61,8 @@ class _Memory:
     def open(self, fills: bool) -> Iterator[FlatView]:
         """Gives the memory that the worker offers now. The caller either fills it or reads it."""
         count = self._library.paceline_policy_views(self._addresses, self._counts, _MAX_SHARDS)
-        memory = [(c_float * size).from_address(address) for address, size in zip(self._addresses[:count], self._counts[:count]) if size]
+        offered = zip(self._addresses[:count], self._counts[:count])
+        memory = [(c_float * size).from_address(address) for address, size in offered if address and size]
         shards = [torch.frombuffer(each, dtype=torch.float32) for each in memory]
         key = shards[0].data_ptr() if len(shards) == 1 else 0
         if key not in self._views:
