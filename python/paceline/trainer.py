@@ -126,7 +126,10 @@ class _Loss:
         if self._shared is not None and not self._session.gradients.is_void:
             self._sum = self._shared.item()
 
-    def end_step(self) -> None:
+    def end_step(self, work: Work) -> None:
+        """Records the loss, unless this worker has had only a dummy."""
+        if self._session.gradients.is_void or (self._shared is None and not any(work.shares)):
+            return
         if abs(self._sum) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
             for mean in self._means.values():
                 mean.total += self._sum
@@ -241,8 +244,7 @@ class _Training:
     def on_step_end(self, _: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
         assert self._work
         work = self._work
-        if work.turn.counts and not self._session.gradients.is_void:
-            self._loss.end_step()
+        self._loss.end_step(work)
         self._session.end_turn()
         control = self._show_step(control)
         if self._driver.is_last(work.turn):  # The model gets the steps of all workers before the Trainer evaluates and saves it.
@@ -265,11 +267,13 @@ class _Training:
     def _begin_epoch(self) -> None:
         session, set_epoch = self._session, getattr(self._loader, "set_epoch", None) if self._driver.is_shared else None
         self._is_in_epoch = True
-        if not session.has_joined:
+        if is_first := not session.has_joined:
             if set_epoch:  # The Trainer counts its epochs from 0, also after a checkpoint.
                 set_epoch(session.progress.epoch)
             self._driver.expect(self._trainer.lr_scheduler, "epoch" if self._follows_metric() else "step")
         self._driver.begin_epoch()
+        if is_first and session.restores:  # An earlier process has evaluated and saved up to here.
+            self._shown = session.progress.step - 1
         if set_epoch:
             set_epoch(session.epoch)
 
