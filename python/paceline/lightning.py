@@ -15,7 +15,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat, environment
-from paceline.driver import Driver, Work, start_lazily
+from paceline.feeder import Feeder, Work, start_lazily
 from paceline.errors import InvalidArgument
 from paceline.order import can_share
 from paceline.session import Session, current
@@ -64,7 +64,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     @property
     def is_global_zero(self) -> bool:
-        return self._fit.driver.is_main if self._fit else self.global_rank == 0
+        return self._fit.feeder.is_main if self._fit else self.global_rank == 0
 
     def process_dataloader(self, dataloader: object) -> object:
         if environment.settings and isinstance(dataloader, DataLoader) and self.lightning_module and self.lightning_module.trainer.training:
@@ -105,7 +105,7 @@ class _Fit:
         self._seen = 0  # The loop has passed so many batches of the script's epoch.
         self._epoch_start = self._loop.batches[1]  # So many batches came before this epoch.
         limit = int(trainer.num_training_batches) if is_shared else None
-        self.driver = Driver(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit)
+        self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit)
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
         session.add(module, *trainer.optimizers, *(each.scheduler for each in trainer.lr_scheduler_configs), *([scaler] if scaler else []))
@@ -115,11 +115,11 @@ class _Fit:
         limits = [(trainer.max_epochs or 0) * session.epoch_steps, trainer.max_steps if self._is_automatic else 0]
         session.options.last_step = min((each for each in limits if each > 0), default=0)
         for each in trainer.lr_scheduler_configs if self._is_automatic else ():
-            self.driver.expect(each.scheduler, each.interval if each.frequency == 1 else "other")
+            self.feeder.expect(each.scheduler, each.interval if each.frequency == 1 else "other")
 
     def scale(self, loss: torch.Tensor) -> torch.Tensor:
         """Prepares the backward pass of a micro-batch, and returns its loss."""
-        if self._pass is None or self.driver.accumulation == 1:
+        if self._pass is None or self.feeder.accumulation == 1:
             return loss
         work, number = self._pass
         # This undoes a paceline.weight(). Workers have different numbers of micro-batches, so they cannot exchange after each one.
@@ -128,34 +128,34 @@ class _Fit:
         return loss * work.factor(number)
 
     def _begin_epoch(self) -> None:
-        session, driver = self._session, self.driver
-        driver.begin_epoch()
-        if driver.is_shared:
+        session, feeder = self._session, self.feeder
+        feeder.begin_epoch()
+        if feeder.is_shared:
             self._loop.set_epoch(session.epoch)
-            self._epoch_start = session.epoch * driver.length
+            self._epoch_start = session.epoch * feeder.length
             self._seen = self._trained_batches()
         else:
             self._epoch_start, self._seen = self._loop.batches[1], 0
         self._set_steps()
 
     def _run_epoch(self, own_data: Iterator[Any]) -> None:
-        session, driver, loop, trainer = self._session, self.driver, self._loop, self._trainer
+        session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
         end, is_cut = self._seen, False
-        while not is_cut and (work := driver.next_work(own_data)):
-            first = min(work.turn.index, session.epoch_steps - 1) * driver.accumulation if driver.is_shared else end
-            end = min(first + work.window, driver.length or sys.maxsize)
+        while not is_cut and (work := feeder.next_work(own_data)):
+            first = min(work.turn.index, session.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
+            end = min(first + work.window, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
             if not is_cut:
                 session.end_turn()
             # The last step ends after this loop, when the model has the steps of all workers.
-            if work.turn.counts and not is_cut and not driver.is_last(work.turn) and end < trainer.num_training_batches:
+            if work.turn.counts and not is_cut and not feeder.is_last(work.turn) and end < trainer.num_training_batches:
                 if not loop.wants_to_stop:
                     self._end_step(end, is_last=False)
                 is_cut = loop.wants_to_stop
-        if driver.is_shared:
+        if feeder.is_shared:
             session.leave_epoch()
             end = self._trained_batches()
-            is_complete = end == driver.length
+            is_complete = end == feeder.length
         else:
             is_complete = not is_cut and not session.is_done
             if trainer.should_stop or loop.wants_to_stop or trainer.current_epoch + 1 == trainer.max_epochs:
@@ -170,7 +170,7 @@ class _Fit:
 
     def _train(self, work: Work, first: int, end: int) -> bool:
         """Trains this worker's part of the batches from `first` to `end`. Returns False if the script skips the rest of the epoch."""
-        if self._trainer.accumulate_grad_batches != self.driver.accumulation:
+        if self._trainer.accumulate_grad_batches != self.feeder.accumulation:
             raise InvalidArgument("accumulate_grad_batches has changed during the training", "use one value for all epochs")
         for number, (one, batch) in enumerate(zip(work.passes, work.batches)):
             index = end - 1 if one.exchanges else min(first + number, end - 1)
@@ -198,9 +198,9 @@ class _Fit:
 
     def _trained_batches(self) -> int:
         """The run has trained so many batches of this epoch."""
-        progress, driver = self._session.progress, self.driver
+        progress, feeder = self._session.progress, self.feeder
         steps = progress.step - progress.epoch_start if progress.epoch == self._session.epoch else self._session.epoch_steps
-        return min(steps * driver.accumulation, driver.length)
+        return min(steps * feeder.accumulation, feeder.length)
 
     def _set_steps(self, shift: int = 0, loggers_shift: int = 0) -> None:
         progress = self._session.progress

@@ -16,7 +16,7 @@ from transformers import Trainer, TrainerControl, TrainerState, TrainingArgument
 from transformers.trainer_utils import TrainOutput
 
 from paceline import _compat, environment
-from paceline.driver import Driver, Work, start_lazily
+from paceline.feeder import Feeder, Work, start_lazily
 from paceline.errors import InvalidArgument
 from paceline.order import can_share
 from paceline.session import Session, current
@@ -148,7 +148,7 @@ class _Loss:
 class _Training:
     """Steers one `Trainer.train()` through the methods that a subclass would override. Each gets the usual method first."""
 
-    _driver: Driver
+    _feeder: Feeder
     _loader: DataLoader[Any]
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
@@ -188,8 +188,8 @@ class _Training:
         epochs, self._steps_in_epoch, examples, samples, batch_size, _, max_steps = usual(args, loader)
         session, inner = self._session, getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
         self._loader = loader
-        self._driver = Driver(session, inner if can_share(inner) else None, args.gradient_accumulation_steps)
-        if self._driver.is_shared:
+        self._feeder = Feeder(session, inner if can_share(inner) else None, args.gradient_accumulation_steps)
+        if self._feeder.is_shared:
             start_lazily(inner)
             # Trainers that generate their samples count their micro-batches, and compare the samples of a step.
             if hasattr(args, "num_generations") or session.division.batch_size > args.train_batch_size:
@@ -204,10 +204,10 @@ class _Training:
         return result
 
     def get_batch_samples(self, usual: Callable[..., Any], own_data: Iterator[Any], _: int, device: torch.device) -> tuple[list[Any], Any]:
-        trainer, driver = self._trainer, self._driver
+        trainer, feeder = self._trainer, self._feeder
         if not self._is_in_epoch:
             self._begin_epoch()
-        self._work = work = driver.next_work(own_data)
+        self._work = work = feeder.next_work(own_data)
         self._calls = 0
         if work is None:
             trainer.control.should_epoch_stop = True
@@ -218,7 +218,7 @@ class _Training:
             self._share_by_tokens(work)
         # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
         empty = dict.fromkeys([getattr(trainer.model, "main_input_name", "input_ids"), "attention_mask"], torch.zeros(0))
-        return (work.batches + [empty] * driver.accumulation)[: driver.accumulation], None if items is None else torch.as_tensor(items)
+        return (work.batches + [empty] * feeder.accumulation)[: feeder.accumulation], None if items is None else torch.as_tensor(items)
 
     def training_step(
         self, usual: Callable[..., torch.Tensor], model: torch.nn.Module, _: object, items: torch.Tensor | None
@@ -226,7 +226,7 @@ class _Training:
         """The last call also trains the micro-batches that have no call of their own."""
         assert self._work
         first, self._calls = self._calls, self._calls + 1
-        numbers = range(len(self._work.batches))[first : None if self._calls == self._driver.accumulation else self._calls]
+        numbers = range(len(self._work.batches))[first : None if self._calls == self._feeder.accumulation else self._calls]
         total = torch.zeros((), device=self._trainer.args.device)
         for number in numbers:
             total += self._loss.train(self._work, number, items, functools.partial(usual, model))
@@ -247,7 +247,7 @@ class _Training:
         self._loss.end_step(work)
         self._session.end_turn()
         control = self._show_step(control)
-        if self._driver.is_last(work.turn):  # The model gets the steps of all workers before the Trainer evaluates and saves it.
+        if self._feeder.is_last(work.turn):  # The model gets the steps of all workers before the Trainer evaluates and saves it.
             _add_requests(self._deferred, control)
             control.should_log = control.should_evaluate = control.should_save = control.should_training_stop = False
         return self._hold_back(control)
@@ -256,22 +256,22 @@ class _Training:
         session = self._session
         _add_requests(control, self._deferred)
         self._deferred, self._is_in_epoch = TrainerControl(), False
-        if self._driver.is_shared or control.should_training_stop:
+        if self._feeder.is_shared or control.should_training_stop:
             session.leave_epoch()
         control = usual(args, state, self._show_step(control))
-        control.should_training_stop |= session.is_done or (self._driver.is_shared and session.epoch + 1 >= state.num_train_epochs)
+        control.should_training_stop |= session.is_done or (self._feeder.is_shared and session.epoch + 1 >= state.num_train_epochs)
         return self._hold_back(control)
 
     # ---- private ----
 
     def _begin_epoch(self) -> None:
-        session, set_epoch = self._session, getattr(self._loader, "set_epoch", None) if self._driver.is_shared else None
+        session, set_epoch = self._session, getattr(self._loader, "set_epoch", None) if self._feeder.is_shared else None
         self._is_in_epoch = True
         if is_first := not session.has_joined:
             if set_epoch:  # The Trainer counts its epochs from 0, also after a checkpoint.
                 set_epoch(session.progress.epoch)
-            self._driver.expect(self._trainer.lr_scheduler, "epoch" if self._follows_metric() else "step")
-        self._driver.begin_epoch()
+            self._feeder.expect(self._trainer.lr_scheduler, "epoch" if self._follows_metric() else "step")
+        self._feeder.begin_epoch()
         if is_first and session.restores:  # An earlier process has evaluated and saved up to here.
             self._shown = session.progress.step - 1
         if set_epoch:
@@ -287,17 +287,17 @@ class _Training:
 
     def _show_step(self, control: TrainerControl) -> TrainerControl:
         """Puts the run's step into the state, and tells the callbacks if the step is new. What was due in skipped steps is due now."""
-        args, state, progress, driver = self._trainer.args, self._trainer.state, self._session.progress, self._driver
-        for state.global_step in range(self._shown + 1, progress.step) if driver.is_main else ():  # noqa: B020
+        args, state, progress, feeder = self._trainer.args, self._trainer.state, self._session.progress, self._feeder
+        for state.global_step in range(self._shown + 1, progress.step) if feeder.is_main else ():  # noqa: B020
             transformers.DefaultFlowCallback().on_step_end(args, state, control)
         state.global_step, state.epoch = progress.step, progress.step / self._steps_in_epoch
-        if driver.is_shared:
-            state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * driver.accumulation / driver.length)
+        if feeder.is_shared:
+            state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / feeder.length)
         is_new, self._shown = progress.step > self._shown, progress.step
         return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control
 
     def _hold_back(self, control: TrainerControl) -> TrainerControl:
-        if not self._driver.is_main:
+        if not self._feeder.is_main:
             control.should_log = control.should_save = False
             control.should_evaluate &= self._follows_metric()
         return control

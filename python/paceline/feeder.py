@@ -16,7 +16,7 @@ from paceline.generators import seed_apart
 from paceline.process import logger
 from paceline.session import Session, Turn
 
-__all__ = ["Driver", "Work", "start_lazily"]
+__all__ = ["Feeder", "Work", "start_lazily"]
 
 
 @dataclasses.dataclass
@@ -43,7 +43,7 @@ class Work:
         return self.window * self.shares[number] / total if total else 0.0
 
 
-class Driver:
+class Feeder:
     """Hands out a worker's work, epoch by epoch. It leaves out the epochs that the run has left.
 
     Each epoch has at least one `Work`, which may be a dummy, because frameworks and their callbacks expect a batch.
