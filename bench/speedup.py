@@ -82,11 +82,11 @@ def train_pretrained(steps: int, seed: int) -> None:
 
         callbacks.insert(0, paceline.TrainerCallback())
     transformers.set_seed(seed)
-    # A host has no route to the hub. Without dropout, the two losses differ only if the training does.
-    options = {"local_files_only": True, "attn_pdrop": 0, "embd_pdrop": 0, "resid_pdrop": 0}
+    # Without dropout, the two losses differ only if the training does.
+    options = {"attn_pdrop": 0, "embd_pdrop": 0, "resid_pdrop": 0}
     model = transformers.AutoModelForCausalLM.from_pretrained(PRETRAINED, **options)
     model = peft.get_peft_model(model, peft.LoraConfig(r=8, fan_in_fan_out=True, task_type="CAUSAL_LM"))
-    tokenizer = transformers.AutoTokenizer.from_pretrained(PRETRAINED, local_files_only=True)
+    tokenizer = transformers.AutoTokenizer.from_pretrained(PRETRAINED)
     rows = torch.tensor(tokenizer(tasks.TEXT.decode(), verbose=False).input_ids).unfold(0, 48, 48)
     rows = rows[torch.randperm(len(rows))]
     settings = transformers.TrainingArguments(
@@ -146,8 +146,8 @@ def harm(args: argparse.Namespace) -> list[dict]:
 
 
 def pretrained(args: argparse.Namespace) -> list[dict]:
-    download()
-    cores = [["taskset", "-c", core] for core in sorted(os.sched_getaffinity(0))[:2]]
+    download()  # A host has no route to the hub.
+    cores = [["env", "HF_HUB_OFFLINE=1", "taskset", "-c", core] for core in sorted(os.sched_getaffinity(0))[:2]]
     if len(cores) < 2:
         sys.exit("This case needs two cores.")
     script = [FILE, "worker", "--tasks", "pretrained", "--seed", args.seed, "--steps"]
@@ -206,7 +206,7 @@ def main() -> None:
     parser.add_argument("cases", nargs="+", choices=[*CASES, "baselines", "worker"], metavar="CASE")
     parser.add_argument("--tasks", nargs="+", choices=[*tasks.NAMES, "pretrained"], help="default: the four small ones; gpt for `harm`")
     parser.add_argument("--steps", type=int, default=300, help="of a small task (default: 300)")
-    parser.add_argument("--pretrained-steps", type=int, default=30, help="default: 30")
+    parser.add_argument("--pretrained-steps", type=int, default=60, help="default: 60")
     parser.add_argument("--floor-ms", type=int, default=160, help="the time of a whole batch at speed 1 (default: 160)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=1, help="so many runs of a case train side by side (default: 1)")

@@ -7,7 +7,7 @@ import pickle
 
 import pytest
 import torch
-from fake_run import FakeRun
+from fake_run import FakeRun, sparse_session
 from paceline import tensors
 from paceline.backend import Assignment, Part
 from paceline.division import Division
@@ -279,3 +279,20 @@ def test_a_sampler_that_draws_from_elsewhere_is_refused():
 
     with pytest.raises(InvalidArgument, match="another order"):
         FakeRun(shares).train(script, 2)
+
+
+@pytest.mark.parametrize("kind, change", [(torch.optim.AdamW, 0.1 * 2**0.5), (torch.optim.SGD, 0.1)])
+def test_adam_makes_larger_local_steps_on_a_part_and_keeps_its_rate(kind, change):
+    session = sparse_session([])
+    model = nn.Linear(2, 1)
+    optimizer = kind(model.parameters(), 0.1, weight_decay=0)
+    session.add(model, optimizer)
+    session.use_loader(DataLoader(torch.zeros(8, 2), 8))
+    session.begin_epoch()
+    session.backend.next = lambda epoch, until: Assignment(0, "local", [Part(0, 2, 4)])
+    session.begin_pass(session.next_turn().passes[0])
+    before = model.bias.item()
+    model.bias.sum().backward()
+    optimizer.step()
+    assert before - model.bias.item() == pytest.approx(change, rel=1e-4)
+    assert optimizer.param_groups[0]["lr"] == 0.1
