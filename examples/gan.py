@@ -43,10 +43,9 @@ def main():
             of_generator.zero_grad()
             judge(critic(drawn), yes).backward()
             of_generator.step()
-        if paceline.is_main():
-            with torch.no_grad():
-                radius = generator(torch.randn(1000, 8)).norm(dim=1)
-            print(f"epoch {epoch + 1}: points at {radius.mean():.2f} from the centre, +- {radius.std():.2f}", flush=True)
+        with torch.no_grad():
+            radius = generator(torch.randn(1000, 8)).norm(dim=1)
+        print(f"epoch {epoch + 1}: points at {radius.mean():.2f} from the centre, +- {radius.std():.2f}", flush=True)
     paceline.save(generator.state_dict(), "gan.pt")
 
 

@@ -46,21 +46,19 @@ def main():
 
     model, optimizer = paceline.prepare(model, optimizer)
 
-    done = 0
-    while done < args.steps:
-        warm = min(1, (done + 1) / 20)
+    while paceline.steps() < args.steps:
+        at = torch.randint(len(text) - BLOCK - 1, (paceline.batch_size(16),))
+        step = paceline.steps()
         for group in optimizer.param_groups:
-            group["lr"] = args.lr * warm * 0.5 * (1 + math.cos(math.pi * done / args.steps))
-        at = torch.randint(len(text) - BLOCK - 1, (16,))
+            group["lr"] = args.lr * min(1, (step + 1) / 20) * 0.5 * (1 + math.cos(math.pi * step / args.steps))
         block = torch.stack([text[i : i + BLOCK + 1] for i in at])
         loss = nn.functional.cross_entropy(model(block[:, :-1]).flatten(0, 1), block[:, 1:].flatten())
         optimizer.zero_grad()
         loss.backward()
         nn.utils.clip_grad_norm_(model.parameters(), 1.0)
         optimizer.step()
-        before, done = done, paceline.steps()
-        if paceline.is_main() and done // 50 > before // 50:
-            print(f"step {done}: loss {loss.item():.3f}", flush=True)
+        if step % 50 == 0:
+            print(f"step {step}: loss {loss.item():.3f}", flush=True)
     paceline.save(model.state_dict(), "small_gpt.pt")
 
 

@@ -99,7 +99,7 @@ class ServerOptimizer:
     def check_update(self, is_first: bool) -> None:
         """Raises InvalidArgument if the servers cannot make the step that the script asks for. `is_first`: of its batch."""
         if not is_first:
-            raise InvalidArgument("under a policy with local_steps=1 a batch has one optimizer.step(), and this script makes more", _WAY_OUT)
+            raise InvalidArgument("under a policy with local_steps=1 a batch has one optimizer.step(), and this one has more", _WAY_OUT)
         if self._read_configs() != self.configs:
             raise InvalidArgument(
                 "under a policy with local_steps=1 only the learning rate may change, and not momentum, weight decay or the groups",

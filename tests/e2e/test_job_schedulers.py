@@ -75,7 +75,7 @@ def environment(**more):
 
 def paceline(folder, workers):
     (folder / "train.py").write_text(SCRIPT)
-    return [BIN / "paceline", "run", "--step-floor-ms", "3", folder / "train.py", str(workers)]
+    return [BIN / "paceline", "run", "--local-steps", "1", folder / "train.py", str(workers)]
 
 
 def check(done, workers):

@@ -39,7 +39,7 @@ def train(folder):
             optimizer.step()
     with tempfile.TemporaryDirectory() as temporary:
         torch.save(model.state_dict(), f"{temporary}/model.pt")
-        right = (model(x).argmax(1) == (x.sum(1) > 0)).float().mean().item()
+        right = (model(x).argmax(1) == (x.sum(1) > 0)).float().mean()
         ray.train.report({"right": right}, checkpoint=ray.train.Checkpoint.from_directory(temporary))
 
 
@@ -57,7 +57,7 @@ def test_a_machine_is_removed_and_another_one_comes(tmp_path, monkeypatch):
             nodes[str(node.all_processes["raylet"][0].process.pid)] = node
         ray.init(address=cluster.address)
         trainer = paceline.ray.Trainer(train, workers=(2, 3), config=str(tmp_path), storage_path=tmp_path / "runs",
-                                       options=["--step-floor-ms", "2"])
+                                       options=["--local-steps", "1"])
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             fitted = pool.submit(trainer.fit)
             try:
