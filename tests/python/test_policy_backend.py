@@ -1,0 +1,126 @@
+"""The back end for whole batches, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the real one."""
+
+import json
+import types
+
+import pytest
+import torch
+from paceline import policy
+from paceline.environment import Settings
+from paceline.errors import InvalidArgument
+from paceline.server_optimizer import ServerOptimizer
+from paceline.session import Session
+
+
+class Library:
+    """Hands out these positions, one after the other. The run has begun at `start`."""
+
+    def __init__(self, positions, start):
+        self.positions = list(positions)
+        calls = {"next": self.next, "upcoming": self.upcoming, "end_step": lambda: self.positions.pop(0)}
+        calls["start"] = lambda text, _: setattr(text, "value", json.dumps(start).encode())
+        self.functions = types.SimpleNamespace()
+        for name in policy._SIGNATURES:
+            setattr(self.functions, f"paceline_policy_{name}", lambda *args, call=calls.get(name): call and call(*args))
+
+    def next(self, until, position):
+        position.value = self.positions[0]
+        return policy._Answer.TRAIN if position.value < until else policy._Answer.RETURN
+
+    def upcoming(self, into, most):
+        later = self.positions[1 : 1 + most]
+        into[: len(later)] = later
+        return len(later)
+
+
+def join(monkeypatch, positions, run_epoch=0, rank=1, local_steps=4):
+    """A script with ten batches in an epoch. Batch i has the sample i."""
+    library = Library(positions, {"step": 0, "epoch": run_epoch})
+    monkeypatch.setattr(policy, "library", lambda: library.functions)
+    model = torch.nn.Linear(1, 1)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1)
+    scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
+    session = Session(Settings(rank=rank, split_batches="off", local_steps=local_steps))
+    session.add(model, optimizer, scheduler)
+    session.use_loader(torch.utils.data.DataLoader(range(10)))
+    return session, model, optimizer, scheduler
+
+
+@pytest.mark.parametrize("own_epoch, run_epoch", [(0, 0), (0, 2), (3, 2)], ids=["alike", "without the run's file", "from a later file"])
+def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
+    """It joins in the run's third epoch, and later gets the batch of a lost worker."""
+    session, _, optimizer, scheduler = join(monkeypatch, [23, 27, 24, 31, 40], run_epoch)
+    optimizer.step()
+    for _ in range(10 * own_epoch):  # The script goes on from a checkpoint of its own.
+        scheduler.step()
+    seen = []
+    for epoch in range(own_epoch, run_epoch + 4):
+        session.begin_epoch(epoch)
+        while turn := session.next_turn():
+            (only,) = turn.passes
+            session.begin_pass(only)
+            expected = [each.indices[0] for each in session.upcoming_passes()]
+            optimizer.step()
+            scheduler.step()
+            seen.append((epoch - run_epoch, only.indices[0], expected, scheduler.last_epoch - 10 * run_epoch))
+        assert session.is_behind == (epoch < run_epoch + 2)
+    assert seen == [(2, 3, [7, 4], 24), (2, 7, [4], 28), (2, 4, [], 28), (3, 1, [], 32)]
+
+
+def test_a_loop_that_was_left_goes_on_with_the_same_stream(monkeypatch):
+    session, _, optimizer, _ = join(monkeypatch, [0, 2, 11, 20])
+    session.begin_epoch()
+    session.next_turn()
+    optimizer.step()
+    session.begin_epoch()
+    assert [turn.passes[0].indices for turn in iter(session.next_turn, None)] == [[2], [1]]
+
+
+def test_the_main_worker_may_save_the_last_epoch_of_a_resumed_run(monkeypatch):
+    session, *_ = join(monkeypatch, [30], rank=0)
+    for epoch in range(3):
+        session.begin_epoch(epoch)
+        assert session.next_turn() is None
+        assert session.is_behind == (epoch < 2)
+
+
+def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
+    session, model, _, _ = join(monkeypatch, [0, 1, 2], local_steps=1)
+    session.begin_epoch()
+    session.next_turn()
+    (model.weight.sum() * torch.inf).backward()  # GradScaler skips such a step.
+    session.next_turn()
+    model.zero_grad()
+    model.weight.sum().backward()
+    with pytest.raises(InvalidArgument, match="pass gradient_accumulation_steps"):
+        session.next_turn()
+
+
+def test_a_gradient_travels_by_groups_and_buffers_by_their_change():
+    model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3))
+    model.register_buffer("mask", torch.tensor([0, -torch.inf]))
+    groups = [{"params": model[1].parameters(), "lr": 0.25}, {"params": model[0].parameters()}]
+    servers = ServerOptimizer([model], [torch.optim.SGD(groups, lr=0.5)])
+    assert [each["group"] for each in servers.describe() if not each["is_buffer"]] == [0, 0, 1, 1]
+    servers.note_buffers()
+    model(torch.randn(8, 2)).pow(3).sum().backward()
+    flat = servers.model.view(torch.ones(servers.model.size))
+    assert servers.read_gradient(flat, is_skipped=False) == [0.25, 0.5]
+    expected = {name: each.grad for name, each in model.named_parameters()}
+    expected |= {"mask": torch.zeros(2), "1.running_mean": -model[1].running_mean, "1.running_var": 1 - model[1].running_var}
+    torch.testing.assert_close(dict(zip(servers.model.names, flat.views)), expected)
+    model[0].bias.grad[0] = torch.inf
+    assert servers.read_gradient(flat, is_skipped=False) == []
+    assert servers.read_gradient(flat, is_skipped=True) == [0, 0] and not flat.vector.any()
+
+
+@pytest.mark.parametrize("make, sentence", [
+    (lambda model: [torch.optim.Adagrad(model.parameters())], "and not Adagrad"),
+    (lambda model: [torch.optim.Adam(model.parameters(), amsgrad=True)], "and not Adam with amsgrad"),
+    (lambda model: [torch.optim.Adam([model.weight])], "does not train bias"),
+    (lambda model: [torch.optim.Adam([each]) for each in model.parameters()], "one optimizer, not 2"),
+])
+def test_what_the_servers_cannot_apply_is_refused(make, sentence):
+    model = torch.nn.Linear(1, 1)
+    with pytest.raises(InvalidArgument, match=f"{sentence}.*exact steps serve any script"):
+        ServerOptimizer([model], make(model))
