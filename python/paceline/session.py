@@ -397,7 +397,7 @@ class Session:
                     schedule.note_update(counts)
             self.progress.calls += counts
             turn.has_updated |= was_allowed or turn.assignment is None
-        elif self.has_joined:
+        elif self.has_joined or self._order:
             _warn_of_step_outside_loop()
         if self.on_update:
             self.on_update(optimizer, True)
@@ -542,7 +542,8 @@ class Session:
 def _warn_of_step_outside_loop() -> None:
     logger.warning(
         "paceline: optimizer.step() was called outside the loop over the prepared loader, so the workers do not share this training. "
-        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`"
+        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. Instead of "
+        "skipping batches with another loader, use `paceline run --resume latest`"
     )
 
 

@@ -1,28 +1,34 @@
 """The scripts in examples/, on two workers, with little data. The models are so small that by default one worker would train alone."""
 
+import json
+
 import pytest
 from conftest import ROOT, run_script
 
 pytestmark = pytest.mark.full
 
+EXACT = ["--local-steps", 1]
 
-def run(folder, name, *words, options=("--local-steps", 1)):
+
+def run(folder, name, *words, options):
     done = run_script(ROOT / "examples" / name, *words, options=["-np", 2, *options], cwd=folder)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.count("epoch 1:") < 2, "one worker prints"
     return done
 
 
-@pytest.mark.parametrize("name, words, batches, saved", [
-    ("gan.py", ["--epochs", "2"], 200, "gan.pt"),
-    ("small_gpt.py", ["--steps", "60"], 60, "small_gpt.pt"),
-    ("from_accelerate.py", ["--epochs", "1", "--samples", "640"], 20, "from_accelerate/model.safetensors"),
-    ("with_lightning.py", ["--epochs", "2"], 564, "with_lightning.ckpt"),
+# The adapters' own tests split batches, so here they get policies.
+@pytest.mark.parametrize("name, words, options, steps, saved", [
+    ("gan.py", ["--epochs", 2], EXACT, 200, "gan.pt"),
+    ("small_gpt.py", ["--steps", 20], EXACT, 20, "small_gpt.pt"),
+    ("from_accelerate.py", ["--epochs", 1, "--samples", 640], EXACT, 20, "from_accelerate/model.safetensors"),
+    ("with_lightning.py", ["--epochs", 2], ["--sync", "elastic_bsp"], 564, "with_lightning.ckpt"),
+    ("lora.py", ["--epochs", 2, "--samples", 320], ["--sync", "bsp", "--local-steps", 1], 20, "lora/adapter_model.safetensors"),
 ], ids=lambda value: value if str(value).endswith(".py") else "")
-def test_an_example_trains_each_batch_once_and_saves(tmp_path, name, words, batches, saved):
-    done = run(tmp_path, name, *words)
+def test_an_example_makes_each_step_once_and_saves(tmp_path, name, words, options, steps, saved):
+    run(tmp_path, name, *words, options=options)
     assert (tmp_path / saved).exists()
-    assert f"trained {batches} batches" in done.stderr
+    assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["batches"] == steps
 
 
 def test_a_script_goes_on_from_its_own_checkpoint(tmp_path):

@@ -330,13 +330,6 @@ def test_a_script_has_its_time_after_the_training(tmp_path):
     assert "failed with exit code 3" in done.stderr
 
 
-@pytest.mark.full
-def test_a_script_that_skips_batches_is_told_what_to_do(tmp_path):
-    another = "\nloader = torch.utils.data.DataLoader(data, batch_sampler=list(loader.batch_sampler)[7:])\nassert"
-    done, _ = run(tmp_path, workers=1, script=SCRIPT.replace("\nassert", another, 1), exit_code=4)
-    assert "`paceline run --resume latest` goes on in the middle of an epoch" in done.stderr
-
-
 INTERRUPTED = '''
 import itertools, torch, paceline
 model = torch.nn.Linear(4, 1)

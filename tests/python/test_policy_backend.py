@@ -9,7 +9,7 @@ from paceline import policy
 from paceline.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline.server_optimizer import ServerOptimizer
-from paceline.session import Session
+from paceline.session import Session, _warn_of_step_outside_loop
 
 
 class Library:
@@ -59,7 +59,7 @@ def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
         while turn := session.next_turn():
             (only,) = turn.passes
             session.begin_pass(only)
-            expected = [each.indices[0] for each in session.upcoming_passes()]
+            expected = [each.indices[0] for each in session.passes_after(only)]
             optimizer.step()
             scheduler.step()
             seen.append((epoch - run_epoch, only.indices[0], expected, scheduler.last_epoch - 10 * run_epoch))
@@ -124,3 +124,11 @@ def test_what_the_servers_cannot_apply_is_refused(make, sentence):
     model = torch.nn.Linear(1, 1)
     with pytest.raises(InvalidArgument, match=f"{sentence}.*exact steps serve any script"):
         ServerOptimizer([model], make(model))
+
+
+def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypatch, caplog):
+    """Accelerate's skip_first_batches() makes such a loader."""
+    _, _, optimizer, _ = join(monkeypatch, [])
+    _warn_of_step_outside_loop.cache_clear()
+    optimizer.step()
+    assert "`paceline run --resume latest`" in caplog.text
