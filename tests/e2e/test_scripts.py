@@ -539,29 +539,25 @@ def test_servers_keep_what_bf16_has_no_bits_for(tmp_path):
 
 
 PIECES = '''
-import pathlib, sys, torch, paceline
-torch.manual_seed(0)
-x = torch.randn(640, 8)
-data = torch.utils.data.TensorDataset(x, (x.sum(1) > 0).long(), torch.arange(640))
-sampler = paceline.Sampler(data, batch_size=8, num_workers=2)
-loader = torch.utils.data.DataLoader(data, batch_sampler=sampler, num_workers=2)
-model = torch.nn.Linear(8, 2)
-optimizer = paceline.Optimizer(torch.optim.SGD(model.parameters(), lr=0.1), model)
-with open(pathlib.Path(sys.argv[1]) / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
-    for epoch in range(3):
-        for inputs, labels, indices in loader:
-            optimizer.zero_grad()
-            torch.nn.functional.cross_entropy(model(inputs), labels).backward()
-            optimizer.step()
-            print(epoch, *indices.tolist(), file=seen)
+import torch, paceline
+
+sampler = paceline.Sampler(range(320), batch_size=8, num_workers=2)
+loader = torch.utils.data.DataLoader(range(320), batch_sampler=sampler, num_workers=2)
+model = torch.nn.Embedding(320, 1, _weight=torch.zeros(320, 1))  # parameter i counts sample i
+optimizer = paceline.Optimizer(torch.optim.SGD(model.parameters(), lr=1), model)
+for epoch in range(2):
+    for rows in loader:
+        optimizer.zero_grad()
+        model(rows).sum().backward()
+        optimizer.step()
 '''
 
 
 @pytest.mark.full
 def test_the_pieces_work_without_prepare(tmp_path):
-    _, trained = run(tmp_path, workers=2, script=PIECES)
-    for epoch in trained:
-        assert sorted(epoch) == list(range(640)), "each sample once an epoch"
+    run(tmp_path, workers=2, script=PIECES, options=["--sync", "asp", "--local-steps", 1, "--set", "optimizer.lr_scale=per_update"])
+    (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
+    assert counts.unique().tolist() == [-2], "each sample counts once in each epoch"
 
 
 LARGE = '''
