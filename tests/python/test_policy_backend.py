@@ -1,5 +1,6 @@
 """The back end for whole batches, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the real one."""
 
+import functools
 import json
 import types
 
@@ -21,7 +22,7 @@ class Library:
         calls["start"] = lambda text, _: setattr(text, "value", json.dumps(start).encode())
         self.functions = types.SimpleNamespace()
         for name in policy._SIGNATURES:
-            setattr(self.functions, f"paceline_policy_{name}", lambda *args, call=calls.get(name): call and call(*args))
+            setattr(self.functions, f"paceline_policy_{name}", functools.partial(calls.get(name, lambda *_: 0)))
 
     def next(self, until, position):
         position.value = self.positions[0]
