@@ -4,17 +4,22 @@
 #include <cmath>
 #include <iterator>
 #include <numeric>
+#include <tuple>
+#include <utility>
 
 namespace paceline::sync {
 namespace {
 
-constexpr std::size_t kStepsRemembered = 5;
+constexpr std::size_t kStepsRemembered = 21;
+constexpr std::ptrdiff_t kStepsOfNewSpeed = 3;
 constexpr double kLongStep = 1;  // seconds. Two such steps are enough to judge a worker.
 
 double lower_median(std::vector<double> values) {
   std::ranges::sort(values);
   return values[(values.size() - 1) / 2];
 }
+
+bool are_close(std::uint64_t a, std::uint64_t b) { return 3 * std::max(a, b) < 4 * std::min(a, b); }
 
 // Each worker takes as many grains as it computes by the deadline. If the batch has no room for
 // the least parts of all, only the largest parts count. `least` is a multiple of `grain`.
@@ -77,15 +82,46 @@ std::optional<Shares> divide_by_grains(Batching batch, std::span<const Capabilit
 
 }  // namespace
 
+// Small changes of the shares keep what is measured. Otherwise each one would add to the noise.
+void StepTimer::change_size(std::uint64_t samples) {
+  if (size_ == trusted_size_ && size_ > 0 && are_close(size_, samples)) {
+    const StepTime time = *model();
+    for (double& seconds : recent_) seconds *= time.of(samples) / time.of(size_);
+    times_.erase(size_);
+    times_[trusted_size_ = samples] = time.of(samples);
+  } else {
+    recent_.clear();
+  }
+  size_ = samples;
+}
+
+bool StepTimer::has_new_speed() const {
+  if (std::ssize(recent_) < 2 * kStepsOfNewSpeed) return false;
+  const auto newest = recent_.end() - kStepsOfNewSpeed;
+  const double usual = lower_median({recent_.begin(), newest});
+  const double margin = 1.1 + 2 * noise_;
+  const auto [least, most] = std::minmax_element(newest, recent_.end());
+  return *least > usual * margin || *most < usual / margin;
+}
+
 void StepTimer::observe(std::uint64_t samples, double seconds) {
   if (samples == 0 || !(seconds > 0)) return;
-  if (samples != size_) recent_.clear();
-  size_ = samples;
-  if (recent_.size() == kStepsRemembered) recent_.erase(recent_.begin());
+  if (samples != size_) change_size(samples);
+  const bool was_full = recent_.size() == kStepsRemembered;
+  if (was_full) recent_.erase(recent_.begin());
   recent_.push_back(seconds);
+  const bool is_new_speed = has_new_speed();
+  if (is_new_speed) recent_.erase(recent_.begin(), recent_.end() - kStepsOfNewSpeed);
   const double time = lower_median(recent_);
   if (recent_.size() < (time < kLongStep ? 3U : 2U)) return;
-  if (const auto known = times_.find(samples); known != times_.end()) {
+
+  std::vector<double> deviations;
+  for (const double each : recent_) deviations.push_back(std::abs(each / time - 1));
+  const double trust = static_cast<double>(recent_.size()) / kStepsRemembered;
+  noise_ += trust * (lower_median(deviations) - noise_);
+  // Until the median has settled, its moves say nothing about the other sizes.
+  const auto known = times_.find(samples);
+  if (known != times_.end() && (was_full || is_new_speed || samples != trusted_size_)) {
     const double change = time / known->second;
     for (auto& [size, then] : times_) then *= change;
   }
@@ -101,13 +137,14 @@ std::optional<StepTime> StepTimer::model() const {
   if (times_.empty()) return std::nullopt;
   const auto size = static_cast<double>(trusted_size_);
   const double time = times_.at(trusted_size_);
-  const auto distance = [&](const auto& each) { return static_cast<double>(each.first) - size; };
+  const auto& [smallest, largest] = std::tie(*times_.begin(), *times_.rbegin());
   const auto& far =
-      -distance(*times_.begin()) > distance(*times_.rbegin()) ? *times_.begin() : *times_.rbegin();
+      trusted_size_ * trusted_size_ > smallest.first * largest.first ? smallest : largest;
   double slope = time / size;
-  // Two sizes that are close together would turn noise into a slope.
-  if (std::abs(distance(far)) >= size / 4) {
-    slope = std::clamp((far.second - time) / distance(far), slope / 100, slope);
+  if (!are_close(far.first, trusted_size_)) {  // Close sizes would turn noise into a slope.
+    // A fixed part counts only as far as the noise cannot explain it.
+    const double then = far.second * (far.first > trusted_size_ ? 1 + noise_ : 1 / (1 + noise_));
+    slope = std::clamp((then - time) / (static_cast<double>(far.first) - size), slope / 100, slope);
   }
   return StepTime{time - slope * size, slope};
 }

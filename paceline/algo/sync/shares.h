@@ -22,8 +22,8 @@ struct StepTime {
 };
 
 // Learns one worker's StepTime from its steps. Steps of different sizes give the ratio of the two
-// parts. The newest steps give the scale, so the model follows a machine that changes its speed.
-// Medians keep single slow steps out, such as the first one.
+// parts. The newest steps give the scale. Medians keep noise out, and single slow steps such as the
+// first one. Three steps in a row that are far from the median show a new speed.
 class StepTimer {
  public:
   void observe(std::uint64_t samples, double seconds);
@@ -31,8 +31,12 @@ class StepTimer {
   std::optional<StepTime> model() const;
 
  private:
+  void change_size(std::uint64_t samples);
+  bool has_new_speed() const;
+
   std::uint64_t size_ = 0;                 // The newest steps had this size,
   std::vector<double> recent_;             // and took so long.
+  double noise_ = 0;                       // A usual step is off the median by this share.
   std::uint64_t trusted_size_ = 0;         // This is the newest size in `times_`.
   std::map<std::uint64_t, double> times_;  // It has the smallest, largest and newest size.
 };

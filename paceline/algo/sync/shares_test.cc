@@ -77,5 +77,16 @@ TEST(StepTimer, LearnsBothPartsAndFollowsTheSpeed) {
   EXPECT_NEAR(timer.model()->of(32), 3 * 0.18, 1e-9);
 }
 
+TEST(StepTimer, DoesNotWanderWhenNoisyStepsChangeTheirSize) {
+  Rng rng(1);
+  StepTimer timer;
+  for (std::uint64_t step = 0; step < 2000; ++step) {
+    const std::uint64_t samples = step < 3 ? 1 : 9 + step / 4 % 3;
+    timer.observe(samples, 0.005 * static_cast<double>(samples) * (0.7 + 0.6 * rng.unit()));
+    if (step < 30) continue;
+    ASSERT_NEAR(timer.model()->of(32), 0.16, 0.05) << step;
+  }
+}
+
 }  // namespace shares_test
 }  // namespace paceline::sync
