@@ -20,6 +20,7 @@ constexpr double kNewWorkers = 1.07;     // and another mode or other workers so
 constexpr double kFirstGuess = 0.1;      // seconds of a batch, before anybody is measured
 constexpr double kAloneRound = 0.25;     // seconds
 constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
+constexpr double kLeastCorrection = 0.25;
 constexpr std::uint64_t kMaxLocalSteps = 64;
 constexpr std::uint64_t kMinWholeSteps = 6;
 constexpr std::uint64_t kTrialSteps = 3;
@@ -306,7 +307,8 @@ bool Plan::continues(const Plan& other) const {
 void Corrections::observe(bool is_merge, bool is_remote, double ratio) {
   std::vector<double>& recent = recent_[is_merge][is_remote];
   if (recent.size() == 9) recent.erase(recent.begin());
-  recent.push_back(ratio);
+  // If a slow worker of this host comes last, it sees nothing of the others' links.
+  recent.push_back(is_remote ? std::max(ratio, kLeastCorrection) : ratio);
 }
 
 double Corrections::of(bool is_merge, bool is_remote) const {
@@ -349,6 +351,16 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
     return plan.mode != Mode::Alone &&
            std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
   };
+  // A very slow worker is measured first. It must not get the share of one that is still unknown.
+  const Candidates members = estimator.members(current);
+  const auto is_unknown = [&](const Candidate& each) {
+    return !each.time && current.shares.at(each.id) > situation.batch.least;
+  };
+  std::uint64_t covered = 0;
+  for (const Candidate& each : members) covered += current.shares.at(each.id);
+  const bool is_intact = members.size() > 1 && members.size() == current.shares.size() &&
+                         current.mode != Mode::Whole && covered == situation.batch.samples;
+  if (current.is_trial && is_intact && std::ranges::any_of(members, is_unknown)) return current;
   std::vector<Plan> plans = joint_plans(situation, estimator);
   // While the trial lasts, a small part may only seem to be slow. So the same workers go on.
   const bool is_measuring =

@@ -211,6 +211,10 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
     if (number < report.finished) continue;
     share.exchange_nanoseconds = report.exchange_nanoseconds;
     share.sample = report.sample;
+    if (exchanges_gradients(round.assign.mode) &&
+        report.position.weights != common_id(number, round.committed)) {
+      drop_skipper(worker, round);
+    }
     const bool is_whole = round.assign.mode == protocol::Mode::Whole;
     members_.observe(worker, report, is_whole ? share.parts.size() : round.assign.steps);
     WorkerStats& stats = stats_.workers[worker.value];
@@ -232,6 +236,13 @@ void Rounds::drop(WorkerId worker, std::uint64_t from_round) {
   }
   if (members_.find(worker)) out_.send(worker_node(worker), protocol::Abandon{from_round});
   dropouts_.push_back(worker);
+}
+
+// The worker has ended its step without a mean that the others have. Its position does not say so.
+void Rounds::drop_skipper(WorkerId worker, Round& round) {
+  if (Presence* const presence = members_.find(worker)) presence->has_drifted = true;
+  round.shares[worker].sample.clear();
+  drop(worker, round.assign.round + 1);
 }
 
 void Rounds::flush() {
@@ -289,11 +300,9 @@ void Rounds::commit(Round& round, double weight) {
   protocol::Commit message{.exchange = {round.assign.round, round.committed++}, .weight = weight};
   const std::unique_ptr<Reducer> reducer = std::move(round.reducer);
   bool has_skipped = false;
-  for (auto& [worker, share] : round.shares) {
-    if (share.state == State::Finished) {  // Its position claims this mean, which it lacks.
-      if (Presence* const presence = members_.find(worker)) presence->has_drifted = true;
-      drop(worker, round.assign.round + 1);
-      share.sample.clear();
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state == State::Finished) {
+      drop_skipper(worker, round);
       has_skipped = true;
       continue;
     }

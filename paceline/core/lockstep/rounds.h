@@ -80,6 +80,7 @@ class Rounds {
   void deal_steps(Round& round, const Plan& plan);
   void add_owed(Share& share, std::uint64_t step, std::uint64_t most);
   void drop(WorkerId worker, std::uint64_t from_round);
+  void drop_skipper(WorkerId worker, Round& round);
   void reduce(Round& round);
   void commit(Round& round, double weight);
   Closed close(const Round& round) const;

@@ -9,11 +9,6 @@ namespace {
 
 constexpr std::size_t kMaxQueuedRounds = 16;
 
-// All workers that began a round alike, and took as many means, have the same replica.
-std::uint64_t common_id(std::uint64_t round, std::uint32_t means) {
-  return (round << 8U) | (means & 0xFFU);
-}
-
 std::uint64_t nanoseconds_of(Duration duration) {
   return static_cast<std::uint64_t>(std::max(duration, Duration{}).count());
 }
@@ -352,7 +347,9 @@ void Stepper::end_step(std::vector<float> sample) {
   const std::uint64_t number = step.assign.round;
   const Ranges window{{turn_.step * units_, units_}};
   const bool is_shared = exchanges_gradients(turn_.mode);
-  const bool is_void = step.is_void || step.encoder != nullptr;
+  // Under a code the others may have a mean that this script has skipped.
+  const bool is_void = step.is_void || step.encoder != nullptr ||
+                       (is_shared && commit_of({number, step.exchanges}) != nullptr);
   if (!turn_.is_extra) position_.step = turn_.step + 1;
   make_private();
   if (!is_shared) {

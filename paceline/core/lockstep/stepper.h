@@ -51,6 +51,11 @@ constexpr bool exchanges_gradients(protocol::Mode mode) {
   return mode == protocol::Mode::Exact || mode == protocol::Mode::Coded;
 }
 
+// All workers that began a round alike, and took as many means, have the same replica.
+constexpr std::uint64_t common_id(std::uint64_t round, std::uint32_t means) {
+  return (round << 8U) | (means & 0xFFU);
+}
+
 // Leads a script through the rounds that its worker has been assigned, and keeps its position.
 // Worker explains the methods that have the same name there.
 //

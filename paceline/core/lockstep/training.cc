@@ -199,11 +199,11 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   const bool is_news = !plan_.continues(explained_) ||
                        plan_.compression != explained_.compression ||
                        candidates.size() > explained_among_;
-  if (plan_.is_trial || !is_measured || !is_news) return;
+  if (plan_.is_trial || !is_measured || !(is_news || plan_.shares != explained_.shares)) return;
   explained_ = plan_;
   explained_among_ = std::max(explained_among_, candidates.size());
   stats_.split->reason = explain(situation_, candidates, plan_);
-  out_.log(Level::Info, stats_.split->reason);
+  if (is_news) out_.log(Level::Info, stats_.split->reason);
 }
 
 void Training::learn(const Rounds::Closed& closed) {
@@ -388,6 +388,7 @@ void Training::end_epoch(const Lead& lead) {
 }
 
 void Training::begin_rounds(const Lead& lead) {
+  tell_those_behind();
   const std::vector<Candidate> all = candidates(&lead);
   std::optional<Plan> plan = choose(situation_, all, plan_);
   if (!plan) return;
