@@ -24,6 +24,8 @@ constexpr Duration kWrite = std::chrono::milliseconds(30);  // of a checkpoint
 constexpr Duration kStuck = std::chrono::seconds(200);      // No step has ended for so long.
 constexpr std::uint64_t kEndless = 1'000'000;               // events
 
+constexpr const char* kScriptFailed = "the script has failed";
+
 // Names the message, with the numbers that explain a run.
 std::string text_of(const protocol::Message& message) {
   std::string text(protocol::name_of(message));
@@ -59,6 +61,10 @@ class Run final : Host, Script::Listener {
   Outcome run() {
     launch();
     for (const Fault& fault : cluster_.faults) world_.plan(fault.at, [&] { inject(fault); });
+    if (const auto& minority = setup_.minority) {
+      world_.plan(minority->first, [this] { tell(kCoordinator, core::Minority{true}); });
+      world_.plan(minority->second, [this] { tell(kCoordinator, core::Minority{false}); });
+    }
     while (outcome_.failure.empty() && !world_.is_empty()) {
       world_.run_next();
       if (world_.now() - progressed_ > kStuck && !alive_.empty())
@@ -261,7 +267,10 @@ class Run final : Host, Script::Listener {
   }
 
   void see(NodeId from, const core::Send& send) {
-    if (const auto* assign = std::get_if<protocol::Assign>(&send.message)) judge_.see(*assign);
+    if (const auto* assign = std::get_if<protocol::Assign>(&send.message)) {
+      judge_.see(*assign);
+      has_whole_batches_ = has_whole_batches_ || assign->mode == protocol::Mode::Whole;
+    }
     const bool is_heartbeat = std::holds_alternative<protocol::Ping>(send.message) ||
                               std::holds_alternative<protocol::Pong>(send.message);
     if (keeps_log_ && !is_heartbeat)
@@ -310,11 +319,13 @@ class Run final : Host, Script::Listener {
     fail(cat("promise 2: two scripts end epoch ", epoch, " with other weights"));
   }
 
-  void ended(WorkerId worker) override {
-    note(worker, "its script has ended");
-    if (worker.value > 0) return;
+  void ended(WorkerId worker, bool has_failed) override {
+    const core::Stop stop = has_failed ? core::Stop{ExitCode::Failed, kScriptFailed}
+                                       : core::Stop{ExitCode::Ok, "the script has ended"};
+    note(worker, stop.why);
+    if (worker.value >= (has_failed ? options_.workers : 1)) return;
     world_.plan(world_.now() + kNoticeDeath * static_cast<std::int64_t>(cluster_.seed % 2),
-                [this] { request_stop(ExitCode::Ok, "the script has ended"); });
+                [this, stop] { request_stop(stop.exit_code, stop.why); });
   }
 
   std::string check_end() const {
@@ -329,7 +340,7 @@ class Run final : Host, Script::Listener {
     if (loses_nobody && trained < most_trained_ && !program.skips_alone) {
       return cat("promise 6: the run saves ", trained, " of ", most_trained_, " trained positions");
     }
-    if (exit_code == ExitCode::Interrupted) return {};
+    if (exit_code == ExitCode::Interrupted || outcome_.end.why == kScriptFailed) return {};
     if (exit_code != ExitCode::Ok) {
       return cluster_.may_fail ? "" : cat("promise 5: the run fails: ", outcome_.end.why);
     }
@@ -340,6 +351,8 @@ class Run final : Host, Script::Listener {
     if (program.breaks_after > 0) {
       steps = (program.steps - 1) / program.epoch_steps * program.breaks_after + 1;
     }
+    // A script that takes whole batches leaves its epoch as soon as it is given a later step.
+    if (program.breaks_after > 0 && has_whole_batches_) steps = 0;
     if (saved.step >= steps && (ends_early || trained == steps * program.units)) return {};
     return cat("promise 6: a complete run saves step ", saved.step, " with ", trained,
                " positions");
@@ -379,6 +392,7 @@ class Run final : Host, Script::Listener {
   Time first_step_ = Time::max();
   Time progressed_{};
   std::uint64_t most_trained_ = 0;
+  bool has_whole_batches_ = false;
   std::map<std::uint64_t, std::vector<float>> returns_;  // by epoch
   Outcome outcome_;
 };

@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "paceline/core/lockstep/coordinator.h"
@@ -25,10 +26,12 @@ struct Program {
   std::uint32_t exchanges = 1;    // A step has so many backward passes.
   std::uint64_t skips_every = 0;  // Each such step has none,
   bool skips_alone = false;       // either on all workers or on one.
-  Duration validation{};          // The main script takes so long after each epoch.
-  Duration copy{};                // A copy of the model takes so long.
-  bool counts = true;             // The model counts how often it has seen each position.
-  std::uint64_t padding = 0;      // It has so many further floats.
+  // The script raises an error on this worker, in its first step from that one on.
+  std::optional<std::pair<std::uint32_t, std::uint64_t>> fails = {};
+  Duration validation{};      // The main script takes so long after each epoch.
+  Duration copy{};            // A copy of the model takes so long.
+  bool counts = true;         // The model counts how often it has seen each position.
+  std::uint64_t padding = 0;  // It has so many further floats.
 };
 
 struct Setup {
@@ -38,6 +41,8 @@ struct Setup {
   core::lockstep::Options run;  // The workers after `run.workers` are on other hosts.
   Program program;
   std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
+  // The first host reaches only a minority of the hosts between these times.
+  std::optional<std::pair<Time, Time>> minority;
 };
 
 struct Outcome {

@@ -93,6 +93,12 @@ class SetupDrawer {
     run.must_split = one_in(4);
     if (!one_in(4)) run.compression = Compression::Float32;
     if (one_in(2)) run.checkpoints.every_samples = 1 + rng_.below(setup_.program.steps);
+    if (!one_in(5)) return;
+    constexpr const char* kCodes[] = {"frc:s=1", "ye_abbe:s=1,d=3", "cyclic_mds:s=2",
+                                      "lowrank(grouped:s=1,d=2),rank=auto"};
+    run.code = kCodes[rng_.below(std::size(kCodes))];
+    run.local_steps = 0;
+    setup_.program.exchanges = 1;
   }
 
   // The run may fail unless a worker that can compute a whole batch is there all the time.
@@ -100,7 +106,7 @@ class SetupDrawer {
     using enum Fault::Kind;
     Scenario& cluster = setup_.cluster;
     std::set<std::uint32_t> troubled;
-    for (std::uint64_t n = 1 + rng_.below(one_in(2) ? 2 : 6); n > 0; --n) {
+    for (std::uint64_t n = 1 + rng_.below(one_in(2) ? 3 : 10); n > 0; --n) {
       const auto worker = static_cast<std::uint32_t>(rng_.below(cluster.speeds.size()));
       constexpr Fault::Kind kKinds[] = {Kill, Kill, Kill, Pause, BreakLink, Stop};
       Fault fault{.kind = kKinds[rng_.below(std::size(kKinds))],
@@ -120,6 +126,14 @@ class SetupDrawer {
       } else {
         cluster.faults.push_back(fault);
       }
+    }
+    if (one_in(8)) {
+      const Time from = up_to(length_);
+      setup_.minority = {from, from + up_to(seconds(30))};
+    }
+    if (one_in(8)) {
+      const auto worker = static_cast<std::uint32_t>(rng_.below(cluster.speeds.size()));
+      setup_.program.fails = {worker, rng_.below(setup_.program.steps)};
     }
     cluster.may_fail = true;
     for (std::uint32_t w = 0; w < setup_.run.workers; ++w) {
@@ -151,7 +165,7 @@ std::string describe(const Setup& setup) {
              setup.run.code.empty() ? "" : cat(", ", setup.run.code),
              setup.capacities.empty() ? "" : ", capacities", ", ",
              setup.cluster.faults.size() + setup.cluster.cuts.size(), " faults",
-             setup.cluster.may_fail ? ", may fail" : "");
+             program.fails ? ", a script fails" : "", setup.cluster.may_fail ? ", may fail" : "");
 }
 
 }  // namespace paceline::sim::lockstep

@@ -102,8 +102,8 @@ bool Script::end_epoch() {
 }
 
 bool Script::finish() {
-  const Action action = worker_.finish(now_, true);
-  if (!std::exchange(has_ended_, true)) listener_.ended(id_);
+  const Action action = worker_.finish(now_, !has_failed_);
+  if (!std::exchange(has_ended_, true)) listener_.ended(id_, has_failed_);
   return serve(action);
 }
 
@@ -184,8 +184,12 @@ bool Script::begin_pass() {
 
 bool Script::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  if (is_shared()) worker_.ready(now_, worker_.gradient().size() / 2, weight);
-  return go(&Script::end_pass, half_);
+  const core::lockstep::Turn& turn = worker_.turn();
+  if (turn.mode == protocol::Mode::Exact)
+    worker_.ready(now_, worker_.gradient().size() / 2, weight);
+  const auto& fails = program_.fails;
+  has_failed_ = fails && fails->first == id_.value && turn.step >= fails->second;
+  return go(has_failed_ ? &Script::finish : &Script::end_pass, half_);
 }
 
 bool Script::end_pass() {

@@ -20,7 +20,7 @@ class Script {
     virtual void note(WorkerId worker, const std::string& text) = 0;
     virtual void stepped(WorkerId worker, Time began, const protocol::Position& position) = 0;
     virtual void returned(std::uint64_t epoch, const Model& model) = 0;
-    virtual void ended(WorkerId worker) = 0;
+    virtual void ended(WorkerId worker, bool has_failed) = 0;
   };
 
   // The references outlive the script.
@@ -82,6 +82,7 @@ class Script {
   std::uint32_t exchanges_ = 0;
   std::size_t passes_ = 0;  // Under a code an exchange has several.
   bool has_ended_ = false;
+  bool has_failed_ = false;
 };
 
 }  // namespace paceline::sim::lockstep

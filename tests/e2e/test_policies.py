@@ -5,7 +5,9 @@ import re
 import shlex
 import subprocess
 
+import numpy as np
 import pytest
+import safetensors.numpy
 from conftest import BIN, CONFIG
 
 def test_trains_to_the_end_of_its_budget(train):
@@ -57,6 +59,19 @@ def test_four_workers_give_the_bits_of_one_thread(train, data):
         [BIN / "train_serial", "mlp", "3", "0.1", "0.9", "1600", "4", "8", "0.05"],
         capture_output=True, text=True, check=True)
     assert summary["param_sha256"][:16] == serial.stdout.split()[-1]
+
+
+def test_unequal_workers_that_split_batches_reach_the_weights_of_one(train):
+    settings = {"train__samples": 1605, "train__batch_size": 32, "optimizer__lr": 0.01, "optimizer__momentum": 0.9,
+                "optimizer__schedule": '{name="cosine"}'}
+    weights = []
+    for cluster in ({"cluster__workers": 1}, {"sync__split_batches": '"on"', "cluster__step_floor_ms": "[20, 20, 60]"}):
+        run = train("bsp", **settings, **cluster)
+        summary = run.finish()
+        saved = safetensors.numpy.load_file(run.folder() / "checkpoints/final.safetensors")
+        weights.append(np.concatenate([saved[name].ravel() for name in sorted(saved)]))
+    assert all(summary["steps"]) and max(summary["steps"]) <= 51
+    assert np.linalg.norm(weights[1] - weights[0]) < 1e-4 * np.linalg.norm(weights[0])
 
 
 def test_bsp_with_local_steps_gives_the_same_bits_live_and_simulated(train):

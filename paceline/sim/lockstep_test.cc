@@ -1,0 +1,83 @@
+#include "paceline/sim/lockstep.h"
+
+#include <gtest/gtest.h>
+
+namespace paceline::sim::lockstep {
+namespace lockstep_test {
+
+using protocol::Mode;
+using std::chrono::seconds;
+
+constexpr double kBatch = 0.16;  // seconds at speed 1
+
+// The script makes 300 steps of 32 samples in three epochs.
+lockstep::Setup with_slowdowns(const std::vector<double>& slowdowns) {
+  lockstep::Setup setup{.program = {.steps = 300, .epoch_steps = 100, .counts = false}};
+  setup.run.workers = static_cast<std::uint32_t>(slowdowns.size());
+  for (const double each : slowdowns) {
+    setup.cluster.speeds.push_back({.step = from_seconds(kBatch * each), .jitter = 0.03});
+  }
+  setup.cluster.network.latency = std::chrono::microseconds(50);
+  return setup;
+}
+
+// Expects that the run keeps its promises, and reports about its true speed-up.
+Outcome run_well(const lockstep::Setup& setup, double least_speedup) {
+  Outcome outcome = run(setup);
+  EXPECT_EQ(outcome.failure, "");
+  const double speedup = static_cast<double>(setup.program.steps) * kBatch / outcome.seconds;
+  EXPECT_GE(speedup, least_speedup) << outcome.stats.split->reason;
+  EXPECT_NEAR(outcome.stats.split->speedup.value_or(0), speedup, 0.1 * speedup);
+  return outcome;
+}
+
+// These are the first seeds of `paceline-swarm --lockstep`. CI runs thousands.
+TEST(Lockstep, KeepsEveryPromiseUnderFaults) {
+  std::uint64_t complete = 0;
+  for (std::uint64_t seed = 1; seed <= 200; ++seed) {
+    const Outcome outcome = run(draw_setup(seed));
+    EXPECT_EQ(outcome.failure, "")
+        << "again: paceline-swarm --lockstep --seed " << seed << " --verbose";
+    complete += outcome.end.exit_code == ExitCode::Ok;
+  }
+  EXPECT_GT(complete, 160U);
+}
+
+TEST(Lockstep, ReachesNearlyTheSumOfUnequalSpeedsWithExactSteps) {
+  for (const auto& [slowdowns, possible] : {std::pair(std::vector<double>{1, 1, 1, 3}, 10.0 / 3),
+                                            {{1, 3}, 4.0 / 3},
+                                            {{3, 1}, 4.0 / 3}}) {
+    const Outcome outcome = run_well(with_slowdowns(slowdowns), 0.9 * possible);
+    EXPECT_TRUE(outcome.saved->is_exact);
+    EXPECT_EQ(outcome.steps, std::vector<std::uint64_t>(slowdowns.size(), 300));
+  }
+}
+
+TEST(Lockstep, KeepsExactStepsAndTellsTheTruthWhenStepsAreNoisy) {
+  lockstep::Setup setup = with_slowdowns({1, 1, 1, 1});
+  for (Speed& speed : setup.cluster.speeds) speed.jitter = 0.2;
+  EXPECT_TRUE(run_well(setup, 3).saved->is_exact);
+}
+
+TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
+  EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.split->mode, Mode::Alone);
+
+  lockstep::Setup far = with_slowdowns({1, 1});
+  far.run.workers = 1;
+  far.program.padding = 250'000;
+  far.cluster.links = {std::nullopt, LinkOptions{std::chrono::milliseconds(10), 125'000}};
+  EXPECT_EQ(run_well(far, 0.95).stats.split->mode, Mode::Alone);
+}
+
+TEST(Lockstep, SharesFollowTheSpeeds) {
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.cluster.speeds[1].slow = {{.factor = 3, .from = seconds(5), .until = seconds(1000)}};
+  EXPECT_NEAR(static_cast<double>(run_well(setup, 1.3).shares[0]), 24, 1);
+
+  setup.program.steps = 900;
+  setup.cluster.speeds[1].slow = {{.factor = 50, .from = seconds(5), .until = seconds(20)}};
+  EXPECT_NEAR(static_cast<double>(run_well(setup, 1.2).shares[0]), 16, 1);
+}
+
+}  // namespace lockstep_test
+}  // namespace paceline::sim::lockstep
