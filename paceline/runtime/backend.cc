@@ -19,8 +19,8 @@ std::optional<Backend> wanted_backend(const core::Input& input) {
 core::Outputs refuse(NodeId worker, Backend of_run) {
   const std::string why =
       of_run == Backend::Lockstep
-          ? "the run began with split batches, but this script asks for whole batches. Leave out "
-            "--sync and --split-batches off, and `sync` and `split_batches` in prepare()"
+          ? "the run began with split batches, but this script asks for whole batches. Add "
+            "--split-batches on, and leave `sync` and `split_batches` out of prepare()"
           : "the run began with whole batches under a policy, but this script asks for split "
             "batches. Add --split-batches off, and leave `split_batches` out of prepare()";
   return {core::Log{core::Level::Warning, cat(to_string(worker), " may not join: ", why)},

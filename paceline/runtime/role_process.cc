@@ -27,6 +27,8 @@ namespace paceline::runtime {
 namespace {
 
 constexpr Duration kMetricsEvery = std::chrono::milliseconds(250);
+constexpr Duration kChoiceEvery = std::chrono::seconds(10);
+constexpr int kChoicesAtOnce = 5;
 constexpr Duration kThroughputEvery = std::chrono::seconds(10);
 
 // Runs one role and returns the exit code. If the role cannot start, the launcher gets the error.
@@ -99,6 +101,7 @@ struct Reporting {
   RunProcess& process;
   std::optional<Backend> backend = {};
   std::string reason = coordinator.stats().split.value_or(core::SplitStats{}).reason;
+  Time quiet_until = {};
   decltype(milestones({})) told = {};
 
   core::Outputs step(Time now, const core::Input& input) {
@@ -108,10 +111,16 @@ struct Reporting {
       process.send({.backend = backend = coordinator.backend()});
     const auto reached = milestones(stats);
     if (std::exchange(told, reached) != reached) process.send({.metrics = stats});
-    if (stats.split && !stats.split->reason.empty() && stats.split->reason != reason) {
-      process.send({.notice = reason = stats.split->reason});
-    }
+    if (stats.split) show(now, stats.split->reason);
     return outputs;
+  }
+
+  // On a busy machine the choice may change often. That must not bury the script's own output.
+  void show(Time now, const std::string& chosen) {
+    if (chosen.empty() || chosen == reason || now < quiet_until - kChoicesAtOnce * kChoiceEvery)
+      return;
+    quiet_until = std::max(quiet_until, now) + kChoiceEvery;
+    process.send({.notice = reason = chosen});
   }
 };
 
