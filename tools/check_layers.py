@@ -26,7 +26,7 @@ MAY_INCLUDE = {
     "report": PURE | {"store"},
     "runtime": LIVE | {"core/push/coded", "core/lockstep"},
     "trainers": LIVE | {"core/lockstep"},
-    "cli": LIVE | {"trainers", "core/push/coded"},
+    "cli": LIVE | {"trainers", "core/push/coded", "core/lockstep"},
     "lab": LIVE | {"trainers", "cli", "sim"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
