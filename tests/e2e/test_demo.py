@@ -17,6 +17,6 @@ def test_the_demo_prints_a_row_for_each_way(tmp_path, data):
     command = [sys.executable, ROOT / "tools/demo", "--paceline", BIN / "paceline", "--floor-ms", "20", "--data", tmp_path]
     demo = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert demo.returncode == 0, demo.stderr
-    rows = dict(re.findall(r"^(\w[\w ]*?) +\d+ s +([\d.]+) % +(?:after \d+ s|never|[\d.]+ times sooner)$", demo.stdout, re.M))
+    rows = dict(re.findall(r"^(\w[\w ]*?) +\d+ s +([\d.]+) % +(?:after \d+ s|never; .*|[\d.]+ times sooner)$", demo.stdout, re.M))
     assert list(rows) == ["fastest worker alone", "BSP", "ElasticBSP", "default"]
     assert min(map(float, rows.values())) > 15  # Guessing gives 10 %.
