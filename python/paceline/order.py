@@ -5,8 +5,9 @@ from __future__ import annotations
 import itertools
 import zlib
 from collections.abc import Sized
-from typing import Any
+from typing import Any, NamedTuple
 
+import numpy
 import torch
 from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 
@@ -34,6 +35,42 @@ def _draw_seed(generator: torch.Generator) -> None:
     torch.empty((), dtype=torch.int64, device=generator.device).random_(generator=generator)
 
 
+def _numbers(value: object) -> Any:
+    """Returns a copy of a whole number or a list of indices, also a nested one, or else None."""
+    if isinstance(value, (numpy.ndarray, torch.Tensor)):
+        return _numbers(value.tolist()) if value.ndim == 1 and len(value) and isinstance(value[:1].tolist()[0], int) else None
+    if isinstance(value, list) and value and isinstance(value[0], list):
+        return None if None in (rows := [_numbers(each) for each in value]) else rows
+    if isinstance(value, list):
+        return list(value) if value and isinstance(value[0], (int, numpy.integer)) else None
+    return value if isinstance(value, int) else None
+
+
+class _Attributes:
+    """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it shuffles."""
+
+    def __init__(self, samplers: list[Any]) -> None:
+        self._own = [each for each in samplers if hasattr(each, "__dict__") and not type(each).__module__.startswith("torch.")]
+
+    def read(self) -> dict[tuple[int, str], Any]:
+        return {(number, name): _numbers(value) for number, each in enumerate(self._own) for name, value in vars(each).items()}
+
+    def write(self, values: dict[tuple[int, str], Any]) -> None:
+        for (number, name), value in values.items():
+            attributes = vars(self._own[number])
+            if isinstance(old := attributes.get(name), torch.Tensor):
+                attributes[name] = old.new_tensor(value)
+            else:
+                attributes[name] = numpy.array(value, old.dtype) if isinstance(old, numpy.ndarray) else _numbers(value)
+
+
+class _Draw(NamedTuple):
+    key: tuple[int, int]  # It has the epoch and its foreign seeds.
+    batches: list[Any]
+    states: list[Any]  # The generators have these afterwards,
+    attributes: dict[tuple[int, str], Any]  # and the samplers have these.
+
+
 class Order:
     """Keeps a private copy of the generators that a loader draws from.
 
@@ -56,7 +93,9 @@ class Order:
         self._draws_seed = not is_hidden
         self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
         self._mark = self._generator.get_state()
-        self._drawn: tuple[tuple[int, int], list[Any], list[Any]] | None = None  # It has a key, the batches and the states after them.
+        self._samplers = [self._sampler, getattr(self._sampler, "sampler", None)]
+        self._attributes: dict[tuple[int, str], Any] = {}  # The samplers had them before the current epoch.
+        self._drawn: _Draw | None = None
 
     def has_even_windows(self, accumulation: int) -> bool:
         """Says whether all windows of so many batches have the same number of samples."""
@@ -74,9 +113,12 @@ class Order:
     def batches(self, epoch: int) -> list[Any]:
         """Returns the indices of each batch. Without `run_seed`, only the current epoch can be asked for."""
         key = (epoch, self.foreign_seeds)
-        if self._drawn is None or self._drawn[0] != key:
+        if self._drawn is None or self._drawn.key != key:
+            own = _Attributes(self._samplers)
+            own.write(self._attributes)
             for each in self._epoch_samplers():
                 each.set_epoch(epoch + self._epoch_shift)
+            before = own.read()
             with self._generators.preserved():
                 if self.run_seed is None:
                     self._generators.load(self._states)
@@ -87,21 +129,26 @@ class Order:
                 iterator = iter(self._sampler)
                 if self._draws_seed or self.run_seed is not None:
                     _draw_seed(self._generator)
-                self._drawn = key, list(itertools.islice(iterator, self._limit)), self._generators.states()
-            if (count := len(self._drawn[1])) != self.length:
+                batches, states = list(itertools.islice(iterator, self._limit)), self._generators.states()
+            changed = {name: each for name, each in own.read().items() if None not in (each, before.get(name)) and each != before[name]}
+            # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
+            self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
+            self._drawn = _Draw(key, batches, states, changed)
+            if (count := len(batches)) != self.length:
                 raise InvalidArgument(f"the loader's sampler gives {count} batches, and says {self.length}", "fix its __len__")
-        return self._drawn[1]
+        return self._drawn.batches
 
     def any_batch(self, epoch: int) -> Any:
         """Returns a batch for a dummy step, without drawing an order if there is one."""
-        return (self._drawn[1] if self._drawn else self.batches(epoch))[0]
+        return (self._drawn.batches if self._drawn else self.batches(epoch))[0]
 
     def advance(self, epoch: int) -> None:
         """Moves on from this epoch to the next one."""
         if self.run_seed is None:
             self.batches(epoch)
             assert self._drawn
-            self._states, self._draws_seed, self.foreign_seeds = self._drawn[2], self._draws_seed_again, 0
+            self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
+            self._attributes = dict(self._drawn.attributes)
 
     def count_foreign_seeds(self) -> int:
         """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
@@ -122,14 +169,14 @@ class Order:
 
     def state_dict(self, epoch: int) -> dict[str, Any]:
         numbers = [self.foreign_seeds, self._epoch_shift, int(self._draws_seed)]
-        return {"states": self._states, "numbers": numbers, "digest": self.digest(epoch)}
+        return {"states": self._states, "numbers": numbers, "digest": self.digest(epoch), "attributes": self._attributes}
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
         seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
         self.foreign_seeds, self._draws_seed = min(seeds, _MAX_FOREIGN_SEEDS), bool(draws_seed)
-        self._states, self._drawn = received["states"], None
+        self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
         if self.digest(epoch) != received["digest"]:
             raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")
 
     def _epoch_samplers(self) -> list[Any]:
-        return [each for each in (self._sampler, getattr(self._sampler, "sampler", None)) if hasattr(each, "set_epoch")]
+        return [each for each in self._samplers if hasattr(each, "set_epoch")]
