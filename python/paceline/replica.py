@@ -93,6 +93,7 @@ class Replica:
             {
                 "progress": dataclasses.asdict(self.progress),
                 "optimizers": [each.state_dict() for each in self.optimizers],
+                "attributes": [state.own_attributes(each) for each in self.optimizers],
                 "schedules": [each.state_dict() for each in self.schedules],
                 "scalers": [each.state_dict() for each in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
@@ -149,8 +150,10 @@ class Replica:
             self.order.load_state_dict(received["order"], progress.epoch)
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
-        for optimizer, values in zip(self.optimizers, received["optimizers"]):
+        for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, values)
+            own = state.own_attributes(optimizer)
+            vars(optimizer).update(state.fill_in({name: attributes[name] for name in own.keys() & attributes}, own, "optimizer"))
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))

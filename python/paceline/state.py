@@ -18,7 +18,7 @@ import safetensors.torch
 import torch
 from torch.optim import Optimizer
 
-__all__ = ["fill_in", "laid_out_as", "load_optimizer", "pack", "unpack"]
+__all__ = ["fill_in", "laid_out_as", "load_optimizer", "own_attributes", "pack", "unpack"]
 
 _JSON = "json"
 _SEQUENCES: dict[str, type] = {"list": list, "tuple": tuple}
@@ -126,6 +126,11 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
             optimizer.state[parameter][key] = value.to(loaded.device, dtype)
     for parameter, values in optimizer.state.items():
         values.update({key: laid_out_as(parameter, value) for key, value in values.items()})
+
+
+def own_attributes(optimizer: Optimizer) -> dict[str, float]:
+    """Returns the numbers that an optimizer keeps outside its `state_dict()`. Many hand-written ones count their steps there."""
+    return {name: each for name, each in vars(optimizer).items() if type(each) in (int, float)}
 
 
 def laid_out_as(parameter: torch.Tensor, value: Any) -> Any:
