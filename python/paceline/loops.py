@@ -21,6 +21,8 @@ from paceline.session import Pass, Session, Turn
 
 __all__ = ["EpochLoop", "HiddenLoop", "LoaderLoop", "OwnDataLoop"]
 
+_MAX_DUMMIES = 256  # The other workers wait while a worker that has joined counts up to them.
+
 
 class EpochLoop:
     """What the loops over a shared loader have in common."""
@@ -65,6 +67,7 @@ class LoaderLoop(EpochLoop):
     def __init__(self, session: Session, loader: DataLoader[Any], accumulation: int) -> None:
         super().__init__(session)
         session.use_loader(loader, accumulation)
+        self._length = len(loader)
         whole = type(loader).__iter__
         # Without gradients the script evaluates on its training data, and needs all of it.
         _compat.override(loader, "__iter__", lambda _: self._batches() if torch.is_grad_enabled() else whole(loader))
@@ -91,15 +94,26 @@ class LoaderLoop(EpochLoop):
             raise
 
     def _turns(self) -> Iterator[Turn]:
-        """A script may count batches to accumulate their gradients. After steps without this worker, dummies put its count right."""
-        session, progress = self._session, self._session.progress
         count, turn = 0, self._begin()
         while turn:
-            missed = (turn.index - count) % progress.period if progress.period else min(turn.index - count, progress.open_steps)
-            if missed > 0 and turn.assignment and turn.counts and turn.assignment.mode != "whole":
-                turn = session.dummy_turn()
+            if missed := self._missed_batches(turn, count):
+                turn = self._session.dummy_turn(min(missed, self._session.division.accumulation))
             yield turn
-            count, turn = count + 1, session.next_turn()
+            count, turn = count + len(turn.passes), self._session.next_turn()
+
+    def _missed_batches(self, turn: Turn, count: int) -> int:
+        """A script may count batches to accumulate their gradients. Returns how many dummies put its count right before this turn."""
+        progress, accumulation = self._session.progress, self._session.division.accumulation
+        window = progress.period * accumulation
+        if turn.assignment is None or turn.assignment.mode in ("whole", "coded"):
+            return 0
+        if turn.assignment.is_extra:  # The script must step after its last batch.
+            return -(count + len(turn.passes)) % (window or accumulation)
+        missed = turn.index * accumulation - count
+        if not window:
+            return max(0, min(missed, progress.open_steps * accumulation))
+        # A script finds the end of a short last window by comparing its count with len(loader).
+        return missed if self._length % window and 0 < missed <= _MAX_DUMMIES else missed % window
 
 
 class HiddenLoop(EpochLoop):
@@ -191,6 +205,8 @@ class OwnDataLoop:
     def batch_size(self, whole: int) -> int:
         """Returns this worker's part of a batch."""
         session = self._session
+        if torch.is_inference_mode_enabled():  # The script evaluates. The run could not write into tensors that are made now.
+            return whole
         if not session.has_joined:
             session.division = dataclasses.replace(session.division, batch_size=whole)
             self._begin()

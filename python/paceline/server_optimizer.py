@@ -39,11 +39,10 @@ class ServerOptimizer:
             raise InvalidArgument(f"under a policy with local_steps=1 the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
         (self._optimizer,) = optimizers
         self._groups = {each: number for number, group in enumerate(self._optimizer.param_groups) for each in group["params"]}
-        self.model = model = FlatModel(models, key=lambda each: self._groups.get(each, 0))
+        self.model = model = FlatModel(models, optimizers, key=lambda each: self._groups.get(each, 0))
         if untrained := [name for name, each in zip(model.names[model.buffer_count :], model.parameters) if each not in self._groups]:
             raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
         self.configs = self._read_configs()
-        self._foreign = self._groups.keys() - set(model.parameters)
         self._buffers: list[torch.Tensor] = []  # The servers have these values.
         self._has_warned = False
 
@@ -105,8 +104,6 @@ class ServerOptimizer:
                 "under a policy with local_steps=1 only the learning rate may change, and not momentum, weight decay or the groups",
                 f"give OneCycleLR cycle_momentum=False, or {_WAY_OUT}",
             )
-        if any(each.grad is not None for each in self._foreign):
-            raise InvalidArgument("the optimizer trains parameters that paceline.prepare() did not get", "give it all models")
 
     def check_skipped(self) -> None:
         """The script has made a backward pass without a step. That is right only if it drops the gradient, as GradScaler does."""

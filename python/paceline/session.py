@@ -260,8 +260,8 @@ class Session:
             self._reader.end_epoch()
         return None
 
-    def dummy_turn(self) -> Turn:
-        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler.
+    def dummy_turn(self, passes: int = 0) -> Turn:
+        """Begins a turn that changes neither the model, nor an optimizer, nor a scheduler. By default it has the passes of a window.
 
         If the script has not begun to train the open turn, `next_turn` returns that one again.
         """
@@ -271,8 +271,8 @@ class Session:
                 self._undo()
         self.end_turn()
         batch = self._order.any_batch(self.progress.epoch) if self._order else None
-        passes = [Pass(batch, 0.0, updates=False)] * (self.division.accumulation if self.division.keeps_passes else 1)
-        return self._open(Turn(self.progress.step, self.epoch, 0, passes, None))
+        passes = passes or (self.division.accumulation if self.division.keeps_passes else 1)
+        return self._open(Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False)] * passes, None))
 
     def read(self, one: Pass) -> Any:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
@@ -355,6 +355,8 @@ class Session:
                 "paceline: this worker had a part of the batch. If the script needs whole batches, pass split_batches=False to "
                 "paceline.prepare(), or --split-batches off to `paceline run`"
             )
+        if self.settings.rank == 0 and self.progress.step > 1 and self.components.optimizers and not (has_failed or self.progress.updates):
+            logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
         if self.turn and self.turn.has_updated and not has_failed:  # The script calls next() on its loader by itself.
             self.end_turn()
         self._is_in_epoch, self.turn = False, None
@@ -389,15 +391,20 @@ class Session:
         return loss.new_tensor(self.gradients.mean_of(loss.item() * self.gradients.factor)) if self.turn else loss
 
     def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
+        progress = self.progress
         if turn := self.turn:
             counts = was_allowed and turn.counts
             if not (counts and turn.has_updated):
-                self.progress.updates += counts
+                progress.updates += counts
                 for schedule in self.replica.schedules:
                     schedule.note_update(counts)
-            self.progress.calls += counts
+            progress.calls += counts
             turn.has_updated |= was_allowed or turn.assignment is None
-        elif self.has_joined or self._order:
+        elif progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
+            if optimizer is self.components.optimizers[-1]:
+                progress.updates, progress.open_steps = progress.updates + 1, 0
+                self.replica.mark_trained()
+        elif (self.has_joined or self._order) and not self.is_behind:
             _warn_of_step_outside_loop()
         if self.on_update:
             self.on_update(optimizer, True)
@@ -415,7 +422,7 @@ class Session:
         components, options = self.components, self.options
         components.complete()
         self._guard_optimizers()
-        model = FlatModel(components.models)
+        model = FlatModel(components.models, components.optimizers)
         self.division = dataclasses.replace(self.division, least=min(model.least_part(), max(1, self.division.batch_size)))
         schedules = [Schedule(each, self._holds_schedulers, lambda: self.turn is not None) for each in components.schedulers]
         replica = Replica(model, components.optimizers, schedules, components.scalers, self._order, self.progress, options.after_refresh)

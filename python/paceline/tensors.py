@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
+from torch.optim import Optimizer
 
 from paceline import _compat
 from paceline.errors import InvalidArgument
@@ -63,7 +64,8 @@ def _share_an_accelerator(tensors: Sequence[torch.Tensor]) -> bool:
 class FlatModel:
     """The tensors that travel: first the floating-point buffers, then the parameters that train.
 
-    A backward pass completes the vector from its end. `key` sorts the parameters in another way.
+    A backward pass completes the vector from its end. `key` sorts the parameters in another way. The optimizers may train parameters
+    that no model has, such as the temperature of a loss. These travel too.
 
     Raises
     ------
@@ -71,7 +73,9 @@ class FlatModel:
         No parameter trains, or one is complex.
     """
 
-    def __init__(self, models: Sequence[torch.nn.Module], key: Callable[[torch.Tensor], int] | None = None) -> None:
+    def __init__(
+        self, models: Sequence[torch.nn.Module], optimizers: Sequence[Optimizer] = (), key: Callable[[torch.Tensor], int] | None = None
+    ) -> None:
         self.modules = [_compat.unwrap(each) for each in models]
         self._aliases: dict[torch.Tensor, list[str]] = {}
         buffers: dict[torch.Tensor, tuple[str, torch.nn.Module, str]] = {}
@@ -84,6 +88,8 @@ class FlatModel:
                 if name in saved and buffer.numel() > 0:
                     path, _, attribute = name.rpartition(".")
                     buffers.setdefault(buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute))
+        for number, each in enumerate(each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]):
+            self._aliases.setdefault(each, [f"optimizer.{number}"])
         # A module may replace a buffer, so this keeps its owner.
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
         self.parameters = [each for each in self._aliases if each.requires_grad and each.numel() > 0]

@@ -4,6 +4,7 @@ import copy
 import dataclasses
 import itertools
 import pickle
+import random
 
 import pytest
 import torch
@@ -26,6 +27,33 @@ def shares(step):
     return [6, 2] if step < 2 else [3, 5] if step < 13 else [1, 4, 3]
 
 
+class Buckets:
+    """A batch sampler that shuffles its list in place, and counts its epochs."""
+
+    def __init__(self):
+        self.batches, self.epochs = [list(range(first, min(first + 8, 77))) for first in range(0, 77, 8)], 0
+
+    def __len__(self):
+        return len(self.batches)
+
+    def __iter__(self):
+        self.epochs += 1
+        random.Random(self.epochs).shuffle(self.batches)
+        return iter(self.batches)
+
+
+class Counting(torch.optim.Optimizer):
+    def __init__(self, parameters):
+        super().__init__(parameters, {"lr": 0.1})
+        self.count = 0
+
+    def step(self):
+        self.count += 1
+        for each in self.param_groups[0]["params"]:
+            if each.grad is not None:
+                each.data -= self.param_groups[0]["lr"] / self.count**0.5 * each.grad
+
+
 @dataclasses.dataclass
 class Script:
     """Trains 77 samples for three epochs. Its main worker validates with another loader."""
@@ -41,6 +69,8 @@ class Script:
     clips_to: float = 0.5
     stops_at: int = -1
     uses_epochs: bool = False
+    steps_after_loop: bool = False
+    has_own_parts: bool = False  # It has its own batch sampler, and a parameter outside the model.
 
     def make_model(self):
         return nn.Sequential(nn.Linear(4, 6), nn.Tanh(), nn.Linear(6, 6), nn.Tanh(), nn.Linear(6, 1))
@@ -53,8 +83,11 @@ class Script:
         inputs = torch.randn(77, 4)
         data = TensorDataset(inputs, inputs.sum(1, keepdim=True).sin())
         loader = DataLoader(data, 8, shuffle=True, **copy.deepcopy(self.loader_options))
-        model = self.make_model()
-        optimizer = self.optimizer(model.parameters())
+        model, self_made = self.make_model(), []
+        if self.has_own_parts:
+            loader, self_made = DataLoader(data, batch_sampler=Buckets()), [torch.ones(1, requires_grad=True)]
+            model.register_forward_hook(lambda _, __, output: output * self_made[0])
+        optimizer = self.optimizer([*model.parameters(), *self_made])
         by_step, by_epoch = lr_scheduler.CosineAnnealingLR(optimizer, 40), lr_scheduler.ExponentialLR(optimizer, 0.7)
         if session:
             session.add(model, optimizer, by_step, by_epoch)
@@ -69,12 +102,16 @@ class Script:
                     optimizer.step(lambda: optimizer.zero_grad() or self.backward(session, model, *batch))
                 else:
                     self.backward(session, model, *batch)
-                    if (number + 1) % self.accumulation and number + 1 < len(loader):
+                    if (number + 1) % self.accumulation and (self.steps_after_loop or number + 1 < len(loader)):
                         continue
                     nn.utils.clip_grad_norm_(model[1:].parameters(), self.clips_to)
                     optimizer.step()
                 optimizer.zero_grad()
                 by_step.step()
+                updates += 1
+            if self.steps_after_loop:
+                optimizer.step()
+                optimizer.zero_grad()
                 updates += 1
             by_epoch.step()
             if not session or session.settings.rank == 0:
@@ -123,8 +160,10 @@ SCRIPTS = {
     "epochs()": Script(uses_epochs=True),
     "own generator": Script(loader_options={"generator": torch.Generator().manual_seed(3)}),
     "processes": Script(loader_options={"num_workers": 1, "persistent_workers": True}),
-    "accumulation": Script(accumulation=2),
-    "accumulation that prepare() does not know": Script(accumulation=4, is_told=False),
+    "accumulation": Script(accumulation=3),
+    "a last step after the loop": Script(accumulation=4, is_told=False, steps_after_loop=True),
+    "own sampler, optimizer and parameter": Script(optimizer=Counting, has_own_parts=True),
+    "accumulation that prepare() does not know": Script(accumulation=3, is_told=False),
     "summed loss": Script(accumulation=2, reduction="sum", optimizer=lambda each: torch.optim.SGD(each, 0.1)),
     "tokens": Script(has_tokens=True),
     "gradients by hand": Script(sets_gradients=True, clips_to=1e9),
@@ -141,7 +180,7 @@ SCRIPTS = {
 def test_workers_train_what_the_script_trains_alone(monkeypatch, name):
     monkeypatch.setattr(tensors, "_BUCKET", 5)
     script = SCRIPTS[name]
-    stride = 2 if name in ("accumulation", "summed loss") else 1  # These have half as many steps.
+    stride = script.accumulation if script.is_told else 1
     run = FakeRun(lambda step: shares(stride * step))
     weights, *counts = script(None)
     for own, *own_counts in run.train(script, 2 if name == "break" else 3):
