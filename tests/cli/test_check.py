@@ -44,7 +44,7 @@ def test_json_has_the_plan(paceline, config):
     assert plan["samples"] == 30000 and plan["epochs"] == 0.5 and plan["pushes"] == 938
     assert plan["config"]["sync"]["policy"] == "ssp:3"
     assert plan["config"]["train"]["epochs"] is None
-    assert tomllib.loads(plan["toml"])["sync"] == plan["config"]["sync"]
+    assert tomllib.loads(plan["toml"])["sync"] | {"compression": None} == plan["config"]["sync"]
     assert plan["processes"] == {"coordinator": 1, "servers": 2, "workers": 4, "evaluator": 1}
     assert plan["policy"]["file"] == "paceline/algo/sync/ssp.cc"
     assert plan["memory_bytes"]["servers"] == 4 * plan["parameters"] * (1 + 4), "the model, and a push of each worker"

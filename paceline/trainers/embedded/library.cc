@@ -21,16 +21,18 @@
 #include "paceline/runtime/control_service.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
+#include "paceline/trainers/embedded/description.h"
 #include "paceline/trainers/embedded/exchange.h"
 #include "paceline/trainers/embedded/policy.h"
 
 namespace {
 
 using namespace paceline;
+using script::put;
 
 // Throws if the description is wrong.
 core::TrainerInfo info_of(const nlohmann::json& description) {
-  core::TrainerInfo info{.tensors = {},
+  core::TrainerInfo info{.tensors = script::tensors_of(description),
                          .dataset_size = description.at("epoch_steps"),
                          .reads_ahead = description.at("reads_ahead"),
                          .untrained = description.at("untrained"),
@@ -40,13 +42,6 @@ core::TrainerInfo info_of(const nlohmann::json& description) {
                          .keeps_optimizer = true};
   if (const nlohmann::json& steps = description.at("local_steps"); !steps.is_null()) {
     info.local_steps = steps.get<std::uint64_t>();
-  }
-  for (const nlohmann::json& each : description.at("tensors")) {
-    info.tensors.push_back({.name = each.at("name"),
-                            .shape = each.at("shape"),
-                            .kind = each.at("is_buffer") ? TensorKind::Buffer : TensorKind::Trained,
-                            .aliases = each.at("aliases"),
-                            .group = each.value("group", 0U)});
   }
   for (const nlohmann::json& each : description.at("optimizers")) {
     const optim::OptimizerConfig usual;
@@ -127,12 +122,6 @@ Payload payload_of(std::span<const float> numbers) {
 }
 
 std::unique_ptr<Member> member;
-
-void put(const std::string& text, char* to, std::size_t size) {
-  const std::size_t length = std::min(text.size(), size - 1);
-  std::memcpy(to, text.data(), length);
-  to[length] = '\0';
-}
 
 }  // namespace
 

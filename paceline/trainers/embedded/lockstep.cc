@@ -19,6 +19,7 @@
 #include "paceline/protocol/validate.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/run_process.h"
+#include "paceline/trainers/embedded/description.h"
 
 namespace paceline::script {
 namespace {
@@ -35,6 +36,7 @@ constexpr std::size_t kFloatsAtOnce = std::size_t{1} << 20U;
 // Throws if the description is wrong.
 protocol::Enroll enroll_of(const json& description) {
   protocol::Enroll script{.process_id = runtime::draw_process_id(),
+                          .tensors = tensors_of(description),
                           .untrained = description.value("untrained", ""),
                           .units = description.at("units"),
                           .least = description.at("least"),
@@ -46,13 +48,6 @@ protocol::Enroll enroll_of(const json& description) {
                           .must_split = description.value("must_split", false)};
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
     script.local_steps = steps.get<std::uint64_t>();
-  }
-  for (const json& each : description.at("tensors")) {
-    script.tensors.push_back(
-        {.name = each.at("name"),
-         .shape = each.at("shape"),
-         .kind = each.at("is_buffer") ? TensorKind::Buffer : TensorKind::Trained,
-         .aliases = each.at("aliases")});
   }
   return script;
 }
@@ -275,10 +270,6 @@ std::string turn_json(const Worker& worker) {
               {"run_epoch", worker.run_epoch()},
               {"is_exact", worker.position().is_exact}}
       .dump();
-}
-
-void put(std::string_view text, char* to, std::size_t size) {
-  if (size > 0) to[text.copy(to, size - 1)] = '\0';
 }
 
 }  // namespace
