@@ -13,6 +13,8 @@ namespace {
 
 constexpr WorkerId kMainWorker{0};  // Its script prints, validates and saves.
 constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
+// Another mode or other workers must seem better for so long, because a busy host has bad moments.
+constexpr Duration kPatience = std::chrono::seconds(2);
 constexpr Duration kBackUpLoneWorker = std::chrono::seconds(2);
 // Another host keeps a copy of the newest checkpoint, in case this host is lost.
 constexpr Duration kCheckpointWithOtherHosts = std::chrono::seconds(10);
@@ -142,9 +144,12 @@ void Training::continue_rounds() {
     if (plan_.is_trial || out_.now() - chosen_ >= kChooseEvery) {
       const std::vector<Candidate> all = candidates(nullptr);
       std::optional<Plan> plan = choose(situation_, all, plan_);
-      wants_barrier_ = !plan || !plan->continues(plan_);
-      if (wants_barrier_) return;
-      adopt(std::move(*plan), all);
+      if (plan && plan->continues(plan_)) {
+        adopt(std::move(*plan), all);
+      } else if (!plan || plan->is_trial || plan_.is_trial || out_.now() - chosen_ >= kPatience) {
+        wants_barrier_ = true;
+        return;
+      }
     }
     rounds_.assign(plan_, until_);
   }

@@ -119,7 +119,7 @@ class Training {
   Plan plan_;
   Plan explained_;                   // The user was told of this plan.
   std::size_t explained_among_ = 0;  // At most so many workers were there then.
-  Time chosen_{};                    // The run last considered other plans then.
+  Time chosen_{};                    // The plan was the best one then.
   std::uint64_t epoch_ = 0;          // The scripts that train are in this epoch,
   std::uint64_t until_ = 0;          // which ends before this step.
   bool wants_barrier_ = false;
