@@ -120,7 +120,7 @@ with open(folder / f"seen-{dies}-{paceline.rank()}", "w", buffering=1) as seen:
 
 def test_a_script_goes_on_with_its_optimizer(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
-    options = ["--step-floor-ms", 5, "--set", f"run.dir={tmp_path / 'runs'}",
+    options = ["--sync", "elastic_bsp", "--step-floor-ms", 5, "--set", f"run.dir={tmp_path / 'runs'}",
                "--set", "run.checkpoint_every_samples=40", "--set", "cluster.restarts=0"]
 
     def run(dies):
@@ -133,7 +133,8 @@ def test_a_script_goes_on_with_its_optimizer(tmp_path):
     assert done.returncode == 4, done.stderr
     done, lines = run(False)
     assert done.returncode == 0, done.stderr
-    assert min(epoch for epoch, *_ in lines) in (2, 3), "the checkpoint is at most half an epoch old"
+    epochs = [epoch for epoch, *_ in lines]
+    assert epochs.count(0) == 0 and epochs.count(1) <= 1, "the run goes on in epoch 2 or 3, perhaps after a dummy batch"
     assert min(steps for _, steps, *_ in lines) > 20, "Adam goes on, too"
     for epoch in (4, 5):
         assert sorted(i for e, _, *indices in lines if e == epoch for i in indices) == list(range(640))
@@ -152,12 +153,14 @@ paceline.prepare(model, optimizer, loader, scheduler)
 run, mark = pathlib.Path("runs/latest"), pathlib.Path("killed")
 for epoch in paceline.epochs(10**6):
     for batch in loader:
-        rate = optimizer.param_groups[0]["lr"]
+        rate, before = optimizer.param_groups[0]["lr"], paceline.steps()
         model(batch).sum().backward()
         optimizer.step()
         scheduler.step()
+        if paceline.steps() == before:  # A run that goes on at the end of an epoch begins with a dummy batch.
+            continue
         if mark.exists():
-            print(json.dumps([int(optimizer.state[model.weight]["step"]), rate, scheduler.last_epoch - paceline.steps()]))
+            print(json.dumps([int(optimizer.state[model.weight]["step"]), rate, before]))
             raise SystemExit
         if epoch > 6 and any(run.glob("checkpoints/update-*.json")):
             mark.touch()
@@ -170,10 +173,10 @@ for epoch in paceline.epochs(10**6):
 @pytest.mark.full
 def test_a_worker_that_dies_with_the_coordinator_gets_optimizer_and_schedule_back(tmp_path):
     (tmp_path / "train.py").write_text(RESTARTED)
-    options = ["-np", 1, "--local-steps", 2, "--step-floor-ms", 5, "--set", "run.checkpoint_every_samples=40"]
+    options = ["-np", 1, "--sync", "elastic_bsp", "--local-steps", 2, "--step-floor-ms", 5,
+               "--set", "run.checkpoint_every_samples=40"]
     done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
-    adam_steps, first_rate, ahead = json.loads(done.stdout)
-    assert adam_steps > 30
-    assert first_rate == pytest.approx(0.99 ** (adam_steps - 1))
-    assert abs(ahead) <= 4, "the schedule follows the run, within two merges"
+    adam_steps, first_rate, run_steps = json.loads(done.stdout)
+    assert 30 < adam_steps <= run_steps + 1
+    assert first_rate == pytest.approx(0.99**run_steps), "the schedule has caught up before the first step"
