@@ -94,7 +94,7 @@ def work(args: argparse.Namespace) -> None:
 
         loader = torch.utils.data.DataLoader(torch.zeros(BATCH * args.steps, 1), BATCH)
         live.wait_for_all()
-        result = time_steps(*paceline.prepare(model, optimizer, loader))
+        live.report(**time_steps(*paceline.prepare(model, optimizer, loader)))
     else:
         torch.distributed.init_process_group("gloo", init_method="tcp://10.78.0.1:29500", rank=args.rank, world_size=2)
         if args.slowness:
@@ -106,8 +106,9 @@ def work(args: argparse.Namespace) -> None:
                 begun = time.perf_counter()
                 torch.distributed.all_reduce(vector)
                 result["seconds"].append(time.perf_counter() - begun)
-        torch.distributed.destroy_process_group()
-    live.report(**result)
+        live.report(**result)
+        torch.distributed.barrier()
+        os._exit(0)  # Destroying gloo's process group sometimes hangs.
 
 
 def measure(args: argparse.Namespace, hosts: list[list[str]], case: str) -> dict:
