@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -46,7 +47,12 @@ def local_rate_factor(optimizer: Optimizer, share: float) -> float:
 
 
 def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
-    """Wraps the `step` of any optimizer. A step that is left out still runs its closure once."""
+    """Wraps the `step` of any optimizer. A step that is left out still runs its closure once.
+
+    An optimizer that cannot do without a closure decides by its loss, as LBFGS does. So it gets the loss of the whole batch.
+    """
+    parameter = inspect.signature(type(optimizer).step).parameters.get("closure")
+    reads_loss = parameter is not None and parameter.default is parameter.empty
 
     def step(inner: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
@@ -66,8 +72,8 @@ def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
             nonlocal result
             assert closure
             result = closure()
-            if isinstance(optimizer, torch.optim.LBFGS):  # It decides by the loss how often it calls the closure.
-                result = listener.mean_loss(result)
+            if reads_loss and result is not None:
+                result = listener.mean_loss(torch.as_tensor(result))
             if not begin_update():
                 raise _NoUpdate
             return result
