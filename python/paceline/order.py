@@ -17,7 +17,7 @@ from paceline.generators import Generators
 __all__ = ["Order", "can_share"]
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
-_MAX_FOREIGN_SEEDS = 64
+_RESEEDED = 64  # From here on, `foreign_seeds` stands for a call of `manual_seed`.
 
 
 def can_share(loader: object) -> bool:
@@ -77,7 +77,7 @@ class Order:
     The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
     differ. Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of these
     seeds at an epoch's first step, and `foreign_seeds` skips them. If the script itself loops over this loader (`is_hidden`), the seed
-    of that loop is one of them.
+    of that loop is one of them. If the script has seeded the generator anew, they agree on `_RESEEDED` plus that seed instead.
     """
 
     def __init__(self, loader: DataLoader[Any], is_hidden: bool = False, limit: int | None = None) -> None:
@@ -124,7 +124,9 @@ class Order:
                     self._generators.load(self._states)
                 else:
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
-                for _ in range(self.foreign_seeds):
+                if self.foreign_seeds >= _RESEEDED:
+                    self._generator.manual_seed(self.foreign_seeds - _RESEEDED)
+                for _ in range(self.foreign_seeds if self.foreign_seeds < _RESEEDED else 0):
                     _draw_seed(self._generator)
                 iterator = iter(self._sampler)
                 if self._draws_seed or self.run_seed is not None:
@@ -155,11 +157,12 @@ class Order:
         trial = torch.Generator(self._generator.device)
         trial.set_state(self._mark)
         self._mark = self._generator.get_state()
-        for count in range(_MAX_FOREIGN_SEEDS):
+        for count in range(_RESEEDED):
             if torch.equal(trial.get_state(), self._mark):
                 return count
             _draw_seed(trial)
-        return 0
+        seed = self._generator.initial_seed()
+        return _RESEEDED + seed if seed < 2**32 and torch.equal(trial.manual_seed(seed).get_state(), self._mark) else 0
 
     def digest(self, epoch: int) -> int:
         """Returns a checksum of some of the epoch's batches."""
@@ -172,8 +175,8 @@ class Order:
         return {"states": self._states, "numbers": numbers, "digest": self.digest(epoch), "attributes": self._attributes}
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
-        seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
-        self.foreign_seeds, self._draws_seed = min(seeds, _MAX_FOREIGN_SEEDS), bool(draws_seed)
+        self.foreign_seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
+        self._draws_seed = bool(draws_seed)
         self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
         if self.digest(epoch) != received["digest"]:
             raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")

@@ -430,6 +430,7 @@ class Session:
             self._order.begin(self.progress.epoch)
             if self.settings.rank:
                 seed_apart(self.settings.rank)
+            self._order.count_foreign_seeds()  # What was drawn so far does not count.
         backend = self._connect(self.settings, options, self._enrollment(), replica)
         if self._order and not backend.replicates:
             self._order.run_seed = self.settings.seed

@@ -69,6 +69,7 @@ class Script:
     clips_to: float = 0.5
     stops_at: int = -1
     uses_epochs: bool = False
+    reseeds: bool = False
     steps_after_loop: bool = False
     has_own_parts: bool = False  # It has its own batch sampler, and a parameter outside the model.
 
@@ -95,6 +96,8 @@ class Script:
             loop = self.loop(session, loader, *[self.accumulation if self.is_told else 1] * (self.loop is LoaderLoop))
         epoch = updates = 0
         while (epoch := loop.enter(epoch) if session and self.uses_epochs else epoch) < 3:
+            if self.reseeds and epoch:
+                torch.manual_seed(100 + epoch)
             for number, batch in enumerate(loader):
                 if number == self.stops_at:
                     break
@@ -157,7 +160,7 @@ class Experts(Script):
 
 SCRIPTS = {
     "plain": Script(),
-    "epochs()": Script(uses_epochs=True),
+    "epochs() with a seed for each": Script(uses_epochs=True, reseeds=True),
     "own generator": Script(loader_options={"generator": torch.Generator().manual_seed(3)}),
     "processes": Script(loader_options={"num_workers": 1, "persistent_workers": True}),
     "accumulation": Script(accumulation=3),
