@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
 import threading
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Any
 
 import torch
@@ -66,13 +67,35 @@ class LoaderLoop(EpochLoop):
 
     def __init__(self, session: Session, loader: DataLoader[Any], accumulation: int) -> None:
         super().__init__(session)
-        session.use_loader(loader, accumulation)
+        inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
+        session.use_loader(inner, accumulation)
         self._length = len(loader)
         whole = type(loader).__iter__
+        parts = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
         # Without gradients the script evaluates on its training data, and needs all of it.
-        _compat.override(loader, "__iter__", lambda _: self._batches() if torch.is_grad_enabled() else whole(loader))
+        _compat.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
 
-    def _batches(self) -> Iterator[Any]:
+    def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
+        """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
+        from accelerate.utils import send_to_device
+
+        session, last, passes_left = self._session, None, 0
+        loader.begin()
+        try:
+            with contextlib.closing(self._batches()) as batches:
+                for batch in batches:
+                    turn = session.turn
+                    assert turn
+                    if turn is not last:
+                        last, passes_left = turn, len(turn.passes)
+                    passes_left -= 1
+                    ends_early = turn.index + 1 >= session.epoch_steps or len(turn.passes) != session.division.accumulation
+                    loader.end_of_dataloader = ends_early and passes_left == 0
+                    yield batch if loader.device is None else send_to_device(batch, loader.device)
+        finally:
+            loader.end()
+
+    def _batches(self) -> Generator[Any, None, None]:
         session = self._session
         loop = self._loop = object()
         try:

@@ -338,3 +338,28 @@ def test_adam_makes_larger_local_steps_on_a_part_and_keeps_its_rate(kind, change
     optimizer.step()
     assert before - model.bias.item() == pytest.approx(change, rel=1e-4)
     assert optimizer.param_groups[0]["lr"] == 0.1
+
+
+@pytest.mark.full
+def test_a_script_may_keep_accelerate():
+    """Each epoch has five batches, so Accelerate must hear that its last window is short."""
+    from accelerate import Accelerator
+
+    def script(session):
+        torch.manual_seed(1)
+        accelerator, model = Accelerator(cpu=True, gradient_accumulation_steps=3), nn.Linear(2, 1)
+        loader = DataLoader(torch.randn(40, 2), 8, shuffle=True)
+        model, optimizer, loader = accelerator.prepare(model, torch.optim.SGD(model.parameters(), 0.1), loader)
+        if session:
+            session.add(model, optimizer)
+            LoaderLoop(session, loader, 3)
+        for _ in range(2):
+            for batch in loader:
+                with accelerator.accumulate(model):
+                    accelerator.backward(model(batch).square().mean())
+                    optimizer.step()
+                    optimizer.zero_grad()
+        return model.weight
+
+    # Accelerate keeps its state in globals, so one process can have only one worker.
+    torch.testing.assert_close(FakeRun(lambda step: [8]).train(script, 1)[0], script(None))
