@@ -157,6 +157,8 @@ class Run final : Host, Script::Listener {
       processes_[pid].frozen_until =
           std::max(processes_[pid].frozen_until, world_.now() + fault.length);
     } else if (fault.kind == Fault::Kind::Kill) {
+      // The next coordinator cannot ask workers that have ended.
+      may_fail_ = may_fail_ || (fault.node == kCoordinator && alive_.size() == 1);
       end_process(pid, {.node = fault.node,
                         .signal = 9,
                         .cause = "killed",
@@ -286,10 +288,9 @@ class Run final : Host, Script::Listener {
     if (!replica) return fail(cat("a checkpoint cannot be read: ", to_string(replica.error())));
     protocol::Position position = replica->position;
     position.weights = Rng(outcome_.events).next();  // A checkpoint keeps no id.
-    // A script may give its replica just after it has skipped a step that the others still make.
-    const bool may_lack = program.skips_alone && save.when == core::Save::When::Running;
+    // A script may give its replica, or end, just after it has skipped a step that the others make.
     if (const std::string wrong = judge_.check(floats(replica->model), position);
-        !wrong.empty() && !may_lack) {
+        !wrong.empty() && !program.skips_alone) {
       fail(cat(wrong, " (checkpoint)"));
     }
     when_awake(pid, world_.now() + kWrite, [this, pid, checkpoint, position] {
@@ -341,18 +342,19 @@ class Run final : Host, Script::Listener {
       return cat("promise 6: the run saves ", trained, " of ", most_trained_, " trained positions");
     }
     if (exit_code == ExitCode::Interrupted || outcome_.end.why == kScriptFailed) return {};
-    if (exit_code != ExitCode::Ok) {
-      return cluster_.may_fail ? "" : cat("promise 5: the run fails: ", outcome_.end.why);
-    }
     // Nobody can train what is owed when a script ends without notice.
     const bool ends_early =
         program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
+    if (exit_code != ExitCode::Ok) {
+      const bool may_fail = may_fail_ || (ends_early && has_whole_batches_ && !loses_nobody);
+      return may_fail ? "" : cat("promise 5: the run fails: ", outcome_.end.why);
+    }
+    // Such a script may have counted steps that are lost, or that belong to other workers.
+    if (ends_early && outcome_.saved && (has_whole_batches_ || !loses_nobody)) return {};
     std::uint64_t steps = program.steps;
     if (program.breaks_after > 0) {
       steps = (program.steps - 1) / program.epoch_steps * program.breaks_after + 1;
     }
-    // A script that takes whole batches leaves its epoch as soon as it is given a later step.
-    if (program.breaks_after > 0 && has_whole_batches_) steps = 0;
     if (saved.step >= steps && (ends_early || trained == steps * program.units)) return {};
     return cat("promise 6: a complete run saves step ", saved.step, " with ", trained,
                " positions");
@@ -393,6 +395,7 @@ class Run final : Host, Script::Listener {
   Time progressed_{};
   std::uint64_t most_trained_ = 0;
   bool has_whole_batches_ = false;
+  bool may_fail_ = cluster_.may_fail;
   std::map<std::uint64_t, std::vector<float>> returns_;  // by epoch
   Outcome outcome_;
 };

@@ -28,7 +28,7 @@ Members::Members(std::uint32_t own, const Timeouts& timeouts, Outbox& out, RunSt
   add_slots(std::max(own, static_cast<std::uint32_t>(stats.workers.size())));
   for (std::uint32_t w = 0; w < size(); ++w) {
     WorkerStats::State& state = stats.workers[w].state;
-    members_[w].is_awaited = is_first || state != WorkerStats::State::Out;
+    members_[w].is_awaited = is_first || w < own || state != WorkerStats::State::Out;
     members_[w].is_gone = w >= own;
     state = WorkerStats::State::Out;
   }

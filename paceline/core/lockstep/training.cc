@@ -336,7 +336,8 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     const bool has_ended = presence.report && presence.report->has_ended;
-    const bool is_late = is_complete_ && worker != kMainWorker;
+    // A worker that comes back may have the last model, so its report comes first.
+    const bool is_late = is_complete_ && worker != kMainWorker && presence.report;
     if (!presence.is_leaving && !is_late && (!has_ended || worker == kMainWorker)) continue;
     const bool may_be_last = holds(worker, lead.position, false) && (!has_holders || has_ended);
     if (may_be_last && !backup_.covers(lead.position)) {
