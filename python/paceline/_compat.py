@@ -180,7 +180,7 @@ class LightningLoop:
     @property
     def wants_to_stop(self) -> bool:
         """Lightning has reached `max_steps`, or follows `should_stop`."""
-        return self._loop.done
+        return bool(self._loop.done)
 
     def set_epoch(self, epoch: int) -> None:
         """So many epochs are complete."""
@@ -208,7 +208,7 @@ class LightningLoop:
 
     def is_validation_due(self) -> bool:
         """Says whether Lightning validates after the batch of `set_batches`."""
-        return self._is_validation_due(None)
+        return bool(self._is_validation_due(None))
 
     def end_step(self, validates: bool) -> None:
         """Validates, steps the schedulers that need a metric, and flushes the loggers."""

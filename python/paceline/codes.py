@@ -103,7 +103,7 @@ class Code:
         padded = numpy.zeros((len(mine), self.components * length), mine.dtype)
         padded[:, : mine.shape[1]] = mine
         parts = padded.reshape(len(mine), self.components, length)
-        return numpy.einsum("pc,pcl->l", self.encoding[worker, held], parts).astype(mine.dtype)
+        return numpy.asarray(numpy.einsum("pc,pcl->l", self.encoding[worker, held], parts), mine.dtype)
 
     def decoding(self, survivors: Any) -> NDArray[Any]:
         """The weights [m, len(survivors)] that turn their payloads into the sum's components.
@@ -132,7 +132,7 @@ class Code:
                     f"({length},) for a gradient of {size}",
                 )
         sent = numpy.array(arrays).reshape(len(arrays), length)
-        return (self.decoding(survivors) @ sent).reshape(-1)[:size].astype(sent.dtype)
+        return numpy.asarray((self.decoding(survivors) @ sent).reshape(-1)[:size], sent.dtype)
 
     def sketch(self, shape: tuple[int, int], rank: int, seed: int = 1) -> Sketch:
         """The same code for sketches of a layer whose gradients' sum has a low rank.

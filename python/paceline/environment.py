@@ -8,11 +8,13 @@ import functools
 import json
 import os
 import pathlib
-from typing import Any
+from typing import Any, cast
 
 from paceline.errors import InvalidArgument, Unavailable
 
-__all__ = ["Settings", "ask_for_status", "library", "settings"]
+__all__ = ["Settings", "Signatures", "ask_for_status", "declare", "library", "settings"]
+
+Signatures = dict[str, tuple[type | None, list[type]]]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -53,6 +55,14 @@ def library() -> ctypes.CDLL:
     return ctypes.CDLL(str(pathlib.Path(__file__).with_name("libpaceline_worker.so")))
 
 
+def declare(prefix: str, signatures: Signatures) -> ctypes.CDLL:
+    """Gives these functions of the library their types of result and arguments, and returns the library."""
+    for name, (result, arguments) in signatures.items():
+        function = getattr(library(), f"{prefix}_{name}")
+        function.restype, function.argtypes = result, arguments
+    return library()
+
+
 def ask_for_status(folder: str) -> dict[str, Any]:
     """Returns what `paceline status --json` prints."""
     ask = library().paceline_status
@@ -60,4 +70,4 @@ def ask_for_status(folder: str) -> dict[str, Any]:
     text = ctypes.create_string_buffer(1 << 20)
     if ask(os.fsencode(folder), text, len(text)):
         raise Unavailable(text.value.decode(errors="replace"))
-    return json.loads(text.value)
+    return cast("dict[str, Any]", json.loads(text.value))

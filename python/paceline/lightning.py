@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 import torch
 from lightning.fabric.utilities.rank_zero import rank_zero_only
@@ -76,7 +76,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit = _Fit(self.lightning_module.trainer, current())
 
     def backward(self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any) -> torch.Tensor:
-        return super().backward(self._fit.scale(closure_loss) if self._fit else closure_loss, optimizer, *args, **kwargs)
+        loss = self._fit.scale(closure_loss) if self._fit else closure_loss
+        return cast("torch.Tensor", super().backward(loss, optimizer, *args, **kwargs))
 
     def on_train_end(self) -> None:
         if self.global_rank > 0:

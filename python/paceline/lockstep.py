@@ -9,19 +9,18 @@ import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
-from typing import Any
 
 import torch
 
 from paceline import process
 from paceline.backend import Assignment, Enrollment, Part, Pause, Reason
-from paceline.environment import Settings, library
+from paceline.environment import Settings, Signatures, declare
 from paceline.errors import InvalidArgument
 from paceline.replica import Replica
 
 __all__ = ["LockstepBackend"]
 
-_SIGNATURES: dict[str, tuple[Any, list[Any]]] = {
+_SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_char_p, c_size_t]),
     "vector": (c_void_p, []),
     "next": (c_int, [c_uint64, c_uint64]),
@@ -56,10 +55,7 @@ class LockstepBackend:
     replicates = True
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
-        self._library = library()
-        for name, (result, arguments) in _SIGNATURES.items():
-            function = getattr(self._library, f"paceline_lockstep_{name}")
-            function.restype, function.argtypes = result, arguments
+        self._library = declare("paceline_lockstep", _SIGNATURES)
         self._rank = settings.rank
         self._units = enrollment.units
         self._replica = replica
@@ -156,14 +152,12 @@ class LockstepBackend:
                 return action
 
     def _position(self) -> dict[str, int]:
-        return json.loads(self._library.paceline_lockstep_turn())
+        return dict(json.loads(self._library.paceline_lockstep_turn()))
 
     def _pause(self, action: int) -> Pause:
         if action == _Action.OVER:
             self._is_over = True
-            why, run_code = ctypes.create_string_buffer(1000), c_int()
-            code = self._library.paceline_lockstep_ending(why, len(why), run_code)
-            raise process.ending(self._rank, code, run_code.value, why.value.decode(errors="replace"))
+            raise process.ending(self._rank, self._library.paceline_lockstep_ending)
         reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
         position = self._position()
         return Pause(reasons[action], position["next_step"], position["run_epoch"])

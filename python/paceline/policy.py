@@ -12,13 +12,12 @@ import enum
 import json
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void_p
-from typing import Any
 
 import torch
 
 from paceline import process
 from paceline.backend import ENDLESS, Assignment, Enrollment, Part, Pause, Reason
-from paceline.environment import Settings, library
+from paceline.environment import Settings, Signatures, declare
 from paceline.errors import InvalidArgument
 from paceline.replica import Replica
 from paceline.server_optimizer import ServerOptimizer
@@ -26,7 +25,7 @@ from paceline.tensors import FlatModel, FlatView
 
 __all__ = ["PolicyBackend"]
 
-_SIGNATURES: dict[str, tuple[Any, list[Any]]] = {
+_SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_void_p, c_size_t, c_char_p, c_size_t]),
     "next": (c_int, [c_uint64, POINTER(c_uint64)]),
     "upcoming": (c_size_t, [POINTER(c_uint64), c_size_t]),
@@ -92,10 +91,7 @@ class PolicyBackend:
     replicates = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
-        self._library = library()
-        for name, (result, arguments) in _SIGNATURES.items():
-            function = getattr(self._library, f"paceline_policy_{name}")
-            function.restype, function.argtypes = result, arguments
+        self._library = declare("paceline_policy", _SIGNATURES)
         self._rank = settings.rank
         self._enrollment = enrollment
         self._replica = replica
@@ -224,9 +220,7 @@ class PolicyBackend:
         answer = self._ask(lambda: self._library.paceline_policy_next(until, self._position), has_gradient)
         if answer == _Answer.OVER:
             self._is_over = True
-            why, run_code = ctypes.create_string_buffer(1000), c_int()
-            code = self._library.paceline_policy_ending(why, len(why), run_code)
-            raise process.ending(self._rank, code, run_code.value, why.value.decode(errors="replace"))
+            raise process.ending(self._rank, self._library.paceline_policy_ending)
         return answer
 
     def _ask(self, question: Callable[[], int], has_gradient: bool = False) -> int:

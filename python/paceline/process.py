@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import ctypes
 import logging
 import os
 import signal
@@ -22,11 +23,13 @@ class _Interrupted(KeyboardInterrupt, SystemExit):
     """A script can catch this as Ctrl+C. If it does not, the process ends without a traceback."""
 
 
-def ending(rank: int, code: int, run_code: int, why: str) -> BaseException:
-    """Logs why the run has ended for this worker, and returns the exception that ends the script."""
-    if code:
-        logger.warning("paceline: %s: %s", "this worker ends" if code == _TERMINATED else "the run has ended", why)
-    return _Interrupted(_INTERRUPTED) if run_code == _INTERRUPTED and rank == 0 else SystemExit(code)
+def ending(rank: int, ask: Callable[..., int]) -> BaseException:
+    """Logs why the run has ended for this worker, and returns the exception that ends the script. `ask` is the library's `ending`."""
+    why, run_code = ctypes.create_string_buffer(1000), ctypes.c_int()
+    if code := ask(why, len(why), run_code):
+        what = "this worker ends" if code == _TERMINATED else "the run has ended"
+        logger.warning("paceline: %s: %s", what, why.value.decode(errors="replace"))
+    return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and rank == 0 else SystemExit(code)
 
 
 def watch(drain: Callable[[], None], finish: Callable[[bool], None]) -> None:

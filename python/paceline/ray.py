@@ -220,7 +220,7 @@ class _Machine:
         self._folder: pathlib.Path | None = None
 
     def node(self) -> str:
-        return ray.get_runtime_context().get_node_id()
+        return str(ray.get_runtime_context().get_node_id())
 
     def run(self, storage: str, options: list[str]) -> None:
         address = ray.util.get_node_ip_address()

@@ -85,7 +85,7 @@ class Schedule:
 
     def _own_state(self) -> dict[str, Any] | None:
         try:
-            return self.scheduler.state_dict()
+            return dict(self.scheduler.state_dict())
         except AttributeError:  # It has no such method, or it is a LambdaLR with a built-in function.
             return None
 

@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from paceline import _paceline
 from paceline.errors import InvalidArgument, NotFound
@@ -169,7 +169,7 @@ class Comparison:
 
     def to_dict(self) -> dict[str, Any]:
         """In the shape of ``paceline sim --json``."""
-        return json.loads(self._result.json)
+        return dict(json.loads(self._result.json))
 
     def _index(self, policy: str) -> int:
         for i, (outcome, asked) in enumerate(zip(self.policies, self._asked)):
@@ -289,16 +289,16 @@ def _pandas() -> Any:
     return pandas
 
 
-def _axes(ax: Any) -> Any:
+def _axes(ax: Any) -> matplotlib.axes.Axes:
     try:
         from matplotlib import pyplot
     except ImportError:
         raise ImportError("this picture needs matplotlib: pip install matplotlib") from None
     if ax is None:
-        return pyplot.subplots()[1]
+        return cast("matplotlib.axes.Axes", pyplot.subplots()[1])
     if not isinstance(ax, pyplot.Axes):
         raise TypeError(f"ax is {ax!r}; it must be one Axes of matplotlib")
-    return ax
+    return cast("matplotlib.axes.Axes", ax)
 
 
 def _seconds(name: str, value: Any, high: float) -> float:
