@@ -6,7 +6,7 @@ import collections
 import contextlib
 import dataclasses
 import threading
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
 import torch
@@ -71,7 +71,7 @@ class LoaderLoop(EpochLoop):
         session.use_loader(inner, accumulation)
         self._length = len(loader)
         whole = type(loader).__iter__
-        parts = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
+        parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
         # Without gradients the script evaluates on its training data, and needs all of it.
         _compat.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
 
