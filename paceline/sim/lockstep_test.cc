@@ -61,6 +61,8 @@ TEST(Lockstep, KeepsExactStepsAndTellsTheTruthWhenStepsAreNoisy) {
 
 TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.split->mode, Mode::Alone);
+  // Nothing is known before the first step, so that one is mostly the slow first worker's.
+  EXPECT_LT(run(with_slowdowns({50, 1})).seconds, 1.25 * 300 * kBatch);
 
   lockstep::Setup far = with_slowdowns({1, 1});
   far.run.workers = 1;

@@ -21,6 +21,7 @@ constexpr double kFirstGuess = 0.1;      // seconds of a batch, before anybody i
 constexpr double kAloneRound = 0.25;     // seconds
 constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
 constexpr double kLeastCorrection = 0.25;
+constexpr double kFarFaster = 3;
 constexpr std::uint64_t kMaxLocalSteps = 64;
 constexpr std::uint64_t kMinWholeSteps = 6;
 constexpr std::uint64_t kTrialSteps = 3;
@@ -269,6 +270,31 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
   return plan;
 }
 
+// A trial keeps its shares until the largest one is measured, because a very slow worker is
+// measured first. But that share goes at once to a worker whose small part proves it far faster.
+std::optional<Plan> continue_trial(const Situation& situation, const Candidates& members,
+                                   Plan plan) {
+  std::uint64_t covered = 0;
+  for (const Candidate& each : members) covered += plan.shares.at(each.id);
+  const bool is_intact = members.size() > 1 && members.size() == plan.shares.size() &&
+                         plan.mode != Mode::Whole && covered == situation.batch.samples;
+  if (!plan.is_trial || !is_intact) return std::nullopt;
+  const auto share_of = [&](const Candidate& each) { return plan.shares.at(each.id); };
+  const auto pace_of = [](const Candidate& each) {
+    return each.last_per_sample.value_or(HUGE_VAL);
+  };
+  const Candidate& largest = *std::ranges::max_element(members, {}, share_of);
+  const Candidate& fastest = *std::ranges::min_element(members, {}, pace_of);
+  if (!fastest.time && largest.last_per_sample &&
+      kFarFaster * pace_of(fastest) < pace_of(largest) && fastest.capacity >= share_of(largest)) {
+    std::swap(plan.shares.at(largest.id), plan.shares.at(fastest.id));
+  }
+  const auto is_unknown = [&](const Candidate& each) {
+    return !each.time && share_of(each) > situation.batch.least;
+  };
+  return std::ranges::any_of(members, is_unknown) ? std::optional(plan) : std::nullopt;
+}
+
 std::string time_text(double seconds) {
   if (seconds >= 10) return cat(fixed(seconds, 0), " s");
   if (seconds >= 1) return cat(fixed(seconds, 1), " s");
@@ -351,16 +377,7 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
     return plan.mode != Mode::Alone &&
            std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
   };
-  // A very slow worker is measured first. It must not get the share of one that is still unknown.
-  const Candidates members = estimator.members(current);
-  const auto is_unknown = [&](const Candidate& each) {
-    return !each.time && current.shares.at(each.id) > situation.batch.least;
-  };
-  std::uint64_t covered = 0;
-  for (const Candidate& each : members) covered += current.shares.at(each.id);
-  const bool is_intact = members.size() > 1 && members.size() == current.shares.size() &&
-                         current.mode != Mode::Whole && covered == situation.batch.samples;
-  if (current.is_trial && is_intact && std::ranges::any_of(members, is_unknown)) return current;
+  if (auto trial = continue_trial(situation, estimator.members(current), current)) return trial;
   std::vector<Plan> plans = joint_plans(situation, estimator);
   // While the trial lasts, a small part may only seem to be slow. So the same workers go on.
   const bool is_measuring =

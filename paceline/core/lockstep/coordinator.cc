@@ -174,7 +174,7 @@ Status Coordinator::admit(WorkerId worker, const protocol::Enroll& script) {
   }
   script_ = script;
   training_.emplace(options_, script, std::move(first), members_, out_, stats_, pool_);
-  if (ending_) training_->wind_down(true);
+  if (ending_) training_->wind_down(Training::Haste::Cancel);
   return {};
 }
 
@@ -301,7 +301,7 @@ void Coordinator::end(Stop reason) {
   out_.log(Level::Info, cat("training ends: ", reason.why));
   ending_ = {std::move(reason), out_.now()};
   stats_.phase = Phase::Finishing;
-  if (training_) training_->wind_down(false);
+  if (training_) training_->wind_down(Training::Haste::None);
 }
 
 void Coordinator::advance_ending() {
@@ -309,7 +309,10 @@ void Coordinator::advance_ending() {
   if (!ending_->is_saved) {
     const Duration waited =
         out_.now() - ending_->since - from_seconds(3 * training_->step_seconds());
-    if (waited > kLastRounds) training_->wind_down(true);
+    // If the main script has ended, the others usually end a few steps later by themselves.
+    const Duration patience = ending_->reason.exit_code == ExitCode::Ok ? kLastRounds : Duration{};
+    if (patience == Duration{} || waited > patience) training_->wind_down(Training::Haste::Flush);
+    if (waited > patience + kLastRounds) training_->wind_down(Training::Haste::Cancel);
     const bool is_secure = training_->secure();
     if (!is_secure && waited <= std::min(kLastReplica, options_.timeouts.save)) return;
     Stop& reason = ending_->reason;

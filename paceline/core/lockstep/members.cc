@@ -211,6 +211,10 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
                       .capacity = member.presence->script.capacity,
                       .link = *member.link,
                       .is_remote = is_remote(worker)};
+  if (member.steps > 0 && member.units > 0) {
+    candidate.last_per_sample =
+        to_seconds(stats_.workers[worker.value].compute) / static_cast<double>(member.units);
+  }
   // The time of the least part may be mostly fixed. Only a larger part can show that.
   const bool knows_only_least = candidate.time && candidate.time->fixed == 0 &&
                                 member.units == batch.least && 2 * batch.least <= batch.samples;

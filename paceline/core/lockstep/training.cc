@@ -89,7 +89,9 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
     wants_barrier_ = true;
     if (report.is_sound) ended_after_ = std::max(ended_after_, count_of(report.position.trained));
     // The run ends with the main script, so the others must not make a step without it.
-    if (report.is_sound && worker == kMainWorker) wind_down(exchanges_gradients(plan_.mode));
+    if (report.is_sound && worker == kMainWorker) {
+      wind_down(exchanges_gradients(plan_.mode) ? Haste::Cancel : Haste::None);
+    }
   }
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
@@ -115,9 +117,11 @@ void Training::pause(bool is_paused) {
   if (!std::exchange(is_paused_, is_paused) && is_paused) backup_.want_checkpoint();
 }
 
-void Training::wind_down(bool at_once) {
-  is_ending_ = true;
-  at_once ? rounds_.cancel() : rounds_.flush();
+void Training::wind_down(Haste haste) {
+  if (haste_ >= haste) return;
+  haste_ = haste;
+  if (haste == Haste::Flush) rounds_.flush();
+  if (haste == Haste::Cancel) rounds_.cancel();
 }
 
 void Training::tick() {
@@ -130,7 +134,7 @@ void Training::advance() {
     wants_barrier_ = plan_.shares.erase(worker) > 0 || wants_barrier_;
     stats_.workers[worker.value].share = 0;
   }
-  if (is_ending_) return;
+  if (haste_) return;
   if (is_settled()) hold_barrier();
   if (!rounds_.is_empty()) continue_rounds();
   checkpoint_if_due();
@@ -143,6 +147,11 @@ void Training::continue_rounds() {
   while (!wants_barrier_ && !is_paused_ && rounds_.has_room() && rounds_.next_step() < until_) {
     if (plan_.is_trial || out_.now() - chosen_ >= kChooseEvery) {
       const std::vector<Candidate> all = candidates(nullptr);
+      // A new worker's first step may show that the next one needs quite other shares.
+      const auto is_unseen = [](const Candidate& each) {
+        return each.has_weights && !each.last_per_sample;
+      };
+      if (plan_.is_trial && std::ranges::any_of(all, is_unseen)) return;
       std::optional<Plan> plan = choose(situation_, all, plan_);
       if (plan && plan->continues(plan_)) {
         adopt(std::move(*plan), all);

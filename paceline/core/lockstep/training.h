@@ -72,8 +72,10 @@ class Training {
   // While paused, the run assigns nothing, and writes a checkpoint.
   void pause(bool is_paused);
 
-  // No round is assigned any more. With `at_once` the workers abandon the open ones.
-  void wind_down(bool at_once);
+  // No round is assigned any more. The open ones run out, end after their present step, or are
+  // abandoned.
+  enum class Haste : std::uint8_t { None, Flush, Cancel };
+  void wind_down(Haste haste);
   // Fetches the best replica after wind_down(). True: the backup has it, or there is none.
   bool secure();
   bool is_complete() const { return is_complete_; }  // The scripts that trained have ended.
@@ -124,7 +126,7 @@ class Training {
   std::uint64_t until_ = 0;          // which ends before this step.
   bool wants_barrier_ = false;
   bool is_paused_ = false;
-  bool is_ending_ = false;
+  std::optional<Haste> haste_;  // It is set when the run winds down.
   bool is_complete_ = false;
   std::uint64_t ended_after_ = 0;  // A script has ended in order after so many positions.
   Time backed_up_{};
