@@ -344,14 +344,20 @@ double Corrections::of(bool is_merge, bool is_remote) const {
   return recent[(recent.size() - 1) / 2];
 }
 
+// Small parts say little about a whole batch. So the worker with the largest parts gives the time
+// of a whole batch, and the others are compared with it on parts that they have really had.
 std::optional<double> seconds_alone(const Situation& situation,
                                     std::span<const Candidate> candidates) {
-  std::optional<double> least;
+  const auto reference = std::ranges::max_element(candidates, {}, [](const Candidate& each) {
+    return std::pair(each.time.has_value(), each.largest_part);
+  });
+  if (reference == candidates.end() || !reference->time) return std::nullopt;
+  double ratio = 1;
   for (const Candidate& each : candidates) {
-    if (each.time)
-      least = std::min(least.value_or(HUGE_VAL), each.time->of(situation.batch.samples));
+    const std::uint64_t part = each.largest_part > 0 ? each.largest_part : situation.batch.samples;
+    if (each.time) ratio = std::min(ratio, each.time->of(part) / reference->time->of(part));
   }
-  return least;
+  return ratio * reference->time->of(situation.batch.samples);
 }
 
 // All bytes pass the coordinator's link, up and down at the same time.

@@ -34,6 +34,7 @@ struct Candidate {
   bool is_remote = false;
   bool has_weights = false;  // It has those of the run, and needs no copy.
   bool has_optimizer = false;
+  std::uint64_t largest_part = 0;              // It has made a few steps on so many positions.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
 };
 

@@ -199,7 +199,9 @@ void Members::observe(WorkerId worker, const protocol::Report& report, std::uint
     member.timer.observe(report.units, std::max(seconds, 1e-6));
   }
   member.steps += steps;
-  member.units = report.units;
+  if (std::exchange(member.units, report.units) == report.units || steps > 1) {
+    member.largest_part = std::max(member.largest_part, report.units);
+  }
 }
 
 std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batching& batch) const {
@@ -210,7 +212,8 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
                       .is_on_trial = member.steps < kStepsOnTrial,
                       .capacity = member.presence->script.capacity,
                       .link = *member.link,
-                      .is_remote = is_remote(worker)};
+                      .is_remote = is_remote(worker),
+                      .largest_part = member.largest_part};
   if (member.steps > 0 && member.units > 0) {
     candidate.last_per_sample =
         to_seconds(stats_.workers[worker.value].compute) / static_cast<double>(member.units);
@@ -242,7 +245,7 @@ bool Members::renew_trials(const Plan& plan, const Situation& situation) {
     const double pause = std::max(kLeastPause, kPauseOverTrial * trial) * (1U << member.trials);
     if (to_seconds(out_.now() - *member.out_since) < pause) continue;
     member.timer = {};
-    member.steps = 0;
+    member.steps = member.largest_part = 0;
     member.out_since = out_.now();
     member.trials = std::min(member.trials + 1, kMaxDoublings);
     if (is_remote(worker)) probe(worker, 0, 0);

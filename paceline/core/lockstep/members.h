@@ -81,6 +81,7 @@ class Members {
     sync::StepTimer timer;
     std::uint64_t steps = 0;  // The timer has seen so many,
     std::uint64_t units = 0;  // and the last one had so many positions.
+    std::uint64_t largest_part = 0;
     std::optional<Time> out_since;
     std::uint32_t trials = 0;  // It has sat out after so many in a row.
   };

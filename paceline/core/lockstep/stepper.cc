@@ -336,7 +336,9 @@ Time Stepper::floor(Duration of_a_batch) const {
     return from_seconds(to_seconds(of_a_batch) * static_cast<double>(count) /
                         static_cast<double>(units_));
   };
-  if (turn_.mode != protocol::Mode::Coded) return step_->began + share(count_of(turn_.parts));
+  // The floor is the time of a whole step, so it includes the work after the exchange.
+  const Time began = step_->began - after_exchange_;
+  if (turn_.mode != protocol::Mode::Coded) return began + share(count_of(turn_.parts));
   const bool is_needed = step_->passes < turn_.parts.size() && !has_outcome();
   return is_needed ? step_->pass_began + share(turn_.parts[step_->passes].count) : Time{};
 }
@@ -350,6 +352,7 @@ void Stepper::end_step(std::vector<float> sample) {
   // Under a code the others may have a mean that this script has skipped.
   const bool is_void = step.is_void || step.encoder != nullptr ||
                        (is_shared && commit_of({number, step.exchanges}) != nullptr);
+  after_exchange_ = step.exchanges > 0 ? out_.now() - step.pass_began : Duration{};
   if (!turn_.is_extra) position_.step = turn_.step + 1;
   make_private();
   if (!is_shared) {

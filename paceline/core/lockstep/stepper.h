@@ -166,6 +166,7 @@ class Stepper {
   std::optional<OpenStep> step_;
   Turn turn_;
   double weight_ = 0;
+  Duration after_exchange_{};  // The last step went on for so long after its last mean.
 
   Copy copy_ = Copy::Base;       // The script copies its model for this purpose.
   std::vector<float> base_;      // All workers have this model after the last merge.
