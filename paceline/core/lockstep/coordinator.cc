@@ -83,6 +83,13 @@ Outputs Coordinator::step(Time now, const Input& input) {
   if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
   if (!is_finished_) advance();
   stats_.now = now;
+  // A Commit wakes a script, which may take this process's core. So its next round goes first.
+  if (!is_finished_) {
+    std::stable_partition(outputs.begin(), outputs.end(), [](const Output& output) {
+      const auto* send = std::get_if<Send>(&output);
+      return send == nullptr || !std::holds_alternative<protocol::Commit>(send->message);
+    });
+  }
   return outputs;
 }
 

@@ -55,7 +55,7 @@ bool Stepper::take(const protocol::Assign& assign) {
   }
   if (assign.mode == protocol::Mode::Coded && !code_->fits(assign)) return false;
   assigned_ = assign.round;
-  rounds_.push_back({assign});
+  rounds_.push_back({assign, out_.now()});
   return true;
 }
 
@@ -117,7 +117,11 @@ Action Stepper::begin_step(std::uint64_t until) {
     turn_.parts.push_back(part->range);
   }
   step_ = {.assign = {.round = assign.round}, .began = out_.now(), .pass_began = out_.now()};
-  if (exchanges_gradients(assign.mode)) step_->assign = assign;
+  if (exchanges_gradients(assign.mode)) {
+    step_->assign = assign;
+    // A worker that waits for a core is busy, not idle.
+    step_->began = std::max(ended_, round->assigned);
+  }
   return Action::Train;
 }
 
@@ -294,6 +298,7 @@ void Stepper::ready(std::size_t offset, double weight) {
   if (offset > 0) return;
   ++step_->passes;
   step_->pass_began = out_.now();
+  if (!is_coded) step_->waits_since = out_.now();
 }
 
 bool Stepper::has_outcome() const {
@@ -316,7 +321,9 @@ Outcome Stepper::await_mean() {
     Layout::unpack(payload, step_->assign.compression, gradient().subspan(begin, count));
   }
   if (!has_outcome()) return Outcome::Wait;
-  step_->waited += out_.now() - *std::exchange(step_->waits_since, std::nullopt);
+  const Time since = *std::exchange(step_->waits_since, std::nullopt);
+  const Time arrived = inbound.commit ? std::max(since, inbound.committed) : out_.now();
+  step_->waited += arrived - since;
   step_->encoder.reset();
   step_->is_void = !inbound.commit;
   if (step_->is_void) return Outcome::Void;
@@ -324,7 +331,7 @@ Outcome Stepper::await_mean() {
   if (weight_ == 0) std::ranges::fill(vector_, 0.0F);
   step_->missing = std::move(inbound.commit->missing);
   ++step_->exchanges;
-  step_->pass_began = out_.now();
+  step_->pass_began = arrived;
   if (is_coded) step_->passes = turn_.parts.size();
   inbound_.erase(exchange);
   return Outcome::Mean;
@@ -352,6 +359,7 @@ void Stepper::end_step(std::vector<float> sample) {
   // Under a code the others may have a mean that this script has skipped.
   const bool is_void = step.is_void || step.encoder != nullptr ||
                        (is_shared && commit_of({number, step.exchanges}) != nullptr);
+  ended_ = out_.now();
   after_exchange_ = step.exchanges > 0 ? out_.now() - step.pass_began : Duration{};
   if (!turn_.is_extra) position_.step = turn_.step + 1;
   make_private();

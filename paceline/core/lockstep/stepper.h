@@ -109,6 +109,7 @@ class Stepper {
  private:
   struct Round {
     protocol::Assign assign;
+    Time assigned{};
     std::uint64_t passed = 0;    // The script is beyond so many of its steps.
     std::uint64_t computed = 0;  // positions
     std::vector<std::pair<Duration, std::uint64_t>> times = {};  // Each step has its positions.
@@ -166,7 +167,8 @@ class Stepper {
   std::optional<OpenStep> step_;
   Turn turn_;
   double weight_ = 0;
-  Duration after_exchange_{};  // The last step went on for so long after its last mean.
+  Time ended_{};               // The last step ended then,
+  Duration after_exchange_{};  // so long after its last mean had arrived.
 
   Copy copy_ = Copy::Base;       // The script copies its model for this purpose.
   std::vector<float> base_;      // All workers have this model after the last merge.
