@@ -27,7 +27,9 @@ Outcome run_well(const lockstep::Setup& setup, double least_speedup) {
   EXPECT_EQ(outcome.failure, "");
   const double speedup = static_cast<double>(setup.program.steps) * kBatch / outcome.seconds;
   EXPECT_GE(speedup, least_speedup) << outcome.stats.split->reason;
-  EXPECT_NEAR(outcome.stats.split->speedup.value_or(0), speedup, 0.1 * speedup);
+  const double claimed = outcome.stats.split->speedup.value_or(0);
+  EXPECT_LT(claimed, 1.05 * speedup);
+  EXPECT_GT(claimed, (0.95 - setup.cluster.speeds[0].jitter / 2) * speedup);
   return outcome;
 }
 

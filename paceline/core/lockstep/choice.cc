@@ -28,11 +28,12 @@ constexpr std::uint64_t kTrialSteps = 3;
 
 double real(std::uint64_t number) { return static_cast<double>(number); }
 
-// Local steps keep this share of the time that they save. Whole batches keep far less, because the
-// model makes fewer steps one after the other.
+// Returns the speed-up of learning if the steps come `speedup` times as fast. The constants fit the
+// worst task of the measurements, with merges that come almost a round late. Whole batches keep
+// least, because the model makes fewer steps one after the other.
 double learning_speedup(const Plan& plan, double speedup) {
   if (plan.mode == Mode::Local && speedup > 1) {
-    return 1 + (speedup - 1) * 0.8 / (1 + real(plan.steps) / 25);
+    return speedup / (1 + 0.34 * std::sqrt(real(plan.steps)) * (1 - 1 / speedup));
   }
   if (plan.mode != Mode::Whole) return speedup;
   std::uint64_t steps = kMinWholeSteps;
