@@ -37,7 +37,7 @@ class Library:
 def join(monkeypatch, positions, run_epoch=0, rank=1, local_steps=4):
     """A script with ten batches in an epoch. Batch i has the sample i."""
     library = Library(positions, {"step": 0, "epoch": run_epoch})
-    monkeypatch.setattr(policy, "library", lambda: library.functions)
+    monkeypatch.setattr(policy, "declare", lambda *_: library.functions)
     model = torch.nn.Linear(1, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
