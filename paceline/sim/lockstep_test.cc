@@ -73,6 +73,17 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(far, 0.95).stats.split->mode, Mode::Alone);
 }
 
+TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
+  lockstep::Setup setup = with_slowdowns({0.1, 0.1});
+  setup.program = {.steps = 600, .epoch_steps = 6, .counts = false};
+  setup.run.workers = 1;
+  setup.run.local_steps = 1;
+  setup.cluster.links = {std::nullopt, LinkOptions{std::chrono::milliseconds(1), 125'000'000}};
+  const Outcome outcome = run(setup);
+  EXPECT_EQ(outcome.failure, "");
+  EXPECT_GT(outcome.steps[1], 300U);
+}
+
 TEST(Lockstep, SharesFollowTheSpeeds) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.cluster.speeds[1].slow = {{.factor = 3, .from = seconds(5), .until = seconds(1000)}};

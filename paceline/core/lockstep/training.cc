@@ -187,7 +187,9 @@ std::vector<Candidate> Training::candidates(const Lead* lead) {
       candidate->has_weights = plan_.shares.contains(worker);
       candidate->has_optimizer = candidate->has_weights && !merges(plan_.mode);
     }
-    if (candidate->has_weights || (presence.is_idle() && presence.report->epoch >= epoch_)) {
+    // A worker that is one epoch behind may never catch up, unless a barrier waits for it.
+    const bool is_near = presence.report->epoch >= epoch_ - (lead != nullptr && epoch_ > 0 ? 1 : 0);
+    if (candidate->has_weights || (presence.is_idle() && is_near)) {
       found.push_back(*candidate);
     }
   }
@@ -412,7 +414,10 @@ void Training::begin_rounds(const Lead& lead) {
     if (holds(worker, lead.position, !merges(plan->mode))) continue;
     // A script that is still in the epoch before must first do what follows its loop.
     const protocol::Report& report = *members_.find(worker)->report;
-    if (report.epoch < epoch_) return tell(worker, {report.epoch, report.until, report.epoch});
+    if (report.epoch < epoch_) {
+      const bool has_weights = holds(worker, lead.position, false);
+      return tell(worker, {report.epoch, report.until, has_weights ? report.epoch : epoch_});
+    }
     lacking.push_back(worker);
   }
   if (!lacking.empty() && !has_copy_of(lead)) return;
