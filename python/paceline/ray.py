@@ -208,8 +208,9 @@ class _State:
 class _Machine:
     """This actor runs one worker. If its machine is lost, Ray makes a new actor, which has not begun."""
 
+    _process: subprocess.Popen[bytes] | None = None  # Ray also finalises an object that it has never initialised.
+
     def __init__(self, script: str) -> None:
-        self._process: subprocess.Popen[bytes] | None = None
         self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
         (self._home / "train_fn.py").write_text(script)
         self._output = (self._home / "output").open("w+", errors="replace")

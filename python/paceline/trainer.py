@@ -127,8 +127,8 @@ class _Loss:
             self._sum = self._shared.item()
 
     def end_step(self, work: Work) -> None:
-        """Records the loss, unless this worker has had only a dummy."""
-        if self._session.gradients.is_void or (self._shared is None and not any(work.shares)):
+        """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""
+        if not work.turn.counts or self._session.gradients.is_void or (self._shared is None and not any(work.shares)):
             return
         if abs(self._sum) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
             for mean in self._means.values():
