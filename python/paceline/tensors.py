@@ -207,6 +207,10 @@ class FlatModel:
         return digest.hexdigest() if self._frozen else ""
 
     def least_part(self) -> int:
-        """Returns how many samples a part needs for the model's batch norm."""
+        """Returns how many samples a part needs for the model's batch norm.
+
+        A convolution's norm also averages over pixels. But a deep network may have only one pixel left, as BatchNorm1d has.
+        """
         norms = [each for model in self.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
-        return max((8 if isinstance(each, torch.nn.BatchNorm1d) else 2 for each in norms), default=1)
+        has_few_pixels = len(norms) > 3 or any(isinstance(each, torch.nn.BatchNorm1d) for each in norms)
+        return 8 if has_few_pixels else 2 if norms else 1

@@ -40,6 +40,7 @@ def test_a_model_travels_and_comes_back(monkeypatch, device, dtype, by_bucket):
     model.read(flat, for_merge=True)  # It also gets what bfloat16 has no bits for.
     torch.testing.assert_close(flat.vector, merged, rtol=1e-6, atol=1e-8)
     assert model.least_part() == 2
+    assert FlatModel([nn.Sequential(*(nn.BatchNorm2d(1) for _ in range(4)))]).least_part() == 8
 
 
 def test_a_frozen_parameter_is_hashed_and_must_stay_frozen():
