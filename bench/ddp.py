@@ -44,12 +44,12 @@ class Sleep(torch.autograd.Function):
     @staticmethod
     def forward(context, x: Tensor, weight: Tensor, seconds: float) -> Tensor:
         context.shape, context.seconds = weight.shape, seconds
-        time.sleep(seconds / 3)
+        time.sleep(seconds / 3)  # This imitates the forward pass.
         return x.clone()
 
     @staticmethod
     def backward(context, gradient: Tensor) -> tuple[Tensor, Tensor, None]:
-        time.sleep(context.seconds * 2 / 3)
+        time.sleep(context.seconds * 2 / 3)  # This imitates the backward pass.
         return gradient, torch.full(context.shape, 1e-3), None
 
 

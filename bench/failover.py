@@ -67,7 +67,7 @@ def main():
         while not (folder / "metrics.jsonl").exists() or len(updates(folder)) < 20:
             if run.poll() is not None:
                 raise SystemExit("the run ended before it trained")
-            time.sleep(0.1)
+            time.sleep(0.1)  # Only the run's files show that it trains.
         for _ in range(args.kills):
             for role, times in kills.items():
                 time.sleep(_EVERY)  # the run trains on

@@ -32,7 +32,7 @@ def wait_until(condition: Callable[[], object], what: str) -> None:
     while not condition():
         if time.monotonic() > deadline:
             sys.exit(f"Waited {DEADLINE} s for {what}.")
-        time.sleep(0.02)
+        time.sleep(0.02)  # Other processes give no signal, so this polls.
 
 
 def limit(space: str, device: str, megabits: float, queue: str) -> None:

@@ -72,13 +72,13 @@ def measure(hosts, folder, model, policy, local_steps):
     runs = [first]
     try:
         while not (key := re.search(r"paceline join (\S+)", (folder / "0/err").read_text())):
-            time.sleep(0.1)
+            time.sleep(0.1)  # The token appears only in this file.
         runs += [start(host, folder / host, model, "join", key[1]) for host in hosts[1:]]
         since = None
         while since is None or time.monotonic() < since + seconds:
             if any(run.poll() is not None for run in runs):
                 sys.exit("".join(path.read_text()[-2000:] for path in folder.glob("*/err")))
-            time.sleep(0.5)
+            time.sleep(0.5)  # The runs train meanwhile.
             seen = events(folder / "0")  # not after the stop, which cuts the last local steps short
             pushed = {event["push"][0] for event in seen if event["event"] == "pushed"}
             if since is None and len(pushed) == len(hosts):

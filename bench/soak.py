@@ -113,7 +113,7 @@ class HostsRun:
             if self.process.poll() is not None:
                 self.close()
                 sys.exit(f"the run did not begin: {self.errors.read_text()}")
-            time.sleep(0.1)
+            time.sleep(0.1)  # The token appears only in this file.
         self.followers = [self.start(i, base, "join", key[1], "--step-floor-ms", 20 * (i + 1), *script)
                         for i in range(1, args.hosts)]
 
@@ -176,13 +176,13 @@ def main():
             while not (folder / "metrics.jsonl").exists() or not (folder / "metrics.jsonl").stat().st_size:
                 if run.poll() is not None:
                     sys.exit(f"the run did not begin: {started.errors.read_text()}")
-                time.sleep(0.1)
+                time.sleep(0.1)  # Only the run's files show that it trains.
             watch = Watch(folder)
             begun = time.monotonic()
             next_kill = begun + args.every
             memory = []
             while run.poll() is None and time.monotonic() - begun < 60 * args.minutes:
-                time.sleep(0.1)
+                time.sleep(0.1)  # The run trains meanwhile.
                 watch.look()
                 if time.monotonic() < next_kill:
                     continue

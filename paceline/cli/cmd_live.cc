@@ -40,7 +40,7 @@ auto ask_run(const ShowArgs& args, const Ask& ask) -> decltype(ask(net::JoinToke
     if (answer || std::chrono::steady_clock::now() > until) return answer;
     const Code code = answer.error().code;
     if (code != Code::NotFound && code != Code::Unavailable) return answer;
-    std::this_thread::sleep_for(200ms);
+    std::this_thread::sleep_for(200ms);  // A new coordinator may be starting.
   }
 }
 
