@@ -18,6 +18,22 @@ std::string_view to_string(Phase phase) {
   return "unknown";
 }
 
+std::string_view to_string(AlertKind kind) {
+  switch (kind) {
+    case AlertKind::Difference:
+      return "difference";
+    case AlertKind::Outlier:
+      return "outlier";
+    case AlertKind::Drift:
+      return "drift";
+    case AlertKind::Hang:
+      return "hang";
+    case AlertKind::Memory:
+      return "memory";
+  }
+  return "unknown";
+}
+
 std::string_view to_string(FailureCause cause) {
   switch (cause) {
     case FailureCause::Signal:
@@ -28,6 +44,12 @@ std::string_view to_string(FailureCause cause) {
       return "connection";
     case FailureCause::Silence:
       return "silence";
+    case FailureCause::Hang:
+      return "hang";
+    case FailureCause::Memory:
+      return "memory";
+    case FailureCause::Outlier:
+      return "outlier";
     case FailureCause::Late:
       return "late";
     case FailureCause::Error:

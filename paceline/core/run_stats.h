@@ -24,11 +24,27 @@ enum class FailureCause : std::uint8_t {
   Silence,     // It stopped answering.
   Late,        // It did not join in time.
   Error,       // It reported that it cannot go on.
+  Hang,        // Its script made no progress.
+  Memory,      // It ran out of memory.
+  Outlier,     // It kept sending gradients that cannot be right.
 };
+
+// This says what an alert is about.
+enum class AlertKind : std::uint8_t { Difference, Outlier, Drift, Hang, Memory };
 
 // These functions return the words that users see in JSON, such as "training" and "signal".
 std::string_view to_string(Phase phase);
 std::string_view to_string(FailureCause cause);
+std::string_view to_string(AlertKind kind);
+
+// An Alert records something about a worker that the user must know, although the run goes on.
+struct Alert {
+  AlertKind kind = AlertKind::Difference;
+  WorkerId worker;
+  std::string text;  // It says what is wrong, on which machine, and what to do.
+  Time at{};         // since the first release
+  bool operator==(const Alert&) const = default;
+};
 
 // A Failure records a process that the run has lost, whether or not the run went on.
 struct Failure {
@@ -60,7 +76,8 @@ struct WorkerStats {
   Duration busy{};          // All its reported steps together took so long.
   std::uint64_t share = 0;  // With split batches, it computes so many positions of a batch.
   Contribution applied;
-  Contribution supplied;  // This is `applied` when the samples ran out, with at least one push.
+  Contribution supplied;     // This is `applied` when the samples ran out, with at least one push.
+  std::string machine = {};  // This is the name of its host. It is empty until the worker joins.
   bool operator==(const WorkerStats&) const = default;
 };
 
@@ -178,6 +195,7 @@ struct RunStats {
   std::vector<WorkerStats> workers;
   std::vector<Duration> server_silence;  // [servers] Each has been silent for so long.
   std::vector<Failure> failures;
+  std::vector<Alert> alerts;     // The list is bounded.
   std::vector<Skipped> skipped;  // The list is bounded. samples.skipped counts all.
   std::vector<EvaluationStats> evaluations;
   std::optional<Time> target_reached;  // The first version that reached it was applied then.

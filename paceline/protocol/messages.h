@@ -18,7 +18,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 15;
+inline constexpr std::uint32_t kProtocolVersion = 16;
 
 // ---- joining a run ----
 
@@ -150,6 +150,21 @@ struct InFlight {
   bool operator==(const InFlight&) const = default;
 };
 
+// A fact is one thing that decides how a machine trains, such as its learning rate.
+struct Fact {
+  std::string name;
+  std::string value;        // People read this, and equal values mean that the machines agree.
+  bool is_decisive = true;  // A difference makes the result wrong. Otherwise it is only doubtful.
+  bool operator==(const Fact&) const = default;
+};
+
+// A worker describes its machine when it joins.
+struct Profile {
+  std::string machine = {};  // This is its host name.
+  std::vector<Fact> facts = {};
+  bool operator==(const Profile&) const = default;
+};
+
 // A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
 // first three fields.
 struct Join {
@@ -179,6 +194,7 @@ struct Join {
   bool has_trained = false;   // Its optimizer has kept a state from an earlier incarnation.
   bool caches_model = false;  // It wants a CommitMarker with each model.
   InFlight in_flight = {};
+  Profile profile = {};
   bool operator==(const Join&) const = default;
 };
 
@@ -428,13 +444,37 @@ struct Evaluated {
 
 // ---- liveness and the end ----
 
+// A worker says what its script is doing, so that the coordinator can tell a hang from long work.
+struct Activity {
+  enum class Kind : std::uint8_t { Waiting, Loading, Computing };
+  Kind kind = Kind::Waiting;
+  std::uint64_t nanoseconds = 0;       // It has been doing this for so long.
+  std::uint64_t idle_nanoseconds = 0;  // Its processes have neither computed nor read for so long.
+  std::uint64_t longest_load_nanoseconds = 0;  // The slowest batch so far took so long to load.
+  bool operator==(const Activity&) const = default;
+};
+
 struct Ping {
   std::uint64_t number = 0;
+  Activity activity = {};
   bool operator==(const Ping&) const = default;
 };
 struct Pong {
   std::uint64_t number = 0;
+  Activity activity = {};
   bool operator==(const Pong&) const = default;
+};
+
+// The coordinator has a warning for the screen of a worker's machine.
+struct Notice {
+  std::string text;
+  bool operator==(const Notice&) const = default;
+};
+// The coordinator tells a worker that its script seems to hang. The worker logs the script's stack.
+struct Interrupt {
+  std::string why;
+  bool restarts = false;  // The worker is to end its process, which then starts again.
+  bool operator==(const Interrupt&) const = default;
 };
 
 // A process tells the coordinator that it cannot go on.
@@ -547,6 +587,8 @@ struct Enroll {
   // These override the run's configuration. With 0 local steps the run chooses.
   std::optional<std::uint64_t> local_steps;
   bool must_split = false;
+  bool scales_loss = false;  // The script has a GradScaler, so its gradients overflow at times.
+  Profile profile = {};
   bool operator==(const Enroll&) const = default;
 };
 
@@ -586,6 +628,9 @@ struct Assign {
   std::uint32_t slot = 0;  // The worker has this number in the code.
   std::vector<Ranks> ranks = {};
   std::uint64_t epoch = 0;  // Only a script whose loop is in this epoch may train the round.
+  // In a step without an exchange, the worker does not apply a gradient with a larger norm.
+  std::optional<double> limit = {};
+  bool allows_overflow = false;  // A few gradients in a row may be infinite or NaN.
   bool operator==(const Assign&) const = default;
 };
 
@@ -603,6 +648,7 @@ struct Piece {
   std::uint32_t index = 0;
   double weight = 0;        // The vector stands for so many samples or tokens.
   std::uint64_t steps = 0;  // The worker has made so many steps of the round, with this one.
+  double norm = 0;          // The last piece has that of the vector, without header and buffers.
   bool operator==(const Piece&) const = default;
 };
 
@@ -642,6 +688,9 @@ struct Report {
   std::uint64_t step_nanoseconds = 0;
   std::uint64_t exchange_nanoseconds = 0;  // From its last piece to the Commit.
   std::vector<float> sample = {};          // These weights show whether replicas drift apart.
+  double norm = 0;  // This is the largest norm of a gradient in the finished round.
+  // The worker has abandoned its rounds because a gradient had this norm, beyond Assign::limit.
+  std::optional<double> refused_norm = {};
   bool operator==(const Report&) const = default;
 };
 
@@ -674,7 +723,7 @@ using Message =
                  Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
                  Failed, Goodbye, Finish, Extend, Extension, FetchOptimizer, OptimizerState, Copy,
                  CommitMarker, Flush, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report,
-                 EpochOver, FetchReplica, ReplicaPart>;
+                 EpochOver, FetchReplica, ReplicaPart, Notice, Interrupt>;
 
 // Returns the name of the struct, such as "Push".
 std::string_view name_of(const Message& message);

@@ -24,6 +24,8 @@ template <>
 inline constexpr bool kMayBeNonFinite<Evaluated> = true;
 template <>
 inline constexpr bool kMayBeNonFinite<Report> = true;
+template <>
+inline constexpr bool kMayBeNonFinite<Piece> = true;
 
 constexpr std::string_view require(bool holds, std::string_view problem) {
   return holds ? std::string_view() : problem;
@@ -46,6 +48,9 @@ inline std::string_view validate(Compression compression) {
 }
 inline std::string_view validate(Mode mode) {
   return require(mode <= Mode::Whole, "an unknown mode");
+}
+inline std::string_view validate(Activity::Kind kind) {
+  return require(kind <= Activity::Kind::Computing, "an unknown activity");
 }
 inline std::string_view validate(ExitCode code) {
   return require(!to_string(code).empty(), "an unknown exit code");

@@ -1,0 +1,28 @@
+#include "paceline/core/alerts.h"
+
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr std::size_t kMaxAlerts = 100;
+
+}  // namespace
+
+std::string name_of(const RunStats& stats, WorkerId worker) {
+  const bool is_known =
+      worker.value < stats.workers.size() && !stats.workers[worker.value].machine.empty();
+  return cat("worker ", worker, is_known ? " on " + stats.workers[worker.value].machine : "");
+}
+
+void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, std::string text) {
+  out.log(Level::Warning, text);
+  out.send(worker_node(worker), protocol::Notice{text});
+  if (stats.alerts.size() == kMaxAlerts) stats.alerts.erase(stats.alerts.begin() + kMaxAlerts / 2);
+  const Time at = stats.training ? out.now() - stats.started : Time{};
+  stats.alerts.push_back({kind, worker, std::move(text), at});
+}
+
+}  // namespace paceline::core
