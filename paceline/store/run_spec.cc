@@ -230,6 +230,11 @@ void each_key(C& config, const Visit& visit) {
             "If all others wait for a worker on this machine: at most 3.",
             kSeconds},
         cluster.lost_after);
+  visit(Key{"cluster.hang_after",
+            "Seconds that a script's loader may do nothing until its worker is started again. The "
+            "limit grows for slow loaders, and is 20 times as long outside the loader. 0: never.",
+            {0, 1e6}},
+        cluster.hang_after);
   visit(Key{"cluster.give_up_after",
             "Seconds that a lost worker's slot is kept, and that a run waits without any worker.",
             kSeconds},
@@ -813,6 +818,7 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.evaluation.stop_at_target = config.train.stop_at_target;
   options.timeouts.start = from_seconds(cluster.start_timeout);
   options.timeouts.silence = from_seconds(cluster.lost_after);
+  options.timeouts.hang = from_seconds(cluster.hang_after);
   options.timeouts.slot = from_seconds(cluster.give_up_after);
   options.timeouts.workers = from_seconds(cluster.give_up_after);
   // The launcher kills a silent server earlier, and the run goes on from the newest model.

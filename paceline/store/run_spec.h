@@ -121,6 +121,7 @@ struct RunSpec {
     // These time limits are in seconds.
     double start_timeout = 600;
     double lost_after = 15;
+    double hang_after = 30;
     double give_up_after = 60;
     double server_timeout = 300;
     double host_timeout = 20;

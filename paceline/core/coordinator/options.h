@@ -28,6 +28,7 @@ struct Timeouts {
   // After this time, training starts with the workers that are there.
   Duration start = std::chrono::seconds(60);
   Duration silence = std::chrono::seconds(15);  // The run goes on without a silent worker.
+  Duration hang = std::chrono::seconds(30);     // A loader may be idle this long, or 0: for ever.
   Duration slot = std::chrono::seconds(20);     // A lost worker's slot stays reserved this long.
   Duration server = std::chrono::seconds(20);   // A server may be silent this long.
   Duration workers = std::chrono::seconds(20);  // The run may have no worker this long.
