@@ -82,7 +82,7 @@ Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
   spec.model = {.name = args.script.front(),
                 .program = script.python,
                 .script = args.script.front(),
-                .arguments = {args.script.begin() + 1, args.script.end()}};
+                .arguments = args.script};
   if (std::exchange(spec.cluster.workers, script.workers) != script.workers) {
     spec.cluster.step_floor_ms.clear();
     spec.cluster.batch_sizes.clear();

@@ -71,7 +71,6 @@ ProcessSpec worker_process(const store::RunSpec& spec, const store::RunFolder& f
     process.arguments = {path, "--index", cat(node.index)};
   } else {
     process.arguments = spec.model.arguments;
-    process.arguments.insert(process.arguments.begin(), spec.model.script);
     const nlohmann::json worker = {{"rank", node.index},
                                    {"size", size},
                                    {"seed", spec.run.seed},

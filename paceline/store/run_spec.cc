@@ -88,7 +88,7 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"model.name", "See `paceline models`.", kName}, model.name);
   visit(Key{"model.program",
             "A worker program of your own, with its own model and data; the names of both are then "
-            "not looked up. Empty: paceline-worker. For a script this is the Python interpreter."},
+            "not looked up. Empty: paceline-worker. `paceline run` sets it for a script."},
         model.program);
   visit(Key{"model.script",
             "The script, without its arguments. `paceline run` and `paceline join` set it.",
@@ -221,6 +221,15 @@ void each_key(C& config, const Visit& visit) {
             "milliseconds, and a part of a batch its share of that. One number a worker, or none.",
             {0, 3.6e6}},
         cluster.step_floor_ms);
+  visit(Key{"cluster.min_machines",
+            "The first step waits until the workers of so many machines are ready.",
+            {1, 65'536}},
+        cluster.min_machines);
+  visit(Key{"cluster.join_timeout",
+            "Seconds that the first machine waits for `cluster.min_machines`, and that another "
+            "machine waits for the run to begin.",
+            {0, 1e6}},
+        cluster.join_timeout);
   visit(Key{"cluster.start_timeout",
             "Seconds until the run begins without the workers that have not loaded their data.",
             kSeconds},
@@ -816,6 +825,7 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.evaluation.every_samples = config.train.eval_every_samples;
   options.evaluation.target_accuracy = config.train.target_accuracy;
   options.evaluation.stop_at_target = config.train.stop_at_target;
+  options.quorum = {cluster.min_machines, from_seconds(cluster.join_timeout)};
   options.timeouts.start = from_seconds(cluster.start_timeout);
   options.timeouts.silence = from_seconds(cluster.lost_after);
   options.timeouts.hang = from_seconds(cluster.hang_after);

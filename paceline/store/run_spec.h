@@ -60,10 +60,10 @@ struct RunSpec {
   } run;
   struct Model {
     std::string name = "cnn";
-    // These three are the workers' command. An empty program means paceline-worker.
-    std::string program;
-    std::string script;  // If this is not empty, `program` is its interpreter.
-    // The script's arguments may hold secrets, so they are never saved or sent to another host.
+    std::string program;  // The workers run this program. If it is empty, they run paceline-worker.
+    std::string script;   // This names the script, module or command that `program` runs, if any.
+    // These are all arguments of `program` for a script. They may hold secrets, so they are never
+    // saved or sent to another host.
     std::vector<std::string> arguments;
     bool operator==(const Model&) const = default;
   } model;
@@ -118,7 +118,9 @@ struct RunSpec {
     std::string listen = "127.0.0.1:0";
     std::vector<std::uint64_t> batch_sizes;  // [workers]
     std::vector<double> step_floor_ms;       // [workers]
+    std::uint32_t min_machines = 1;
     // These time limits are in seconds.
+    double join_timeout = 1800;
     double start_timeout = 600;
     double lost_after = 15;
     double hang_after = 30;

@@ -65,6 +65,12 @@ struct CheckpointOptions {
   std::uint64_t every_samples = 0;
 };
 
+// The first step of a run waits for this many machines, but no longer than the timeout.
+struct QuorumOptions {
+  std::uint32_t machines = 1;
+  Duration timeout = std::chrono::minutes(30);
+};
+
 struct RecordingOptions {
   Duration metrics_every = std::chrono::seconds(1);
   bool decisions = true;  // The coordinator writes decisions.jsonl.
@@ -100,6 +106,7 @@ struct CoordinatorOptions {
   optim::Schedule schedule;
   EvaluationOptions evaluation;
   Timeouts timeouts;
+  QuorumOptions quorum;
   RecordingOptions recording;
   // Training begins when so many workers are ready, and the others join later. 0 means all.
   std::uint32_t start_workers = 0;
