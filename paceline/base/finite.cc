@@ -39,6 +39,21 @@ std::uint32_t copy_largest(const float* __restrict from, float* __restrict to, s
   return most;
 }
 
+// The lanes are independent, so the compiler can use vectors without reordering a sum.
+PACELINE_VECTOR_CLONES
+double add_squares(const float* values, std::size_t size) {
+  constexpr std::size_t kLanes = 64;
+  float lanes[kLanes] = {};
+  std::size_t i = 0;
+  for (; i + kLanes <= size; i += kLanes) {
+    for (std::size_t j = 0; j < kLanes; ++j) lanes[j] += values[i + j] * values[i + j];
+  }
+  double sum = 0;
+  for (; i < size; ++i) sum += static_cast<double>(values[i] * values[i]);
+  for (const float lane : lanes) sum += static_cast<double>(lane);
+  return sum;
+}
+
 #ifdef __x86_64__
 // `to` is aligned to 32 bytes, and `size` is a multiple of 8.
 [[gnu::target("avx2")]] bool stream_finite(const float* from, float* to, std::size_t size) {
@@ -59,6 +74,15 @@ std::uint32_t copy_largest(const float* __restrict from, float* __restrict to, s
 
 bool is_finite(std::span<const float> values) {
   return largest(values.data(), values.size()) < kInfinity;
+}
+
+double sum_of_squares(std::span<const float> values) {
+  constexpr std::size_t kBlock = 1 << 16;  // A longer sum of floats would lose its small terms.
+  double sum = 0;
+  for (std::size_t i = 0; i < values.size(); i += kBlock) {
+    sum += add_squares(values.data() + i, std::min(kBlock, values.size() - i));
+  }
+  return sum;
 }
 
 bool copy_finite(std::span<const float> from, std::span<float> to) {

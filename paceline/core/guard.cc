@@ -1,0 +1,150 @@
+#include "paceline/core/guard.h"
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core {
+namespace {
+
+// An outlier is so many times above both the other workers and the earlier steps,
+constexpr double kAboveBoth = 100;
+constexpr double kAboveOne = 1000;  // or so many times above the only one of the two that is known.
+constexpr double kReproduced = 10;
+// A change below this does no harm. The first changes of a warm-up are 0, or nearly so.
+constexpr double kSmallChange = 1e-4;
+constexpr std::uint32_t kStrikes = 3;
+constexpr Version kForgiveAfter = 10'000;
+
+double ordered(double norm) { return std::isnan(norm) ? HUGE_VAL : norm; }
+
+}  // namespace
+
+void Guard::Peak::add(double norm) {
+  recent = std::max(0.98 * recent, norm);
+  old = std::max(0.9999 * old, norm);
+}
+
+double Guard::usual(Measure measure) const {
+  const Peak& peak = peaks_[static_cast<std::size_t>(measure)];
+  return std::max(peak.recent, 0.01 * peak.old);
+}
+
+std::optional<WorkerId> Guard::screen(Measure measure, std::span<const Push> pushes) {
+  const auto largest =
+      std::ranges::max_element(pushes, {}, [](const Push& each) { return ordered(each.norm); });
+  if (!doubt_ && largest != pushes.end()) {
+    double others = 0;
+    for (const Push& each : pushes) {
+      if (&each != &*largest) others = std::max(others, ordered(each.norm));
+    }
+    const double before = usual(measure);
+    const double reference =
+        std::max({others, before, measure == Measure::Change ? kSmallChange : 0});
+    const double factor = others > 0 && before > 0 ? kAboveBoth : kAboveOne;
+    const bool is_outlier =
+        std::isfinite(largest->norm)
+            ? reference > 0 && largest->norm * largest->share > factor * reference
+            : std::isfinite(others);
+    if (is_outlier) {
+      doubt_ = {largest->worker, measure, largest->norm, reference};
+      return largest->worker;
+    }
+  }
+  learn(measure, pushes);
+  return std::nullopt;
+}
+
+// The lower median counts, so one worker cannot raise the bar for itself.
+void Guard::learn(Measure measure, std::span<const Push> pushes) {
+  Peak& peak = peaks_[static_cast<std::size_t>(measure)];
+  std::vector<double> norms;
+  for (const Push& each : pushes) {
+    if (each.worker == suspect()) continue;
+    if (std::isfinite(each.norm) && each.norm > 0) norms.push_back(each.norm);
+    if (!doubt_) continue;
+    const double before = measure == doubt_->measure ? doubt_->usual : usual(measure);
+    if (std::isfinite(each.norm) && (before == 0 || each.norm <= kReproduced * before)) continue;
+    doubt_->is_reproduced = true;
+    has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(each.norm);
+    if (std::isfinite(each.norm)) peak.add(each.norm);
+  }
+  std::ranges::sort(norms);
+  if (!norms.empty()) peak.add(norms[(norms.size() - 1) / 2]);
+}
+
+double Guard::limit() const {
+  if (doubt_) return 0;
+  constexpr double kLargest = std::numeric_limits<float>::max();
+  return has_history(Measure::Gradient) ? std::min(kAboveOne * usual(Measure::Gradient), kLargest)
+                                        : kLargest;
+}
+
+void Guard::refused(WorkerId worker, double norm) {
+  if (!doubt_) {
+    doubt_ = {worker, Measure::Gradient, norm, usual(Measure::Gradient)};
+  } else {
+    learn(Measure::Gradient, std::array{Push{worker, norm}});
+  }
+}
+
+std::optional<WorkerId> Guard::suspect() const {
+  return doubt_ ? std::optional(doubt_->worker) : std::nullopt;
+}
+
+std::string Guard::describe(const Doubt& doubt) {
+  const char* const what =
+      doubt.measure == Measure::Gradient ? "a gradient" : "a change of the model";
+  if (!std::isfinite(doubt.norm) || doubt.usual == 0) return cat(what, " that is not finite");
+  return cat(what, " ", fixed(std::min(doubt.norm / doubt.usual, 1e15), 0),
+             " times as large as usual");
+}
+
+void Guard::close_doubt() {
+  if (!doubt_) return;
+  const Doubt doubt = *std::exchange(doubt_, std::nullopt);
+  if (doubt.is_reproduced) {
+    return out_.log(Level::Info, cat(name_of(stats_, doubt.worker), " had ", describe(doubt),
+                                     ". Another worker has confirmed it, so it was a loss spike"));
+  }
+  convict(doubt.worker, AlertKind::Outlier,
+          cat("had ", describe(doubt),
+              ". The run left it out, and other workers trained its samples without trouble"));
+}
+
+// The guard would otherwise stop the same gradient again and again.
+void Guard::abandon_doubt() {
+  if (!doubt_ || doubt_->is_reproduced) return close_doubt();
+  const Doubt doubt = *std::exchange(doubt_, std::nullopt);
+  if (std::isfinite(doubt.norm)) peaks_[static_cast<std::size_t>(doubt.measure)].add(doubt.norm);
+  has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(doubt.norm);
+  raise_alert(stats_, out_, AlertKind::Outlier, doubt.worker,
+              cat(name_of(stats_, doubt.worker), " had ", describe(doubt),
+                  ". The run left it out, but no other worker could check its samples. If the "
+                  "script has no such spikes alone, check that machine"));
+}
+
+void Guard::convict(WorkerId worker, AlertKind kind, const std::string& what) {
+  if (is_banned(worker)) return;
+  Strikes& strikes = strikes_[worker];
+  if (stats_.version > strikes.last + kForgiveAfter) strikes.count = 0;
+  strikes = {strikes.count + 1, stats_.version};
+  const std::string next =
+      is_banned(worker)
+          ? cat("This has happened ", kStrikes, " times, so the run removes it from the training")
+          : "The run removes it if this goes on";
+  raise_alert(stats_, out_, kind, worker,
+              cat(name_of(stats_, worker), " ", what, ". ", next,
+                  ". Check the GPU and the memory of that machine"));
+}
+
+bool Guard::is_banned(WorkerId worker) const {
+  const auto found = strikes_.find(worker);
+  return found != strikes_.end() && found->second.count >= kStrikes;
+}
+
+}  // namespace paceline::core

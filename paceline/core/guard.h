@@ -1,0 +1,90 @@
+#pragma once
+
+#include <array>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <string>
+
+#include "paceline/core/alerts.h"
+
+namespace paceline::core {
+
+// Keeps the garbage of one bad machine out of the model (ADR 16).
+//
+// A norm far above those of the other workers and of earlier steps may be garbage, or a loss spike.
+// So the run leaves the push out, and other workers compute its samples. If they get an outlier
+// too, it was a spike, and nobody is blamed. Otherwise the first worker gets a strike.
+//
+// Invariant: at most one doubt is open. Until it is closed, the guard accepts every push.
+class Guard {
+ public:
+  enum class Measure : std::uint8_t {
+    Gradient,  // This is the norm of a mean gradient.
+    Change,    // This is the norm of a change by local steps, over 1 + the norm of the model.
+  };
+  struct Push {
+    WorkerId worker;
+    double norm = 0;   // It may be infinite or NaN. With 0 it says nothing.
+    double share = 1;  // The push has this share of the update, from 0 to 1.
+  };
+
+  Guard(Outbox& out, RunStats& stats) : out_(out), stats_(stats) {}
+
+  // Compares the pushes of one update. Returns the worker whose push the caller must leave out, and
+  // opens a doubt. Otherwise it learns what is usual.
+  std::optional<WorkerId> screen(Measure measure, std::span<const Push> pushes);
+  // The run has used these pushes without screen().
+  void learn(Measure measure, std::span<const Push> pushes);
+  bool has_history(Measure measure) const { return usual(measure) > 0; }
+  // Returns the largest norm of a gradient that a worker may apply by itself, or 0 during a doubt.
+  double limit() const;
+  // The worker has left out a gradient beyond the limit. This opens a doubt, unless one is open.
+  void refused(WorkerId worker, double norm);
+  // Healthy workers have had gradients that were not finite.
+  bool has_seen_overflow() const { return has_seen_overflow_; }
+
+  std::optional<WorkerId> suspect() const;
+  // Other workers have computed the suspect's samples.
+  void close_doubt();
+  // No other worker can compute them.
+  void abandon_doubt();
+  // Gives the worker a strike, and raises an alert. `what` follows its name.
+  void convict(WorkerId worker, AlertKind kind, const std::string& what);
+
+  // It has too many strikes. The caller removes it, or gives it no work if it is the main worker.
+  bool is_banned(WorkerId worker) const;
+
+ private:
+  // The usual norm is a peak, because a model that has learned its data has tiny gradients, until a
+  // hard sample comes.
+  struct Peak {
+    double recent = 0;
+    double old = 0;
+    void add(double norm);
+  };
+  struct Doubt {
+    WorkerId worker;
+    Measure measure = Measure::Gradient;
+    double norm = 0;
+    double usual = 0;
+    bool is_reproduced = false;
+  };
+  struct Strikes {
+    std::uint32_t count = 0;
+    Version last = 0;
+  };
+
+  double usual(Measure measure) const;
+  static std::string describe(const Doubt& doubt);
+
+  Outbox& out_;
+  RunStats& stats_;
+  std::array<Peak, 2> peaks_;
+  std::optional<Doubt> doubt_;
+  std::map<WorkerId, Strikes> strikes_;
+  bool has_seen_overflow_ = false;
+};
+
+}  // namespace paceline::core
