@@ -111,6 +111,8 @@ struct ProcessDied {
   int signal = 0;        // It is 0 if the process exited.
   std::string cause;     // People read this: "killed by signal 9 (SIGKILL)".
   bool returns = false;  // The launcher starts the process again.
+  // It has run out of memory in a pass over so many samples. The number is 0 if nobody knows it.
+  std::optional<std::uint64_t> out_of_memory = {};
 };
 
 // The coordinator learns that another host brings so many workers. They get the next ranks, and the

@@ -78,6 +78,7 @@ struct WorkerStats {
   Contribution applied;
   Contribution supplied;     // This is `applied` when the samples ran out, with at least one push.
   std::string machine = {};  // This is the name of its host. It is empty until the worker joins.
+  std::uint64_t limit = 0;   // Its memory holds so many samples at once. With 0 no limit is known.
   bool operator==(const WorkerStats&) const = default;
 };
 

@@ -589,6 +589,9 @@ struct Enroll {
   bool must_split = false;
   bool scales_loss = false;  // The script has a GradScaler, so its gradients overflow at times.
   Profile profile = {};
+  bool has_passes = false;  // It can compute more than `capacity`, in several passes.
+  // This JSON describes the script's batches to workers that join later. Only scripts read it.
+  std::string batching = {};
   bool operator==(const Enroll&) const = default;
 };
 

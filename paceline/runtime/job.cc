@@ -37,13 +37,14 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Error, code, what, fix, where)
 }  // namespace paceline
 
 namespace paceline::core {
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ProcessDied, node, exit_code, signal, cause, returns)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ProcessDied, node, exit_code, signal, cause, returns,
+                                   out_of_memory)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(StopRequested, exit_code, why, drains, saves_cache,
                                    run_exit_code)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Failure, node, cause, signal, exit_code, text, at, at_step)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Contribution, pushes, samples, until)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(WorkerStats, state, steps, waited, loss, compute, busy, share,
-                                   applied)
+                                   applied, limit)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Skipped, begin, count, worker, step, why)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(EvaluationStats, at, version, samples, accuracy, loss)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(TrainedAgain, worker, coordinator, server)
@@ -73,7 +74,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, proxy, backend, metrics, notice, leader, saved,
                                    failed, stopped, is_replicated, asked, servers, hands_over,
-                                   script_ended)
+                                   script_ended, out_of_memory)
 
 namespace {
 
