@@ -152,9 +152,15 @@ struct InFlight {
 
 // A fact is one thing that decides how a machine trains, such as its learning rate.
 struct Fact {
+  std::string topic;  // --accept-difference takes this word.
   std::string name;
-  std::string value;        // People read this, and equal values mean that the machines agree.
+  std::string value;  // People read this. Without `numbers`, equal values mean agreement.
+  // Two machines agree if the distance of these vectors is at most `tolerance` times their norm.
+  std::vector<double> numbers = {};
+  double tolerance = 0;
   bool is_decisive = true;  // A difference makes the result wrong. Otherwise it is only doubtful.
+  bool is_rate = false;     // A script may scale it with its batch size, or with the root of that.
+  bool counts_steps = false;  // It means nothing to a machine with another batch size.
   bool operator==(const Fact&) const = default;
 };
 
@@ -162,6 +168,8 @@ struct Fact {
 struct Profile {
   std::string machine = {};  // This is its host name.
   std::vector<Fact> facts = {};
+  std::uint64_t batch_size = 0;            // Alone, its script trains so many samples in a step.
+  std::vector<std::string> accepted = {};  // The user accepts differences in these topics.
   bool operator==(const Profile&) const = default;
 };
 

@@ -74,7 +74,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, proxy, backend, metrics, notice, leader, saved,
                                    failed, stopped, is_replicated, asked, servers, hands_over,
-                                   script_ended, out_of_memory)
+                                   expelled, script_ended, out_of_memory)
 
 namespace {
 

@@ -66,6 +66,7 @@ struct Event {
   std::optional<core::StopRequested> stopped;  // The child ends for this reason.
   std::optional<bool> is_replicated;           // This server's replica could take over now.
   bool hands_over = false;                     // This server was told to leave.
+  std::optional<std::string> expelled;         // The run refuses this worker for good.
   // A script makes no more steps. The first worker sends this and stays until the model is saved.
   // The others send it only after an exception. The value is the exit code, as far as it is known.
   std::optional<ExitCode> script_ended;

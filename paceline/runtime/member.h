@@ -24,6 +24,7 @@ struct Member {
   bool has_thrown = false;  // The script raised an exception after it had joined the run.
   bool hands_over = false;  // This server was told to leave.
   std::optional<std::uint64_t> out_of_memory = {};  // It is as in core::ProcessDied.
+  std::optional<std::string> expelled = {};  // The run refuses this worker for good, and says why.
   // This replica was told at this time to take over, and has not done so yet.
   std::optional<std::chrono::steady_clock::time_point> takes_over = {};
 

@@ -119,6 +119,7 @@ struct RunSpec {
     std::vector<std::uint64_t> batch_sizes;  // [workers]
     std::vector<double> step_floor_ms;       // [workers]
     std::uint32_t min_machines = 1;
+    std::string accept_difference;  // Commas separate the topics.
     // These time limits are in seconds.
     double join_timeout = 1800;
     double start_timeout = 600;

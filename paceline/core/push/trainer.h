@@ -29,6 +29,7 @@ struct TrainerInfo {
   std::string start = {};
   std::uint64_t max_steps = 0;
   bool keeps_optimizer = false;  // Its optimizer's state survives when the worker joins again.
+  protocol::Profile profile = {};
 
   std::uint64_t parameter_count() const {
     std::uint64_t count = 0;

@@ -124,7 +124,8 @@ void Worker::send_join() {
                            .max_steps = trainer.max_steps,
                            .has_trained = trainer.keeps_optimizer && has_pushed_,
                            .caches_model = options_.caches_model,
-                           .in_flight = stay_ ? stay_->rounds.in_flight() : protocol::InFlight{}});
+                           .in_flight = stay_ ? stay_->rounds.in_flight() : protocol::InFlight{},
+                           .profile = trainer.profile});
 }
 
 void Worker::from_coordinator(const protocol::Welcome& welcome) {
