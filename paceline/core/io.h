@@ -75,6 +75,7 @@ struct GradientComputed {
   Duration waited{};  // The step waited so long for the run. With 0 the worker measures it.
   std::vector<float> rates = {};  // Each scales the learning rate of one parameter group.
   std::uint64_t declined = 0;     // The script ended before this batch of so many samples.
+  double norm = 0;                // This becomes protocol::Push::norm.
 };
 // A worker gets this answer to ComputeMore.
 struct MoreComputed {
@@ -199,7 +200,7 @@ struct ReadOptimizer {
   std::uint64_t number = 0;
   std::shared_ptr<PushMaker> maker;
 };
-// A worker loads this state into its optimizer, before its first Compute.
+// A worker loads this state into its optimizer, before its first Compute. Null resets it.
 struct WriteOptimizer {
   Payload state;
   std::shared_ptr<PushMaker> maker;

@@ -245,6 +245,7 @@ struct Welcome {
 struct Expelled {
   Incarnation incarnation = 0;
   std::string why;
+  bool is_spoiled = false;  // A push was left out, so the worker must reset its optimizer.
   bool operator==(const Expelled&) const = default;
 };
 
@@ -318,6 +319,7 @@ struct Push {
   // The update's learning rate is multiplied by one of these for each group of parameters, if any.
   std::vector<float> rates;
   std::uint64_t failed = 0;  // So many further samples were used and gave no result.
+  double norm = 0;           // It covers all shards, without buffers. Under a code it is 0.
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the
@@ -350,14 +352,15 @@ struct Dropped {
   bool operator==(const Dropped&) const = default;
 };
 
-// A server tells the coordinator that it holds a push. `samples` and `failed` come from the Push.
-// `decided` and `repeated` save a separate Decided.
+// A server tells the coordinator that it holds a push. `samples`, `failed` and `norm` come from the
+// Push. `decided` and `repeated` save a separate Decided.
 struct Held {
   PushId push;
   std::uint64_t samples = 0;
   std::uint64_t decided = 0;
   std::uint64_t repeated = 0;
   std::uint64_t failed = 0;
+  double norm = 0;
   bool operator==(const Held&) const = default;
 };
 

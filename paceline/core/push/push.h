@@ -72,6 +72,8 @@ inline GradientComputed declined(const Compute& compute) {
   return {.step = compute.step, .declined = compute.count};
 }
 std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards);
+// Returns the norm of an uncompressed push. Buffers have a scale of their own, and do not count.
+double norm_of(std::span<const PushPart> parts, std::span<const Tensor> tensors);
 
 // Drivers call these on the compute thread, to carry out the worker's outputs of the same name.
 // If memory runs out, the result has an error.
@@ -96,6 +98,7 @@ struct HeldPush {
   Payload payload;
   std::vector<float> rates;
   std::uint64_t failed = 0;
+  double norm = 0;
   Version version = 0;  // Its worker started from this version.
   Time reported{};      // The server last reported it to the coordinator then.
   Duration wait{};      // The next report follows after this time. It is 0 before the first.

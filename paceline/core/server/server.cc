@@ -180,7 +180,7 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   }
   const std::uint64_t weight = message.weight > 0 ? message.weight : message.samples;
   worker->held.push_back({push, message.samples, message.samples > 0 ? weight : 0, payload,
-                          message.rates, message.failed, worker->version});
+                          message.rates, message.failed, message.norm, worker->version});
   ++held_count_;
   if (options_.keeps_journal) note("held", {push});
   unreported_.push_back(push);
@@ -205,7 +205,8 @@ void Server::report(HeldPush& held) {
       held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
   report_due_ = std::min(report_due_, now_ + held.wait);
   told_ = decided_;
-  send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed});
+  send(kCoordinator,
+       protocol::Held{held.push, held.samples, decided_, repeated_, held.failed, held.norm});
 }
 
 void Server::report_again() {
@@ -362,7 +363,8 @@ std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
                     .samples = held->samples,
                     .weight = held->weight,
                     .rates = held->rates,
-                    .failed = held->failed},
+                    .failed = held->failed,
+                    .norm = held->norm},
                    held->payload});
   }
   return all;

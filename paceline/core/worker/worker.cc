@@ -264,7 +264,8 @@ void Worker::finish_batch() {
                         .samples = computed.samples,
                         .weight = computed.weight,
                         .rates = std::move(computed.rates),
-                        .failed = used - std::min(used, computed.samples)},
+                        .failed = used - std::min(used, computed.samples),
+                        .norm = computed.norm},
                        std::move(computed.parts));
   }
   if (has_failed) {
