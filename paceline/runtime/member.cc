@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
+#include "paceline/runtime/watchdog.h"
 
 namespace paceline::runtime {
 namespace {
@@ -111,6 +112,7 @@ std::uint64_t EndExplainer::memory_kills() {
 
 std::string EndExplainer::how_it_ended(const Member& member) const {
   const Ending ending = member.ended.value_or(Ending{});
+  if (ending.signal == kHangSignal) return cat("its script hung; its stack is in ", member.log);
   std::string text = member.stop_reason
                          ? cat(member.stop_reason->why, " (exit code ", ending.exit_code, ")")
                          : cat("exit code ", ending.exit_code);

@@ -179,26 +179,32 @@ std::optional<Ended> reap() {
 
 // ---- nobody is left ----
 
-namespace {
-
-std::vector<pid_t> children() {
-  std::vector<pid_t> found;
+std::vector<ProcessInfo> all_processes() {
+  std::vector<ProcessInfo> found;
   std::error_code error;
   fs::directory_iterator entries("/proc", error);
   for (; !error && entries != fs::directory_iterator(); entries.increment(error)) {
     const auto pid = parse_uint(entries->path().filename().string());
     if (!pid) continue;
-    // In "123 (a name) S 1 ..." the state and the parent follow the name.
     std::ifstream file(entries->path() / "stat");
     std::string line;
     std::getline(file, line);
+    // The line is "123 (a name) S 1 ...". The name is field 2, as proc(5) counts them.
     const auto words = split(std::string_view(line).substr(line.rfind(')') + 1), ' ');
-    if (words.size() > 2 && words[2] == std::to_string(getpid())) {
-      found.push_back(static_cast<pid_t>(*pid));
-    }
+    const auto field = [&](std::size_t number) {
+      return words.size() > number - 2 ? parse_uint(words[number - 2]).value_or(0) : 0;
+    };
+    found.push_back(
+        {.pid = static_cast<pid_t>(*pid),
+         .parent = static_cast<pid_t>(field(4)),
+         .cpu_seconds = static_cast<double>(field(14) + field(15) + field(16) + field(17)) /
+                        static_cast<double>(sysconf(_SC_CLK_TCK)),
+         .touched_bytes = (field(10) + field(12)) * static_cast<std::uint64_t>(getpagesize())});
   }
   return found;
 }
+
+namespace {
 
 bool has_children() {
   siginfo_t info{};
@@ -222,7 +228,9 @@ void end_descendants(Duration patience, const std::function<bool()>& hurries) {
     if (waited >= patience) {
       // The children of these processes become ours, and the next round ends them.
       const int signal = waited < patience + kAfterTerm ? SIGTERM : SIGKILL;
-      for (const pid_t child : children()) kill(child, signal);
+      for (const ProcessInfo& each : all_processes()) {
+        if (each.parent == getpid()) kill(each.pid, signal);
+      }
     }
     poll(nullptr, 0, 10);
   }

@@ -79,6 +79,14 @@ struct Ended {
 // Returns a child that has ended, without waiting for one.
 std::optional<Ended> reap();
 
+struct ProcessInfo {
+  pid_t pid = 0;
+  pid_t parent = 0;
+  double cpu_seconds = 0;           // This includes the children that have ended.
+  std::uint64_t touched_bytes = 0;  // Its page faults have covered so much memory.
+};
+std::vector<ProcessInfo> all_processes();  // of this machine
+
 // Makes this process the parent of every orphaned descendant, also of daemons.
 void adopt_orphans();
 // Ends every descendant of a process that adopts orphans. They get `patience` to exit, then

@@ -20,6 +20,7 @@
 #include "paceline/net/address.h"
 #include "paceline/runtime/log.h"
 #include "paceline/runtime/member.h"
+#include "paceline/runtime/watchdog.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -199,6 +200,7 @@ void RunProcess::become(NodeId node) {
 }
 
 core::Stop RunProcess::drive(Driver::StepFunction step) {
+  if (embedded_ != nullptr) step = watched(std::move(step));
   Fd ended(eventfd(0, EFD_CLOEXEC));
   core::Stop stop;
   std::thread loop([&] {
@@ -213,7 +215,19 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
   });
   listen_to_launcher(ended.get());
   loop.join();
+  // The launcher must not hear that a hung worker has ended in order, or it would not restart it.
+  if (embedded_ != nullptr) Watchdog::instance().release();
   return stop;
+}
+
+Driver::StepFunction RunProcess::watched(Driver::StepFunction step) {
+  const Watchdog::Log warn = [this](const std::string& text) { log(core::Level::Warning, text); };
+  return [step = std::move(step), warn, patience = from_seconds(config_.cluster.hang_after)](
+             Time now, const core::Input& input) {
+    core::Outputs outputs = step(now, input);
+    Watchdog::instance().observe(input, outputs, patience, warn);
+    return outputs;
+  };
 }
 
 int RunProcess::end(const core::Stop& stop) {

@@ -115,6 +115,7 @@ class RunProcess {
 
  private:
   core::Stop drive(Driver::StepFunction step);
+  Driver::StepFunction watched(Driver::StepFunction step);  // It adds the script's Watchdog.
   Status read_job();
   void begin_time();
   void listen_to_launcher(int ended);

@@ -9,7 +9,7 @@ from typing import Any
 
 from torch.utils.data import DataLoader
 
-from paceline import _compat
+from paceline import _compat, watchdog
 from paceline.backend import TRAINING_OVER
 from paceline.division import Pass
 from paceline.generators import seed_apart
@@ -110,7 +110,7 @@ class Feeder:
                 return None
             window = self.accumulation if _is_added(turn) else min(self.accumulation, self.length - turn.index * self.accumulation)
             return Work(turn, turn.passes, [session.read(each) for each in turn.passes], window, [each.weight for each in turn.passes])
-        batches = list(itertools.islice(own_data, self.accumulation))
+        batches = list(itertools.islice(watchdog.watched(own_data), self.accumulation))
         if not batches or not (turn := session.next_turn(or_dummy=True)):
             return None
         passes = [Pass(None, turn.weight, number == len(batches), turn.passes[-1].updates) for number in range(1, len(batches) + 1)]

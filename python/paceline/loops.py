@@ -13,7 +13,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat
+from paceline import _compat, watchdog
 from paceline.errors import InvalidArgument
 from paceline.generators import mix_seed, seed_all
 from paceline.process import logger
@@ -155,6 +155,8 @@ class HiddenLoop(EpochLoop):
         self._thread = threading.current_thread()
         session.on_update = self._on_update
         _compat.set_sampler(loader, self)
+        start = type(loader).__iter__
+        _compat.override(loader, "__iter__", lambda own: watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own))
 
     def __len__(self) -> int:
         return len(self._whole)

@@ -30,7 +30,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import environment, process, updates
+from paceline import environment, process, updates, watchdog
 from paceline.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Enrollment, Pause, Reason
 from paceline.coded import CodedBackend
 from paceline.components import Components
@@ -277,7 +277,8 @@ class Session:
     def read(self, one: Pass) -> Any:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
         assert self._reader
-        return self._reader.read(one.indices, (each.indices for each in self.passes_after(one)))
+        with watchdog.loading():
+            return self._reader.read(one.indices, (each.indices for each in self.passes_after(one)))
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
         """Returns the passes that will probably follow this one of the open turn, to the end of the epoch."""
@@ -562,6 +563,7 @@ def current() -> Session:
 
     def connect_process(settings: Settings, options: Options, enrollment: Enrollment, replica: Replica) -> Backend:
         backend = connect(settings, options, enrollment, replica)
+        watchdog.start(settings, lambda: backend.finish(False, False) if backend.replicates else None)
         process.watch(backend.drain, session.finish)
         return backend
 

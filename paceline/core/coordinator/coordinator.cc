@@ -487,4 +487,10 @@ void Coordinator::from_node(NodeId node, const protocol::Ping& ping) {
   out_.send(node, protocol::Pong{ping.number});
 }
 
+void Coordinator::from_node(NodeId node, const protocol::Pong& pong) {
+  const WorkerId worker{node.index};
+  if (node.role != Role::Worker || !roster_.has(node) || !roster_.is_in(worker)) return;
+  if (auto failure = hangs_.take(worker, pong.activity)) remove(worker, std::move(failure));
+}
+
 }  // namespace paceline::core

@@ -7,6 +7,7 @@
 
 #include "paceline/core/coordinator/shutdown.h"
 #include "paceline/core/coordinator/startup.h"
+#include "paceline/core/hang_detector.h"
 
 namespace paceline::core {
 
@@ -70,6 +71,7 @@ class Coordinator {
   void from_node(NodeId node, const protocol::Evaluated& evaluated);
   void from_node(NodeId node, const protocol::Failed& failed);
   void from_node(NodeId node, const protocol::Ping& ping);
+  void from_node(NodeId node, const protocol::Pong& pong);
 
   bool is_current(WorkerId worker, Incarnation incarnation);
   Recovery* recovery() { return startup_ ? startup_->recovery() : nullptr; }
@@ -97,6 +99,7 @@ class Coordinator {
   Evaluations evaluations_;
   FailureLog failures_;
   FailureDetector detector_;
+  HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
   Checkpointer checkpointer_;
   Admission admission_;
 

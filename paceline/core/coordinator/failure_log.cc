@@ -15,6 +15,12 @@ Failure failure_of(const ProcessDied& died) {
           .text = died.cause};
 }
 
+bool absorbs(Failure& known, const Failure& death) {
+  if (known.cause != FailureCause::Hang || known.signal != 0) return false;
+  known.signal = death.signal;
+  return true;
+}
+
 void FailureLog::note(Failure failure) {
   RunStats& stats = metrics_.stats();
   const bool is_worker = failure.node.role == Role::Worker;
@@ -33,8 +39,9 @@ void FailureLog::explain(Failure failure) {
   std::vector<Failure>& all = metrics_.stats().failures;
   const auto known = std::find_if(all.rbegin(), all.rend(),
                                   [&](const Failure& other) { return other.node == failure.node; });
+  if (known != all.rend() && absorbs(*known, failure)) return;
   const bool is_new = known == all.rend() || known->cause == FailureCause::Signal ||
-                      known->cause == FailureCause::Exit;
+                      known->cause == FailureCause::Exit || known->cause == FailureCause::Hang;
   if (is_new) return note(std::move(failure));
   known->cause = failure.cause;
   known->signal = failure.signal;

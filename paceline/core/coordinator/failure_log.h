@@ -33,5 +33,7 @@ inline Failure failure_of(NodeId node, FailureCause cause, std::string text) {
   return {.node = node, .cause = cause, .text = std::move(text)};
 }
 Failure failure_of(const ProcessDied& died);
+// The run itself ends a process that hangs. True: this is that death, and `known` has noted it.
+bool absorbs(Failure& known, const Failure& death);
 
 }  // namespace paceline::core

@@ -131,12 +131,23 @@ bool Coordinator::from_member(WorkerId worker, const protocol::Message& message,
           training_->take(worker, what);
         } else if constexpr (std::is_same_v<Message, protocol::Probe>) {
           members_.take(worker, what, stats_.model.parameter_count * sizeof(float));
+        } else if constexpr (std::is_same_v<Message, protocol::Ping>) {
+          watch(worker, what.activity);
         } else if constexpr (std::is_same_v<Message, protocol::Failed>) {
           remove(worker, failure_of(worker_node(worker), FailureCause::Error, what.why));
         }
         return true;
       },
       message);
+}
+
+// A worker that hangs loses its rounds at once. It stays until the run has its replica.
+void Coordinator::watch(WorkerId worker, const protocol::Activity& activity) {
+  std::optional<Failure> failure = hangs_.take(worker, activity);
+  if (!failure) return;
+  members_.note(std::move(*failure));
+  training_->take(worker, protocol::Goodbye{});
+  training_->lost(worker);
 }
 
 void Coordinator::hold_back(WorkerId worker, const protocol::Message& message) {

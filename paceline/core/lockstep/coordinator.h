@@ -4,6 +4,7 @@
 #include <optional>
 #include <string>
 
+#include "paceline/core/hang_detector.h"
 #include "paceline/core/lockstep/training.h"
 
 namespace paceline::core::lockstep {
@@ -40,6 +41,7 @@ class Coordinator {
 
   // False: the message does not fit.
   bool from_member(WorkerId worker, const protocol::Message& message, const Payload& payload);
+  void watch(WorkerId worker, const protocol::Activity& activity);
   void hold_back(WorkerId worker, const protocol::Message& message);
   void enroll(WorkerId worker, const protocol::Enroll& script);
   Status admit(WorkerId worker, const protocol::Enroll& script);
@@ -56,6 +58,7 @@ class Coordinator {
   Outbox out_;
   RunStats stats_;
   Members members_;
+  HangDetector hangs_{options_.timeouts.hang, out_, stats_};
   std::optional<protocol::Enroll> script_;  // The first worker of this host has described it.
   std::optional<Training> training_;        // It exists from then on.
   std::map<WorkerId, Presence> early_;      // These have enrolled before.

@@ -103,8 +103,9 @@ void Members::died(const ProcessDied& died) {
   Failure failure = failure_of(died);
   const auto known = std::find_if(stats_.failures.rbegin(), stats_.failures.rend(),
                                   [&](const Failure& other) { return other.node == died.node; });
-  if (known == stats_.failures.rend() || known->cause == FailureCause::Signal ||
-      known->cause == FailureCause::Exit) {
+  if (known != stats_.failures.rend() && absorbs(*known, failure)) return;
+  if (known == stats_.failures.rend() || known->cause == FailureCause::Hang ||
+      known->cause == FailureCause::Signal || known->cause == FailureCause::Exit) {
     return note(std::move(failure));
   }
   failure.at = known->at;

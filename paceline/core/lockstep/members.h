@@ -45,6 +45,7 @@ class Members {
   // `failure` is null if the worker leaves in order.
   void remove(WorkerId worker, std::optional<Failure> failure);
   void died(const ProcessDied& died);
+  void note(Failure failure);  // remove() and died() call this themselves.
   // Returns the workers that have said nothing for too long. They may be sending so many bytes.
   std::vector<WorkerId> silent(double bytes);
   // These workers of this host, or of an earlier coordinator, have not reported yet.
@@ -88,7 +89,6 @@ class Members {
 
   bool can_train() const;
   void probe(WorkerId worker, std::size_t bytes, double round_trip);
-  void note(Failure failure);
 
   std::uint32_t own_;
   const Timeouts& timeouts_;

@@ -111,6 +111,12 @@ void Worker::take(const protocol::Probe& probe, const Payload& payload) {
   out_.send(kCoordinator, probe, payload);
 }
 
+// The driver ends the script. Until the run lets it go, the worker can still give its replica.
+void Worker::take(const protocol::Interrupt& interrupt, const Payload&) {
+  if (!interrupt.restarts || leaving_) return;
+  on(StopRequested{.exit_code = ExitCode::Failed, .why = interrupt.why, .drains = true});
+}
+
 void Worker::take(const protocol::Expelled& expelled, const Payload&) {
   stop(ExitCode::Failed, expelled.why);
 }

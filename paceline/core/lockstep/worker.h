@@ -108,6 +108,7 @@ class Worker {
   void take(const protocol::FetchReplica& fetch, const Payload&) { fetch_ = fetch.number; }
   void take(const protocol::ReplicaPart& part, const Payload& payload);
   void take(const protocol::Probe& probe, const Payload& payload);
+  void take(const protocol::Interrupt& interrupt, const Payload&);
   void take(const protocol::Expelled& expelled, const Payload&);
   void take(const protocol::Finish& finish, const Payload&);
   template <typename Other>

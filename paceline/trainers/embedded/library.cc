@@ -21,6 +21,7 @@
 #include "paceline/runtime/control_service.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
+#include "paceline/runtime/watchdog.h"
 #include "paceline/trainers/embedded/description.h"
 #include "paceline/trainers/embedded/exchange.h"
 #include "paceline/trainers/embedded/policy.h"
@@ -28,6 +29,7 @@
 namespace {
 
 using namespace paceline;
+using runtime::Watchdog;
 using script::put;
 
 // Throws if the description is wrong.
@@ -148,6 +150,7 @@ int paceline_policy_join(const char* description, const float* vectors, std::siz
 }
 
 int paceline_policy_next(std::uint64_t until, std::uint64_t* position) {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(member->exchange().next(until, *position));
 }
 
@@ -160,6 +163,7 @@ std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most)
 void paceline_policy_end_step() { member->exchange().end_step(); }
 
 int paceline_policy_finish(int is_sound, int has_failed) {
+  const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps this script waiting.
   return static_cast<int>(member->finish(is_sound != 0, has_failed != 0));
 }
 

@@ -19,6 +19,7 @@
 #include "paceline/protocol/validate.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/run_process.h"
+#include "paceline/runtime/watchdog.h"
 #include "paceline/trainers/embedded/description.h"
 
 namespace paceline::script {
@@ -151,7 +152,7 @@ class SharedWorker {
     if (std::exchange(has_finished_, true)) return await(Action::Over, ask);
     Action action = Action::Over;
     use([&](Worker& worker, Time now) { action = ask(worker, now); });
-    if (embedded_.index == 0 || has_failed) {
+    if ((embedded_.index == 0 || has_failed) && !runtime::Watchdog::instance().is_restarting()) {
       process_.send({.script_ended = has_failed ? ExitCode::Failed : ExitCode::Ok});
     }
     return action;
@@ -279,6 +280,7 @@ using paceline::Time;
 using paceline::core::lockstep::Action;
 using paceline::core::lockstep::Outcome;
 using paceline::core::lockstep::Worker;
+using paceline::runtime::Watchdog;
 using paceline::script::put;
 using paceline::script::shared;
 
@@ -300,16 +302,19 @@ float* paceline_lockstep_vector() {
 }
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until) {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(shared->await(
       Action::Over, [&](Worker& worker, Time now) { return worker.next(now, epoch, until); }));
 }
 
 int paceline_lockstep_flush() {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(
       shared->await(Action::Over, [](Worker& worker, Time now) { return worker.flush(now); }));
 }
 
 int paceline_lockstep_finish(int is_sound, int has_failed) {
+  const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps this script waiting.
   return static_cast<int>(shared->finish(is_sound != 0, has_failed != 0));
 }
 
@@ -330,9 +335,13 @@ const std::byte* paceline_lockstep_state(std::size_t* size) {
   return state ? state->bytes().data() : nullptr;
 }
 
-void paceline_lockstep_ready(std::size_t offset, double weight) { shared->ready(offset, weight); }
+void paceline_lockstep_ready(std::size_t offset, double weight) {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
+  shared->ready(offset, weight);
+}
 
 void paceline_lockstep_end_step(const float* sample, std::size_t count) {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   shared->end_step({sample, count});
 }
 
@@ -343,6 +352,7 @@ int paceline_lockstep_has_outcome() {
 }
 
 int paceline_lockstep_await_mean(double* weight) {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(shared->await(Outcome::Void, [&](Worker& worker, Time now) {
     const Outcome outcome = worker.await_mean(now);
     if (outcome == Outcome::Mean) *weight = worker.weight();

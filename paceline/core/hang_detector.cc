@@ -1,0 +1,96 @@
+#include "paceline/core/hang_detector.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
+#include "paceline/core/coordinator/failure_detector.h"
+#include "paceline/core/coordinator/failure_log.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr int kPatienceForWork = 10;  // These two are multiples of the patience.
+constexpr int kPatienceForScript = 20;
+constexpr int kHangOverLongestLoad = 10;
+constexpr int kHangOverStep = 20;
+constexpr std::uint32_t kMaxPatienceDoublings = 2;
+
+}  // namespace
+
+std::optional<Failure> HangDetector::take(WorkerId worker, const protocol::Activity& activity) {
+  using Kind = protocol::Activity::Kind;
+  const Time now = out_.now();
+  Watched& its = watched_[worker];
+  if (!its.heard || now - *its.heard > kFrozen) its.heard_since = now;
+  its.heard = now;
+  its.is_waiting = activity.kind == Kind::Waiting;
+  longest_load_ = std::max(longest_load_, duration_of(activity.longest_load_nanoseconds));
+  if (its.is_waiting || patience_ == Duration{}) return std::nullopt;
+
+  const Duration reported = duration_of(activity.nanoseconds);
+  const Duration lasted = std::min(reported, now - its.heard_since);
+  const Duration idle = std::min(lasted, duration_of(activity.idle_nanoseconds));
+  const bool is_loading = activity.kind == Kind::Loading;
+  const Verdict verdict =
+      is_loading ? judge_load(worker, lasted, idle, activity.longest_load_nanoseconds == 0)
+                 : judge_own_code(lasted, idle);
+  if (verdict == Verdict::Healthy) return std::nullopt;
+
+  const std::string what =
+      is_loading ? cat("its loader has given no batch for ", seconds_text(reported))
+                 : cat("its script has kept the others waiting for ", seconds_text(reported));
+  const std::string stack = cat("Its Python stack goes to logs/worker-", worker,
+                                ".log in the run's folder on its machine");
+  if (verdict == Verdict::Slow) {
+    if (std::exchange(its.is_named, true)) return std::nullopt;
+    out_.log(Level::Warning,
+             cat(name_of(stats_, worker), " is still working, but ", what, ". ", stack));
+    out_.send(worker_node(worker), protocol::Interrupt{what, false});
+    return std::nullopt;
+  }
+  // A broken link may have lost the first Interrupt, so the worker gets one with each heartbeat.
+  const bool is_known = its.interrupted && now - reported < *its.interrupted;
+  if (!is_known) {
+    its.interrupted = now;
+    ++its.hangs;
+    raise_alert(stats_, out_, AlertKind::Hang, worker,
+                cat(name_of(stats_, worker), " hangs: ", what, ". The run ends its process. ",
+                    stack, ". If such a pause is normal, raise cluster.hang_after"));
+  }
+  out_.send(worker_node(worker), protocol::Interrupt{what, true});
+  if (is_known) return std::nullopt;
+  return failure_of(worker_node(worker), FailureCause::Hang, what);
+}
+
+// A worker that has hung before gets more time, in case its loader only pauses for long.
+HangDetector::Verdict HangDetector::judge_load(WorkerId worker, Duration lasted, Duration idle,
+                                               bool is_first) const {
+  const Duration usual = std::max(kHangOverLongestLoad * longest_load_,
+                                  kHangOverStep * stats_.workers[worker.value].compute);
+  if (lasted <= usual) return Verdict::Healthy;
+  if (is_first) {  // The loader may fill a buffer, or skip to its place in a stream.
+    if (idle > kPatienceForWork * patience_) return Verdict::Hung;
+    return lasted > kPatienceForScript * patience_ ? Verdict::Slow : Verdict::Healthy;
+  }
+  const int factor = 1 << std::min(watched_.at(worker).hangs, kMaxPatienceDoublings);
+  const bool is_hung = idle > factor * patience_ || lasted > kPatienceForWork * patience_;
+  return is_hung ? Verdict::Hung : Verdict::Healthy;
+}
+
+// A worker that sits out waits anyway, also while the main script does what follows its training.
+HangDetector::Verdict HangDetector::judge_own_code(Duration lasted, Duration idle) const {
+  const Duration limit = kPatienceForScript * patience_;
+  if (lasted <= limit || out_.now() - stats_.last_applied <= limit) return Verdict::Healthy;
+  const bool blocks_others = std::ranges::any_of(watched_, [&](const auto& each) {
+    const WorkerStats::State state = stats_.workers[each.first.value].state;
+    return each.second.is_waiting && state != WorkerStats::State::Out &&
+           state != WorkerStats::State::SitsOut;
+  });
+  if (!blocks_others || stats_.phase != Phase::Training) return Verdict::Healthy;
+  if (idle > limit) return Verdict::Hung;
+  return idle < limit / 2 ? Verdict::Slow : Verdict::Healthy;
+}
+
+}  // namespace paceline::core

@@ -1,0 +1,54 @@
+#pragma once
+
+#include <map>
+#include <optional>
+#include <string>
+
+#include "paceline/core/outbox.h"
+#include "paceline/core/run_stats.h"
+
+namespace paceline::core {
+
+// Tells a script that hangs from one that works for long, by the Activity in its heartbeats. The
+// limits are multiples of `patience`:
+//
+//                                                  idle             busy
+//   a load                                         1, restart       10, restart
+//   the first load of a process                    10, restart      20, warning
+//   the script's own code, while others wait       20, restart      20, warning
+//
+// A load may always take ten times as long as the run's slowest one, or as long as twenty steps.
+//
+// Invariant: time without heartbeats counts as no hang, because a process may have been frozen.
+class HangDetector {
+ public:
+  // With a `patience` of 0 it finds nothing. The references must outlive the object.
+  HangDetector(Duration patience, Outbox& out, RunStats& stats)
+      : patience_(patience), out_(out), stats_(stats) {}
+
+  // Takes the heartbeat of a worker that is in the run. If its script hangs, this raises an alert
+  // and tells the worker to restart. It returns the failure once for each hang.
+  std::optional<Failure> take(WorkerId worker, const protocol::Activity& activity);
+
+ private:
+  struct Watched {
+    std::optional<Time> heard;
+    Time heard_since{};  // No heartbeat was missed since then.
+    bool is_waiting = false;
+    std::optional<Time> interrupted;
+    std::uint32_t hangs = 0;
+    bool is_named = false;  // The user knows that it is busy for long.
+  };
+  enum class Verdict : std::uint8_t { Healthy, Slow, Hung };
+
+  Verdict judge_load(WorkerId worker, Duration lasted, Duration idle, bool is_first) const;
+  Verdict judge_own_code(Duration lasted, Duration idle) const;
+
+  Duration patience_;
+  Outbox& out_;
+  RunStats& stats_;
+  Duration longest_load_{};
+  std::map<WorkerId, Watched> watched_;
+};
+
+}  // namespace paceline::core

@@ -1,0 +1,217 @@
+#include "paceline/runtime/watchdog.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstdlib>
+#include <ctime>
+#include <fstream>
+#include <utility>
+#include <vector>
+
+#include <poll.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/runtime/process.h"
+
+namespace paceline::runtime {
+namespace {
+
+constexpr auto kRescuerAnswers = std::chrono::seconds(10);
+constexpr auto kReplicaIsGiven = std::chrono::seconds(90);
+constexpr auto kScriptComesToRest = std::chrono::seconds(1);
+constexpr int kStackIsPrintedMs = 100;
+constexpr int kMeasurementsInPatience = 6;
+// Threads that only poll or show a progress bar stay below both limits.
+constexpr double kBusyShareOfCore = 0.02;
+constexpr double kBusyBytesASecond = 16 << 10;
+
+double cpu_seconds_of(clockid_t clock) {
+  timespec time{};
+  clock_gettime(clock, &time);
+  return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
+}
+
+// Returns how many bytes a process or a thread has read and written.
+double io_bytes_of(const std::string& name) {
+  std::ifstream file(cat("/proc/", name, "/io"));
+  std::string key;
+  double read = 0;
+  double written = 0;
+  file >> key >> read >> key >> written;
+  return read + written;
+}
+
+// Returns the process with this id, and all that descend from it.
+std::vector<ProcessInfo> family_of(pid_t pid) {
+  const std::vector<ProcessInfo> all = all_processes();
+  std::vector<ProcessInfo> family;
+  std::ranges::copy_if(all, std::back_inserter(family),
+                       [&](const ProcessInfo& each) { return each.pid == pid; });
+  for (std::size_t i = 0; i < std::min(family.size(), all.size()); ++i) {
+    const pid_t parent = family[i].pid;
+    std::ranges::copy_if(all, std::back_inserter(family),
+                         [&](const ProcessInfo& each) { return each.parent == parent; });
+  }
+  return family;
+}
+
+void raise_unblocked(int number) {
+  sigset_t set;
+  sigemptyset(&set);
+  sigaddset(&set, number);
+  pthread_sigmask(SIG_UNBLOCK, &set, nullptr);
+  std::raise(number);
+}
+
+}  // namespace
+
+// The rescuer still waits when the process exits, so the object is never destroyed.
+Watchdog& Watchdog::instance() {
+  static auto* const watchdog = new Watchdog;
+  return *watchdog;
+}
+
+Watchdog::Kind Watchdog::mark(Kind kind) {
+  const MutexLock lock(mutex_);
+  if (std::this_thread::get_id() == rescuer_) return kind;
+  while (is_restarting_) changed_.wait(mutex_);
+  const Clock::time_point now = Clock::now();
+  if (kind_ == Kind::Loading && kind == Kind::Computing) {
+    longest_load_ = std::max({longest_load_, Duration(now - since_), Duration{1}});
+  }
+  since_ = now;
+  return std::exchange(kind_, kind);
+}
+
+// ---- the worker's loop ----
+
+void Watchdog::observe(const core::Input& input, core::Outputs& outputs, Duration patience,
+                       const Log& log) {
+  if (const auto* received = std::get_if<core::Received>(&input)) {
+    const auto* order = std::get_if<protocol::Interrupt>(&received->message);
+    if (order != nullptr && received->from == kCoordinator) interrupt(*order, log);
+  }
+  if (patience == Duration{}) return;
+  for (core::Output& output : outputs) {
+    auto* const send = std::get_if<core::Send>(&output);
+    if (send == nullptr || send->to != kCoordinator) continue;
+    if (auto* ping = std::get_if<protocol::Ping>(&send->message)) {
+      ping->activity = activity(patience / kMeasurementsInPatience);
+    } else if (auto* pong = std::get_if<protocol::Pong>(&send->message)) {
+      pong->activity = activity(patience / kMeasurementsInPatience);
+    }
+  }
+}
+
+// This thread's own work does not count. A download shows in the new memory that it fills.
+Watchdog::Usage Watchdog::measure() {
+  Usage usage{Clock::now()};
+  for (const ProcessInfo& each : family_of(getpid())) {
+    usage.bytes += io_bytes_of(cat(each.pid)) + static_cast<double>(each.touched_bytes);
+    if (each.pid != getpid()) usage.cpu_seconds += each.cpu_seconds;
+  }
+  usage.bytes -= io_bytes_of("thread-self");
+  usage.cpu_seconds +=
+      cpu_seconds_of(CLOCK_PROCESS_CPUTIME_ID) - cpu_seconds_of(CLOCK_THREAD_CPUTIME_ID);
+  return usage;
+}
+
+// It reads /proc only during an activity that lasts longer than `interval`.
+protocol::Activity Watchdog::activity(Duration interval) {
+  protocol::Activity result;
+  Clock::time_point since;
+  {
+    const MutexLock lock(mutex_);
+    result.kind = kind_;
+    result.longest_load_nanoseconds = static_cast<std::uint64_t>(longest_load_.count());
+    since = since_;
+  }
+  const Clock::time_point now = Clock::now();
+  if (usage_ && usage_->at < since) {
+    usage_.reset();
+    idle_ = {};
+  }
+  if (now - (usage_ ? usage_->at : since) >= interval) {
+    const Usage usage = measure();
+    const Usage before = usage_.value_or(usage);
+    const double seconds = to_seconds(usage.at - before.at);
+    const bool is_busy =
+        std::abs(usage.cpu_seconds - before.cpu_seconds) > kBusyShareOfCore * seconds ||
+        std::abs(usage.bytes - before.bytes) > kBusyBytesASecond * seconds;
+    idle_ = is_busy ? Duration{} : idle_ + (usage.at - before.at);
+    usage_ = usage;
+  }
+  result.nanoseconds = static_cast<std::uint64_t>(Duration(now - since).count());
+  result.idle_nanoseconds = static_cast<std::uint64_t>(idle_.count());
+  return result;
+}
+
+void Watchdog::interrupt(const protocol::Interrupt& order, const Log& log) {
+  if (is_restarting()) return;
+  log(cat(order.why, "; the stacks of its Python threads follow"));
+  const MutexLock lock(mutex_);
+  wants_stacks_ = true;
+  has_logged_ = false;
+  is_restarting_ = order.restarts;
+  changed_.notify_all();
+  if (order.restarts) std::thread([this, log] { end_process(log); }).detach();
+}
+
+// ---- the end of the process ----
+
+// A script that has woken up meanwhile gets time to reach mark(), so that its model holds still.
+bool Watchdog::await_interrupt() {
+  const MutexLock lock(mutex_);
+  rescuer_ = std::this_thread::get_id();
+  while (!std::exchange(wants_stacks_, false)) changed_.wait(mutex_);
+  const Clock::time_point at_rest = since_ + kScriptComesToRest;
+  while (Clock::now() < at_rest) changed_.wait_until(mutex_, at_rest);
+  return is_restarting_;
+}
+
+void Watchdog::stacks_are_logged() {
+  const MutexLock lock(mutex_);
+  has_logged_ = true;
+  changed_.notify_all();
+}
+
+bool Watchdog::is_restarting() {
+  const MutexLock lock(mutex_);
+  return is_restarting_;
+}
+
+void Watchdog::release() {
+  const MutexLock lock(mutex_);
+  is_released_ = is_restarting_;
+  changed_.notify_all();
+  while (is_restarting_) changed_.wait(mutex_);
+}
+
+void Watchdog::end_process(const Log& log) {
+  const Clock::time_point began = Clock::now();
+  bool has_logged = false;
+  {
+    const MutexLock lock(mutex_);
+    while (!has_logged_ || !is_released_) {
+      const auto deadline = began + (has_logged_ ? kReplicaIsGiven : kRescuerAnswers);
+      if (Clock::now() >= deadline) break;
+      changed_.wait_until(mutex_, deadline);
+    }
+    has_logged = has_logged_;
+  }
+  if (!has_logged) raise_unblocked(stack_signal());
+  std::vector<ProcessInfo> others = family_of(getpid());
+  std::erase_if(others, [](const ProcessInfo& each) { return each.pid == getpid(); });
+  for (const ProcessInfo& each : others) {
+    log(cat("ends its process ", each.pid, "; the stack follows if that is a forked loader"));
+    kill(each.pid, stack_signal());
+    poll(nullptr, 0, kStackIsPrintedMs);
+  }
+  for (const ProcessInfo& each : others) kill(each.pid, SIGKILL);
+  std::signal(kHangSignal, SIG_DFL);
+  raise_unblocked(kHangSignal);
+  std::abort();
+}
+
+}  // namespace paceline::runtime
