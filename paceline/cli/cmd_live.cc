@@ -1,6 +1,7 @@
 // The commands `status`, `scale` and `stop` reach a live run from any of its machines.
 
 #include <chrono>
+#include <optional>
 #include <string>
 #include <thread>
 #include <vector>
@@ -53,22 +54,29 @@ std::string status_text(const report::Json& status) {
                {"steps", Table::Align::Right},
                {"a second", Table::Align::Right},
                {is_split ? "share" : "alone", Table::Align::Right}});
+  const auto cell = [](std::optional<double> value, double factor, int digits, const char* unit) {
+    return value ? cat(fixed(factor * *value, digits), unit) : "-";
+  };
   for (const report::Json& worker : status.at("workers")) {
     table.add({cat(worker.value("rank", 0)), worker.value("host", ""),
                report::field(worker, "sits_out") == true ? "sits out" : worker.value("state", ""),
                cat(worker.value("steps", 0)), fixed(worker.value("steps_per_second", 0.0), 1),
-               is_split ? cat(fixed(100 * report::number(worker, "share").value_or(0), 0), " %")
-                        : fixed(report::number(worker, "steps_per_second_alone").value_or(0), 1)});
+               is_split ? cell(report::number(worker, "share"), 100, 0, " %")
+                        : cell(report::number(worker, "steps_per_second_alone"), 1, 1, "")});
   }
-  std::string text =
-      cat(status.value("run", ""), ": ", status.value("phase", ""), " for ",
-          fixed(status.value("seconds", 0.0), 0), " s\n", report::throughput_text(status), "\n");
+  const std::string phase = status.value("phase", "");
+  std::string text = cat(
+      status.value("run", ""), ": ", phase, phase == "training" ? " for " : "; it has trained for ",
+      fixed(status.value("seconds", 0.0), 0), " s\n", report::throughput_text(status), "\n");
   if (const std::string reason = report::text(status, "reason"); !reason.empty())
     text += reason + "\n";
   text += "\n" + table.text();
   if (const auto sum = report::number(status, "sum_of_parts")) {
     text += cat("\n", fixed(*sum, 2), " of the sum of the parts\n");
   }
+  for (const std::string& alert : report::alert_lines(status)) text += cat("! ", alert, "\n");
+  if (const std::string problem = report::text(status, "checkpoint_problem"); !problem.empty())
+    text += cat("! the last checkpoint was not written: ", problem, "\n");
   return text;
 }
 

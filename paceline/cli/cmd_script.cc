@@ -176,17 +176,17 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
                                                     .folder = *folder,
                                                     .guard = guard,
                                                     .on_notice = notify});
-  runtime::remove_join_token(*folder);
+  runtime::remove_join_token(result.folder);
   if (result.end == runtime::Standby::End::Leads) {
-    return lead(args, script, *config, *folder, {key, run}, guard);
+    return lead(args, script, *config, result.folder, {key, run}, guard);
   }
   if (result.end == runtime::Standby::End::Moves) {
     const bool is_back = result.leader.address == key.address;
     notify(is_back
                ? "this machine joins the run again"
                : cat("another machine leads the run now: it goes on at ", result.leader.address));
-    const int exit_code =
-        follow(args, script, await_leader(result.leader, script), guard, folder->checkpoints());
+    const int exit_code = follow(args, script, await_leader(result.leader, script), guard,
+                                 result.folder.checkpoints());
     if (exit_code != 0 || is_back) return exit_code;
     return follow_again(args, script, key, run, exit_code, guard);
   }
@@ -291,20 +291,6 @@ void invite(const net::JoinToken& proxy, const std::vector<std::string>& script)
   notify(text);
 }
 
-// Returns a line such as "3 workers trained 1200 batches in 45.2 s (500, 500, 200), and 8 again".
-std::string who_did_what(const core::RunStats& stats) {
-  std::vector<std::string> steps;
-  for (const core::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
-  return cat(
-      steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ",
-      stats.samples.applied - stats.samples.before, " batches in ",
-      fixed(to_seconds(stats.last_applied - stats.started), 1), " s (", join(steps), ")",
-      stats.samples.again.all() > 0 ? cat(", and ", stats.samples.again.all(), " again") : "",
-      !stats.split            ? ""
-      : stats.split->is_exact ? ", exactly as one machine would"
-                              : ", not exactly as one machine would");
-}
-
 // Asks for slots in the run that the job's first process has started, or starts soon.
 Result<runtime::Admission> await_slots(const JobScheduler& scheduler, const std::string& folder,
                                        const Script& script) {
@@ -401,18 +387,16 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   const runtime::LaunchResult result = runtime::launch(options);
   if (scheduler.size > 1) withdraw(scheduler, rendezvous);
   const report::Json summary = summary_of(run, result);
-  if (auto written = write_results(run, summary, {}); !written) notify(to_string(written.error()));
+  if (auto written = write_results(run, result, summary); !written)
+    notify(to_string(written.error()));
   if (result.error) report_error(*result.error, false);
   if (result.leader) {
     notify(cat("this machine follows the leader at ", result.leader->address,
-               " from now on. What it trained alone is in ", run.folder.checkpoints().string()));
+               " from now on. What it trained alone is in ", result.folder.checkpoints().string()));
     return follow(args, *script, await_leader(*result.leader, *script), guard);
   }
   if (result.setup_seconds) {
-    const std::string speedup =
-        result.stats.workers.size() > 1 ? report::speedup_text(summary) : "";
-    notify(cat(speedup, speedup.empty() ? "" : "; ", who_did_what(result.stats), "; ",
-               where_the_model_is(run, result.saved)));
+    notify(cat(report::outcome_text(run.config, result.stats), "; ", where_the_model_is(result)));
   } else if (!result.error && result.exit_code == ExitCode::Ok) {
     notify(
         "the script did not train through Paceline: does it call paceline.prepare(model, "

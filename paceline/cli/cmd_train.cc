@@ -76,20 +76,20 @@ int train(const TrainArgs& args, pid_t guard) {
   }
 
   const report::Json summary = summary_of(*run, result);
-  if (auto written = write_results(*run, summary, args.report); !written) {
-    progress.note(to_string(written.error()));
-  }
+  const auto written = write_results(*run, result, summary, args.report);
+  if (!written) progress.note(to_string(written.error()));
   if (result.error) {
     report_error(*result.error, args.json);
   } else if (args.json) {
     print_json(summary);
   } else {
     const std::vector<report::ReportRun> runs{{summary, {}}};
-    print(cat(report::report_text(runs), "report  ", run->folder.report().string(), "\n"));
+    print(report::report_text(runs));
+    if (written) print(cat("report  ", written->report().string(), "\n"));
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
-  if (!result.error || result.setup_seconds) progress.note(where_the_model_is(*run, result.saved));
+  if (!result.error || result.setup_seconds) progress.note(where_the_model_is(result));
   return to_int(result.exit_code);
 }
 

@@ -21,9 +21,11 @@ struct Prepared {
 Result<Prepared> prepare(store::RunSpec config);
 
 report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result);
-// Writes the summary and the report. If `report` names a file, the report goes there too.
-Status write_results(const Prepared& run, const report::Json& summary, const std::string& report);
+// Writes the summary and the report into the folder that has the model, and returns that folder. If
+// `report` names a file, the report goes there too.
+Result<store::RunFolder> write_results(const Prepared& run, const runtime::LaunchResult& result,
+                                       const report::Json& summary, const std::string& report = {});
 // Returns the last line that a run prints.
-std::string where_the_model_is(const Prepared& run, const store::SavedFiles& saved);
+std::string where_the_model_is(const runtime::LaunchResult& result);
 
 }  // namespace paceline::cli

@@ -19,27 +19,22 @@ using Clock = std::chrono::steady_clock;
 constexpr std::chrono::seconds kLineEvery{5};
 constexpr int kBar = 24;
 
-// Returns the training time, from the first release until now or until the last update.
-double seconds_of(const core::RunStats& stats) {
-  if (!stats.training && stats.pushes.applied == 0) return 0;
-  const bool over = stats.phase == core::Phase::Finishing || stats.phase == core::Phase::Done;
-  return to_seconds((over ? stats.last_applied : stats.now) - stats.started);
-}
-
 double share_done(const core::RunStats& stats) {
   const auto budget = static_cast<double>(std::max<std::uint64_t>(stats.samples.budget, 1));
   return std::min(1.0, static_cast<double>(stats.samples.applied) / budget);
 }
 
-std::string run_text(const core::RunStats& stats) {
+std::string run_text(const store::RunSpec& config, const core::RunStats& stats) {
   std::string text(to_string(stats.phase));
   if (stats.phase == core::Phase::Finishing) {
-    text = stats.model.saved ? "measuring the saved model" : "saving the model";
+    text = !stats.model.saved      ? "saving the model"
+           : config.train.evaluate ? "measuring the saved model"
+                                   : "the model is saved";
   }
   if (stats.pushes.applied == 0) return text;
   const double share = share_done(stats);
-  const double seconds = seconds_of(stats);
-  text += cat(", ", fixed(100 * share, 0), " %, ", stats.samples.applied, " of ",
+  const double seconds = report::training_seconds(stats);
+  text += cat(", ", fixed(std::floor(100 * share), 0), " %, ", stats.samples.applied, " of ",
               stats.samples.budget, " samples, loss ", fixed(stats.train_loss, 3));
   if (!stats.evaluations.empty()) {
     text += cat(", accuracy ", fixed(stats.evaluations.back().accuracy, 4));
@@ -48,14 +43,15 @@ std::string run_text(const core::RunStats& stats) {
   const double made = share * static_cast<double>(stats.samples.applied - stats.samples.before) /
                       static_cast<double>(stats.samples.applied);
   // An earlier estimate would be unreliable.
-  const bool is_told = made >= 0.02 && share < 1 && seconds >= 1;
+  const bool is_told =
+      made >= 0.02 && share < 1 && seconds >= 1 && stats.phase == core::Phase::Training;
   if (is_told)
     text += cat(", about ", fixed(std::ceil(seconds * (1 - share) / made), 0), " s to go");
   return text;
 }
 
 std::string waited(const core::RunStats& stats, const core::WorkerStats& worker) {
-  const double seconds = seconds_of(stats);
+  const double seconds = report::training_seconds(stats);
   const double share = seconds > 0 ? std::min(1.0, to_seconds(worker.waited) / seconds) : 0;
   return cat("waited ", fixed(100 * share, 0), " %");
 }
@@ -76,7 +72,7 @@ std::string workers_table(const core::RunStats& stats, std::size_t most) {
     std::string bar;
     for (int i = 0; i < kBar; ++i) bar += i < full ? "█" : "░";
     table.add({cat("worker ", rank), bar, cat(worker.steps, " steps"), waited(stats, worker),
-               cat("loss ", fixed(static_cast<double>(worker.loss), 3)),
+               worker.steps > 0 ? cat("loss ", fixed(static_cast<double>(worker.loss), 3)) : "",
                kStates[static_cast<std::size_t>(worker.state)]});
   }
   return table.text();
@@ -101,7 +97,7 @@ Progress::Progress(std::FILE* out, const store::RunSpec& config)
 std::string Progress::headline(const core::RunStats& stats, std::string_view separator) const {
   const std::string speedup =
       stats.workers.size() > 1 ? report::speedup_text(report::training_json(config_, stats)) : "";
-  return cat(speedup, speedup.empty() ? "" : separator, run_text(stats));
+  return cat(speedup, speedup.empty() ? "" : separator, run_text(config_, stats));
 }
 
 void Progress::clear() {

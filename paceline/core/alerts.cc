@@ -21,7 +21,8 @@ void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, 
   out.log(Level::Warning, text);
   out.send(worker_node(worker), protocol::Notice{text});
   if (stats.alerts.size() == kMaxAlerts) stats.alerts.erase(stats.alerts.begin() + kMaxAlerts / 2);
-  const Time at = stats.training ? out.now() - stats.started : Time{};
+  const bool has_begun = stats.training || stats.started != Time{};  // under any coordinator
+  const Time at = has_begun ? out.now() - stats.started : Time{};
   stats.alerts.push_back({kind, worker, std::move(text), at});
 }
 

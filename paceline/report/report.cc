@@ -111,7 +111,7 @@ std::string accuracy(const Json& summary) {
   const std::string share = percent(number(summary, "test_accuracy"), 2);
   if (!saved || evaluated == saved) return share;
   const std::string why = text(summary, "evaluation_problem");
-  if (!evaluated) return cat("not measured; ", why);
+  if (!evaluated) return why.empty() ? "" : cat("not measured; ", why);
   return cat(share, " of version ", whole(evaluated), ", but version ", whole(saved),
              " was saved; ", why);
 }
@@ -188,6 +188,15 @@ constexpr Row kRows[] = {
      [](const Json& s) {
        const auto count = number(s, "samples_owed");
        return count && *count > 0 ? whole(count) : std::string();
+     }},
+    {"machine, by worker",
+     [](const Json& s) {
+       std::vector<std::string> names;
+       for (const Json& name : list(s, "machines")) {
+         if (names.size() < kWorkersShown)
+           names.push_back(name.is_string() ? name.get<std::string>() : std::string(kNone));
+       }
+       return std::set(names.begin(), names.end()).size() > 1 ? join(names, " · ") : "";
      }},
     {"share, by worker",
      [](const Json& s) {
@@ -360,7 +369,7 @@ std::string charts(std::span<const ReportRun> runs, std::span<const std::string>
 
 // ---- the rest ----
 
-// Returns a sentence for the run's error, for each lost process and for each skipped batch.
+// Returns a sentence for the run's error, and for each alert, lost process and skipped batch.
 std::vector<std::string> troubles(const Json& summary) {
   std::vector<std::string> out;
   const Json& error = field(summary, "error");
@@ -370,6 +379,7 @@ std::vector<std::string> troubles(const Json& summary) {
     out.push_back(
         cat(where.empty() ? "" : where + ": ", text(error, "what"), fix.empty() ? "" : "; " + fix));
   }
+  for (std::string& alert : alert_lines(summary)) out.push_back(std::move(alert));
   for (const Json& failure : list(summary, "failures")) {
     const std::string why = text(failure, "text");
     const auto step = number(failure, "at_step");
@@ -406,7 +416,8 @@ std::string configurations(std::span<const ReportRun> runs, std::span<const std:
 }
 
 std::string subtitle(const Json& summary) {
-  return cat(text(summary, "model"), " on ", text(summary, "data"), ", ",
+  const std::string data = text(summary, "data");
+  return cat(text(summary, "model"), data.empty() ? "" : " on ", data, ", ",
              whole(number(summary, "workers")), " workers, ", whole(number(summary, "servers")),
              " servers, seed ", whole(number(summary, "seed")));
 }

@@ -138,6 +138,31 @@ std::optional<std::uint64_t> batches_of(const store::RunSpec& config, const core
   return (stats.samples.applied + config.train.batch_size - 1) / config.train.batch_size;
 }
 
+Json machine_json(const core::WorkerStats& worker) { return or_null(worker.machine); }
+
+Json alerts_json(const core::RunStats& stats) {
+  return list_of(stats.alerts, [&](const core::Alert& alert) -> Json {
+    const std::uint32_t rank = alert.worker.value;
+    return {{"kind", to_string(alert.kind)},
+            {"rank", rank},
+            {"machine", rank < stats.workers.size() ? machine_json(stats.workers[rank]) : Json()},
+            {"text", alert.text},
+            {"at_seconds", to_seconds(alert.at)}};
+  });
+}
+
+// The roles compare positions in the data. They do not see a machine that has trained with other
+// data or code, or with weights that had drifted.
+bool is_exact(const core::RunStats& stats) {
+  const auto has_differed = [&](const core::Alert& alert) {
+    const std::uint32_t rank = alert.worker.value;
+    return (alert.kind == core::AlertKind::Difference || alert.kind == core::AlertKind::Drift) &&
+           rank < stats.workers.size() && stats.workers[rank].applied.samples > 0;
+  };
+  return stats.split && stats.split->is_exact && stats.samples.skipped == 0 &&
+         std::ranges::none_of(stats.alerts, has_differed);
+}
+
 }  // namespace
 
 std::string_view to_string(protocol::Mode mode) {
@@ -153,13 +178,17 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats) {
   const std::optional<core::SplitStats>& split = stats.split;
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
-  out["exact"] = split && split->is_exact;
+  out["exact"] = is_exact(stats);
   out["mode"] = split ? Json(to_string(split->mode)) : Json();
   out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
   out["code"] = split && !split->code.empty() ? split->code : config.code.scheme;
   out["batches"] = or_null(batches_of(config, stats));
   out["samples"] = or_null(samples_of(config, stats));
   out["samples_owed"] = or_null(samples_owed(stats));
+  // A script keeps its loss to itself.
+  out["train_loss"] =
+      !config.is_script() && stats.pushes.applied > 0 ? Json(stats.train_loss) : Json();
+  out["alerts"] = alerts_json(stats);
   return out;
 }
 
@@ -168,6 +197,39 @@ std::string speedup_text(const Json& training) {
   if (!speedup) return {};
   return cat(field(training, "exact") == true ? "" : "at most ", fixed(*speedup, 2),
              " times as fast as the fastest machine alone");
+}
+
+std::vector<std::string> alert_lines(const Json& training) {
+  std::vector<std::string> lines;
+  for (const Json& alert : list(training, "alerts")) {
+    const double at = number(alert, "at_seconds").value_or(0);
+    lines.push_back(cat(at > 0 ? cat("at ", fixed(at, 1), " s: ") : "", text(alert, "text")));
+  }
+  return lines;
+}
+
+double training_seconds(const core::RunStats& stats) {
+  const bool is_under_way = stats.training && stats.phase < core::Phase::Finishing;
+  return is_under_way ? to_seconds(stats.now - stats.started) : seconds_of(stats).value_or(0);
+}
+
+std::string outcome_text(const store::RunSpec& config, const core::RunStats& stats) {
+  std::vector<std::string> steps;
+  for (const core::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
+  const auto idle = static_cast<std::size_t>(std::ranges::count(steps, "0"));
+  const std::uint64_t batches =
+      stats.samples.applied - std::min(stats.samples.before, stats.samples.applied);
+  std::string line = steps.size() > 1 ? speedup_text(training_json(config, stats)) : "";
+  line += cat(line.empty() ? "" : "; ", idle > 0 ? cat(steps.size() - idle, " of ") : "",
+              steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ", batches,
+              " batches in ", fixed(seconds_of(stats).value_or(0), 1), " s (", join(steps), ")");
+  if (stats.samples.again.all() > 0) line += cat(", and ", stats.samples.again.all(), " again");
+  if (stats.samples.skipped > 0) line += cat(", and skipped ", stats.samples.skipped);
+  if (stats.split) line += cat(is_exact(stats) ? ", " : ", not ", "exactly as one machine would");
+  if (const std::size_t alerts = stats.alerts.size(); alerts > 0) {
+    line += cat("; `paceline show` lists ", alerts, alerts == 1 ? " alert" : " alerts");
+  }
+  return line;
 }
 
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
@@ -197,7 +259,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["model"] = own && !config.is_script() ? config.model.program : config.model.name;
   out["data"] = own ? Json(nullptr) : Json(config.data.name);
   out["seed"] = config.run.seed;
-  out["workers"] = config.cluster.workers;
+  out["workers"] = std::max<std::size_t>(config.cluster.workers, stats.workers.size());
   out["servers"] = config.cluster.servers;
   out["local_steps"] = stats.local_steps;
   out["local_steps_reason"] = or_null(stats.local_steps_reason);
@@ -221,13 +283,14 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["evaluated_version"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->version);
   out["saved_version"] = is_saved ? or_null(stats.model.saved) : Json(nullptr);
   const bool is_measured = evaluation != nullptr && evaluation->version == stats.model.saved;
-  out["evaluation_problem"] = !is_saved || is_measured
+  out["evaluation_problem"] = !is_saved || is_measured || config.is_script()
                                   ? Json(nullptr)
                                   : Json(why_not_measured(config, stats, outcome.exit_code));
-  out["model_file"] = is_saved ? Json(cat("checkpoints/", outcome.saved.model)) : Json(nullptr);
+  const auto model_file =
+      store::RunFolder{outcome.saved.elsewhere}.checkpoints() / outcome.saved.model;
+  out["model_file"] = is_saved ? Json(model_file.string()) : Json(nullptr);
   out["model_problem"] = is_saved ? Json(nullptr) : or_null(outcome.saved.problem);
-  out["train_loss"] =
-      has_policy && stats.pushes.applied > 0 ? Json(stats.train_loss) : Json(nullptr);
+  out["machines"] = list_of(stats.workers, machine_json);
   out["steps"] = list_of(stats.workers, steps);
   double computed = 0;
   for (const auto& worker : stats.workers) computed += static_cast<double>(worker.applied.samples);

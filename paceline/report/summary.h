@@ -3,6 +3,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include <nlohmann/json_fwd.hpp>
 
@@ -31,12 +32,19 @@ std::string_view to_string(protocol::Mode mode);  // "exact"
 // Returns false for a script with split batches.
 bool has_servers(const store::RunSpec& config, const core::RunStats& stats);
 
-// Returns the fields that the summary and the status share: the speed-up, how the run trains, and
-// how many batches and samples it has trained.
+// Returns the fields that the summary and the status share: the speed-up, how the run trains, how
+// many batches and samples it has trained, and its alerts.
 Json training_json(const store::RunSpec& config, const core::RunStats& stats);
 // Turns these fields into "2.31 times as fast as the fastest machine alone". It begins with "at
 // most" unless the run is exact, and is empty if the speed-up is not known.
 std::string speedup_text(const Json& training);
+// Returns a sentence for each alert in these fields.
+std::vector<std::string> alert_lines(const Json& training);
+
+// Returns the time from the first release until now, or until the last update if training is over.
+double training_seconds(const core::RunStats& stats);
+// Returns a line such as "3 workers trained 1200 batches in 45.2 s (500, 500, 200), and 8 again".
+std::string outcome_text(const store::RunSpec& config, const core::RunStats& stats);
 
 // Returns the content of summary.json, which `train --json` prints too. A field that does not apply
 // is null.

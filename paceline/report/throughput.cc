@@ -32,7 +32,10 @@ Json share_json(const core::RunStats& stats, const core::WorkerStats& worker) {
 }  // namespace
 
 void Throughput::update(const core::RunStats& stats) {
+  const auto steps = &core::WorkerStats::steps;
+  if (!std::ranges::equal(stats.workers, stats_.workers, {}, steps, steps)) stepped_ = stats.now;
   stats_ = stats;
+  if (stats.phase >= core::Phase::Finishing) return moments_.clear();
   if (!stats.training || (!moments_.empty() && stats.now - moments_.back().at < kApart)) return;
   Moment& moment = moments_.emplace_back(Moment{.at = stats.now, .applied = stats.samples.applied});
   for (const core::WorkerStats& worker : stats.workers) {
@@ -40,6 +43,13 @@ void Throughput::update(const core::RunStats& stats) {
     moment.busy.push_back(worker.busy);
   }
   if (moments_.size() > kMoments) moments_.pop_front();
+}
+
+bool Throughput::makes_steps() const {
+  Duration step{};
+  for (const core::WorkerStats& worker : stats_.workers) step = std::max(step, worker.compute);
+  const Duration round = step * static_cast<std::int64_t>(stats_.local_steps);
+  return !moments_.empty() && stats_.now - stepped_ <= kApart + 2 * round;
 }
 
 Json Throughput::json(const store::RunSpec& config, const std::vector<std::string>& hosts) const {
@@ -65,14 +75,16 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
     all += rate;
     parts += alone;
     const core::WorkerStats& worker = stats_.workers[rank];
-    workers.push_back({{"rank", rank},
-                       {"host", rank < hosts.size() ? hosts[rank] : ""},
-                       {"state", kStates[static_cast<std::size_t>(worker.state)]},
-                       {"share", share_json(stats_, worker)},
-                       {"sits_out", worker.state == core::WorkerStats::State::SitsOut},
-                       {"steps", worker.steps},
-                       {"steps_per_second", rate},
-                       {"steps_per_second_alone", stats_.split ? Json() : Json(alone)}});
+    workers.push_back(
+        {{"rank", rank},
+         {"host", rank < hosts.size() ? hosts[rank] : ""},
+         {"machine", worker.machine.empty() ? Json() : Json(worker.machine)},
+         {"state", kStates[static_cast<std::size_t>(worker.state)]},
+         {"share", share_json(stats_, worker)},
+         {"sits_out", worker.state == core::WorkerStats::State::SitsOut},
+         {"steps", worker.steps},
+         {"steps_per_second", rate},
+         {"steps_per_second_alone", stats_.split || alone <= 0 ? Json() : Json(alone)}});
   }
   if (stats_.split && seconds > 0) {  // All workers make the same steps.
     const std::uint64_t first = std::min(moments_.front().applied, moments_.back().applied);
@@ -81,9 +93,8 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
   }
   Json status = training_json(config, stats_);
   status["phase"] = to_string(stats_.phase);
-  status["seconds"] = stats_.training ? to_seconds(stats_.now - stats_.started) : 0;
+  status["seconds"] = training_seconds(stats_);
   status["version"] = stats_.version;
-  status["train_loss"] = has_servers(config, stats_) ? Json(stats_.train_loss) : Json();
   status["steps_per_second"] = all;
   const double batch = batch_size(stats_);
   status["samples_per_second"] = batch > 0 ? Json(batch * all) : Json();

@@ -17,6 +17,8 @@ class Throughput {
  public:
   void update(const core::RunStats& stats);
   const core::RunStats& stats() const { return stats_; }
+  // Returns false if training is over or stands still, as while a script validates or saves.
+  bool makes_steps() const;
 
   // Returns what `paceline status --json` prints, except for the run's name. `hosts` has an entry
   // for each worker.
@@ -32,6 +34,7 @@ class Throughput {
   };
   std::deque<Moment> moments_;  // The oldest comes first.
   core::RunStats stats_;
+  Time stepped_{};  // update() last saw a new step then.
 };
 
 // Turns the result of Throughput::json() into a line such as "1.38 times as fast as the fastest

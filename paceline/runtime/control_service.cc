@@ -27,6 +27,7 @@ namespace {
 constexpr Duration kAnswer = std::chrono::seconds(8);
 constexpr Duration kShort = std::chrono::seconds(2);  // This applies while other work waits.
 constexpr int kTries = 3;
+constexpr const char* kUnknownHost = "another host";  // It joined under an earlier coordinator.
 // The proxy's own thread waits at most this long.
 constexpr Duration kBriefly = std::chrono::seconds(1);
 constexpr std::uint32_t kMaxWorkers = 1024;  // One host may bring this many.
@@ -107,9 +108,10 @@ std::string host_name() {
 ControlService::ControlService(Options options)
     : options_(std::move(options)),
       hosts_(options_.config.cluster.workers, host_name()),
-      followers_(store::RunFolder{options_.job.folder}.checkpoints(),
-                 HostTimes(options_.config.cluster.host_timeout)) {
-  if (options_.workers > hosts_.size()) hosts_.resize(options_.workers, "another host");
+      followers_(
+          store::RunFolder{options_.job.folder, options_.job.link}.through_link().checkpoints(),
+          HostTimes(options_.config.cluster.host_timeout)) {
+  if (options_.workers > hosts_.size()) hosts_.resize(options_.workers, kUnknownHost);
 }
 
 Result<std::unique_ptr<ControlService>> ControlService::open(Options options) {
@@ -144,6 +146,10 @@ void ControlService::close(const core::RunStats& last) {
 void ControlService::update(const core::RunStats& stats) {
   const MutexLock lock(mutex_);
   throughput_.update(stats);
+  for (std::size_t w = 0; w < std::min(hosts_.size(), stats.workers.size()); ++w) {
+    const std::string& machine = stats.workers[w].machine;
+    if (hosts_[w] == kUnknownHost && !machine.empty()) hosts_[w] = printable(machine);
+  }
   if (!is_stopping_ && stats.phase == core::Phase::Training) watch_the_hosts();
 }
 
@@ -168,6 +174,7 @@ void ControlService::watch_the_hosts() {
 
 std::string ControlService::throughput() {
   const MutexLock lock(mutex_);
+  if (!throughput_.makes_steps()) return {};
   return report::throughput_text(throughput_.json(options_.config, hosts_));
 }
 

@@ -42,9 +42,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ProcessDied, node, exit_code, signal, cause, 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(StopRequested, exit_code, why, drains, saves_cache,
                                    run_exit_code)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Failure, node, cause, signal, exit_code, text, at, at_step)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Alert, kind, worker, text, at)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Contribution, pushes, samples, until)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(WorkerStats, state, steps, waited, loss, compute, busy, share,
-                                   applied, limit)
+                                   applied, machine, limit)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Skipped, begin, count, worker, step, why)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(EvaluationStats, at, version, samples, accuracy, loss)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(TrainedAgain, worker, coordinator, server)
@@ -53,24 +54,25 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SampleCounts, budget, applied, before, leased
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PushStats, applied, dropped, repeated, failed, cancelled,
                                    barriers, staleness, clock_gap_max)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ByteCounts, pushed, pulled)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CheckpointStats, written)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CheckpointStats, written, problem)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelStats, parameter_count, saved, sha256)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SplitStats, mode, reason, code, speedup, is_exact, units,
                                    samples, owed)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, policy, local_steps, local_steps_reason, start, phase,
                                    training, started, last_applied, now, version, samples, split,
                                    pushes, bytes, checkpoints, model, lr, train_loss, workers,
-                                   server_silence, failures, skipped, evaluations, target_reached)
+                                   server_silence, failures, alerts, skipped, evaluations,
+                                   target_reached)
 }  // namespace paceline::core
 
 namespace paceline::store {
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SavedFiles, model, problem, left_out, is_complete)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SavedFiles, model, problem, left_out, is_complete, elsewhere)
 }  // namespace paceline::store
 
 namespace paceline::runtime {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, proxy, token,
-                                   script, term, before, rolls_back, backend, follows)
+                                   script, term, before, rolls_back, backend, follows, link)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, proxy, backend, metrics, notice, leader, saved,
                                    failed, stopped, is_replicated, asked, servers, hands_over,

@@ -26,7 +26,7 @@ enum class Backend : std::uint8_t {
 struct Job {
   std::string id;
   protocol::Secret secret{};
-  std::string folder;       // This is the absolute path of the run's folder.
+  std::string folder;       // This is the first absolute path of the run's folder.
   std::string coordinator;  // This is its address. It is empty for the first coordinator.
   std::int64_t epoch = 0;   // The run's time is zero at this nanosecond of the steady clock.
   // The coordinator opens its proxy (net/proxy.h) at this address, with this token. A follower's
@@ -41,6 +41,7 @@ struct Job {
   bool rolls_back = false;
   std::optional<Backend> backend = {};  // It is null until a script has shown which one it needs.
   std::string follows = {};             // A replica gets the address of its server.
+  std::string link = {};                // This is store::RunFolder::link.
 };
 
 // The launcher sends commands after the job. Each command has one member set.
@@ -48,7 +49,7 @@ struct Command {
   std::optional<core::ProcessDied> died;    // The coordinator gets this.
   std::optional<core::StopRequested> stop;  // The coordinator gets this.
   bool takes_over = false;                  // A replica takes over from its server.
-  bool saves = false;                       // A host's first worker writes the last merged model.
+  bool saves = false;  // The coordinator writes a checkpoint, a worker its cache.
 };
 
 // A child sends events to the launcher. Each event has one member set.

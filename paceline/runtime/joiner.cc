@@ -18,6 +18,7 @@
 #include "paceline/report/summary.h"
 #include "paceline/runtime/member.h"
 #include "paceline/store/checkpoint.h"
+#include "paceline/store/folder_keeper.h"
 
 namespace paceline::runtime {
 namespace {
@@ -39,8 +40,14 @@ class Joiner {
  public:
   explicit Joiner(const JoinOptions& options)
       : options_(options),
+        keeper_(options.folder),
         standby_(proxy(), options.admission.first, options.config.cluster.workers,
-                 options.folder.checkpoints(), HostTimes(options.config.cluster.host_timeout)) {}
+                 keeper_.folder().through_link().checkpoints(),
+                 HostTimes(options.config.cluster.host_timeout)) {
+    keeper_.hold(options.folder.join_token());
+  }
+
+  store::RunFolder folder() const { return {keeper_.folder().path}; }
 
   JoinResult run() {
     auto signals = become_launcher();
@@ -99,9 +106,10 @@ class Joiner {
   void start(std::uint32_t local) {
     const NodeId node = worker_node({options_.admission.first + local});
     const ProcessSpec process =
-        worker_process(options_.config, options_.folder, node, local, options_.admission.size);
+        worker_process(options_.config, keeper_.folder(), node, local, options_.admission.size);
     Job job = options_.admission.job;
-    job.folder = store::absolute_path(options_.folder.path);
+    job.folder = store::absolute_path(keeper_.folder().path);
+    job.link = keeper_.folder().link;
     job.epoch = Clock::now().time_since_epoch() / 1ns;
     auto member = start_member(node, process, job);
     if (member) {
@@ -140,9 +148,9 @@ class Joiner {
   }
 
   void adopt_the_model() {
-    was_in_the_run_ |= std::filesystem::exists(options_.folder.cached_model());
+    was_in_the_run_ |= std::filesystem::exists(keeper_.folder().cached_model());
     const auto adopted =
-        store::adopt_cached_model(options_.folder.cached_model(), options_.folder.checkpoints());
+        store::adopt_cached_model(keeper_.folder().cached_model(), keeper_.folder().checkpoints());
     if (!adopted) {
       options_.on_notice(to_string(adopted.error()));
     } else if (!adopted->empty() && end_ == Standby::End::None) {
@@ -170,6 +178,7 @@ class Joiner {
       if (!member.lines.closed()) wanted.push_back({member.child.out.get(), POLLIN, 0});
     }
     poll(wanted.data(), wanted.size(), kTickMs);
+    if (const std::string news = keeper_.watch(); !news.empty()) options_.on_notice(news);
     signalfd_siginfo info{};
     while (read(signals_.get(), &info, sizeof info) == sizeof info) {
       if (info.ssi_signo != SIGCHLD)
@@ -271,6 +280,7 @@ class Joiner {
   }
 
   const JoinOptions& options_;
+  store::FolderKeeper keeper_;
   const EndExplainer explainer_;
   Fd signals_;
   std::deque<Member> members_;
@@ -291,6 +301,11 @@ class Joiner {
 
 }  // namespace
 
-JoinResult join(const JoinOptions& options) { return Joiner(options).run(); }
+JoinResult join(const JoinOptions& options) {
+  Joiner joiner(options);
+  JoinResult result = joiner.run();
+  result.folder = joiner.folder();
+  return result;
+}
 
 }  // namespace paceline::runtime

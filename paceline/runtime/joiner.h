@@ -26,6 +26,7 @@ struct JoinResult {
   // If the leader was lost, this says how the run goes on.
   Standby::End end = Standby::End::None;
   net::JoinToken leader;
+  store::RunFolder folder = {};  // This host's folder is here now.
 };
 
 // Runs this host as a follower. It starts the workers and waits for their end.

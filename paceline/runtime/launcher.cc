@@ -75,7 +75,8 @@ LaunchResult Launcher::run() {
                     handle_signals();
                     return hurry_;
                   });
-  remove_join_token(options_.folder);
+  look_for_the_model();
+  remove_join_token(keeper_.folder());
   return result();
 }
 
@@ -117,8 +118,9 @@ Status Launcher::prepare() {
       getrandom(&random, sizeof random, 0) < 0) {
     return fail(Code::Refused, "the machine gives no random numbers");
   }
-  job_.id = cat(options_.folder.name(), "-", random);
-  job_.folder = store::absolute_path(options_.folder.path);
+  job_.id = cat(keeper_.folder().name(), "-", random);
+  job_.folder = store::absolute_path(keeper_.folder().path);
+  job_.link = keeper_.folder().link;
   job_.epoch = std::chrono::nanoseconds(options_.began.time_since_epoch()).count();
   job_.proxy = options_.proxy;
   job_.script = options_.script_sha256;
@@ -151,12 +153,13 @@ Status Launcher::raise_file_limit() const {
 }
 
 Status Launcher::start(NodeId node) {
+  keeper_.restore();
   const store::RunSpec& config = options_.config;
   const std::string& folder = job_.folder;
   const std::string index = std::to_string(node.index);
-  ProcessSpec process{options_.paceline, {}, options_.folder.log(node).string()};
+  ProcessSpec process{options_.paceline, {}, keeper_.folder().log(node).string()};
   if (node.role == Role::Worker || node == kEvaluator) {
-    process = worker_process(config, options_.folder, node, node.index, config.cluster.workers);
+    process = worker_process(config, keeper_.folder(), node, node.index, config.cluster.workers);
     if (process.program.empty()) process.program = options_.paceline + "-worker";
     process.is_shown = config.is_script() && node == kMainScript;
   } else if (node == kCoordinator) {
@@ -172,7 +175,7 @@ Status Launcher::start(NodeId node) {
     job.before = stats_;
     job.rolls_back = rolls_back_;
     const auto adopted =
-        store::adopt_cached_model(options_.folder.cached_model(), options_.folder.checkpoints());
+        store::adopt_cached_model(keeper_.folder().cached_model(), keeper_.folder().checkpoints());
     if (!adopted) notice(to_string(adopted.error()));
   }
   if (node.role == Role::Replica) job.follows = servers_[node.index];
@@ -219,7 +222,7 @@ void Launcher::write_process_list() const {
     list.back()["is_replicated"] = replicated_.contains(member.node.index);
   }
   const nlohmann::ordered_json all = {{"epoch_nanoseconds", job_.epoch}, {"processes", list}};
-  (void)store::write_file(options_.folder.path / "processes.json", all.dump(1) + "\n");
+  (void)store::write_file(keeper_.folder().path / "processes.json", all.dump(1) + "\n");
 }
 
 // ---- while it runs ----
@@ -231,9 +234,23 @@ void Launcher::wait_and_handle() {
   }
   poll(wanted.data(), wanted.size(), static_cast<int>(kTick.count()));
   handle_signals();
+  watch_the_folder();
   for (std::size_t i = 0; i < members_.size(); ++i) handle_lines(members_[i]);
   handle_endings();
   handle_time();
+}
+
+void Launcher::watch_the_folder() {
+  const std::string news = keeper_.watch();
+  if (news.empty()) return;
+  notice(news);
+  const store::RunFolder folder = keeper_.folder();
+  for (Member& member : members_) {
+    member.log = folder.path / "logs" / std::filesystem::path(member.log).filename();
+  }
+  write_process_list();
+  const bool trains = stats_.phase == core::Phase::Training && !stopping_;
+  if (trains && store::newest_checkpoint(folder.checkpoints()).empty()) send({.saves = true});
 }
 
 void Launcher::handle_signals() {
@@ -292,7 +309,10 @@ void Launcher::handle_event(Member& member, Event event) {
     moves_to_ = event.servers;
     checkpoints_then_ = stats_.checkpoints.written;
   }
-  if (event.saved) saved_ = std::move(*event.saved);
+  if (event.saved) {
+    saved_ = std::move(*event.saved);
+    hold_the_model();
+  }
   if (event.proxy) announce_proxy(*event.proxy);
   if (event.failed && setup_seconds_) {  // Training has begun, so the others go on.
     member.stop_reason = {exit_code_of(*event.failed), to_string(*event.failed)};
@@ -319,9 +339,10 @@ void Launcher::handle_event(Member& member, Event event) {
 void Launcher::announce_proxy(const std::string& address) {
   const net::JoinToken key{address, job_.token};
   const std::string outside = options_.outside ? options_.outside(key) : "";
-  if (const Status written = write_join_token(options_.folder, key, outside); !written) {
+  if (const Status written = write_join_token(keeper_.folder(), key, outside); !written) {
     notice(to_string(written.error()));
   }
+  keeper_.hold(keeper_.folder().join_token());
   if (options_.on_proxy && term_ == 0) options_.on_proxy(key);
   if (job_.proxy != kLocalProxy)
     job_.proxy = address;  // The next coordinator must listen there too.
@@ -334,7 +355,12 @@ void Launcher::handle_metrics(core::RunStats stats) {
     const Duration since_start = stats_.now - stats_.started;
     setup_seconds_ = to_seconds(Clock::now() - options_.began - since_start);
   }
-  if (options_.on_metrics) options_.on_metrics(stats_);
+  if (options_.on_metrics) {
+    core::RunStats shown = stats_;
+    // The coordinator names the version before it writes the file.
+    if (saved_.model.empty() || !saved_.is_complete) shown.model.saved.reset();
+    options_.on_metrics(shown);
+  }
   end_frozen_servers();
   start_replicas();
   if (moves_to_ && stats_.checkpoints.written > checkpoints_then_) move_shards();
@@ -455,7 +481,7 @@ Error Launcher::failure(const Ending& ended) {
                     : ended.exit_code == to_int(ExitCode::Refused) ? Code::Refused
                                                                    : Code::Unavailable;
   return {code, coordinator.stop_reason->why,
-          cat("the logs are in ", (options_.folder.path / "logs").string())};
+          cat("the logs are in ", (keeper_.folder().path / "logs").string())};
 }
 
 std::string Launcher::why_no_model() const {
@@ -465,12 +491,39 @@ std::string Launcher::why_no_model() const {
   return "the coordinator ended before it was saved";
 }
 
+// The run may last long after it has saved, and somebody may delete its folder meanwhile.
+void Launcher::hold_the_model() {
+  if (saved_.model.empty() || !saved_.elsewhere.empty()) return;
+  for (const char* const part : {".safetensors", ".state.safetensors", ".json"}) {
+    keeper_.hold((keeper_.folder().checkpoints() / saved_.model).replace_extension(part));
+  }
+}
+
+// The disk decides what is saved, because a coordinator may end between writing and saying so.
+void Launcher::look_for_the_model() {
+  keeper_.restore();
+  if (const std::string news = keeper_.watch(); !news.empty()) notice(news);
+  if (!saved_.elsewhere.empty()) return;
+  const std::filesystem::path checkpoints = keeper_.folder().checkpoints();
+  std::error_code error;
+  if (!saved_.model.empty() && std::filesystem::exists(checkpoints / saved_.model, error)) return;
+  if (!std::exchange(saved_.model, {}).empty()) {
+    saved_.problem = "somebody has deleted its file";
+    if (saved_.is_complete && !error_) error_ = {Code::Refused, "the saved model was deleted"};
+  }
+  const std::string newest = store::newest_checkpoint(checkpoints);
+  const bool is_last = newest == "final" || newest == "last";
+  if (!newest.empty()) (is_last ? saved_.model : saved_.older) = newest + ".safetensors";
+  saved_.is_complete = newest == "final";
+  if (saved_.problem.empty()) saved_.problem = why_no_model();
+}
+
 LaunchResult Launcher::result() {
-  if (saved_.model.empty() && saved_.problem.empty()) saved_.problem = why_no_model();
   saved_.left_out["logs"] = log_lines_left_out_;
   LaunchResult result{.stats = std::move(stats_),
                       .setup_seconds = setup_seconds_,
                       .saved = std::move(saved_),
+                      .folder = {keeper_.folder().path},
                       .servers = job_.backend == Backend::Policy ? server_count_ : 0};
   constexpr Ending kUnknown{-1, 0};  // The coordinator never started, or was ended with all others.
   const Ending ended = members_.empty() ? kUnknown : coordinator().ended.value_or(kUnknown);

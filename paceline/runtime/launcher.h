@@ -46,6 +46,7 @@ struct LaunchResult {
   std::optional<double> setup_seconds;  // This is empty if training never began.
   std::optional<Error> error;           // This says why the run has failed.
   store::SavedFiles saved;              // This names the model, or says why there is none.
+  store::RunFolder folder;              // The run's folder is here now.
   std::uint32_t servers = 0;            // The run ended with this many servers.
   std::optional<net::JoinToken>
       leader;  // This host has stepped down, and should follow that leader.

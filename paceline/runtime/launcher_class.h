@@ -11,6 +11,7 @@
 #include "paceline/report/summary.h"
 #include "paceline/runtime/launcher.h"
 #include "paceline/runtime/member.h"
+#include "paceline/store/folder_keeper.h"
 
 namespace paceline::runtime {
 
@@ -22,7 +23,7 @@ class Launcher {
  public:
   using Clock = std::chrono::steady_clock;
   explicit Launcher(const LaunchOptions& options)
-      : options_(options), server_count_(options.config.cluster.servers) {}
+      : options_(options), keeper_(options.folder), server_count_(options.config.cluster.servers) {}
 
   LaunchResult run();
 
@@ -65,6 +66,7 @@ class Launcher {
   void report_ended_workers();
   Member& coordinator();  // It returns the newest coordinator.
   void handle_time();
+  void watch_the_folder();
   void reconcile_with_former_run();
 
   void send(const Command& command);
@@ -78,9 +80,12 @@ class Launcher {
   Error lost(const Member& member) const;
   Error failure(const Ending& ended);
   std::string why_no_model() const;
+  void hold_the_model();
+  void look_for_the_model();
   LaunchResult result();
 
   const LaunchOptions& options_;
+  store::FolderKeeper keeper_;
   Job job_;
   Fd signals_;
   std::deque<Member> members_;  // The first coordinator comes first.

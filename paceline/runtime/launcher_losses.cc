@@ -33,7 +33,7 @@ void Launcher::handle_endings() {
     member.ended = ended->how;
     member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();
-    if (member.node == kMainScript) store::remove_unfinished_model(options_.folder.cached_model());
+    if (member.node == kMainScript) store::remove_unfinished_model(keeper_.folder().cached_model());
     handle_ending(member);
   }
 }
@@ -186,11 +186,12 @@ void Launcher::move_shards() {
       restarts_.try_emplace(kCoordinator, options_.config.cluster.restarts).first->second;
   store::RunSpec config = options_.config;
   config.cluster.servers = servers;
-  const Status written = store::write_file(options_.folder.config(), store::to_toml(config));
+  const Status written = store::write_file(keeper_.folder().config(), store::to_toml(config));
   if (!written || !its.ended({0, SIGKILL}, Clock::now())) {
     return notice(cat("the parameters stay where they are: ",
                       written ? "cluster.restarts is 0" : to_string(written.error())));
   }
+  keeper_.hold(keeper_.folder().config());
   notice(cat("the parameters move from ", server_count_, " to ", servers,
              servers == 1 ? " server" : " servers"));
   server_count_ = servers;
@@ -224,7 +225,7 @@ void Launcher::end_core() {
 bool Launcher::is_being_saved() const {
   if (!rolls_back_ || Clock::now() > saved_until_) return false;
   std::error_code error;
-  const std::filesystem::directory_iterator files(options_.folder.cached_model(), error);
+  const std::filesystem::directory_iterator files(keeper_.folder().cached_model(), error);
   return !error && std::ranges::none_of(begin(files), end(files), [](const auto& each) {
     return each.path().extension() == ".json";
   });

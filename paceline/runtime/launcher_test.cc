@@ -39,6 +39,7 @@ std::string trains(const std::string& then) {
 // Saves its model when it is told to stop.
 std::string saves_when_told() {
   return trains(cat("while read line; do case \"$line\" in *stop*why*) break;; esac; done\n",
+                    "touch \"$2/checkpoints/last.safetensors\"\n",
                     send({.saved = store::SavedFiles{.model = "last.safetensors"}}), "exit 130"));
 }
 

@@ -295,6 +295,10 @@ TEST(Job, MetricsArriveWhole) {
   stats.skipped = {{64, 32, {1}, 2, "no memory"}};
   stats.samples.skipped = 32;
   stats.model.saved = 12;
+  stats.checkpoints.problem = "no room";
+  stats.workers[1].machine = "laptop";
+  stats.alerts = {{core::AlertKind::Hang, {1}, "it hangs", Time{17}}};
+  stats.failures.push_back({.cause = core::FailureCause::Outlier});
   const auto event = parse_event(to_line(Event{.metrics = stats}));
   ASSERT_TRUE(event && event->metrics) << to_string(event.error());
   EXPECT_EQ(*event->metrics, stats);

@@ -90,8 +90,8 @@ Payload find_saved_optimizer(RunProcess& process) {
 auto milestones(const core::RunStats& stats) {
   const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
   return std::tuple(stats.phase, stats.training, stats.local_steps == 1, stats.model.saved,
-                    stats.checkpoints.written, stats.workers.size(),
-                    std::ranges::count_if(stats.workers, has_trained));
+                    stats.checkpoints.written, stats.workers.size(), stats.alerts.size(),
+                    stats.failures.size(), std::ranges::count_if(stats.workers, has_trained));
 }
 
 // This wraps a coordinator. It tells the launcher of each milestone before the driver carries out
@@ -162,7 +162,7 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
 Result<int> coordinate(RunProcess& process) {
   auto options = options_of(process);
   if (!options) return fail(options.error());
-  const store::RunFolder& folder = process.folder();
+  const store::RunFolder folder = process.folder().through_link();
   // A replay must begin with a coordinator's first decision, so each coordinator has its own file.
   const std::uint64_t term = process.job().term;
   const auto of_term = [&](std::filesystem::path path) {
@@ -173,7 +173,7 @@ Result<int> coordinate(RunProcess& process) {
   Recorder recorder(of_term(folder.decisions()), folder.metrics().string(), of_term(folder.trace()),
                     term > 0);
   Saver saver(
-      process.config(), folder,
+      process.config(), {process.job().folder, process.job().link},
       [&](core::Level level, const std::string& text) { process.log(level, text); },
       [&](const store::SavedFiles& saved) { process.send({.saved = saved}); });
   auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
@@ -230,6 +230,7 @@ Result<int> coordinate(RunProcess& process) {
 // This wraps an embedded worker, and shows its messages and leases to the script's side.
 struct Watched {
   core::Worker& worker;
+  const RunProcess& process;
   const EmbeddedWorker& embedded;
   std::optional<core::CachedModel> cached;  // Only the first worker of a host caches the model.
   protocol::Lease known = {};
@@ -245,7 +246,7 @@ struct Watched {
     const bool is_asked =
         std::holds_alternative<core::SaveNow>(input) || (stop && stop->saves_cache);
     if (!cached || !is_asked) return outputs;
-    const std::filesystem::path folder = store::RunFolder{embedded.folder}.cached_model();
+    const std::filesystem::path folder = process.folder().cached_model();
     std::error_code error;
     // The launcher waits once this folder exists.
     std::filesystem::create_directory(folder, error);
@@ -321,7 +322,7 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
        .give_up = process.give_up()},
       process.pool());
   if (embedded == nullptr) return process.end(process.run(worker));
-  Watched watched{worker, *embedded, std::nullopt};
+  Watched watched{worker, process, *embedded, std::nullopt};
   if (caches_model) watched.cached.emplace(info.tensors, info.dataset_size, info.inputs);
   const core::Stop stop = process.run(watched);
   embedded->on_end(stop);

@@ -37,10 +37,13 @@ int read_once(int& event) {
   return static_cast<int>(value);
 }
 
+Fd open_log(const store::RunFolder& folder, NodeId node) {
+  return Fd(open(folder.log(node).c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644));
+}
+
 Channel channel_of(const EmbeddedWorker& embedded) {
-  const auto log = store::RunFolder{embedded.folder}.log(worker_node({embedded.index}));
   return {Fd(embedded.from_launcher), Fd(embedded.to_launcher),
-          Fd(open(log.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC))};
+          open_log({embedded.folder}, worker_node({embedded.index}))};
 }
 
 }  // namespace
@@ -113,7 +116,9 @@ Status RunProcess::begin() {
   }
   fcntl(in_.get(), F_SETFL, fcntl(in_.get(), F_GETFL) | O_NONBLOCK);
   if (const Status job = read_job(); !job) return job;
-  auto config = store::read_run_spec(folder_.config().string());
+  folder_.link = job_.link;
+  if (!log_.is_open()) log_ = open_log(folder(), self_);  // The folder has moved meanwhile.
+  auto config = store::read_run_spec(folder().config().string());
   if (!config) return fail(config.error());
   config_ = std::move(*config);
   begin_time();
@@ -153,11 +158,11 @@ std::function<Status(const core::Save&)> RunProcess::model_cache() {
   if (embedded_ == nullptr || embedded_->local != 0) return nullptr;
   return [this](const core::Save& save) -> Status {
     std::error_code error;
-    std::filesystem::create_directory(folder_.cached_model(), error);
-    const auto path = store::write_checkpoint(folder_.cached_model(), save, config_.unit());
+    std::filesystem::create_directory(folder().cached_model(), error);
+    const auto path = store::write_checkpoint(folder().cached_model(), save, config_.unit());
     if (path) return {};
     log(core::Level::Warning, to_string(path.error()));
-    store::remove_unfinished_model(folder_.cached_model());
+    store::remove_unfinished_model(folder().cached_model());
     return fail(path.error());
   };
 }

@@ -80,7 +80,7 @@ class RunProcess {
   NodeId self() const { return self_; }
   const Job& job() const { return job_; }
   const store::RunSpec& config() const { return config_; }
-  const store::RunFolder& folder() const { return folder_; }
+  store::RunFolder folder() const { return folder_.now(); }
   BufferPool& pool() { return pool_; }
   // Returns how long this process waits for the coordinator or a server. The coordinator gives up
   // earlier, so that it can save the model and name the missing process.

@@ -1,6 +1,7 @@
 #include "paceline/runtime/saver.h"
 
 #include <chrono>
+#include <cstdlib>
 #include <filesystem>
 #include <thread>
 
@@ -21,48 +22,79 @@ Status Saver::operator()(const core::Save& save) {
   const bool is_stopped = save.when == core::Save::When::Stopped;
   const auto until = Clock::now() + from_seconds(config_.run.save_timeout);
   for (int tries = 0;; ++tries) {
-    auto path = write(save);
-    if (!path && tries == 0 && !has_room(save.checkpoint)) {  // The older checkpoints make room.
-      store::remove_old_checkpoints(folder_.checkpoints(), 1, {});
-      path = write(save);
+    auto path = write(save, folder_.now());
+    if (!path && tries == 0) {  // The disk may be full, or the folder has moved during the write.
+      if (!has_room(save.checkpoint))
+        store::remove_old_checkpoints(folder_.now().checkpoints(), 1, {});
+      if (is_last) make_room(save.checkpoint);
+      path = write(save, folder_.now());
+    }
+    if (!path && is_last) {
+      saved_.problem = to_string(path.error());
+      if (tries == 0)
+        log_(core::Level::Warning,
+             cat("cannot save the model in the run's folder: ", saved_.problem, room()));
+      if (auto other = write_elsewhere(save)) path = std::move(other);
     }
     if (path) {
-      const bool is_complete = save.when == core::Save::When::Complete;
-      if (is_last)
-        on_saved_(saved_ = {.model = path->filename().string(), .is_complete = is_complete});
+      if (is_last) {
+        saved_.model = path->filename().string();
+        saved_.is_complete = !is_stopped;
+        on_saved_(saved_);
+      }
       log_(core::Level::Info,
            cat(is_last ? "the model is in " : "a checkpoint is in ", path->string()));
       return {};
     }
     if (!is_last) return fail(path.error());
-    saved_.problem = to_string(path.error());
     if (tries == 0) {
-      log_(core::Level::Warning,
-           cat("cannot save the model: ", saved_.problem, room(), "; trying again ",
-               is_stopped ? cat("for up to ", config_.run.save_timeout, " s")
-                          : "until it works (Ctrl+C twice: give it up)"));
-      make_room(save.checkpoint);
+      log_(core::Level::Warning, cat("no other place takes the model either; trying again ",
+                                     is_stopped ? cat("for up to ", config_.run.save_timeout, " s")
+                                                : "until it works (Ctrl+C twice: give it up)"));
     }
     if (is_stopped && Clock::now() >= until) return fail(path.error());
     std::this_thread::sleep_for(kSaveAgain);  // The loop goes on meanwhile.
   }
 }
 
-Result<std::filesystem::path> Saver::write(const core::Save& save) {
+Result<std::filesystem::path> Saver::write(const core::Save& save, const store::RunFolder& folder) {
+  (void)store::make_sub_folders(folder);  // If this fails, the write says why.
   std::string policy = save.policy.empty() ? config_.sync.policy : save.policy;
   if (core::lockstep::holds_replica(save.checkpoint)) policy = save.checkpoint.policy;
-  auto path = store::write_checkpoint(folder_.checkpoints(), save, config_.unit(),
+  auto path = store::write_checkpoint(folder.checkpoints(), save, config_.unit(),
                                       {{"policy", policy}, {"seed", cat(config_.run.seed)}});
   if (path) {
-    store::remove_old_checkpoints(folder_.checkpoints(), config_.run.checkpoints,
+    store::remove_old_checkpoints(folder.checkpoints(), config_.run.checkpoints,
                                   path->stem().string());
   }
   return path;
 }
 
+// The new folder has the configuration too, so that --resume takes it. Places that outlive a reboot
+// come first.
+Result<std::filesystem::path> Saver::write_elsewhere(const core::Save& save) {
+  const char* const places[] = {".", std::getenv("HOME"), std::getenv("TMPDIR"), "/var/tmp",
+                                "/tmp"};
+  for (const char* const place : places) {
+    if (place == nullptr || *place == '\0') continue;
+    std::error_code error;
+    std::string name =
+        std::filesystem::canonical(place, error) / cat("paceline-", folder_.name(), "-XXXXXX");
+    if (error || mkdtemp(name.data()) == nullptr) continue;
+    const store::RunFolder other{name};
+    auto path = write(save, other);
+    if (path && store::write_file(other.config(), store::to_toml(config_))) {
+      saved_.elsewhere = name;
+      return path;
+    }
+    std::filesystem::remove_all(other.path, error);
+  }
+  return fail(Code::Refused, "no place takes the model");
+}
+
 std::string Saver::room() const {
   std::error_code error;
-  const std::uint64_t free = std::filesystem::space(folder_.path, error).available;
+  const std::uint64_t free = std::filesystem::space(folder_.now().path, error).available;
   return error ? "" : cat(" (", free >> 20U, " MiB are free there)");
 }
 
@@ -70,16 +102,17 @@ bool Saver::has_room(const core::Checkpoint& checkpoint) const {
   std::uint64_t bytes = 0;
   for (const auto& shard : checkpoint.shards) bytes += 2 * size_of(shard.values);
   std::error_code error;
-  return std::filesystem::space(folder_.path, error).available > bytes || error;
+  return std::filesystem::space(folder_.now().path, error).available > bytes || error;
 }
 
 // Empties the trace and the decisions if the model has no room.
 void Saver::make_room(const core::Checkpoint& checkpoint) {
   if (has_room(checkpoint)) return;
   std::error_code error;
-  for (const auto& file : {folder_.trace(), folder_.decisions()}) {
+  for (const auto& file : {folder_.now().trace(), folder_.now().decisions()}) {
     std::filesystem::resize_file(file, 0, error);
   }
+  if (error) return;
   has_made_room_ = true;
   log_(core::Level::Warning, "emptied trace.json and decisions.jsonl to make room for the model");
 }

@@ -24,9 +24,10 @@ class Saver {
         log_(std::move(log)),
         on_saved_(std::move(on_saved)) {}
 
-  // A full disk may get space again, and a network file system may come back. So the saver retries
-  // the model of a complete run without end. It retries the model of a stopped run only for
-  // run.save_timeout, because somebody waits for it.
+  // If the run's folder cannot take the last model, the saver writes it to another place. If that
+  // fails too, it tries again, because a disk may get space or come back. It does so without end
+  // for a complete run, and for run.save_timeout if the run was stopped, because somebody waits
+  // then.
   Status operator()(const core::Save& save);
 
   // Call these after the role has ended.
@@ -34,7 +35,8 @@ class Saver {
   bool has_made_room() const { return has_made_room_; }
 
  private:
-  Result<std::filesystem::path> write(const core::Save& save);
+  Result<std::filesystem::path> write(const core::Save& save, const store::RunFolder& folder);
+  Result<std::filesystem::path> write_elsewhere(const core::Save& save);
   std::string room() const;
   bool has_room(const core::Checkpoint& checkpoint) const;
   void make_room(const core::Checkpoint& checkpoint);

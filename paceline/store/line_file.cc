@@ -44,7 +44,7 @@ void LineFile::append(std::string_view line) {
 }
 
 void LineFile::flush() {
-  if (full_ == Full::ThinOut && size_ + buffer_.size() > max_bytes_) thin_out();
+  if (fd_.is_open() && full_ == Full::ThinOut && size_ + buffer_.size() > max_bytes_) thin_out();
   std::size_t written = 0;
   while (fd_.is_open() && written < buffer_.size()) {
     const ssize_t n = write(fd_.get(), buffer_.data() + written, buffer_.size() - written);
@@ -64,14 +64,14 @@ void LineFile::finish(std::string_view last_line) {
 void LineFile::thin_out() {
   every_ *= 2;
   const auto text = read_file(path_);
-  if (!text) return;
+  if (!text) return give_up(0);
   std::string kept;
   bool keep = true;
   for (std::size_t begin = 0, end = 0; begin < text->size(); begin = end, keep = !keep) {
     end = std::min(text->find('\n', begin), text->size() - 1) + 1;
     if (keep) kept.append(*text, begin, end - begin);
   }
-  if (!write_file(path_, kept)) return;
+  if (!write_file(path_, kept)) return give_up(0);
   left_out_ += lines_in(*text) - lines_in(kept);
   size_ = kept.size();
   fd_ =

@@ -69,6 +69,13 @@ bool is_run(const fs::path& path) {
 
 }  // namespace
 
+RunFolder RunFolder::now() const {
+  std::error_code error;
+  if (link.empty() || fs::equivalent(link, path, error)) return *this;
+  const fs::path moved = fs::read_symlink(link, error);
+  return {fs::equivalent(link, moved, error) ? moved : path, link};
+}
+
 fs::path RunFolder::log(NodeId node) const {
   return path / "logs" / cat(to_string(node.role), "-", node.index, ".log");
 }
@@ -89,14 +96,19 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
     if (i == kNameTries)
       return refused(run.path, "all names for this second are taken", "try again");
   }
-  for (const char* sub : {"logs", "checkpoints"}) {
-    std::error_code error;
-    fs::create_directory(run.path / sub, error);
-    if (error) return no_folder(run.path / sub, error);
-  }
+  if (auto ok = make_sub_folders(run); !ok) return fail(ok.error());
   if (auto ok = write_file(run.config(), to_toml(config)); !ok) return fail(ok.error());
   if (follows.empty() || !is_run(dir / follows)) point_latest(run.path);
   return run;
+}
+
+Status make_sub_folders(const RunFolder& run) {
+  for (const char* sub : {"logs", "checkpoints"}) {
+    std::error_code error;
+    fs::create_directories(run.path / sub, error);
+    if (error) return no_folder(run.path / sub, error);
+  }
+  return {};
 }
 
 std::string absolute_path(const fs::path& path) {

@@ -16,6 +16,13 @@ namespace paceline::store {
 // A RunFolder names the files of one run. docs/reference/json.md describes them.
 struct RunFolder {
   std::filesystem::path path;
+  // While the run lasts, this link leads to the folder wherever it is (FolderKeeper).
+  std::filesystem::path link = {};
+
+  // Returns the folder at its present place. That is `path` unless somebody has moved the folder.
+  RunFolder now() const;
+  // Returns the folder under a name that stays valid, but that users cannot read.
+  RunFolder through_link() const { return {link.empty() ? path : link}; }
 
   std::string name() const { return path.filename().string(); }
   std::filesystem::path config() const { return path / "config.toml"; }
@@ -44,6 +51,9 @@ struct SavedFiles {
   std::string problem;  // This says why no model was saved.
   std::map<std::string, std::uint64_t> left_out;  // This counts the lines that each file lacks.
   bool is_complete = false;  // The model is the result of a run that reached its end.
+  // The model is below this folder, because the run's own could not be written. It is mostly empty.
+  std::string elsewhere = {};
+  std::string older = {};  // If no model was saved, this names the newest file in checkpoints/.
 };
 
 // Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and
@@ -52,6 +62,9 @@ struct SavedFiles {
 // that run's folder is here too, as on a shared disk, it stays the latest.
 Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
                                   const std::string& follows = {});
+
+// Makes the folder with its sub-folders, as far as they are missing.
+Status make_sub_folders(const RunFolder& run);
 
 // Returns the path as it is seen from any working directory. Links are not resolved.
 std::string absolute_path(const std::filesystem::path& path);

@@ -31,6 +31,7 @@ class Settings:
     split_batches: str = "auto"  # It is "off" also if the user has named a policy without "on".
     code: str = ""
     folder: str = ""
+    link: str = ""  # It leads to the folder even after somebody has moved the folder.
 
     @classmethod
     def parse(cls, text: str) -> Settings:
@@ -63,11 +64,12 @@ def declare(prefix: str, signatures: Signatures) -> ctypes.CDLL:
     return library()
 
 
-def ask_for_status(folder: str) -> dict[str, Any]:
+def ask_for_status(run: Settings) -> dict[str, Any]:
     """Returns what `paceline status --json` prints."""
     ask = library().paceline_status
     ask.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t]
     text = ctypes.create_string_buffer(1 << 20)
+    folder = os.path.realpath(run.link) if os.path.isdir(run.link) else run.folder
     if ask(os.fsencode(folder), text, len(text)):
         raise Unavailable(text.value.decode(errors="replace"))
     return cast("dict[str, Any]", json.loads(text.value))

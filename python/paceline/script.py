@@ -101,7 +101,7 @@ def status() -> dict[str, Any]:
     Unavailable
         The run does not answer.
     """
-    return environment.ask_for_status(environment.settings.folder) if environment.settings else {}
+    return environment.ask_for_status(environment.settings) if environment.settings else {}
 
 
 def epochs(*bounds: int) -> Iterator[int]:

@@ -193,6 +193,8 @@ void Metrics::record(std::uint64_t repeated) {
   if (options_.stream_unit == StreamUnit::Batches) line["samples"] = nullptr;
   line["lr"] = stats_.lr;
   line["train_loss"] = stats_.train_loss;
+  if (options_.stream_unit == StreamUnit::Batches || stats_.pushes.applied == 0)
+    line["train_loss"] = nullptr;
   line["steps"] = nlohmann::ordered_json::array();
   line["wait_share"] = nlohmann::ordered_json::array();
   for (const WorkerStats& worker : stats_.workers) {
