@@ -8,7 +8,3 @@ endif()
 
 add_executable(paceline-swarm swarm.cc)
 target_link_libraries(paceline-swarm PRIVATE paceline_sim)
-
-if(TARGET sim_test)
-  target_compile_definitions(sim_test PRIVATE PACELINE_SCENARIOS="${PROJECT_SOURCE_DIR}/tests/scenarios")
-endif()

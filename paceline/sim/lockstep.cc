@@ -51,7 +51,8 @@ class Run final : Host, Script::Listener {
         options_(setup.run),
         keeps_log_(keeps_log),
         network_(world_, *this, cluster_, true),
-        judge_(setup.program, !cluster_.faults.empty() || !cluster_.cuts.empty()) {
+        judge_(setup.program,
+               may_drop_pushes() || !cluster_.faults.empty() || !cluster_.cuts.empty()) {
     for (const Speed& speed : cluster_.speeds) {
       clocks_.emplace_back(speed, Rng(cluster_.seed).stream("speed", clocks_.size()));
     }
@@ -293,6 +294,9 @@ class Run final : Host, Script::Listener {
         !wrong.empty() && !program.skips_alone) {
       fail(cat(wrong, " (checkpoint)"));
     }
+    if (save.when != core::Save::When::Running && Judge::is_garbage(floats(replica->model))) {
+      fail("promise 7: the run saves garbage");
+    }
     when_awake(pid, world_.now() + kWrite, [this, pid, checkpoint, position] {
       on_disk_ = checkpoint;
       outcome_.saved = position;
@@ -316,6 +320,8 @@ class Run final : Host, Script::Listener {
   // After a fault the run may go back and train an epoch again.
   void returned(std::uint64_t epoch, const Model& model) override {
     if (!cluster_.faults.empty() || !cluster_.cuts.empty()) return;
+    if (Judge::is_garbage(model.values))
+      return fail("promise 7: a script ends an epoch with garbage");
     if (returns_.try_emplace(epoch, model.values).first->second == model.values) return;
     fail(cat("promise 2: two scripts end epoch ", epoch, " with other weights"));
   }
@@ -329,15 +335,23 @@ class Run final : Host, Script::Listener {
                 [this, stop] { request_stop(stop.exit_code, stop.why); });
   }
 
+  bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }
+
   std::string check_end() const {
     const Program& program = setup_.program;
     const ExitCode exit_code = outcome_.end.exit_code;
     const protocol::Position saved = outcome_.saved.value_or(protocol::Position{});
     const std::uint64_t trained = count_of(saved.trained);
-    const bool loses_nobody =
-        cluster_.cuts.empty() && std::ranges::all_of(cluster_.faults, [](const Fault& fault) {
-          return fault.kind == Fault::Kind::Stop;
-        });
+    for (const core::Alert& alert : coordinator_->stats().alerts) {
+      const bool is_guilty = program.garbage && program.garbage->worker == alert.worker.value;
+      const bool blames = alert.kind == core::AlertKind::Outlier ||
+                          (alert.kind == core::AlertKind::Drift && !program.skips_alone);
+      if (blames && !is_guilty) return cat("promise 7: a false alarm: ", alert.text);
+    }
+    const bool loses_nobody = !may_drop_pushes() && cluster_.cuts.empty() &&
+                              std::ranges::all_of(cluster_.faults, [](const Fault& fault) {
+                                return fault.kind == Fault::Kind::Stop;
+                              });
     if (loses_nobody && trained < most_trained_ && !program.skips_alone) {
       return cat("promise 6: the run saves ", trained, " of ", most_trained_, " trained positions");
     }

@@ -12,6 +12,15 @@
 // This file runs the roles of core/lockstep on virtual time, with simulated scripts and faults.
 namespace paceline::sim::lockstep {
 
+// One worker computes wrong gradients.
+struct Garbage {
+  std::uint32_t worker = 0;
+  std::uint64_t from = 0;   // It begins after so many steps of its process,
+  std::uint64_t steps = 1;  // and lasts for so many.
+  float value = 1e9F;
+  bool is_after_exchange = false;
+};
+
 // All workers run this script.
 struct Program {
   std::uint64_t units = 32;  // These three are as in protocol::Enroll.
@@ -28,6 +37,9 @@ struct Program {
   bool skips_alone = false;       // either on all workers or on one.
   // The script raises an error on this worker, in its first step from that one on.
   std::optional<std::pair<std::uint32_t, std::uint64_t>> fails = {};
+  std::optional<Garbage> garbage = {};
+  std::uint64_t spike_every = 0;  // Each such position has a gradient that is so much larger.
+  float spike = 1;
   Duration validation{};      // The main script takes so long after each epoch.
   Duration copy{};            // A copy of the model takes so long.
   bool counts = true;         // The model counts how often it has seen each position.
@@ -66,7 +78,8 @@ std::string describe(const Setup& setup);
 //   (3) an exact replica has the weights of the script alone;
 //   (4) a part fits the worker's capacity, and is not below the least one;
 //   (5) the run ends, and it fails only if Scenario::may_fail;
-//   (6) a complete run saves every step, and a stopped one saves all that was trained.
+//   (6) a complete run saves every step, and a stopped one saves all that was trained;
+//   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed.
 Outcome run(const Setup& setup, bool keeps_log = false);
 
 }  // namespace paceline::sim::lockstep

@@ -23,6 +23,7 @@ class SetupDrawer {
     draw_workers();
     draw_options();
     if (!one_in(4)) draw_faults();
+    draw_gradients();
     return std::move(setup_);
   }
 
@@ -143,6 +144,26 @@ class SetupDrawer {
     }
   }
 
+  // The guard needs a second opinion, so these runs lose no worker in another way.
+  void draw_gradients() {
+    Program& program = setup_.program;
+    const Scenario& cluster = setup_.cluster;
+    const bool is_calm = cluster.faults.empty() && cluster.cuts.empty() && !program.fails;
+    const bool ends_early =
+        program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
+    if (!is_calm || ends_early || program.skips_every > 0 || !setup_.capacities.empty()) return;
+    if (one_in(3)) {
+      program.spike_every = 1 + rng_.below(program.steps * program.units);
+      program.spike = static_cast<float>(scale(10, 1e6));
+    } else if (setup_.run.workers > 1) {
+      program.garbage = {.worker = static_cast<std::uint32_t>(rng_.below(cluster.speeds.size())),
+                         .from = 2 + rng_.below(1 + program.steps / 2),
+                         .steps = one_in(2) ? 1 : program.steps,
+                         .value = one_in(3) ? std::nanf("") : 1e9F,
+                         .is_after_exchange = one_in(2)};
+    }
+  }
+
   Rng rng_;
   Setup setup_;
   Duration length_{};  // One worker would train for about so long.
@@ -165,7 +186,11 @@ std::string describe(const Setup& setup) {
              setup.run.code.empty() ? "" : cat(", ", setup.run.code),
              setup.capacities.empty() ? "" : ", capacities", ", ",
              setup.cluster.faults.size() + setup.cluster.cuts.size(), " faults",
-             program.fails ? ", a script fails" : "", setup.cluster.may_fail ? ", may fail" : "");
+             program.fails ? ", a script fails" : "",
+             program.garbage ? cat(", garbage on worker ", program.garbage->worker,
+                                   program.garbage->is_after_exchange ? " after the exchange" : "")
+                             : "",
+             program.spike_every > 0 ? ", spikes" : "", setup.cluster.may_fail ? ", may fail" : "");
 }
 
 }  // namespace paceline::sim::lockstep

@@ -55,6 +55,9 @@ void Judge::gradient(const Model& model, const Ranges& parts, bool is_last, bool
       for (std::size_t i = 0; i < kWeights; ++i) {
         gradient[i] += each * (model.values[i] - std::sin(static_cast<float>(at * (i + 1))) - 1);
       }
+      if (program_.spike_every > 0 && (at + 1) % program_.spike_every == 0) {
+        gradient[0] += each * program_.spike;
+      }
       if (!is_last || at >= counters_) continue;
       gradient[kWeights + at] += each;
       gradient[kWeights + counters_ + at] +=
@@ -95,7 +98,10 @@ void Judge::see(const protocol::Assign& assign) {
   if (is_skipped && (has_faults_ || !program_.skips_alone)) skipped(assign.covers);
 }
 
+bool Judge::is_garbage(std::span<const float> model) { return !(std::abs(model[1]) < 100); }
+
 std::string Judge::check(std::span<const float> model, const protocol::Position& position) {
+  if (is_garbage(model)) return {};  // Promise 7 says where garbage may be.
   if (std::string wrong = check_id(model, position); !wrong.empty()) return wrong;
   if (std::string wrong = check_counters(model, position); !wrong.empty()) return wrong;
   if (!position.is_exact || program_.skips_alone) return {};

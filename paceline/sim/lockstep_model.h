@@ -45,6 +45,8 @@ class Judge {
 
   void forget_ids() { sums_.clear(); }  // A resumed run numbers its rounds anew.
 
+  static bool is_garbage(std::span<const float> model);
+
   // These return what is wrong, or nothing.
   std::string check(std::span<const float> model, const protocol::Position& position);
   std::string check_id(std::span<const float> model, const protocol::Position& position);

@@ -1,9 +1,11 @@
 #include "paceline/sim/lockstep_script.h"
 
 #include <algorithm>
+#include <cmath>
 #include <cstring>
 #include <utility>
 
+#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/validate.h"
 
@@ -159,6 +161,7 @@ bool Script::begin_step() {
     check(cat("promise 4: a step has ", count_of(turn.parts), " positions"));
   }
   began_ = now_;
+  ++steps_;
   exchanges_ = 0;
   passes_ = 0;
   const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
@@ -177,6 +180,7 @@ bool Script::begin_pass() {
   const core::lockstep::Ranges parts = parts_of_pass();
   judge_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
                   worker_.model());
+  spoil(false);
   const double part = static_cast<double>(count_of(parts)) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
   return go(&Script::send_half, half_);
@@ -195,7 +199,7 @@ bool Script::send_half() {
 bool Script::end_pass() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
   if (!is_shared()) {
-    if (weight > 0) judge_.update(model_, worker_.model(), weight);
+    if (weight > 0) update(weight);
     return go(&Script::end_exchange);
   }
   worker_.ready(now_, 0, weight);
@@ -207,9 +211,23 @@ bool Script::end_pass() {
 bool Script::await_mean() {
   const core::lockstep::Outcome outcome = worker_.await_mean(now_);
   if (outcome == core::lockstep::Outcome::Wait) return false;
-  if (outcome == core::lockstep::Outcome::Mean)
-    judge_.update(model_, worker_.model(), worker_.weight());
+  if (outcome == core::lockstep::Outcome::Mean) update(worker_.weight());
   return go(&Script::end_exchange);
+}
+
+void Script::spoil(bool is_after_exchange) {
+  const std::optional<Garbage>& garbage = program_.garbage;
+  if (!garbage || garbage->worker != id_.value || garbage->is_after_exchange != is_after_exchange)
+    return;
+  if (steps_ > garbage->from && steps_ - garbage->from <= garbage->steps)
+    worker_.model()[1] = garbage->value;
+}
+
+void Script::update(double weight) {
+  spoil(true);
+  const bool is_screened = worker_.turn().is_screened;
+  if (is_screened && !worker_.may_apply(std::sqrt(sum_of_squares(worker_.model())))) return;
+  judge_.update(model_, worker_.model(), weight);
 }
 
 bool Script::end_exchange() {

@@ -59,6 +59,8 @@ class Script {
   bool is_shared() const { return core::lockstep::exchanges_gradients(worker_.turn().mode); }
   bool is_past_break(std::uint64_t step) const;
   core::lockstep::Ranges parts_of_pass() const;
+  void spoil(bool is_after_exchange);
+  void update(double weight);
   void check(std::string wrong);
 
   const Setup& setup_;
@@ -79,6 +81,7 @@ class Script {
   Time busy_until_{};
   Time began_{};     // The step began then.
   Duration half_{};  // Half of the pass takes so long.
+  std::uint64_t steps_ = 0;
   std::uint32_t exchanges_ = 0;
   std::size_t passes_ = 0;  // Under a code an exchange has several.
   bool has_ended_ = false;

@@ -28,6 +28,13 @@ def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -
         torch._foreach_copy_(list(targets), list(sources))
 
 
+def total_norm(tensors: list[torch.Tensor]) -> float:
+    """Returns the Euclidean norm of tensors on one device. It adds in float32 at least."""
+    is_narrow = all(each.dtype in (torch.float16, torch.bfloat16, torch.float32) for each in tensors)
+    norms = torch._foreach_norm(tensors, 2, dtype=torch.float32 if is_narrow else None)
+    return torch.linalg.vector_norm(torch.stack([each.float() for each in norms])).item()  # type: ignore[no-any-return]
+
+
 def count_writes(tensors: Iterable[torch.Tensor]) -> int:
     """Returns how often the tensors were changed in place. Writes through `.data` do not count."""
     return sum(each._version for each in tensors)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Literal, NamedTuple, Protocol
 
 import torch
@@ -77,6 +77,7 @@ class Assignment:
     is_extra: bool = False  # It trains samples that a lost worker has left. The step count stays.
     exchange: Exchange | None = None  # It is set if gradients are averaged in this step.
     partition: Partition | None = None
+    screen: Callable[[float], object] | None = None  # It gets the norm of a gradient, and says whether the script may apply it.
 
     @property
     def is_partial(self) -> bool:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import collections
 import functools
+import math
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import torch
 
@@ -15,6 +17,19 @@ from paceline.tensors import FlatModel, FlatView
 __all__ = ["GradientAverager"]
 
 _REPEAT = -1e30  # In the header, this asks all workers to exchange again.
+
+
+def _norm(tensors: Sequence[torch.Tensor]) -> float:
+    """Returns the Euclidean norm of all numbers. It waits once for each device other than the CPU."""
+    squares, elsewhere = 0.0, collections.defaultdict(list)
+    for each in tensors:
+        each = each.coalesce().values() if each.is_sparse else each
+        if each.is_cpu and each.dtype == torch.float32 and each.is_contiguous():
+            each = each.view(-1)
+            squares += each.dot(each).item()  # This is several times as fast as `vector_norm`.
+        else:
+            elsewhere[each.device].append(each)
+    return math.sqrt(squares + sum(_compat.total_norm(each) ** 2 for each in elsewhere.values()))
 
 
 class GradientAverager:
@@ -43,6 +58,8 @@ class GradientAverager:
         self._model = model
         self._scalers = scalers
         self._exchange: Exchange | None = None
+        self._screen: Callable[[float], object] | None = None
+        self._screened: int | None = None  # The gradients had this count of writes when they passed.
         self._flat: FlatView | None = None
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # The running backward pass has given these tensors their gradients.
@@ -59,9 +76,9 @@ class GradientAverager:
             if scales:
                 parameter.register_hook(lambda gradient: gradient * self.factor)
 
-    def begin(self, exchange: Exchange | None, is_void: bool = False) -> None:
+    def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
         """Begins a step. With None, backward passes are only counted."""
-        self._exchange = exchange
+        self._exchange, self._screen, self._screened = exchange, screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._unsent = len(self._model.buckets)
         self.factor = 1.0
@@ -77,11 +94,28 @@ class GradientAverager:
             self.send()
             self.receive()
 
+    @torch.no_grad()
+    def screen(self, is_scaled: bool) -> None:
+        """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
+        if self._screen is None or self.is_void:
+            return
+        gradients = [each.grad for each in self._model.parameters if each.grad is not None]
+        writes = _compat.count_writes(gradients) + sum(map(id, gradients))
+        if not gradients or (writes == self._screened and not is_scaled):
+            return
+        self._screened = writes
+        if self._screen(_norm(gradients) / (self._loss_scale() if is_scaled else 1.0)):
+            return
+        self.is_void = True
+        for each in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
+            each.zero_()
+        self._model.reset_broken_statistics()
+
     def mean_of(self, value: float) -> float:
         """Returns the weighted mean of one number, at the cost of a whole exchange."""
         if not self._exchange or self.is_void:
             return value
-        self._exchange.vector[0] = value
+        self._exchange.vector.zero_()[0] = value
         self._exchange.ready(0, self.weight)
         self.is_void = self._exchange.await_mean() is None
         return value if self.is_void else float(self._exchange.vector[0])
@@ -152,6 +186,8 @@ class GradientAverager:
             self.is_pending = self._exchange is not None
         else:
             self.average()
+            if not self._exchange:  # Clipping would hide how large the gradient was.
+                self.screen(is_scaled=True)
 
     def _load_bucket(self) -> None:
         assert self._flat

@@ -31,6 +31,7 @@ _SIGNATURES: Signatures = {
     "state": (c_void_p, [POINTER(c_size_t)]),
     "ready": (None, [c_size_t, c_double]),
     "end_step": (None, [POINTER(c_float), c_size_t]),
+    "may_apply": (c_int, [c_double]),
     "has_outcome": (c_int, []),
     "await_mean": (c_int, [POINTER(c_double)]),
     "drain": (None, []),
@@ -64,7 +65,7 @@ class LockstepBackend:
         self._last_step = -1
         model = replica.model
         description = dataclasses.asdict(settings) | dataclasses.asdict(enrollment)
-        description |= {"tensors": model.describe(), "untrained": model.frozen_hash()}
+        description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": replica.scales_loss}
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_lockstep_join(json.dumps(description).encode(), problem, len(problem)):
             raise InvalidArgument(problem.value.decode(errors="replace"))
@@ -83,7 +84,9 @@ class LockstepBackend:
         parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
         if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
-        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], self if turn["mode"] in ("exact", "coded") else None)
+        exchange = self if turn["mode"] in ("exact", "coded") else None
+        screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
+        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, screen=screen)
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         own = [each for each in after.parts if each.step == after.step]

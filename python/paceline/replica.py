@@ -56,6 +56,10 @@ class Replica:
     _is_broken: bool = False  # The model that was read last is not finite.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
+    @property
+    def scales_loss(self) -> bool:
+        return any(each.is_enabled() for each in self.scalers)
+
     def read_model(self, flat: FlatView) -> None:
         """Copies the model out for a merge."""
         self.model.read(flat, for_merge=True)

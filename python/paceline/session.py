@@ -379,7 +379,11 @@ class Session:
         if gradients.is_pending or not gradients.backward_passes:  # A script may set its gradients by hand.
             gradients.average()
         has_gradient = self.turn.weight > 0 or self.turn.assignment.exchange is not None
-        return has_gradient and not gradients.is_void and not self.backend.takes_update(optimizer)
+        if not has_gradient or gradients.is_void or self.backend.takes_update(optimizer):
+            return False
+        if not self.replica.scales_loss:  # A GradScaler may have unscaled only some gradients so far.
+            gradients.screen(is_scaled=False)
+        return not gradients.is_void
 
     def rate_factor(self, optimizer: Optimizer) -> float:
         assignment = self.turn.assignment if self.turn else None
@@ -494,7 +498,7 @@ class Session:
 
     def _open(self, turn: Turn, is_void: bool = False) -> Turn:
         exchange = turn.assignment.exchange if turn.assignment else None
-        self.gradients.begin(exchange, is_void)
+        self.gradients.begin(exchange, is_void, turn.assignment.screen if turn.assignment and (turn.weight or exchange) else None)
         self._undo = None if turn.weight or exchange else self.replica.model.set_aside()
         self.turn, self._has_had_turn = turn, True
         return turn
@@ -511,6 +515,8 @@ class Session:
             order.foreign_seeds = count
         elif exchange and assignment.mode in ("exact", "coded"):
             # The number travels as the weight of an exchange. With a weight of 0, no vector travels.
+            if count and self.settings.rank == 0:
+                exchange.vector.zero_()  # The run would take what is left there for a gradient.
             exchange.ready(len(exchange.vector) if assignment.partition else 0, count if self.settings.rank == 0 else 0)
             total = exchange.await_mean()
             order.foreign_seeds = round(total or 0)

@@ -193,6 +193,12 @@ class FlatModel:
         rows = [each.view(-1) if each.is_contiguous() else each[(0,) * (each.ndim - 1)] for each in chosen]
         return [each[:: max(1, len(each) // _SAMPLED_VALUES)][:_SAMPLED_VALUES].clone() for each in rows]
 
+    def reset_broken_statistics(self) -> None:
+        """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
+        for layer in (each for module in self.modules for each in module.modules()):
+            if hasattr(layer, "reset_running_stats") and not all(each.isfinite().all() for each in layer.buffers()):
+                layer.reset_running_stats()  # type: ignore[operator]
+
     def frozen_hash(self) -> str:
         """Returns a hash of the frozen parameters, which all machines must share. It is empty if there are none.
 

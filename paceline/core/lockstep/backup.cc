@@ -53,6 +53,7 @@ bool Backup::take(WorkerId worker, const protocol::ReplicaPart& part, const Payl
                    kCostOfAByte * static_cast<std::int64_t>(model_bytes_));
   if (!replica_ || count_of(part.position.trained) >= count_of(replica_->position.trained)) {
     replica_ = {part.position, payload, fetch.state};
+    source_ = worker;
   }
   write_if_wanted();
   return true;
@@ -60,6 +61,13 @@ bool Backup::take(WorkerId worker, const protocol::ReplicaPart& part, const Payl
 
 void Backup::forget(WorkerId worker) {
   if (fetch_ && fetch_->worker == worker) fetch_.reset();
+}
+
+void Backup::distrust(WorkerId worker) {
+  forget(worker);
+  if (source_ != worker || !replica_ || stats_.model.saved) return;
+  is_wanted_ = is_wanted_ || written_step_ == replica_->position.step;
+  replica_.reset();
 }
 
 void Backup::send_to(WorkerId worker, std::uint64_t number) const {

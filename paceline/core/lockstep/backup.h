@@ -12,7 +12,7 @@ namespace paceline::core::lockstep {
 // Keeps the coordinator's copy of a replica. It fetches the copy from a worker, passes it on to
 // other workers, and writes it as a checkpoint.
 //
-// Invariant: the copy is never replaced by one that has seen less training.
+// Invariant: the copy is never replaced by one that has seen less training, unless it is wrong.
 class Backup {
  public:
   Backup(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
@@ -27,7 +27,8 @@ class Backup {
   bool is_fetching() const { return fetch_.has_value(); }
   // False: the part does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::ReplicaPart& part, const Payload& payload);
-  void forget(WorkerId worker);  // It will not answer.
+  void forget(WorkerId worker);    // It will not answer.
+  void distrust(WorkerId worker);  // Its replica is wrong, and so is a copy of it.
   void send_to(WorkerId worker, std::uint64_t number) const;
 
   // A new copy would cost little, compared with the time since the last one.
@@ -56,6 +57,7 @@ class Backup {
   RunStats& stats_;
   std::size_t model_bytes_ = 0;
   std::optional<Replica> replica_;
+  std::optional<WorkerId> source_;  // The copy came from this worker.
   std::optional<Fetch> fetch_;
   std::uint64_t fetches_ = 0;
   Time fetched_{};

@@ -102,7 +102,8 @@ class CodedEncoder final : public Encoder {
     sketcher_.begin(exchange_.round, first_.to);
     sketch(first_, floats(word_).subspan(passes_ + code_->segment_floats));
     out.send(kCoordinator,
-             protocol::Piece{.exchange = exchange_, .index = kCodeWord, .weight = 1, .steps = 1},
+             protocol::Piece{
+                 .exchange = exchange_, .index = kCodeWord, .weight = 1, .steps = 1, .norm = norm},
              std::move(word_));
   }
 

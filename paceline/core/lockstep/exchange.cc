@@ -6,6 +6,7 @@
 #include "paceline/algo/compression/bf16.h"
 #include "paceline/algo/compression/int8.h"
 #include "paceline/algo/optim/mean.h"
+#include "paceline/base/finite.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -33,6 +34,7 @@ class PlainEncoder final : public Encoder {
   void ready(std::span<const float> vector, std::size_t offset, double weight,
              Outbox& out) override {
     head_.weight = weight;
+    head_.norm = norm;
     while (head_.index > 0 && layout_.piece(head_.index - 1).begin >= offset) {
       const protocol::Range piece = layout_.piece(--head_.index);
       const auto values = vector.subspan(piece.begin, piece.count);
@@ -133,7 +135,11 @@ class PlainReducer final : public Reducer {
 }  // namespace
 
 Layout::Layout(std::span<const Tensor> tensors) : header_(tensors.size() + 1), size_(header_) {
-  for (const Tensor& tensor : tensors) size_ += tensor.size();
+  trained_ = header_;
+  for (const Tensor& tensor : tensors) {
+    if (trained_ == size_ && tensor.kind != TensorKind::Trained) trained_ += tensor.size();
+    size_ += tensor.size();
+  }
   piece_ = std::clamp(size_ / kWantedPieces + 1, kMinPieceFloats, kMaxPieceFloats);
 }
 
@@ -149,6 +155,11 @@ std::size_t Layout::bytes(std::uint32_t index, Compression compression) const {
 
 std::size_t Layout::bytes(Compression compression) const {
   return (pieces() - 1) * bytes(0, compression) + bytes(pieces() - 1, compression);
+}
+
+double Layout::squares(std::span<const float> vector, std::size_t begin, std::size_t end) const {
+  begin = std::max(begin, trained_);
+  return begin < end ? sum_of_squares(vector.subspan(begin, end - begin)) : 0;
 }
 
 Payload Layout::pack(std::span<const float> values, Compression compression, BufferPool& pool) {

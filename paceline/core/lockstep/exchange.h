@@ -32,6 +32,9 @@ class Layout {
   std::size_t bytes(std::uint32_t piece, Compression compression) const;
   std::size_t bytes(Compression compression) const;  // of all pieces
 
+  // Adds up the squares from `begin` to `end`, without the header and the buffers before the model.
+  double squares(std::span<const float> vector, std::size_t begin, std::size_t end) const;
+
   // `values` are those of one piece. A piece is compressed by itself.
   static Payload pack(std::span<const float> values, Compression compression, BufferPool& pool);
   // The payload must have the size that bytes() gives.
@@ -40,6 +43,7 @@ class Layout {
  private:
   std::size_t header_ = 0;
   std::size_t size_ = 0;
+  std::size_t trained_ = 0;  // The first trained tensor begins here.
   std::size_t piece_ = 1;
 };
 
@@ -53,6 +57,8 @@ class Encoder {
                      Outbox& out) = 0;
   // A reducer wants more numbers of a low-rank sketch.
   virtual void take(const protocol::Extend&, Outbox&) {}
+
+  double norm = 0;  // The pieces carry it. The owner sets it before it completes the last pass.
 };
 
 // A Reducer turns the messages of one exchange into the pieces of the mean.

@@ -137,7 +137,7 @@ bool Members::can_train() const {
   sync::Batching batch;
   std::vector<sync::Capability> workers;
   for (const Member& member : members_) {
-    if (!member.presence) continue;
+    if (!member.presence || member.presence->is_benched) continue;
     const protocol::Enroll& script = member.presence->script;
     if (script.capacity >= script.units) return true;
     batch = {script.units, script.least};

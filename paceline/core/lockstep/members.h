@@ -19,6 +19,8 @@ struct Presence {
   std::optional<protocol::EpochOver> told = {};
   bool is_leaving = false;
   bool has_drifted = false;  // Its weights differ from those of the others, whatever their id says.
+  bool is_spoiled = false;   // They are garbage.
+  bool is_benched = false;   // The run does not trust its gradients now.
 
   // The report describes its replica, which does not change until the coordinator says so.
   bool is_idle() const { return report && report->released >= assigned; }
@@ -51,6 +53,7 @@ class Members {
   // These workers of this host, or of an earlier coordinator, have not reported yet.
   std::vector<WorkerId> awaited() const;
   bool is_deserted() const;  // Nobody is there, and no process of this host comes back.
+  bool can_train() const;    // The workers that are not benched can compute a batch together.
   // Since then the workers that are there cannot compute a batch together.
   Time deserted_since() const { return last_present_; }
 
@@ -87,7 +90,6 @@ class Members {
     std::uint32_t trials = 0;  // It has sat out after so many in a row.
   };
 
-  bool can_train() const;
   void probe(WorkerId worker, std::size_t bytes, double round_trip);
 
   std::uint32_t own_;

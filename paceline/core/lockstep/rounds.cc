@@ -12,27 +12,12 @@ namespace {
 
 constexpr std::size_t kMaxOpenRounds = 4;
 
-// Returns the norm of the difference over the norm of `reference`.
-double relative_distance(const std::vector<float>& sample, const std::vector<float>& reference) {
-  if (sample.size() != reference.size()) return 0;
-  double difference = 0;
-  double norm = 0;
-  for (std::size_t i = 0; i < sample.size(); ++i) {
-    const double own = sample[i];
-    const double other = reference[i];
-    if (!std::isfinite(other)) continue;
-    if (!std::isfinite(own)) return HUGE_VAL;
-    difference += (own - other) * (own - other);
-    norm += other * other;
-  }
-  return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
-}
-
 }  // namespace
 
-Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& members, Outbox& out,
-               RunStats& stats, BufferPool& pool)
+Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& members, Guard& guard,
+               Outbox& out, RunStats& stats, BufferPool& pool)
     : members_(members),
+      guard_(guard),
       out_(out),
       stats_(stats),
       pool_(pool),
@@ -40,7 +25,8 @@ Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& mem
       layout_(script.tensors),
       units_(script.units),
       least_(script.least),
-      number_(after) {}
+      number_(after),
+      scales_loss_(script.scales_loss) {}
 
 // ---- assigning ----
 
@@ -71,6 +57,8 @@ void Rounds::assign(const Plan& plan, std::uint64_t until) {
                          .is_extra = is_extra,
                          .compression = plan.compression,
                          .epoch = epoch_}};
+  if (members_.present().size() > 1) round.assign.limit = guard_.limit();
+  round.assign.allows_overflow = !guard_.suspect() && (scales_loss_ || guard_.has_seen_overflow());
   for (const auto& [worker, share] : plan.shares) round.shares[worker];
   if (is_coded) {
     deal_partitions(round, plan.code.coding);
@@ -171,7 +159,11 @@ bool Rounds::take(WorkerId worker, const protocol::Piece& piece, const Payload& 
   if (piece.exchange.index > round->committed || piece.steps > round->assign.steps) return false;
   if (!round->reducer) round->reducer = make_reducer(*round, piece);
   share->second.steps = piece.steps;
-  return round->reducer->take(worker, piece, payload);
+  if (share->second.held) return false;
+  if (piece.index != 0 && piece.index != kCodeWord)
+    return round->reducer->take(worker, piece, payload);
+  share->second.held = {piece, payload};
+  return true;
 }
 
 std::unique_ptr<Reducer> Rounds::make_reducer(const Round& round,
@@ -205,12 +197,17 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
     if (number > report.released || found == round.shares.end()) continue;
     Share& share = found->second;
     if (share.state != State::Working) continue;
+    if (number > report.finished && report.refused_norm) {
+      if (!guard_.suspect()) doubt(worker, round);
+      guard_.refused(worker, *report.refused_norm);
+    }
     if (number > report.finished) return drop(worker, number);
     share.state = State::Finished;
     if (round.reducer) round.reducer->drop(worker);
     if (number < report.finished) continue;
     share.exchange_nanoseconds = report.exchange_nanoseconds;
-    share.sample = report.sample;
+    share.evidence = {report.norm, report.sample};
+    round.trained = report.position.trained;
     if (exchanges_gradients(round.assign.mode) &&
         report.position.weights != common_id(number, round.committed)) {
       drop_skipper(worker, round);
@@ -241,7 +238,7 @@ void Rounds::drop(WorkerId worker, std::uint64_t from_round) {
 // The worker has ended its step without a mean that the others have. Its position does not say so.
 void Rounds::drop_skipper(WorkerId worker, Round& round) {
   if (Presence* const presence = members_.find(worker)) presence->has_drifted = true;
-  round.shares[worker].sample.clear();
+  round.shares[worker].evidence = {};
   drop(worker, round.assign.round + 1);
 }
 
@@ -265,6 +262,7 @@ void Rounds::cancel() {
 
 std::vector<Rounds::Closed> Rounds::advance() {
   for (std::size_t i = 0; i < open_.size(); ++i) {
+    if (open_[i].reducer) screen(open_[i]);
     if (open_[i].reducer) reduce(open_[i]);
   }
   std::vector<Closed> closed;
@@ -274,6 +272,54 @@ std::vector<Rounds::Closed> Rounds::advance() {
     open_.pop_front();
   }
   return closed;
+}
+
+// Plain vectors wait for each other. A code word waits only while there is nothing to compare it
+// with.
+void Rounds::screen(Round& round) {
+  std::vector<Guard::Push> pushes;
+  std::size_t working = 0;
+  double weight = 0;
+  bool is_coded = false;
+  for (auto& [worker, share] : round.shares) {
+    if (share.state != State::Working) share.held.reset();
+    working += share.state == State::Working ? 1 : 0;
+    if (!share.held) continue;
+    const protocol::Piece& piece = share.held->first;
+    pushes.push_back({worker, piece.weight > 0 ? piece.norm : 0, piece.weight});
+    weight += piece.weight;
+    is_coded = piece.index == kCodeWord;
+  }
+  const auto measure =
+      merges(round.assign.mode) ? Guard::Measure::Change : Guard::Measure::Gradient;
+  const bool can_compare =
+      is_coded && (round.words > 0 || pushes.size() > 1 || guard_.has_history(measure));
+  if (pushes.empty() || (pushes.size() < working && !can_compare)) return;
+  round.words += is_coded ? pushes.size() : 0;
+  if (is_coded) weight = static_cast<double>(round.shares.size());
+  for (Guard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
+  if (round.shares.size() == 1) {
+    guard_.learn(measure, pushes);
+  } else if (const std::optional<WorkerId> outlier = guard_.screen(measure, pushes)) {
+    doubt(*outlier, round);
+    members_.find(*outlier)->is_spoiled = measure == Guard::Measure::Change;
+    drop(*outlier, round.assign.round);
+  }
+  for (auto& [worker, share] : round.shares) {
+    const auto held = std::exchange(share.held, std::nullopt);
+    if (!held || share.state != State::Working) continue;
+    if (!round.reducer->take(worker, held->first, held->second)) drop(worker, round.assign.round);
+  }
+}
+
+void Rounds::doubt(WorkerId worker, const Round& round) {
+  const Ranges& covers = round.assign.covers;
+  doubted_ = covers.empty() ? 0 : covers.back().begin + covers.back().count;
+  members_.find(worker)->is_benched = true;
+}
+
+void Rounds::review(const Ranges& trained) {
+  if (guard_.suspect() && gaps(trained, doubted_).empty()) guard_.close_doubt();
 }
 
 void Rounds::reduce(Round& round) {
@@ -321,19 +367,25 @@ void Rounds::commit(Round& round, double weight) {
   }
 }
 
-Rounds::Closed Rounds::close(const Round& round) const {
+Rounds::Closed Rounds::close(const Round& round) {
   Closed closed{.mode = round.assign.mode, .compression = round.assign.compression};
-  const std::vector<float>* reference = nullptr;
+  std::map<WorkerId, DriftCheck::Evidence> evidence;
+  std::vector<Guard::Push> gradients;
   for (const auto& [worker, share] : round.shares) {
     if (share.state != State::Finished) continue;
     closed.positions = count_of(round.assign.covers);
+    gradients.push_back({worker, share.evidence.norm});
     if (round.committed == 0) continue;
     closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));
-    if (reference == nullptr || reference->empty()) reference = &share.sample;
-    const double drift = relative_distance(share.sample, *reference);
-    if (drift > 0) closed.drift[worker] = drift;
+    evidence[worker] = share.evidence;
   }
+  if (exchanges_gradients(closed.mode)) {
+    closed.verdict = drift_.compare(evidence);
+  } else {
+    guard_.learn(Guard::Measure::Gradient, gradients);
+  }
+  review(round.trained);
   return closed;
 }
 

@@ -7,6 +7,8 @@
 #include <optional>
 #include <vector>
 
+#include "paceline/core/guard.h"
+#include "paceline/core/lockstep/drift.h"
 #include "paceline/core/lockstep/exchange.h"
 #include "paceline/core/lockstep/members.h"
 #include "paceline/core/lockstep/replica.h"
@@ -18,7 +20,8 @@ namespace paceline::core::lockstep {
 // Invariants:
 //   (1) between two barriers, each position is in one round at most;
 //   (2) a Commit lists each position of its round that the mean lacks;
-//   (3) a worker that misses a mean loses all later rounds, because its replica differs.
+//   (3) a worker that misses a mean loses all later rounds, because its replica differs;
+//   (4) no mean has a vector that the guard has not seen.
 class Rounds {
  public:
   // This is what a round has shown.
@@ -27,12 +30,12 @@ class Rounds {
     Compression compression = Compression::Float32;
     std::uint64_t positions = 0;
     std::optional<double> exchange_seconds = {};  // The worker that came last waited so long.
-    std::map<WorkerId, double> drift = {};        // Weights differ so much, relative to their norm.
+    DriftCheck::Verdict verdict = {};
   };
 
   // The numbers of rounds begin after `after`.
-  Rounds(const protocol::Enroll& script, std::uint64_t after, Members& members, Outbox& out,
-         RunStats& stats, BufferPool& pool);
+  Rounds(const protocol::Enroll& script, std::uint64_t after, Members& members, Guard& guard,
+         Outbox& out, RunStats& stats, BufferPool& pool);
 
   bool is_empty() const { return open_.empty(); }
   std::uint64_t next_number() { return ++number_; }
@@ -53,6 +56,9 @@ class Rounds {
   void flush();                // Rounds of several steps are to end now.
   void cancel();               // All workers abandon all rounds.
 
+  // Closes the guard's doubt if this replica has seen the samples in question.
+  void review(const Ranges& trained);
+
   // Sends the means that are complete, and returns the rounds that all workers have reported.
   std::vector<Closed> advance();
   // Returns the workers that have fallen out of step since the last call.
@@ -65,13 +71,17 @@ class Rounds {
     State state = State::Working;
     std::uint64_t steps = 0;  // Its piece has so many steps of the round.
     std::uint64_t exchange_nanoseconds = 0;
-    std::vector<float> sample = {};
+    DriftCheck::Evidence evidence = {};
+    // The guard must see this last piece of a vector before the reducer gets it.
+    std::optional<std::pair<protocol::Piece, Payload>> held = {};
   };
   struct Round {
     protocol::Assign assign;  // It has no parts.
     std::map<WorkerId, Share> shares;
     std::uint32_t committed = 0;  // exchanges
     std::unique_ptr<Reducer> reducer = {};
+    std::size_t words = 0;  // So many code words have passed the guard.
+    Ranges trained = {};    // A worker that has finished the round has seen these positions.
   };
 
   void split_step(Round& round, const Plan& plan, std::uint64_t step);
@@ -81,11 +91,14 @@ class Rounds {
   void add_owed(Share& share, std::uint64_t step, std::uint64_t most);
   void drop(WorkerId worker, std::uint64_t from_round);
   void drop_skipper(WorkerId worker, Round& round);
+  void screen(Round& round);
+  void doubt(WorkerId worker, const Round& round);
   void reduce(Round& round);
   void commit(Round& round, double weight);
-  Closed close(const Round& round) const;
+  Closed close(const Round& round);
 
   Members& members_;
+  Guard& guard_;
   Outbox& out_;
   RunStats& stats_;
   BufferPool& pool_;
@@ -100,6 +113,9 @@ class Rounds {
   Ranges owed_;             // No round has these positions of earlier steps.
   std::deque<Round> open_;
   std::vector<WorkerId> dropouts_;
+  bool scales_loss_;
+  DriftCheck drift_;
+  std::uint64_t doubted_ = 0;  // The guard's doubt is about positions before this one.
 };
 
 }  // namespace paceline::core::lockstep

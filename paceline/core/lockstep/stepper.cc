@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/stepper.h"
 
 #include <algorithm>
+#include <cmath>
 
 #include "paceline/base/finite.h"
 
@@ -8,12 +9,20 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr std::size_t kMaxQueuedRounds = 16;
+constexpr std::uint32_t kMaxOverflows = 12;  // Each one halves the scale, which begins at 2^16.
+
+double larger(double one, double other) { return std::isnan(one) || one > other ? one : other; }
 
 std::uint64_t nanoseconds_of(Duration duration) {
   return static_cast<std::uint64_t>(std::max(duration, Duration{}).count());
 }
 
 }  // namespace
+
+double OverflowFilter::operator()(double norm, bool allows_overflow) {
+  if (std::isfinite(norm) && norm > 0) overflows_ = 0;
+  return !std::isfinite(norm) && allows_overflow && ++overflows_ < kMaxOverflows ? 0 : norm;
+}
 
 Stepper::Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
     : out_(out),
@@ -112,11 +121,14 @@ Action Stepper::begin_step(std::uint64_t until) {
   if (round->is_over()) return merge().value_or(Action::Wait);
   if (position_.step >= until && !assign.is_extra) return Action::Return;
   turn_ = {.step = position_.step, .mode = assign.mode, .is_extra = assign.is_extra};
+  turn_.is_screened = assign.limit.has_value();
   auto part = std::ranges::lower_bound(assign.parts, turn_.step, {}, &protocol::Part::step);
   for (; part != assign.parts.end() && part->step == turn_.step; ++part) {
     turn_.parts.push_back(part->range);
   }
-  step_ = {.assign = {.round = assign.round}, .began = out_.now(), .pass_began = out_.now()};
+  step_ = {.assign = {.round = assign.round, .limit = assign.limit},
+           .began = out_.now(),
+           .pass_began = out_.now()};
   if (exchanges_gradients(assign.mode)) {
     step_->assign = assign;
     // A worker that waits for a core is busy, not idle.
@@ -178,9 +190,11 @@ bool Stepper::push(Round& round) {
     change_[i] = base_[i] == vector_[i] ? 0 : base_[i] - vector_[i];  // A mask may be infinite.
   }
   if (!is_finite(change_)) return false;
-  make_plain_encoder(layout_, {.exchange = {assign.round}, .steps = round.passed},
-                     assign.compression, pool_)
-      ->ready(change_, 0, static_cast<double>(round.computed), out_);
+  const auto encoder = make_plain_encoder(
+      layout_, {.exchange = {assign.round}, .steps = round.passed}, assign.compression, pool_);
+  encoder->norm = std::sqrt(layout_.squares(change_, 0, change_.size())) /
+                  (1 + std::sqrt(layout_.squares(base_, 0, base_.size())));
+  encoder->ready(change_, 0, static_cast<double>(round.computed), out_);
   for (std::uint32_t p = 0; p < layout_.pieces() && assign.compression != Compression::Float32;
        ++p) {
     const auto values = std::span(change_).subspan(layout_.piece(p).begin, layout_.piece(p).count);
@@ -236,7 +250,7 @@ void Stepper::note_trained(const protocol::Assign& assign, const Ranges& missing
 
 void Stepper::finish_first_round() {
   Round& round = rounds_.front();
-  finished_ = {.finished = round.assign.round};
+  finished_ = {.finished = round.assign.round, .norm = round.norm};
   if (!round.times.empty()) {
     std::ranges::sort(round.times);
     const auto [took, units] = round.times[(round.times.size() - 1) / 2];
@@ -272,6 +286,7 @@ protocol::Report Stepper::report() const {
   protocol::Report report = finished_;
   report.released = rounds_.empty() ? assigned_ : rounds_.front().assign.round - 1;
   report.position = position_;
+  if (refusal_ && refusal_->first <= report.released) report.refused_norm = refusal_->second;
   return report;
 }
 
@@ -291,6 +306,7 @@ void Stepper::ready(std::size_t offset, double weight) {
   if (is_coded && step_->passes >= turn_.parts.size()) step_->is_void = true;
   if (!has_outcome()) {
     if (!step_->encoder) step_->encoder = make_encoder(is_coded);
+    if (!is_only_weight) measure(offset, weight);
     step_->encoder->ready(vector_, is_only_weight ? 0 : offset, weight, out_);
   } else if (is_coded) {
     step_->is_overtaken = true;
@@ -299,6 +315,37 @@ void Stepper::ready(std::size_t offset, double weight) {
   ++step_->passes;
   step_->pass_began = out_.now();
   if (!is_coded) step_->waits_since = out_.now();
+}
+
+// The numbers are still in the cache, because the script has just copied them.
+void Stepper::measure(std::size_t offset, double weight) {
+  const std::size_t end = vector_.size() - step_->measured;
+  if (weight > 0) step_->squares += layout_.squares(vector_, offset, end);
+  step_->measured = offset == 0 ? 0 : vector_.size() - std::min(offset, end);
+  if (offset > 0) return;
+  const double norm = std::sqrt(std::exchange(step_->squares, 0));
+  step_->encoder->norm =
+      larger(step_->encoder->norm, overflows_(norm, step_->assign.allows_overflow));
+}
+
+// In an exact step the coordinator has judged the gradients. It now compares what has become of
+// them.
+bool Stepper::may_apply(double norm) {
+  Round* const round = step_ ? find(step_->assign.round) : nullptr;
+  if (!step_ || step_->is_void) return false;
+  if (round == nullptr) {  // The round is abandoned, but the replica may still be the best one.
+    step_->is_void = !exchanges_gradients(turn_.mode) && !(norm <= step_->assign.limit.value_or(0));
+    return !step_->is_void;
+  }
+  if (!exchanges_gradients(turn_.mode)) {
+    norm = overflows_(norm, round->assign.allows_overflow);
+    const double limit = round->assign.limit.value_or(0);
+    const double share = static_cast<double>(count_of(turn_.parts)) / static_cast<double>(units_);
+    step_->is_void = limit > 0 && !(norm * std::min(share, 1.0) <= limit);
+  }
+  if (step_->is_void) refusal_ = {round->assign.round, norm};
+  if (!step_->is_void) round->norm = larger(round->norm, norm);
+  return !step_->is_void;
 }
 
 bool Stepper::has_outcome() const {
@@ -363,14 +410,15 @@ void Stepper::end_step(std::vector<float> sample) {
   after_exchange_ = step.exchanges > 0 ? out_.now() - step.pass_began : Duration{};
   if (!turn_.is_extra) position_.step = turn_.step + 1;
   make_private();
-  if (!is_shared) {
+  if (!is_shared && !is_void) {
     for (const protocol::Range& part : turn_.parts) add(position_.trained, part);
   } else if (!is_void) {
     note_trained(step.assign, step.missing);
     position_.weights = position_.optimizer = common_id(number, step.exchanges);
   }
-  position_.is_exact &= is_shared ? !is_void && step.missing.empty() && step.assign.covers == window
-                                  : turn_.mode == protocol::Mode::Alone && turn_.parts == window;
+  position_.is_exact &=
+      !is_void && (is_shared ? step.missing.empty() && step.assign.covers == window
+                             : turn_.mode == protocol::Mode::Alone && turn_.parts == window);
 
   Round* const round = find(number);
   if (round == nullptr || is_void) return abandon(number);

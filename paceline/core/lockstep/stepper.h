@@ -33,8 +33,9 @@ enum class Action : std::uint8_t {
 struct Turn {
   std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
   protocol::Mode mode = protocol::Mode::Alone;
-  bool is_extra = false;  // It trains owed positions. Neither the step nor a schedule moves on.
-  Ranges parts;           // It may be empty. Under a code, each one is a pass of its own.
+  bool is_extra = false;     // It trains owed positions. Neither the step nor a schedule moves on.
+  Ranges parts;              // It may be empty. Under a code, each one is a pass of its own.
+  bool is_screened = false;  // The script calls may_apply().
 };
 
 // This is the outcome of an exchange of gradients.
@@ -55,6 +56,16 @@ constexpr bool exchanges_gradients(protocol::Mode mode) {
 constexpr std::uint64_t common_id(std::uint64_t round, std::uint32_t means) {
   return (round << 8U) | (means & 0xFFU);
 }
+
+// A GradScaler lets gradients overflow on purpose, but only a few times in a row.
+class OverflowFilter {
+ public:
+  // Returns the norm, or 0 for an overflow that is no reason for doubt.
+  double operator()(double norm, bool allows_overflow);
+
+ private:
+  std::uint32_t overflows_ = 0;  // in a row
+};
 
 // Leads a script through the rounds that its worker has been assigned, and keeps its position.
 // Worker explains the methods that have the same name there.
@@ -92,6 +103,7 @@ class Stepper {
 
   // ---- in a step
   void ready(std::size_t offset, double weight);
+  bool may_apply(double norm);
   bool has_outcome() const;
   Outcome await_mean();
   Time floor(Duration of_a_batch) const;
@@ -99,7 +111,8 @@ class Stepper {
 
   bool is_in_step() const { return step_.has_value(); }
   bool has_rounds() const { return !rounds_.empty(); }
-  protocol::Report report() const;  // The worker adds what it knows of the script.
+  protocol::Report report() const;             // The worker adds what it knows of the script.
+  void forget_refusal() { refusal_.reset(); }  // The coordinator knows of it.
   std::span<float> gradient() { return vector_; }
   std::span<float> model() { return gradient().subspan(layout_.header()); }
   const Turn& turn() const { return turn_; }
@@ -113,6 +126,7 @@ class Stepper {
     std::uint64_t passed = 0;    // The script is beyond so many of its steps.
     std::uint64_t computed = 0;  // positions
     std::vector<std::pair<Duration, std::uint64_t>> times = {};  // Each step has its positions.
+    double norm = 0;  // This is the largest one of its gradients.
     bool is_cut = false;
     std::optional<Time> pushed = {};  // Its change of the model left then.
 
@@ -131,6 +145,8 @@ class Stepper {
     bool is_overtaken = false;  // Under a code, the mean has come before the last pass ended.
     std::uint32_t exchanges = 0;
     std::unique_ptr<Encoder> encoder = {};
+    std::size_t measured = 0;  // So many floats at the end of the vector
+    double squares = 0;        // have this sum of squares.
     std::optional<Time> waits_since = {};
     Duration waited{};
     Ranges missing = {};
@@ -142,6 +158,7 @@ class Stepper {
   Round* current();  // It is the first round that is not pushed.
   const protocol::Commit* commit_of(const protocol::ExchangeId& exchange) const;
   std::unique_ptr<Encoder> make_encoder(bool is_coded) const;
+  void measure(std::size_t offset, double weight);
   void skip_steps_of_others(Round& round);
   bool push(Round& round);
   void apply_mean(bool rebases);
@@ -167,7 +184,9 @@ class Stepper {
   std::optional<OpenStep> step_;
   Turn turn_;
   double weight_ = 0;
-  Time ended_{};               // The last step ended then,
+  OverflowFilter overflows_;
+  std::optional<std::pair<std::uint64_t, double>> refusal_;  // It has the round and the norm.
+  Time ended_{};                                             // The last step ended then,
   Duration after_exchange_{};  // so long after its last mean had arrived.
 
   Copy copy_ = Copy::Base;       // The script copies its model for this purpose.

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/coordinator/failure_log.h"
 #include "paceline/core/lockstep/stepper.h"
 #include "paceline/protocol/validate.h"
 
@@ -59,7 +60,8 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       out_(out),
       stats_(stats),
       situation_(situation_of(options, script)),
-      rounds_(script, first_incarnation(options.history.term), members, out, stats, pool),
+      guard_(out, stats),
+      rounds_(script, first_incarnation(options.history.term), members, guard_, out, stats, pool),
       backup_(script_, options.seed, options.checkpoints, std::move(first), out, stats) {
   stats_.split->units = script.units;
   stats_.split->samples = script.samples;
@@ -130,6 +132,7 @@ void Training::tick() {
 
 void Training::advance() {
   for (const Rounds::Closed& closed : rounds_.advance()) learn(closed);
+  obey_guard();
   for (const WorkerId worker : rounds_.take_dropouts()) {
     wants_barrier_ = plan_.shares.erase(worker) > 0 || wants_barrier_;
     stats_.workers[worker.value].share = 0;
@@ -179,7 +182,7 @@ std::vector<Candidate> Training::candidates(const Lead* lead) {
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     std::optional<Candidate> candidate = members_.candidate(worker, situation_.batch);
-    if (!candidate || !presence.is_willing()) continue;
+    if (!candidate || !presence.is_willing() || presence.is_benched) continue;
     if (lead != nullptr) {
       candidate->has_weights = holds(worker, lead->position, false);
       candidate->has_optimizer = holds(worker, lead->position, true);
@@ -235,14 +238,56 @@ void Training::learn(const Rounds::Closed& closed) {
         merges(closed.mode), std::ranges::any_of(all, &Candidate::is_remote),
         *closed.exchange_seconds / exchange_seconds(situation_, all, closed.compression));
   }
-  for (const auto& [worker, drift] : closed.drift) {
+  repair(closed.verdict);
+}
+
+// The barrier copies a good replica to each worker that is marked here.
+void Training::repair(const DriftCheck::Verdict& verdict) {
+  if (verdict.spoiled) {
+    backup_.distrust(*verdict.spoiled);
+    guard_.convict(*verdict.spoiled, AlertKind::Drift,
+                   "has spoiled its own weights after an exchange. It gets a copy from a healthy "
+                   "worker, and no garbage has reached the others");
+    if (Presence* const presence = members_.find(*verdict.spoiled)) presence->is_spoiled = true;
+    rounds_.drop(*verdict.spoiled);
+  }
+  for (const auto& [worker, drift] : verdict.drift) {
     Presence* const presence = members_.find(worker);
     if (presence == nullptr || drift < (backup_.is_cheap() ? kRoundingDrift : kGrossDrift))
       continue;
     presence->has_drifted = wants_barrier_ = true;
-    out_.log(drift < kGrossDrift ? Level::Info : Level::Warning,
-             cat("the weights of worker ", worker, " differ from the others by ",
-                 fixed(100 * drift, 4), " %; it gets a copy of theirs"));
+    backup_.distrust(worker);
+    const std::string text =
+        cat("the weights of ", name_of(stats_, worker), " differ from the others by ",
+            fixed(100 * drift, 4), " %, so it gets a copy of theirs");
+    if (drift < kGrossDrift) {
+      out_.log(Level::Info, text);
+      continue;
+    }
+    raise_alert(stats_, out_, AlertKind::Drift, worker,
+                cat(text,
+                    ". If the script changes its weights or gradients at random, pass "
+                    "--split-batches off"));
+  }
+}
+
+// A suspect sits out while others compute its samples. The main script must run to its end, so a
+// main worker that is banned sits out for good.
+void Training::obey_guard() {
+  for (const WorkerId worker : members_.present()) {
+    Presence& presence = *members_.find(worker);
+    const bool is_banned = guard_.is_banned(worker);
+    presence.is_benched = is_banned || guard_.suspect() == worker;
+    if (presence.is_spoiled && presence.is_benched) backup_.distrust(worker);
+    if (!is_banned || worker == kMainWorker) continue;
+    const std::string why = "its gradients were garbage again and again";
+    out_.send(worker_node(worker), protocol::Expelled{0, why});
+    members_.remove(worker, failure_of(worker_node(worker), FailureCause::Outlier, why));
+    lost(worker);
+  }
+  if (guard_.suspect() && !members_.can_train()) {
+    guard_.abandon_doubt();
+    obey_guard();
   }
 }
 
@@ -295,7 +340,7 @@ std::optional<Training::Lead> Training::find_lead() {
     const Presence& presence = *members_.find(worker);
     if (!presence.is_idle()) continue;
     const protocol::Position& position = presence.report->position;
-    const std::tuple merit(count_of(position.trained),
+    const std::tuple merit(presence.is_spoiled ? 0 : 1 + count_of(position.trained),
                            presence.report->is_sound && !presence.has_drifted, ~position.step,
                            plan_.shares.contains(worker), position.epoch);
     if (lead && merit <= best) continue;
@@ -303,14 +348,14 @@ std::optional<Training::Lead> Training::find_lead() {
     best = merit;
   }
   const std::optional<Replica>& copy = backup_.replica();
-  if (copy && (!lead || count_of(copy->position.trained) > std::get<0>(best)))
+  if (copy && (!lead || 1 + count_of(copy->position.trained) > std::get<0>(best)))
     return Lead{copy->position};
   return lead;
 }
 
 bool Training::holds(WorkerId worker, const protocol::Position& position, bool with_optimizer) {
   const Presence& presence = *members_.find(worker);
-  if (!presence.is_idle() || presence.has_drifted) return false;
+  if (!presence.is_idle() || presence.has_drifted || presence.is_spoiled) return false;
   const protocol::Position& own = presence.report->position;
   return own.weights == position.weights && own.step == position.step &&
          own.trained == position.trained &&
@@ -320,7 +365,9 @@ bool Training::holds(WorkerId worker, const protocol::Position& position, bool w
 void Training::hold_barrier() {
   const std::optional<Lead> lead = find_lead();
   if (!lead) return;
-  if (lead->worker) members_.find(*lead->worker)->has_drifted = false;  // Nothing better is left.
+  if (Presence* const best = lead->worker ? members_.find(*lead->worker) : nullptr) {
+    best->has_drifted = best->is_spoiled = false;  // Nothing better is left.
+  }
   note_progress(lead->position);
   std::optional<std::pair<std::uint64_t, std::uint64_t>> loop;
   for (const WorkerId worker : members_.present()) {
@@ -446,7 +493,7 @@ bool Training::has_copy_of(const Lead& lead) {
 void Training::restore(WorkerId worker) {
   Presence& presence = *members_.find(worker);
   presence.assigned = rounds_.next_number();
-  presence.has_drifted = false;
+  presence.has_drifted = presence.is_spoiled = false;
   presence.told.reset();
   backup_.send_to(worker, presence.assigned);
   out_.log(Level::Info,
@@ -474,6 +521,7 @@ void Training::tell_those_behind() {
 
 bool Training::secure() {
   if (!is_settled()) return false;
+  guard_.abandon_doubt();
   const std::optional<Lead> lead = find_lead();
   if (lead && !backup_.covers(lead->position)) {
     backup_.fetch(*lead->worker);

@@ -106,6 +106,8 @@ class Training {
   void tell_those_behind();
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void learn(const Rounds::Closed& closed);
+  void repair(const DriftCheck::Verdict& verdict);
+  void obey_guard();
   void note_progress(const protocol::Position& position);
   void checkpoint_if_due();
 
@@ -114,6 +116,7 @@ class Training {
   Outbox& out_;
   RunStats& stats_;
   Situation situation_;
+  Guard guard_;
   Rounds rounds_;
   Backup backup_;
   Speedometer speedometer_;

@@ -140,6 +140,7 @@ void Worker::report() {
     return std::tie(r.finished, r.released, r.epoch, r.until, r.has_ended);
   };
   if (reported_ && news(*reported_) == news(report)) return;
+  if (report.refused_norm) stepper_.forget_refusal();
   out_.send(kCoordinator, *(reported_ = std::move(report)));
 }
 

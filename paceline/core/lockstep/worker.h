@@ -55,6 +55,9 @@ class Worker {
   // or after any pass if has_outcome(). Before its first pass, it may add up a number of all
   // workers without the code: it gives the number as `weight`, with the vector's size as `offset`.
   void ready(Time now, std::size_t offset, double weight);
+  // If Turn::is_screened, the script gives the norm of its gradient before each update, and without
+  // an exchange also after the backward pass. False: the script ends the step without an update.
+  bool may_apply(double norm) { return stepper_.may_apply(norm); }
   bool has_outcome() const { return stepper_.has_outcome(); }
   Outcome await_mean(Time now);
   // The caller delays a ready() with offset 0, and end_step(), until this time.

@@ -46,7 +46,8 @@ protocol::Enroll enroll_of(const json& description) {
                           .epoch_steps = description.at("epoch_steps"),
                           .last_step = description.at("last_step"),
                           .samples = description.at("samples"),
-                          .must_split = description.value("must_split", false)};
+                          .must_split = description.value("must_split", false),
+                          .scales_loss = description.value("scales_loss", false)};
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
     script.local_steps = steps.get<std::uint64_t>();
   }
@@ -266,6 +267,7 @@ std::string turn_json(const Worker& worker) {
   return json{{"step", turn.step},
               {"mode", report::to_string(turn.mode)},
               {"is_extra", turn.is_extra},
+              {"is_screened", turn.is_screened},
               {"parts", std::move(parts)},
               {"next_step", worker.position().step},
               {"run_epoch", worker.run_epoch()},
@@ -343,6 +345,12 @@ void paceline_lockstep_ready(std::size_t offset, double weight) {
 void paceline_lockstep_end_step(const float* sample, std::size_t count) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   shared->end_step({sample, count});
+}
+
+int paceline_lockstep_may_apply(double norm) {
+  bool may_apply = true;
+  shared->use([&](Worker& worker, Time) { may_apply = worker.may_apply(norm); });
+  return may_apply ? 1 : 0;
 }
 
 int paceline_lockstep_has_outcome() {

@@ -27,10 +27,10 @@ int paceline_lockstep_finish(int is_sound, int has_failed);
 void paceline_lockstep_done(const char* state, std::size_t size);
 // Returns JSON that is valid until the next call:
 //
-//   {"step": 7, "mode": "exact", "is_extra": false, "parts": [[224, 10]], "next_step": 7,
-//    "run_epoch": 0, "is_exact": true}
+//   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],
+//    "next_step": 7, "run_epoch": 0, "is_exact": true}
 //
-// The first four describe the last turn, and `next_step` is the step of position(). The modes are
+// The first five describe the last turn, and `next_step` is the step of position(). The modes are
 // "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training is over.
 const char* paceline_lockstep_turn();
 const std::byte* paceline_lockstep_state(std::size_t* size);  // It is valid until done().
@@ -38,6 +38,7 @@ const std::byte* paceline_lockstep_state(std::size_t* size);  // It is valid unt
 // These two sleep for the step floor, as Worker::floor() says.
 void paceline_lockstep_ready(std::size_t offset, double weight);
 void paceline_lockstep_end_step(const float* sample, std::size_t count);
+int paceline_lockstep_may_apply(double norm);
 int paceline_lockstep_has_outcome();
 int paceline_lockstep_await_mean(double* weight);
 

@@ -1,0 +1,76 @@
+#include "paceline/core/lockstep/drift.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace paceline::core::lockstep {
+namespace {
+
+constexpr double kFarMore = 10;
+constexpr double kFarMove = 0.1;  // relative to the weights
+
+// Returns the norm of the difference over the norm of `reference`, for the weights that both have.
+double relative_distance(const std::vector<float>& sample, const std::vector<float>& reference) {
+  double difference = 0;
+  double norm = 0;
+  for (std::size_t i = 0; i < std::min(sample.size(), reference.size()); ++i) {
+    const double own = sample[i];
+    const double other = reference[i];
+    if (!std::isfinite(other)) continue;
+    if (!std::isfinite(own)) return HUGE_VAL;
+    difference += (own - other) * (own - other);
+    norm += other * other;
+  }
+  return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
+}
+
+// Returns the worker whose value is above `least` and far above all others, if there are others.
+std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least) {
+  for (const auto& one : values) {
+    const auto is_far_below = [&](const auto& other) {
+      return other.first == one.first || one.second > kFarMore * other.second;
+    };
+    if (values.size() > 1 && one.second > least && std::ranges::all_of(values, is_far_below)) {
+      return one.first;
+    }
+  }
+  return std::nullopt;
+}
+
+}  // namespace
+
+DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& workers) {
+  std::map<WorkerId, double> norms;
+  std::map<WorkerId, double> moves;
+  for (const auto& [worker, evidence] : workers) {
+    if (evidence.norm != 0) norms[worker] = std::isnan(evidence.norm) ? HUGE_VAL : evidence.norm;
+    if (!evidence.sample.empty()) moves[worker] = relative_distance(evidence.sample, agreed_);
+  }
+  Verdict verdict{.spoiled = far_above(norms, 0)};
+  if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove);
+  if (verdict.spoiled) moves.erase(*verdict.spoiled);
+
+  // The reference is the sample that most others are close to. In a tie the lowest rank wins.
+  const std::vector<float>* reference = nullptr;
+  std::size_t most = 0;
+  for (const auto& each : moves) {
+    const std::vector<float>& sample = workers.at(each.first).sample;
+    const auto close =
+        static_cast<std::size_t>(std::ranges::count_if(moves, [&](const auto& other) {
+          return relative_distance(sample, workers.at(other.first).sample) < 1e-3;
+        }));
+    if (close <= most) continue;
+    reference = &sample;
+    most = close;
+    if (2 * most > moves.size()) break;
+  }
+  if (reference == nullptr) return verdict;
+  agreed_ = *reference;
+  for (const auto& each : moves) {
+    const double drift = relative_distance(workers.at(each.first).sample, agreed_);
+    if (drift > 0) verdict.drift[each.first] = drift;
+  }
+  return verdict;
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,32 @@
+#pragma once
+
+#include <map>
+#include <optional>
+#include <vector>
+
+#include "paceline/base/ids.h"
+
+namespace paceline::core::lockstep {
+
+// After an exact step all workers have applied the same gradient to the same weights. This class
+// compares what they report, and finds out who is wrong.
+class DriftCheck {
+ public:
+  struct Evidence {
+    double norm = 0;                 // The optimizer got a gradient with this norm. 0: unknown.
+    std::vector<float> sample = {};  // These are a few weights. Most steps have none.
+  };
+  struct Verdict {
+    // This worker's weights are garbage. Of two workers, it is the one that has moved far more.
+    std::optional<WorkerId> spoiled = {};
+    // The weights of these workers differ so much from the majority's, relative to their norm.
+    std::map<WorkerId, double> drift = {};
+  };
+
+  Verdict compare(const std::map<WorkerId, Evidence>& workers);
+
+ private:
+  std::vector<float> agreed_;  // This is the majority's last sample.
+};
+
+}  // namespace paceline::core::lockstep
