@@ -16,7 +16,7 @@ constexpr double kAboveBoth = 100;
 constexpr double kAboveOne = 1000;  // or so many times above the only one of the two that is known.
 constexpr double kReproduced = 10;
 // A change below this does no harm. The first changes of a warm-up are 0, or nearly so.
-constexpr double kSmallChange = 1e-4;
+constexpr double kSmallChange = 1e-3;
 constexpr std::uint32_t kStrikes = 3;
 constexpr Version kForgiveAfter = 10'000;
 
@@ -48,7 +48,7 @@ std::optional<WorkerId> Guard::screen(Measure measure, std::span<const Push> pus
     const double factor = others > 0 && before > 0 ? kAboveBoth : kAboveOne;
     const bool is_outlier =
         std::isfinite(largest->norm)
-            ? reference > 0 && largest->norm * largest->share > factor * reference
+            ? others + before > 0 && largest->norm * largest->share > factor * reference
             : std::isfinite(others);
     if (is_outlier) {
       doubt_ = {largest->worker, measure, largest->norm, reference};

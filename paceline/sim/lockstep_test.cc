@@ -1,6 +1,10 @@
 #include "paceline/sim/lockstep.h"
 
+#include <cmath>
+
 #include <gtest/gtest.h>
+
+#include "paceline/base/text.h"
 
 namespace paceline::sim::lockstep {
 namespace lockstep_test {
@@ -82,6 +86,42 @@ TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
   const Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
   EXPECT_GT(outcome.steps[1], 300U);
+}
+
+// Promise 7 says that no garbage is saved. This test says who is named and removed.
+TEST(Lockstep, NamesAWorkerThatComputesGarbageAndRemovesItIfItGoesOn) {
+  for (const std::uint64_t local_steps : {1U, 4U}) {
+    for (const std::uint32_t bad : {0U, 1U}) {
+      for (const bool is_after_exchange : {false, true}) {
+        for (const std::uint64_t steps : {1U, 1000U}) {
+          SCOPED_TRACE(cat(local_steps, " ", bad, " ", is_after_exchange, " ", steps));
+          lockstep::Setup setup = with_slowdowns({1, 1});
+          setup.program.steps = 100;
+          setup.run.local_steps = local_steps;
+          setup.program.garbage = {bad, 20, steps, bad == 0 ? 1e5F : std::nanf(""),
+                                   is_after_exchange};
+          const Outcome outcome = run(setup);
+          EXPECT_EQ(outcome.failure, "");
+          ASSERT_EQ(outcome.stats.alerts.size(), steps == 1 ? 1U : 3U);
+          EXPECT_EQ(outcome.stats.alerts.back().worker.value, bad);
+          EXPECT_EQ(outcome.stats.failures.size(), steps > 1 && bad > 0 ? 1U : 0U);
+          EXPECT_EQ(outcome.steps[bad]<40, steps> 1);
+        }
+      }
+    }
+  }
+}
+
+TEST(Lockstep, ALossSpikeOnOneWorkerBlamesNobody) {
+  for (const float spike : {300.0F, 1e6F}) {
+    lockstep::Setup setup = with_slowdowns({1, 1, 3});
+    setup.program.spike_every = 1001;
+    setup.program.spike = spike;
+    const Outcome outcome = run(setup);
+    EXPECT_EQ(outcome.failure, "");
+    EXPECT_TRUE(outcome.stats.alerts.empty());
+    EXPECT_EQ(outcome.stats.split->is_exact, spike < 1e6F);
+  }
 }
 
 TEST(Lockstep, SharesFollowTheSpeeds) {
