@@ -81,6 +81,7 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
          {"machine", worker.machine.empty() ? Json() : Json(worker.machine)},
          {"state", kStates[static_cast<std::size_t>(worker.state)]},
          {"share", share_json(stats_, worker)},
+         {"limit", worker.limit > 0 ? Json(worker.limit) : Json()},
          {"sits_out", worker.state == core::WorkerStats::State::SitsOut},
          {"steps", worker.steps},
          {"steps_per_second", rate},
@@ -100,6 +101,7 @@ Json Throughput::json(const store::RunSpec& config, const std::vector<std::strin
   status["samples_per_second"] = batch > 0 ? Json(batch * all) : Json();
   status["sum_of_parts"] = parts > 0 && !stats_.split ? Json(std::min(1.0, all / parts)) : Json();
   status["checkpoint_problem"] = stats_.checkpoints.problem;
+  status["batching"] = field(parse_json_or_null(stats_.start, kPeerJson), "batching");
   status["workers"] = std::move(workers);
   return status;
 }

@@ -196,6 +196,7 @@ class Joiner {
       if (member == members_.end()) continue;
       listen(*member);
       member->ended = ended->how;
+      explainer_.note_memory_kill(*member);
       const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None;
       if (!member->ended_well() && !member->has_left() && is_wanted) report_ending(*member);
     }
@@ -206,7 +207,8 @@ class Joiner {
       auto event = parse_event(line);
       if (event && event->failed)
         member.stop_reason = {exit_code_of(*event->failed), to_string(*event->failed)};
-      if (event && event->script_ended) member.has_thrown = true;
+      if (event && event->out_of_memory) member.out_of_memory = event->out_of_memory;
+      if (event && (event->script_ended || event->out_of_memory)) member.has_thrown = true;
       if (!event || !event->stopped) continue;
       if (!member.has_thrown || has_run_failed(*event->stopped))
         member.stop_reason = event->stopped;
@@ -220,15 +222,18 @@ class Joiner {
   // A script that has failed before it joined the run would fail again.
   void report_ending(const Member& member) {
     const std::uint32_t local = member.node.index - options_.admission.first;
+    // After a lack of memory the next process takes fewer samples, so that is no crash.
+    const Ending ending = member.out_of_memory ? Ending{0, SIGKILL} : *member.ended;
     const bool returns = !deadline_ && (member.ended->signal != 0 || member.has_thrown) &&
                          restarts_.try_emplace(local, options_.config.cluster.restarts)
-                             .first->second.ended(*member.ended, Clock::now());
+                             .first->second.ended(ending, Clock::now());
     const std::string how = explainer_.how_it_ended(member);
     options_.on_notice(
         cat(to_string(member.node), " is lost: ", how, returns ? "; it is started again" : ""));
     if (Clock::now() < next_death_report_) return;
-    const Status told = report_death(
-        proxy(), {member.node, member.ended->exit_code, member.ended->signal, how, returns});
+    const Status told =
+        report_death(proxy(), {member.node, member.ended->exit_code, member.ended->signal, how,
+                               returns, member.out_of_memory});
     if (!told) next_death_report_ = Clock::now() + kNotAgain;
   }
 
@@ -281,7 +286,7 @@ class Joiner {
 
   const JoinOptions& options_;
   store::FolderKeeper keeper_;
-  const EndExplainer explainer_;
+  EndExplainer explainer_;
   Fd signals_;
   std::deque<Member> members_;
   std::map<std::uint32_t, Restarts> restarts_;  // The key is the worker's number on this host.

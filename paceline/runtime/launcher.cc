@@ -285,7 +285,8 @@ void Launcher::handle_event(Member& member, Event event) {
   if (event.stopped) member.stop_reason = event.stopped;
   if (event.asked) stop(event.asked->exit_code, event.asked->why);
   if (event.hands_over) begin_hand_over(member);
-  if (event.script_ended && member.node == kMainScript) {
+  if (event.out_of_memory) member.out_of_memory = event.out_of_memory;
+  if (event.script_ended && member.node == kMainScript && !member.out_of_memory) {
     has_script_ended_ = true;
     stop(*event.script_ended,
          *event.script_ended == ExitCode::Ok ? "the script has ended" : "the script has failed");

@@ -89,7 +89,7 @@ class Launcher {
   Job job_;
   Fd signals_;
   std::deque<Member> members_;  // The first coordinator comes first.
-  const EndExplainer explainer_;
+  EndExplainer explainer_;
   std::optional<Clock::time_point> deadline_;
   Clock::time_point logs_looked_at_ = Clock::now();
   std::map<NodeId, Restarts> restarts_;           // Each process that has died has an entry.

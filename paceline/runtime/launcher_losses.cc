@@ -31,6 +31,7 @@ void Launcher::handle_endings() {
     // Its last events may still be in its pipe, and the coordinator's news of it in another.
     for (std::size_t i = 0; i < members_.size(); ++i) handle_lines(members_[i]);
     member.ended = ended->how;
+    explainer_.note_memory_kill(member);
     member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();
     if (member.node == kMainScript) store::remove_unfinished_model(keeper_.folder().cached_model());
@@ -65,7 +66,8 @@ void Launcher::handle_ending(const Member& member) {
   if (!in_order && member.node.role == Role::Server && !server_lost_) server_lost_ = lost(member);
   // Leaving on request is no failure.
   const int exit_code = member.has_left() ? 0 : member.ended->exit_code;
-  send({.died = core::ProcessDied{member.node, exit_code, member.ended->signal, how, returns}});
+  send({.died = core::ProcessDied{member.node, exit_code, member.ended->signal, how, returns,
+                                  member.out_of_memory}});
   if (member.ended_well() || stopping_ || error_) return;
   notice(member.has_left() ? cat(to_string(member.node), " has left: it was told to")
                            : cat(to_string(member.node), " is lost: ", how,
@@ -278,7 +280,9 @@ void Launcher::end_frozen_coordinator() {
 bool Launcher::may_return(const Member& member) {
   const NodeId node = member.node;
   Ending how = *member.ended;
-  if (node.role == Role::Worker) {
+  if (member.out_of_memory > 0) {
+    how = {0, SIGKILL};  // The next process takes fewer samples, so this is no crash.
+  } else if (node.role == Role::Worker) {
     const bool has_trained =
         node.index < stats_.workers.size() && stats_.workers[node.index].steps > 0;
     const bool is_main = node == kMainScript && options_.config.is_script();

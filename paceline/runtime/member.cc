@@ -111,6 +111,12 @@ std::uint64_t EndExplainer::memory_kills() {
   return 0;
 }
 
+void EndExplainer::note_memory_kill(Member& member) {
+  if (!member.ended || member.ended->signal != SIGKILL || memory_kills() <= memory_kills_) return;
+  ++memory_kills_;
+  member.out_of_memory = member.out_of_memory.value_or(0);
+}
+
 std::string EndExplainer::how_it_ended(const Member& member) const {
   const Ending ending = member.ended.value_or(Ending{});
   if (ending.signal == kHangSignal) return cat("its script hung; its stack is in ", member.log);
@@ -120,10 +126,10 @@ std::string EndExplainer::how_it_ended(const Member& member) const {
   if (ending.signal != 0) {
     text = cat("killed by signal ", ending.signal, " (", signal_name(ending.signal), ")");
   }
-  if (ending.signal == SIGKILL && memory_kills() > memory_kills_) {
-    text +=
-        "; the kernel killed for want of memory meanwhile (see `dmesg`): fewer workers or a "
-        "smaller batch need less";
+  if (member.out_of_memory && ending.signal == SIGKILL) {
+    text += "; the kernel killed for want of memory meanwhile (see `dmesg`)";
+  } else if (member.out_of_memory) {
+    return cat("it ran out of memory with ", *member.out_of_memory, " samples at once");
   }
   const std::string last_line =
       member.stop_reason || ending.signal == SIGKILL ? "" : last_log_line(member.log);

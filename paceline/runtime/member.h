@@ -68,10 +68,13 @@ void send(const Member& member, std::string_view line);
 class EndExplainer {
  public:
   std::string how_it_ended(const Member& member) const;
+  // Sets `out_of_memory` if the kernel has killed for lack of memory since the last such death.
+  void note_memory_kill(Member& member);
 
  private:
   static std::uint64_t memory_kills();
-  std::uint64_t memory_kills_ = memory_kills();  // This is the count before the run began.
+  std::uint64_t memory_kills_ =
+      memory_kills();  // So many kills are explained, or came before the run.
 };
 
 // Prepares this process to start children, and returns a signalfd for its signals. The caller must

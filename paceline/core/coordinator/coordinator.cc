@@ -5,6 +5,7 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/core/memory_limit.h"
 
 namespace paceline::core {
 namespace {
@@ -99,6 +100,9 @@ void Coordinator::on(const Received& received) {
 // ---- from stage to stage ----
 
 void Coordinator::on(const Started&) {
+  if (options_.history.resume && metrics_.stats().start.empty()) {
+    metrics_.stats().start = options_.history.resume->start;
+  }
   detector_.start();
   startup_->start();
   out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
@@ -220,6 +224,7 @@ void Coordinator::on(const ProcessDied& died) {
 
 void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
   const Failure failure = failure_of(died);
+  lower_memory_limit(metrics_.stats(), out_, died);
   if (!died.returns) roster_.ended(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   if (training_ && training_->is_leaving(worker)) {

@@ -9,7 +9,9 @@ namespace paceline::core {
 
 Failure failure_of(const ProcessDied& died) {
   return {.node = died.node,
-          .cause = died.signal != 0 ? FailureCause::Signal : FailureCause::Exit,
+          .cause = died.out_of_memory ? FailureCause::Memory
+                   : died.signal != 0 ? FailureCause::Signal
+                                      : FailureCause::Exit,
           .signal = died.signal,
           .exit_code = died.exit_code,
           .text = died.cause};
@@ -41,7 +43,8 @@ void FailureLog::explain(Failure failure) {
                                   [&](const Failure& other) { return other.node == failure.node; });
   if (known != all.rend() && absorbs(*known, failure)) return;
   const bool is_new = known == all.rend() || known->cause == FailureCause::Signal ||
-                      known->cause == FailureCause::Exit || known->cause == FailureCause::Hang;
+                      known->cause == FailureCause::Exit || known->cause == FailureCause::Memory ||
+                      known->cause == FailureCause::Hang;
   if (is_new) return note(std::move(failure));
   known->cause = failure.cause;
   known->signal = failure.signal;

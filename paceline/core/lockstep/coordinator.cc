@@ -26,6 +26,7 @@ RunStats first_stats(const RunHistory& history) {
   stats.model.saved.reset();
   if (!stats.split) stats.split.emplace();
   if (history.term == 0 && history.resume) {
+    stats.start = history.resume->start;
     stats.samples.before = stats.samples.applied = history.resume->samples;
   }
   return stats;
@@ -191,6 +192,7 @@ Status Coordinator::admit(WorkerId worker, const protocol::Enroll& script) {
     options_.history.resume = nullptr;
   }
   script_ = script;
+  stats_.start = start_of(script).dump();
   training_.emplace(options_, script, std::move(first), members_, out_, stats_, pool_);
   if (ending_) training_->wind_down(Training::Haste::Cancel);
   return {};
@@ -237,10 +239,11 @@ void Coordinator::on(const TimerFired& fired) {
   training_->tick();
   if (const Duration empty = out_.now() - members_.deserted_since();
       empty > options_.timeouts.workers) {
-    const char* const problem =
-        members_.present().empty()
-            ? "no worker is left since "
-            : "the workers that are left cannot compute a whole batch since ";
+    const char* const problem = members_.present().empty()
+                                    ? "no worker is left since "
+                                    : "the memory of the workers that are left is too small for a "
+                                      "batch, and this script cannot compute a batch in several "
+                                      "passes. Add a machine, and resume. The run has waited for ";
     end(training_->is_complete() ? Stop{ExitCode::Ok, "the scripts have ended"}
                                  : Stop{ExitCode::Failed, cat(problem, seconds_text(empty))});
   }

@@ -5,6 +5,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/failure_log.h"
+#include "paceline/core/memory_limit.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -100,12 +101,14 @@ void Members::died(const ProcessDied& died) {
   member.is_gone = !died.returns;
   member.is_awaited = member.is_awaited && died.returns;
   if (died.signal == 0 && died.exit_code == 0) return;
+  lower_memory_limit(stats_, out_, died);
   Failure failure = failure_of(died);
   const auto known = std::find_if(stats_.failures.rbegin(), stats_.failures.rend(),
                                   [&](const Failure& other) { return other.node == died.node; });
   if (known != stats_.failures.rend() && absorbs(*known, failure)) return;
   if (known == stats_.failures.rend() || known->cause == FailureCause::Hang ||
-      known->cause == FailureCause::Signal || known->cause == FailureCause::Exit) {
+      known->cause == FailureCause::Signal || known->cause == FailureCause::Exit ||
+      known->cause == FailureCause::Memory) {
     return note(std::move(failure));
   }
   failure.at = known->at;
@@ -134,10 +137,17 @@ std::vector<WorkerId> Members::silent(double bytes) {
 }
 
 bool Members::can_train() const {
+  return covers_a_batch() || std::ranges::any_of(members_, [](const Member& member) {
+           return member.presence && !member.presence->is_benched &&
+                  member.presence->script.has_passes;
+         });
+}
+
+bool Members::covers_a_batch() const {
   sync::Batching batch;
   std::vector<sync::Capability> workers;
   for (const Member& member : members_) {
-    if (!member.presence || member.presence->is_benched) continue;
+    if (!member.presence || member.presence->is_benched || member.presence->is_leaving) continue;
     const protocol::Enroll& script = member.presence->script;
     if (script.capacity >= script.units) return true;
     batch = {script.units, script.least};
@@ -216,6 +226,8 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
                       .link = *member.link,
                       .is_remote = is_remote(worker),
                       .largest_part = member.largest_part};
+  // Several passes run the script's loop more often than alone, so they are the last resort.
+  if (member.presence->script.has_passes && !covers_a_batch()) candidate.capacity = batch.samples;
   if (member.steps > 0 && member.units > 0) {
     candidate.last_per_sample =
         to_seconds(stats_.workers[worker.value].compute) / static_cast<double>(member.units);

@@ -90,6 +90,7 @@ class Members {
     std::uint32_t trials = 0;  // It has sat out after so many in a row.
   };
 
+  bool covers_a_batch() const;  // The workers can compute a batch with one pass each.
   void probe(WorkerId worker, std::size_t bytes, double round_trip);
 
   std::uint32_t own_;

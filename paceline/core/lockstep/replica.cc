@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include <nlohmann/json.hpp>
+
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/validate.h"
@@ -53,6 +55,12 @@ Ranges gaps(std::span<const protocol::Range> set, std::uint64_t end) {
   return found;
 }
 
+nlohmann::json start_of(const protocol::Enroll& script) {
+  nlohmann::json start = nlohmann::json::object();
+  start["batching"] = parse_json_or_null(script.batching, kPeerJson);
+  return start;
+}
+
 // The files of a checkpoint count whole steps. `start` has the rest of the position.
 Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
                          std::uint64_t seed) {
@@ -61,10 +69,11 @@ Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
   for (const protocol::Range& range : gaps(position.trained, position.step * script.units)) {
     owed.push_back({range.begin, range.count});
   }
-  const nlohmann::json start = {{"epoch", position.epoch},
-                                {"units", script.units},
-                                {"owed", std::move(owed)},
-                                {"is_exact", position.is_exact}};
+  nlohmann::json start = start_of(script);
+  start.update({{"epoch", position.epoch},
+                {"units", script.units},
+                {"owed", std::move(owed)},
+                {"is_exact", position.is_exact}});
   Ranges steps;
   add(steps, {0, position.step});
   return {.shards = {{floats(replica.model).size(), replica.model}},

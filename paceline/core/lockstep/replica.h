@@ -5,6 +5,8 @@
 #include <string>
 #include <vector>
 
+#include <nlohmann/json_fwd.hpp>
+
 #include "paceline/base/result.h"
 #include "paceline/core/checkpoint.h"
 
@@ -31,5 +33,8 @@ Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
 bool holds_replica(const Checkpoint& checkpoint);  // False: a run with servers has written it.
 // The error says why the script cannot go on from the checkpoint.
 Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::Enroll& script);
+
+// Returns what RunStats::start and a checkpoint tell later scripts about this one.
+nlohmann::json start_of(const protocol::Enroll& script);
 
 }  // namespace paceline::core::lockstep

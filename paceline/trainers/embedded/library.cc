@@ -19,6 +19,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/push/push.h"
 #include "paceline/runtime/control_service.h"
+#include "paceline/runtime/job.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/runtime/watchdog.h"
@@ -203,6 +204,12 @@ int paceline_policy_ending(char* why, std::size_t size, int* run_exit_code) {
 }
 
 void paceline_policy_leave() { member.reset(); }
+
+// Tells the launcher that the script has run out of memory in a pass over so many samples.
+void paceline_out_of_memory(int to_launcher, std::uint64_t samples) {
+  constexpr int kTimeoutMs = 5000;
+  runtime::write_line(to_launcher, to_line(runtime::Event{.out_of_memory = samples}), kTimeoutMs);
+}
 
 // Writes the status of the run in `folder` as JSON.
 // Returns 0, or 1 with a message in `text`.

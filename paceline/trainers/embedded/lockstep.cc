@@ -48,6 +48,8 @@ protocol::Enroll enroll_of(const json& description) {
                           .samples = description.at("samples"),
                           .must_split = description.value("must_split", false),
                           .scales_loss = description.value("scales_loss", false)};
+  script.has_passes = description.value("has_passes", false);
+  script.batching = description.value("batching", json()).dump();
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
     script.local_steps = steps.get<std::uint64_t>();
   }
