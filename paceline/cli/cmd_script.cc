@@ -7,20 +7,18 @@
 #include <cstdio>
 #include <cstdlib>
 #include <filesystem>
+#include <functional>
 #include <iostream>
+#include <set>
 #include <string>
 #include <thread>
 #include <utility>
 #include <vector>
 
-#include <arpa/inet.h>
-#include <ifaddrs.h>
-#include <net/if.h>
 #include <nlohmann/json.hpp>
 #include <unistd.h>
 
 #include "paceline/algo/sync/registry.h"
-#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/job_scheduler.h"
@@ -28,6 +26,8 @@
 #include "paceline/cli/output.h"
 #include "paceline/cli/prepared.h"
 #include "paceline/cli/python.h"
+#include "paceline/cli/script_command.h"
+#include "paceline/net/interfaces.h"
 #include "paceline/runtime/joiner.h"
 #include "paceline/runtime/process.h"
 #include "paceline/store/checkpoint.h"
@@ -35,7 +35,7 @@
 namespace paceline::cli {
 namespace {
 
-constexpr std::string_view kOpenPort = "0.0.0.0:7077";
+constexpr std::uint16_t kOpenPort = 7077;
 
 void notify(const std::string& text) { std::fprintf(stderr, "paceline: %s\n", text.c_str()); }
 
@@ -48,41 +48,13 @@ void set_environment(std::uint32_t workers) {
   set_package_path();
 }
 
-// This host runs the script with this interpreter and this many workers.
-struct Script {
-  std::string python;
-  std::string sha256;
-  std::uint32_t workers = 1;
-};
-Result<Script> look_at(const ScriptArgs& args) {
-  if (args.script.empty()) {
-    return fail(Code::InvalidArgument, "a script is missing",
-                "name it last, followed by its arguments", "SCRIPT");
-  }
-  const std::string& name = args.script.front();
-  const auto text = store::read_file(name);
-  if (!text) return fail(Code::NotFound, cat("there is no file ", name), "fix the path", "SCRIPT");
-  auto python = find_python();
-  if (!python) return fail(python.error());
-  Sha256 hash;
-  hash.update(std::as_bytes(std::span(*text)));
-  Script script{.python = std::move(*python),
-                .sha256 = hash.hex(),
-                .workers = args.workers.value_or(
-                    std::max(1U, static_cast<std::uint32_t>(runtime::visible_gpus().size())))};
-  if (script.workers == 0) {
-    return fail(Code::InvalidArgument, "nobody trains with 0 workers", "take 1 or more", "-np");
-  }
-  return script;
-}
-
 // Puts this host's command and workers into the spec, and applies the options.
 Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
                                     const Script& script) {
   spec.model = {.name = args.script.front(),
-                .program = script.python,
+                .program = script.program,
                 .script = args.script.front(),
-                .arguments = args.script};
+                .arguments = script.arguments};
   if (std::exchange(spec.cluster.workers, script.workers) != script.workers) {
     spec.cluster.step_floor_ms.clear();
     spec.cluster.batch_sizes.clear();
@@ -122,16 +94,59 @@ Result<net::JoinToken> join_token(const JoinArgs& args) {
   return net::parse_join_token(trim(text));
 }
 
-// Tries each address of one proxy.
-Result<runtime::Admission> request_slots(const std::vector<net::JoinToken>& keys,
-                                         const Script& script) {
-  Result<runtime::Admission> admission = fail(Code::NotFound, "there is no run");
-  for (const net::JoinToken& key : keys) {
-    admission = runtime::request_slots(key, script.workers, script.sha256);
+// A follower waits in this way for a run that has not begun yet.
+struct Wait {
+  // It returns the addresses of the run's proxy, as far as they are known by now.
+  std::function<Result<std::vector<net::JoinToken>>()> find;
+  double seconds = 0;
+  bool is_token_typed = false;  // Otherwise another token may belong to an earlier run.
+};
+
+Result<runtime::Admission> request_slots(const Wait& wait, const Script& script) {
+  const auto keys = wait.find();
+  if (!keys) return fail(keys.error());
+  std::optional<Error> first;  // The first address is the most likely one.
+  for (const net::JoinToken& key : *keys) {
+    auto admission = runtime::request_slots(key, script.workers, script.sha256);
     // The run has answered.
-    if (admission || admission.error().code == Code::InvalidArgument) break;
+    if (admission || admission.error().code == Code::InvalidArgument) return admission;
+    if (!first) first = admission.error();
   }
-  return admission;
+  return fail(first.value_or(Error{Code::NotFound, "there is no run"}));
+}
+
+// Asks for slots until the run answers, or the time is up.
+Result<runtime::Admission> await_slots(const Wait& wait, const Script& script, pid_t guard) {
+  const auto began = std::chrono::steady_clock::now();
+  const sigset_t stops = runtime::stop_signals();  // They are blocked once workers have started.
+  std::set<std::string> told;
+  while (true) {
+    auto admission = request_slots(wait, script);
+    if (admission) return admission;
+    const Error& error = admission.error();
+    const bool is_final =
+        error.code == Code::InvalidArgument || (error.code == Code::Refused && wait.is_token_typed);
+    if (is_final || wait.seconds == 0) return admission;
+    const double waited = to_seconds(std::chrono::steady_clock::now() - began);
+    if (waited >= wait.seconds) {
+      return fail(error.code,
+                  cat("this machine has waited ", fixed(waited, 0), " s for the run: ", error.what),
+                  cat(error.fix, error.fix.empty() ? "" : "; ",
+                      "to wait longer, add --set cluster.join_timeout=SECONDS"));
+    }
+    if (told.insert(error.what).second) {
+      notify(cat("waiting up to ", fixed(wait.seconds - waited, 0),
+                 " s for the run to begin: ", error.what));
+    }
+    const timespec pause{0, 250'000'000};
+    if (sigtimedwait(&stops, nullptr, &pause) > 0 || (guard != 0 && getppid() != guard)) {
+      return fail(Code::Cancelled, "stopped while this machine waited for the run");
+    }
+  }
+}
+
+Wait wait_at(const net::JoinToken& key, double seconds) {
+  return {[key] { return std::vector{key}; }, seconds};
 }
 
 int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
@@ -140,17 +155,10 @@ int follow_again(const ScriptArgs& args, const Script& script, const net::JoinTo
                  const std::string& run, int exit_code, pid_t guard);
 
 // Asks the new leader for slots. It may still be starting.
-Result<runtime::Admission> await_leader(const net::JoinToken& leader, const Script& script) {
-  const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(2);
-  const sigset_t stops = runtime::stop_signals();  // They were blocked when the workers started.
-  while (true) {
-    auto admission = request_slots({leader}, script);
-    if (admission || std::chrono::steady_clock::now() > until) return admission;
-    const timespec pause{1, 0};  // The proxy opens when the run starts.
-    if (sigtimedwait(&stops, nullptr, &pause) > 0) {
-      return fail(Code::Cancelled, "stopped while this machine waited for the run's new leader");
-    }
-  }
+Result<runtime::Admission> await_leader(const net::JoinToken& leader, const Script& script,
+                                        pid_t guard) {
+  constexpr double kSeconds = 120;
+  return await_slots(wait_at(leader, kSeconds), script, guard);
 }
 
 // Runs this host as a follower. `before` holds the checkpoints that it has copied from an earlier
@@ -185,7 +193,7 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
     notify(is_back
                ? "this machine joins the run again"
                : cat("another machine leads the run now: it goes on at ", result.leader.address));
-    const int exit_code = follow(args, script, await_leader(result.leader, script), guard,
+    const int exit_code = follow(args, script, await_leader(result.leader, script, guard), guard,
                                  result.folder.checkpoints());
     if (exit_code != 0 || is_back) return exit_code;
     return follow_again(args, script, key, run, exit_code, guard);
@@ -215,9 +223,13 @@ int join_run(const JoinArgs& args, pid_t guard) {
   const auto key = join_token(args);
   if (!key) return report_error(key.error(), false);
   hide_job_scheduler({});
-  const auto script = look_at(args);
+  const auto script = find_script(args);
   if (!script) return report_error(script.error(), false);
-  auto admission = request_slots({*key}, *script);
+  // Some settings fit only the leader's spec, so follow() reports the wrong ones.
+  const auto own = on_this_host(store::script_defaults(), args, *script);
+  Wait wait = wait_at(*key, own.value_or(store::RunSpec{}).cluster.join_timeout);
+  wait.is_token_typed = true;
+  auto admission = await_slots(wait, *script, guard);
   if (admission) warn_of_a_slow_link(*key);
   return follow(args, *script, std::move(admission), guard);
 }
@@ -233,77 +245,57 @@ Result<store::RunSpec> fresh_spec(const RunArgs& args, const Script& script) {
   return on_this_host(std::move(defaults), args, script);
 }
 
-// The user may choose the token in PACELINE_JOIN. On Kubernetes nobody can copy the line that
-// `run --open` prints.
-Result<std::string> given_token() {
+// Returns where the proxy listens, and its token. An empty token means a random one. The user may
+// choose port and token in PACELINE_JOIN. Then all machines can start with the same variable.
+Result<net::JoinToken> proxy_of(const RunArgs& args, const JobScheduler& scheduler) {
   constexpr std::size_t kShortest = 32;
-  const char* const given = std::getenv("PACELINE_JOIN");
-  if (given == nullptr) return std::string();
-  const auto key = net::parse_join_token(trim(given));
-  if (!key) return fail(key.error());
-  if (key->token.size() >= kShortest) return key->token;
-  return fail(Code::InvalidArgument, "the token is too short to be a secret",
-              cat("make one of ", kShortest, " letters: openssl rand -hex 16"), "PACELINE_JOIN");
-}
-
-// Returns this machine's addresses, the most likely one first.
-std::vector<std::string> own_addresses() {
-  std::vector<std::string> found;
-  std::vector<std::string> unlikely;  // These belong to containers and virtual machines.
-  ifaddrs* all = nullptr;
-  if (getifaddrs(&all) != 0) return found;
-  for (const ifaddrs* each = all; each != nullptr; each = each->ifa_next) {
-    if (each->ifa_addr == nullptr || each->ifa_addr->sa_family != AF_INET) continue;
-    if ((each->ifa_flags & IFF_LOOPBACK) != 0 || (each->ifa_flags & IFF_RUNNING) == 0) continue;
-    char text[INET_ADDRSTRLEN] = {};
-    const auto* address = reinterpret_cast<const sockaddr_in*>(each->ifa_addr);
-    inet_ntop(AF_INET, &address->sin_addr, text, sizeof text);
-    const std::string_view name = each->ifa_name;
-    const bool is_virtual = name.starts_with("docker") || name.starts_with("br-") ||
-                            name.starts_with("virbr") || name.starts_with("veth");
-    (is_virtual ? unlikely : found).emplace_back(text);
+  if (!args.open.is_given && scheduler.size <= 1) {
+    return net::JoinToken{std::string(runtime::kLocalProxy), ""};
   }
-  freeifaddrs(all);
-  found.insert(found.end(), unlikely.begin(), unlikely.end());
-  return found;
+  net::Address address{.port = args.open.is_given ? kOpenPort : std::uint16_t{0}};
+  std::string token;
+  if (const char* const given = std::getenv("PACELINE_JOIN"); given && args.open.is_given) {
+    const auto key = net::parse_join_token(trim(given));
+    if (!key) return key;
+    if (key->token.size() < kShortest) {
+      return fail(Code::InvalidArgument, "the token is too short to be a secret",
+                  cat("make one of ", kShortest, " letters: openssl rand -hex 16"),
+                  "PACELINE_JOIN");
+    }
+    address = net::parse_address(key->address).value_or(address);
+    token = key->token;
+  }
+  address.host = net::any_host(address.host);
+  return net::JoinToken{args.open.value.empty() ? net::to_string(address) : args.open.value, token};
 }
 
 // Returns the proxy's address on each network card. The last address works on this host only.
 std::vector<net::JoinToken> seen_from_outside(const net::JoinToken& proxy) {
-  constexpr std::string_view kAnywhere = "0.0.0.0:";
-  if (!proxy.address.starts_with(kAnywhere)) return {proxy};
-  const std::string port = proxy.address.substr(kAnywhere.size());
+  net::Address address = net::parse_address(proxy.address).value_or(net::Address{});
+  const bool has_ipv6 = address.host == "::";
+  if (!has_ipv6 && address.host != "0.0.0.0") return {proxy};
+  std::vector<std::string> hosts = net::own_hosts();
+  if (!has_ipv6) std::erase_if(hosts, net::is_ipv6);
+  hosts.emplace_back(has_ipv6 ? "::1" : "127.0.0.1");
   std::vector<net::JoinToken> keys;
-  for (const std::string& each : own_addresses())
-    keys.push_back({cat(each, ":", port), proxy.token});
-  keys.push_back({cat("127.0.0.1:", port), proxy.token});
+  for (const std::string& host : hosts) {
+    address.host = host;
+    keys.push_back({net::to_string(address), proxy.token});
+  }
   return keys;
 }
 
-void invite(const net::JoinToken& proxy, const std::vector<std::string>& script) {
+void invite(const net::JoinToken& proxy, const ScriptArgs& args) {
   const std::vector<net::JoinToken> keys = seen_from_outside(proxy);
-  std::string text = cat("other machines can join this run. On each, type:\n    paceline join ",
-                         net::to_string(keys.front()));
-  for (const std::string& word : script) text += cat(" ", quoted(word));
+  const bool is_offline = keys.size() == 1 && keys.front().address != proxy.address;
+  std::string text =
+      cat(is_offline ? "no other machine can reach this port. To join from this one"
+                     : "other machines can join this run. On each",
+          ", type:\n    paceline join ", net::to_string(keys.front()), " ", script_words(args));
   std::vector<std::string> others;
   for (std::size_t i = 1; i + 1 < keys.size(); ++i) others.push_back(keys[i].address);
   if (!others.empty()) text += cat("\n  or, if that address does not work, with ", join(others));
   notify(text);
-}
-
-// Asks for slots in the run that the job's first process has started, or starts soon.
-Result<runtime::Admission> await_slots(const JobScheduler& scheduler, const std::string& folder,
-                                       const Script& script) {
-  const auto until = std::chrono::steady_clock::now() + std::chrono::minutes(5);
-  while (true) {
-    const auto keys = await_run(scheduler, folder, script.python);
-    if (!keys) return fail(keys.error());
-    auto admission = request_slots(*keys, script);
-    const bool is_final = admission || admission.error().code == Code::InvalidArgument;
-    if (is_final || std::chrono::steady_clock::now() > until) return admission;
-    // The file may be an earlier run's, or the run may be busy.
-    std::this_thread::sleep_for(std::chrono::seconds(1));
-  }
 }
 
 // After a failover, `former` is the run that this host followed, and `saved` is its spec.
@@ -331,7 +323,12 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
     saved = std::move(*resumed);
   }
   if (saved && !args.workers) args.workers = saved->cluster.workers;
-  const auto script = look_at(args);
+  if (saved) saved->cluster.min_machines = 1;  // It held for the earlier start only.
+  if (scheduler.size > 1) {
+    args.set.insert(args.set.begin(), cat("cluster.min_machines=", scheduler.size));
+  }
+  if (args.min_machines) args.set.push_back(cat("cluster.min_machines=", *args.min_machines));
+  const auto script = find_script(args);
   if (!script) return report_error(script.error(), false);
   auto config = saved ? on_this_host(*saved, args, *script) : fresh_spec(args, *script);
   if (!config) return report_error(config.error(), false);
@@ -341,7 +338,16 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   if (scheduler.rank > 0) {
     // All processes may share one folder.
     args.set.push_back(cat("run.dir=", rendezvous, "/others"));
-    return follow(args, *script, await_slots(scheduler, rendezvous, *script), guard);
+    const Wait wait{[&] { return find_run(scheduler, rendezvous, script->python); },
+                    config->cluster.join_timeout};
+    return follow(args, *script, await_slots(wait, *script, guard), guard);
+  }
+  if (!args.open.is_given && config->cluster.min_machines > scheduler.size) {
+    return report_error({Code::InvalidArgument,
+                         cat("the run would wait for ", config->cluster.min_machines,
+                             " machines, but only ", scheduler.size, " can reach it"),
+                         "add --open", "--min-machines"},
+                        false);
   }
   // Otherwise other machines may bring more workers.
   if (!args.open.is_given && scheduler.size <= 1 &&
@@ -352,38 +358,30 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
       return report_error(fits.error(), false);
     }
   }
-  const auto token = args.open.is_given ? given_token() : std::string();
-  if (!token) return report_error(token.error(), false);
+  const auto proxy = proxy_of(args, scheduler);
+  if (!proxy) return report_error(proxy.error(), false);
   withdraw(scheduler, rendezvous);  // An earlier attempt may have left its file.
   const auto prepared = prepare(std::move(*config));
   if (!prepared) return report_error(prepared.error(), false);
   const Prepared& run = *prepared;
   set_environment(run.config.cluster.workers);
-  runtime::LaunchOptions options{.config = run.config,
-                                 .folder = run.folder,
-                                 .paceline = runtime::program_folder() + "/paceline",
-                                 .script_sha256 = script->sha256,
-                                 .token = *token,
-                                 .former = former,
-                                 .guard = guard,
-                                 .began = began,
-                                 .on_notice = notify,
-                                 .outside = [](const net::JoinToken& proxy) {
-                                   return seen_from_outside(proxy).front().address;
-                                 }};
-  if (args.open.is_given) {
-    options.proxy = args.open.value.empty() ? kOpenPort : args.open.value;
-    options.on_proxy = [&](const net::JoinToken& key) { invite(key, args.script); };
-  } else if (scheduler.size > 1) {
-    options.proxy = "0.0.0.0:0";
-  }
-  if (scheduler.size > 1) {
-    options.on_proxy = [&](const net::JoinToken& key) {
-      const Status told = publish(scheduler, rendezvous, script->python, seen_from_outside(key));
-      if (!told) notify(to_string(told.error()));
-      if (args.open.is_given) invite(key, args.script);
-    };
-  }
+  runtime::LaunchOptions options{
+      .config = run.config,
+      .folder = run.folder,
+      .paceline = runtime::program_folder() + "/paceline",
+      .script_sha256 = script->sha256,
+      .proxy = proxy->address,
+      .token = proxy->token,
+      .former = former,
+      .guard = guard,
+      .began = began,
+      .on_notice = notify,
+      .outside = [](const net::JoinToken& key) { return seen_from_outside(key).front().address; }};
+  options.on_proxy = [&](const net::JoinToken& key) -> Status {
+    if (args.open.is_given) invite(key, args);
+    if (scheduler.size <= 1) return {};
+    return publish(scheduler, rendezvous, script->python, seen_from_outside(key));
+  };
   const runtime::LaunchResult result = runtime::launch(options);
   if (scheduler.size > 1) withdraw(scheduler, rendezvous);
   const report::Json summary = summary_of(run, result);
@@ -393,7 +391,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   if (result.leader) {
     notify(cat("this machine follows the leader at ", result.leader->address,
                " from now on. What it trained alone is in ", result.folder.checkpoints().string()));
-    return follow(args, *script, await_leader(*result.leader, *script), guard);
+    return follow(args, *script, await_leader(*result.leader, *script, guard), guard);
   }
   if (result.setup_seconds) {
     notify(cat(report::outcome_text(run.config, result.stats), "; ", where_the_model_is(result)));
@@ -409,7 +407,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
 int follow_again(const ScriptArgs& args, const Script& script, const net::JoinToken& key,
                  const std::string& run, int exit_code, pid_t guard) {
   if (runtime::reconcile({key, run}, 0) != runtime::Reconciliation::ItLeads) return exit_code;
-  auto admission = request_slots({key}, script);
+  auto admission = request_slots(wait_at(key, 0), script);
   return admission ? follow(args, script, std::move(admission), guard) : exit_code;
 }
 
@@ -420,6 +418,7 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
   static_cast<ScriptArgs&>(run) = args;
   const std::string here = runtime::successor_address(former.proxy.address);
   run.open = {true, here};
+  run.min_machines = 1;  // The run goes on with the machines that are left.
   const bool has_checkpoint = !store::newest_checkpoint(folder.checkpoints()).empty();
   run.resume.clear();
   store::RunSpec spec = before;

@@ -30,9 +30,12 @@ struct ScriptArgs : ConfigArgs {
   std::vector<std::string> script;       // The script's arguments follow its name.
   std::optional<std::uint32_t> workers;  // The default is one for each GPU, or one.
   std::optional<std::string> step_floor_ms;
+  bool is_module = false;
+  bool no_python = false;
 };
 struct RunArgs : ScriptArgs {
   OptionalValue open;  // "ADDRESS:PORT"
+  std::optional<std::uint32_t> min_machines;
 };
 struct JoinArgs : ScriptArgs {
   std::string key;  // "ADDRESS:PORT/TOKEN", or "-"

@@ -9,8 +9,9 @@ namespace paceline::cli {
 namespace {
 
 constexpr std::string_view kPrefix = "PACELINE_";
-constexpr std::array<std::string_view, 3> kKnown{"PACELINE_JOIN", "PACELINE_PYTHON",
-                                                 "PACELINE_TORCH"};
+// A worker's shell script has PACELINE_WORKER, and may call `paceline status`.
+constexpr std::array<std::string_view, 4> kKnown{"PACELINE_JOIN", "PACELINE_PYTHON",
+                                                 "PACELINE_TORCH", "PACELINE_WORKER"};
 
 }  // namespace
 

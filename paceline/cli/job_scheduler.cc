@@ -2,18 +2,19 @@
 
 #include <algorithm>
 #include <array>
-#include <chrono>
-#include <cstdio>
 #include <cstdlib>
 #include <filesystem>
 #include <utility>
 
+#include <netdb.h>
 #include <poll.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "paceline/base/text.h"
 #include "paceline/cli/python.h"
+#include "paceline/runtime/control_service.h"
 #include "paceline/runtime/process.h"
 #include "paceline/store/run_folder.h"
 
@@ -21,9 +22,6 @@ namespace paceline::cli {
 namespace {
 
 namespace fs = std::filesystem;
-using namespace std::chrono_literals;
-
-constexpr auto kPatience = 300s;  // A scheduler starts its processes one after the other.
 
 // A job scheduler sets these environment variables. `job` tells its jobs apart. `mark` is set if
 // the scheduler itself has started this process.
@@ -122,16 +120,42 @@ else:
 
 Result<std::string> ask_store(const JobScheduler& scheduler, const std::string& python,
                               const std::string& text) {
-  std::fflush(nullptr);
-  if (!text.empty()) setenv("PACELINE_JOIN", text.c_str(), 1);
-  std::FILE* const output =
-      popen(cat(quoted(python), " -c ", quoted(kStore), " ", quoted(scheduler.job)).c_str(), "re");
   unsetenv("PACELINE_JOIN");
-  if (output == nullptr) return fail(Code::Refused, cat("cannot start ", python));
-  std::string answer;
-  for (int c = std::fgetc(output); c != EOF; c = std::fgetc(output)) answer += static_cast<char>(c);
-  if (pclose(output) == 0) return answer;
+  if (!text.empty()) setenv("PACELINE_JOIN", text.c_str(), 1);
+  auto answer = run_python(python, kStore, scheduler.job);
+  unsetenv("PACELINE_JOIN");
+  if (answer) return std::move(*answer);
   return fail(Code::Unavailable, "torchrun's store cannot be reached", "see above");
+}
+
+// A name server may take minutes to answer, and a child process can be given a deadline. The name
+// of a new container may appear a few seconds late.
+bool can_resolve(const std::string& host) {
+  constexpr unsigned kSeconds = 15;
+  constexpr int kTries = 5;
+  const pid_t child = fork();
+  if (child == 0) {
+    alarm(kSeconds);
+    for (int i = 0; i < kTries; ++i) {
+      if (i > 0) poll(nullptr, 0, 1000);
+      addrinfo* found = nullptr;
+      if (getaddrinfo(host.c_str(), nullptr, nullptr, &found) == 0) _exit(0);
+    }
+    _exit(1);
+  }
+  int status = 0;
+  return child < 0 || waitpid(child, &status, 0) != child || status == 0;
+}
+
+// Each node checks this by itself, because the nodes cannot tell each other without the master.
+Status check_master(const JobScheduler& scheduler) {
+  const std::string master = get("MASTER_ADDR");
+  if (scheduler.name != "torchrun" || scheduler.size == 1 || can_resolve(master)) return {};
+  return fail(
+      Code::InvalidArgument,
+      cat("the name of torchrun's master, \"", master, "\", cannot be resolved on ",
+          runtime::host_name(), ", so the job's ", scheduler.size, " processes cannot form a run"),
+      "give torchrun the master's IP address, with --master-addr or --local-addr", "MASTER_ADDR");
 }
 
 }  // namespace
@@ -139,7 +163,10 @@ Result<std::string> ask_store(const JobScheduler& scheduler, const std::string& 
 Result<std::optional<JobScheduler>> find_job_scheduler() {
   for (const Variables& its : kSchedulers) {
     auto scheduler = look_for(its);
-    if (!scheduler || *scheduler) return scheduler;
+    if (!scheduler) return scheduler;
+    if (!*scheduler) continue;
+    if (const Status found = check_master(**scheduler); !found) return fail(found.error());
+    return scheduler;
   }
   // The mpirun of MPICH or Intel sets no variable that tells its jobs apart.
   if (const auto size = parse_uint(get("PMI_SIZE")); size && *size > 1) {
@@ -169,25 +196,16 @@ Status publish(const JobScheduler& scheduler, const std::string& folder, const s
   return written;
 }
 
-Result<std::vector<net::JoinToken>> await_run(const JobScheduler& scheduler,
-                                              const std::string& folder,
-                                              const std::string& python) {
-  const auto until = std::chrono::steady_clock::now() + kPatience;
+Result<std::vector<net::JoinToken>> find_run(const JobScheduler& scheduler,
+                                             const std::string& folder, const std::string& python) {
   const fs::path place = rendezvous_file(scheduler, folder);
-  Result<std::string> text = fail(Code::NotFound, "");
-  if (scheduler.name == "torchrun") {
-    text = ask_store(scheduler, python, "");
-    if (!text) return fail(text.error());
-  }
-  while (!text && std::chrono::steady_clock::now() < until) {
-    text = store::read_file(place);
-    if (!text) poll(nullptr, 0, 200);
-  }
+  const bool has_store = scheduler.name == "torchrun";
+  const auto text = has_store ? ask_store(scheduler, python, "") : store::read_file(place);
+  if (!text && has_store) return fail(text.error());
   if (!text) {
     return fail(
-        Code::DeadlineExceeded,
-        cat("the first process of ", scheduler.name, "'s job has not started a run: there is no ",
-            place.string()),
+        Code::NotFound,
+        cat("the first process of ", scheduler.name, "'s job has not written ", place.string()),
         "start it in a folder that all machines share, or name one with --set run.dir=FOLDER");
   }
   std::vector<net::JoinToken> keys;

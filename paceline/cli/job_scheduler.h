@@ -23,17 +23,17 @@ struct JobScheduler {
 
 // Returns the job scheduler that has started this process, if the environment names one. Variables
 // that contradict each other give Code::InvalidArgument, because training alone would hide the
-// mistake.
+// mistake. So does a master whose name cannot be resolved.
 Result<std::optional<JobScheduler>> find_job_scheduler();
 
 // The first process tells the others how to join the run. Under torchrun it uses torchrun's store.
 // Otherwise it writes a file into `folder`, which all machines must share.
 Status publish(const JobScheduler& scheduler, const std::string& folder, const std::string& python,
                const std::vector<net::JoinToken>& keys);
-// Waits for what publish() tells. All keys lead to the same run, at different addresses of its
+// Returns what publish() has told. All keys lead to the same run, at different addresses of its
 // host.
-Result<std::vector<net::JoinToken>> await_run(const JobScheduler& scheduler,
-                                              const std::string& folder, const std::string& python);
+Result<std::vector<net::JoinToken>> find_run(const JobScheduler& scheduler,
+                                             const std::string& folder, const std::string& python);
 void withdraw(const JobScheduler& scheduler, const std::string& folder);
 
 // Removes the scheduler's variables, so that the script does not start its own distributed

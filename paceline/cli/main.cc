@@ -41,8 +41,10 @@ std::vector<Option> script_options(ScriptArgs& args) {
           {"--step-floor-ms T,...", "Imitates slow machines: the least time of a whole batch",
            &args.step_floor_ms},
           {"--set KEY=VALUE", "A key of the configuration; may come again", &args.set},
+          {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
+          {"--no-python", "SCRIPT is an executable, such as a shell script", &args.no_python},
           {.name = "SCRIPT",
-           .doc = "The script, followed by its arguments",
+           .doc = "The script or a command in PATH, followed by its arguments",
            .target = &args.script,
            .is_required = true,
            .takes_rest = true}};
@@ -99,7 +101,10 @@ int main(int argc, char** argv) {
   std::vector<Option> run_options = script_options(run);
   run_options.insert(
       run_options.begin() + 1,
-      {{"--open[=ADDRESS:PORT]", "Other machines may join (0.0.0.0:7077)", &run.open},
+      {{"--open[=ADDRESS:PORT]", "Other machines may join (port 7077, or that of PACELINE_JOIN)",
+        &run.open},
+       {"--min-machines N", "The first step waits for so many machines, with this one (1)",
+        &run.min_machines},
        {"--split-batches auto|on|off", "The workers divide each batch (auto)", &run.split_batches},
        {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},
        {"--sync POLICY", "Whole batches under one of `paceline policies`", &run.sync},
@@ -122,7 +127,8 @@ int main(int argc, char** argv) {
        "see docs/how-to/pytorch.md.",
        run_options, [&] { return cmd_run(run); }},
       {"join", "paceline join 192.168.1.20:7077/TOKEN train.py",
-       "Adds this machine to a run that was started on another one.", join_options,
+       "Adds this machine to a run on another one. It waits if that run has not begun yet.",
+       join_options,
        [&] {
          hide_token(argv, join.key);
          return cmd_join(join);

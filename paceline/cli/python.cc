@@ -1,5 +1,6 @@
 #include "paceline/cli/python.h"
 
+#include <cstdio>
 #include <cstdlib>
 #include <filesystem>
 
@@ -21,15 +22,33 @@ std::string quoted(const std::string& word) {
   return text + "'";
 }
 
-Result<std::string> find_python() {
-  if (const char* const own = std::getenv("PACELINE_PYTHON")) return std::string(own);
+std::string find_in_path(const std::string& name) {
   const char* const path = std::getenv("PATH");
   for (const std::string_view folder : split(path == nullptr ? "" : path, ':')) {
-    std::string program = cat(folder, "/python3");
-    if (access(program.c_str(), X_OK) == 0) return program;
+    std::string program = cat(folder.empty() ? "." : folder, "/", name);
+    std::error_code error;
+    if (fs::is_regular_file(program, error) && access(program.c_str(), X_OK) == 0) return program;
   }
+  return "";
+}
+
+Result<std::string> find_python() {
+  if (const char* const own = std::getenv("PACELINE_PYTHON")) return std::string(own);
+  if (std::string program = find_in_path("python3"); !program.empty()) return program;
   return fail(Code::NotFound, "there is no python3 in PATH",
               "install Python, or activate your environment", "PATH");
+}
+
+std::optional<std::string> run_python(const std::string& python, const std::string& code,
+                                      const std::string& argument) {
+  std::fflush(nullptr);
+  std::FILE* const output =
+      popen(cat(quoted(python), " -c ", quoted(code), " ", quoted(argument)).c_str(), "re");
+  if (output == nullptr) return std::nullopt;
+  std::string text;
+  for (int c = std::fgetc(output); c != EOF; c = std::fgetc(output)) text += static_cast<char>(c);
+  if (pclose(output) != 0) return std::nullopt;
+  return text;
 }
 
 void set_package_path() {

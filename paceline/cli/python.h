@@ -1,5 +1,6 @@
 #pragma once
 
+#include <optional>
 #include <string>
 
 #include "paceline/base/result.h"
@@ -16,5 +17,12 @@ void set_package_path();
 
 // Quotes a word for the shell, if it needs quotes.
 std::string quoted(const std::string& word);
+
+// Returns the path of a command, or nothing if PATH has no such command.
+std::string find_in_path(const std::string& name);
+
+// Runs `code` with one argument, and returns what it prints. It returns null if the code fails.
+std::optional<std::string> run_python(const std::string& python, const std::string& code,
+                                      const std::string& argument);
 
 }  // namespace paceline::cli

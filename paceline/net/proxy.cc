@@ -15,6 +15,7 @@
 #include <asio/detached.hpp>
 #include <asio/io_context.hpp>
 #include <asio/ip/tcp.hpp>
+#include <asio/ip/v6_only.hpp>
 #include <asio/local/stream_protocol.hpp>
 #include <asio/post.hpp>
 #include <asio/read.hpp>
@@ -215,6 +216,7 @@ Status Proxy::Impl::open() {
   if (!error) acceptor_.open(found.begin()->endpoint().protocol(), error);
   if (!error) close_on_exec(acceptor_.native_handle());
   if (!error) acceptor_.set_option(asio::socket_base::reuse_address(true), error);
+  if (!error && wanted->host == "::") acceptor_.set_option(asio::ip::v6_only(false), error);
   if (!error) acceptor_.bind(found.begin()->endpoint(), error);
   if (!error) acceptor_.listen(asio::socket_base::max_listen_connections, error);
   if (error) {
@@ -289,7 +291,11 @@ asio::awaitable<void> Proxy::Impl::answer(std::shared_ptr<Client> client) {
     std::copy_n(reinterpret_cast<const char*>(from.data()), from.size(),
                 reinterpret_cast<char*>(peer.data()));
   }
-  const std::string line = cat(options_.answer(question, peer.address().to_string()), "\n");
+  asio::ip::address host = peer.address();
+  if (host.is_v6() && host.to_v6().is_v4_mapped()) {  // A port at "::" also accepts IPv4.
+    host = asio::ip::make_address_v4(asio::ip::v4_mapped, host.to_v6());
+  }
+  const std::string line = cat(options_.answer(question, host.to_string()), "\n");
   co_await asio::async_write(client->outside, asio::buffer(line), into(error));
   client->outside.next_layer().shutdown(Socket::shutdown_send, error);
   // Wait until the client has read the response and closes.
@@ -381,7 +387,8 @@ Error error_of(const Attempt& attempt, const std::string& address, bool is_late)
           Code::Unavailable, cat("cannot reach ", address, ": ", why),
           "are both machines in one network, and does the firewall there let this port through?"};
     case Stage::Prove:
-      if (is_late) break;
+      // A forwarder accepts connections and closes them again while nothing listens behind it.
+      if (is_late || stream_error(attempt.error).code != Code::Refused) break;
       return {Code::Refused, cat("whoever listens at ", address, " does not know this token"),
               "copy the whole line from the machine on which the run was started"};
     default:

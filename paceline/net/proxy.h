@@ -51,7 +51,7 @@ class Proxy {
 };
 
 // Sends a request to a proxy, and waits for the response. It returns NotFound if the machine
-// answers but nobody listens at the port.
+// answers but nobody listens at the port, and Refused if the proxy has another token.
 Result<std::string> request(const JoinToken& key, const std::string& question, Duration timeout);
 
 }  // namespace paceline::net

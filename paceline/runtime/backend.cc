@@ -65,7 +65,10 @@ core::Outputs BackendSwitch::step_lockstep(Time now, const core::Input& input) {
 }
 
 void BackendSwitch::remember(const core::Input& input) {
-  if (const auto* added = std::get_if<core::SlotsAdded>(&input)) slots_added_ += added->workers;
+  if (const auto* added = std::get_if<core::SlotsAdded>(&input)) {
+    machines_.push_back(*added);
+    slots_added_ += added->workers;
+  }
   if (const auto* up = std::get_if<core::PeerUp>(&input)) linked_.insert(up->node);
   if (const auto* down = std::get_if<core::PeerDown>(&input)) linked_.erase(down->node);
   const auto* died = std::get_if<core::ProcessDied>(&input);
@@ -78,7 +81,7 @@ core::Outputs BackendSwitch::switch_to_policy(Time now) {
   policy_.emplace(std::move(policy_options_), std::move(sync_policy_));
   core::Outputs outputs;
   policy_->step(now, core::Started{}, outputs);
-  if (slots_added_ > 0) policy_->step(now, core::SlotsAdded{slots_added_}, outputs);
+  for (const core::SlotsAdded& machine : machines_) policy_->step(now, machine, outputs);
   for (const auto& [node, died] : deaths_) policy_->step(now, died, outputs);
   for (const NodeId node : linked_) policy_->step(now, core::PeerUp{node}, outputs);
   return outputs;

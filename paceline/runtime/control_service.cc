@@ -362,6 +362,7 @@ Result<Admission> request_slots(const net::JoinToken& proxy, std::uint32_t worke
                                     {"workers", workers},
                                     {"host", host_name()}}}});
   if (!answer) return fail(answer.error());
+  if (answer->contains("waits")) return fail(Code::Unavailable, "the run is choosing a new leader");
   const auto secret = protocol::parse_secret(get<std::string>(*answer, "secret", ""));
   if (!secret) return fail(secret.error());
   return Admission{.job = {.id = get<std::string>(*answer, "id", ""),

@@ -74,9 +74,9 @@ namespace paceline::runtime {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, proxy, token,
                                    script, term, before, rolls_back, backend, follows, link)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, listening, proxy, backend, metrics, notice, leader, saved,
-                                   failed, stopped, is_replicated, asked, servers, hands_over,
-                                   expelled, script_ended, out_of_memory)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, pid, listening, proxy, backend, metrics, notice, leader,
+                                   saved, failed, stopped, is_replicated, asked, servers,
+                                   hands_over, expelled, script_ended, out_of_memory)
 
 namespace {
 

@@ -71,6 +71,7 @@ struct Event {
   // A script makes no more steps. The first worker sends this and stays until the model is saved.
   // The others send it only after an exception. The value is the exit code, as far as it is known.
   std::optional<ExitCode> script_ended;
+  std::optional<int> pid = {};  // A script's worker lives in this process.
   // A script has run out of memory in a pass over so many samples, and could train on fewer.
   std::optional<std::uint64_t> out_of_memory;
 };

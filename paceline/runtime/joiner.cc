@@ -195,7 +195,7 @@ class Joiner {
       });
       if (member == members_.end()) continue;
       listen(*member);
-      member->ended = ended->how;
+      if (!member->end(ended->how)) continue;
       explainer_.note_memory_kill(*member);
       const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None;
       if (!member->ended_well() && !member->has_left() && is_wanted) report_ending(*member);
@@ -207,8 +207,8 @@ class Joiner {
       auto event = parse_event(line);
       if (event && event->failed)
         member.stop_reason = {exit_code_of(*event->failed), to_string(*event->failed)};
+      if (event) member.note(*event);
       if (event && event->out_of_memory) member.out_of_memory = event->out_of_memory;
-      if (event && (event->script_ended || event->out_of_memory)) member.has_thrown = true;
       if (!event || !event->stopped) continue;
       if (!member.has_thrown || has_run_failed(*event->stopped))
         member.stop_reason = event->stopped;

@@ -217,7 +217,7 @@ void Launcher::write_process_list() const {
     if (member.ended) continue;
     list.push_back({{"role", std::string(to_string(member.node.role))},
                     {"rank", member.node.index},
-                    {"pid", member.child.pid}});
+                    {"pid", member.is_wrapped ? member.script_pid : member.child.pid}});
     if (member.node.role != Role::Server) continue;
     list.back()["is_replicated"] = replicated_.contains(member.node.index);
   }
@@ -281,6 +281,8 @@ void Launcher::handle_lines(Member& member) {
 
 void Launcher::handle_event(Member& member, Event event) {
   if (member.is_replaced) return;
+  member.note(event);
+  if (event.pid && member.is_wrapped) write_process_list();
   if (member.node == kCoordinator) coordinator_heard_ = Clock::now();
   if (event.stopped) member.stop_reason = event.stopped;
   if (event.asked) stop(event.asked->exit_code, event.asked->why);
@@ -344,7 +346,9 @@ void Launcher::announce_proxy(const std::string& address) {
     notice(to_string(written.error()));
   }
   keeper_.hold(keeper_.folder().join_token());
-  if (options_.on_proxy && term_ == 0) options_.on_proxy(key);
+  if (options_.on_proxy && term_ == 0) {
+    if (const Status told = options_.on_proxy(key); !told) abort(told.error());
+  }
   if (job_.proxy != kLocalProxy)
     job_.proxy = address;  // The next coordinator must listen there too.
 }

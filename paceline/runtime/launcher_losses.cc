@@ -30,9 +30,8 @@ void Launcher::handle_endings() {
     Member& member = *found;
     // Its last events may still be in its pipe, and the coordinator's news of it in another.
     for (std::size_t i = 0; i < members_.size(); ++i) handle_lines(members_[i]);
-    member.ended = ended->how;
+    if (!member.end(ended->how)) continue;
     explainer_.note_memory_kill(member);
-    member.child.in.reset();
     if (member.lines.closed()) member.child.out.reset();
     if (member.node == kMainScript) store::remove_unfinished_model(keeper_.folder().cached_model());
     handle_ending(member);

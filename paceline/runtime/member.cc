@@ -43,6 +43,42 @@ std::string last_log_line(const std::string& path) {
 
 }  // namespace
 
+void Member::note(const Event& event) {
+  if (event.pid) {
+    script_pid = *event.pid;
+    is_wrapped = script_pid != child.pid;
+  }
+  has_thrown |= event.out_of_memory.has_value();
+  has_script_ended |= event.script_ended.has_value();
+  has_thrown |= event.script_ended.value_or(ExitCode::Ok) != ExitCode::Ok;
+}
+
+bool Member::end(Ending how) {
+  // A SIGTERM to all processes ends a shell at once, while the script still hands over its model.
+  if (const pid_t rest = is_wrapped ? child_above(script_pid) : 0; rest != 0) {
+    child.pid = rest;
+    if (how.signal == SIGKILL) kill(script_pid, SIGKILL);
+    return false;
+  }
+  // A shell exits with 128 + N if signal N has ended its last command.
+  for (const int signal : {SIGKILL, SIGSEGV, SIGABRT, SIGBUS, SIGILL, SIGFPE, kHangSignal}) {
+    if (node.role == Role::Worker && how.exit_code == 128 + signal) how = {0, signal};
+  }
+  // A wrapper that goes on after the script has failed must not hide that failure.
+  if (is_wrapped && how.exit_code == 0 && how.signal == 0) {
+    if (has_thrown) {
+      how.exit_code = 1;
+    } else if (stop_reason) {
+      how.exit_code = to_int(stop_reason->exit_code);
+    } else if (!has_script_ended) {
+      how.signal = SIGKILL;
+    }
+  }
+  ended = how;
+  child.in.reset();
+  return true;
+}
+
 bool Restarts::ended(const Ending& how, Clock::time_point now) {
   // A process that ran this long gets new budgets.
   constexpr auto kLongAgo = std::chrono::minutes(10);

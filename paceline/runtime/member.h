@@ -28,6 +28,17 @@ struct Member {
   // This replica was told at this time to take over, and has not done so yet.
   std::optional<std::chrono::steady_clock::time_point> takes_over = {};
 
+  // A script's command may be a wrapper, such as a shell script, that starts Python.
+  pid_t script_pid = 0;           // The worker lives in this process. It is 0 until it says so.
+  bool is_wrapped = false;        // That process is not the one that the launcher has started.
+  bool has_script_ended = false;  // The script has said that it makes no more steps.
+
+  // Notes what an event says about the script's process.
+  void note(const Event& event);
+  // Call it when `child` has ended. It sets `ended` as if the script had run without a wrapper. It
+  // returns false if the script outlives its wrapper. Then `child` is what is left of the command.
+  bool end(Ending how);
+
   bool ended_well() const { return ended && ended->exit_code == 0 && ended->signal == 0; }
   // Returns true if the process was told to leave. Nobody restarts it then.
   bool has_left() const { return ended && ended->exit_code == to_int(ExitCode::Terminated); }

@@ -1,5 +1,6 @@
 #include "paceline/runtime/process.h"
 
+#include <algorithm>
 #include <cerrno>
 #include <chrono>
 #include <csignal>
@@ -55,6 +56,13 @@ using namespace std::chrono_literals;
   const char* why = std::strerror(errno);
   (void)!write(STDERR_FILENO, why, std::strlen(why));
   _exit(127);
+}
+
+// Shell scripts use the small numbers for their own redirections.
+void move_out_of_the_way(Fd& fd) {
+  constexpr int kFirstFree = 100;
+  Fd moved(fcntl(fd.get(), F_DUPFD_CLOEXEC, kFirstFree));
+  if (moved.is_open()) fd = std::move(moved);
 }
 
 tl::unexpected<Error> cannot_start(const ProcessSpec& command, int error) {
@@ -120,10 +128,18 @@ Result<Child> Child::start(const ProcessSpec& command) {
     arguments.push_back(const_cast<char*>(argument.c_str()));
   }
   arguments.push_back(nullptr);
+  if (!command.embedded.empty()) {
+    move_out_of_the_way(in_read);
+    move_out_of_the_way(out_write);
+  }
+  const auto path_of = [](const Fd& fd) {
+    return cat("\"/proc/", getpid(), "/fd/", fd.get(), "\"");
+  };
   std::string embedded = command.embedded;
-  embedded.replace(0, 1,
-                   cat(R"(PACELINE_WORKER={"from_launcher":)", in_read.get(), R"(,"to_launcher":)",
-                       out_write.get(), ","));
+  embedded.replace(
+      0, 1,
+      cat(R"(PACELINE_WORKER={"from_launcher":)", in_read.get(), R"(,"to_launcher":)",
+          out_write.get(), R"(,"pipes":[)", path_of(in_write), ",", path_of(out_read), "],"));
   std::vector<char*> environment;
   std::string gpu = cat("CUDA_VISIBLE_DEVICES=", command.gpu);
   for (char** each = environ; *each != nullptr; ++each) {
@@ -212,6 +228,17 @@ bool has_children() {
 }
 
 }  // namespace
+
+pid_t child_above(pid_t pid) {
+  const std::vector<ProcessInfo> all = all_processes();
+  for (std::size_t depth = 0; depth < all.size(); ++depth) {
+    const auto found = std::ranges::find(all, pid, &ProcessInfo::pid);
+    if (found == all.end()) break;
+    if (found->parent == getpid()) return pid;
+    pid = found->parent;
+  }
+  return 0;
+}
 
 void adopt_orphans() { prctl(PR_SET_CHILD_SUBREAPER, 1); }
 

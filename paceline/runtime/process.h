@@ -51,7 +51,7 @@ struct ProcessSpec {
   // If this is set, the program embeds a worker, as a script does. It gets no standard input. Its
   // output goes to the log unless `is_shown` is set. The pipes get other descriptors, and
   // PACELINE_WORKER holds this JSON object, with their numbers as "from_launcher" and
-  // "to_launcher".
+  // "to_launcher". If a wrapper closes them, the program opens the two paths in "pipes" instead.
   std::string embedded = {};
   std::string gpu = {};  // If this is set, it becomes CUDA_VISIBLE_DEVICES.
   bool is_shown = false;
@@ -86,6 +86,8 @@ struct ProcessInfo {
   std::uint64_t touched_bytes = 0;  // Its page faults have covered so much memory.
 };
 std::vector<ProcessInfo> all_processes();  // of this machine
+// Returns the child of this process that is `pid` or an ancestor of `pid`, or 0 if there is none.
+pid_t child_above(pid_t pid);
 
 // Makes this process the parent of every orphaned descendant, also of daemons.
 void adopt_orphans();

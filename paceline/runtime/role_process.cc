@@ -135,6 +135,7 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
     backend = core::lockstep::holds_replica(**checkpoint) ? Backend::Lockstep : Backend::Policy;
   }
   core::CoordinatorOptions options = store::coordinator_options(config);
+  if (process.job().term > 0) options.quorum = {};  // The first step lies in the past.
   options.codes = &core::coded::library();
   options.history = {
       .resume = std::move(*checkpoint), .term = process.job().term, .before = process.job().before};
@@ -153,6 +154,7 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
                    .compression = config.sync.compression,
                    .code = config.code.scheme == "none" ? "" : config.code.scheme,
                    .timeouts = options.timeouts,
+                   .quorum = options.quorum,
                    .checkpoints = options.checkpoints,
                    .history = options.history},
       .with_policy = std::move(options),

@@ -116,6 +116,7 @@ Status RunProcess::begin() {
   }
   fcntl(in_.get(), F_SETFL, fcntl(in_.get(), F_GETFL) | O_NONBLOCK);
   if (const Status job = read_job(); !job) return job;
+  if (embedded_ != nullptr) send({.pid = getpid()});
   folder_.link = job_.link;
   if (!log_.is_open()) log_ = open_log(folder(), self_);  // The folder has moved meanwhile.
   auto config = store::read_run_spec(folder().config().string());

@@ -13,6 +13,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/net/address.h"
+#include "paceline/net/interfaces.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -78,7 +79,8 @@ Json request_json(const net::JoinToken& proxy, const Json& question, Duration ti
 std::string successor_address(const std::string& address) {
   auto parsed = net::parse_address(address).value_or(net::Address{});
   const std::string& host = parsed.host;
-  if (!host.starts_with("127.") && host != "::1" && host != "localhost") parsed.host = "0.0.0.0";
+  if (!host.starts_with("127.") && host != "::1" && host != "localhost")
+    parsed.host = net::any_host(host);
   return net::to_string(parsed);
 }
 

@@ -825,7 +825,8 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.evaluation.every_samples = config.train.eval_every_samples;
   options.evaluation.target_accuracy = config.train.target_accuracy;
   options.evaluation.stop_at_target = config.train.stop_at_target;
-  options.quorum = {cluster.min_machines, from_seconds(cluster.join_timeout)};
+  options.quorum = {cluster.min_machines, from_seconds(cluster.join_timeout),
+                    std::chrono::seconds(15)};
   options.timeouts.start = from_seconds(cluster.start_timeout);
   options.timeouts.silence = from_seconds(cluster.lost_after);
   options.timeouts.hang = from_seconds(cluster.hang_after);

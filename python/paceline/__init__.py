@@ -2,6 +2,8 @@
 
 `paceline.prepare`
     Makes a PyTorch script a worker of `paceline run`.
+`paceline.notebook_launcher`
+    Starts such a run from a notebook, with a function instead of a script.
 `paceline.lightning`, `paceline.ray`
     The same for Lightning, and on a Ray cluster.
 `paceline.sync`
@@ -17,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from paceline import codes, lightning, ray, sim, sync
+    from paceline.notebook import notebook_launcher
     from paceline.script import Optimizer, Sampler, batch_size, epochs, is_main, prepare, rank, save, size, status, steps, weight
     from paceline.session import Session
     from paceline.trainer import TrainerCallback
@@ -52,6 +55,7 @@ __all__ = [
     "epochs",
     "is_main",
     "lightning",
+    "notebook_launcher",
     "prepare",
     "rank",
     "ray",
@@ -73,6 +77,6 @@ def __getattr__(name: str) -> Any:
     if name in ("codes", "lightning", "ray", "sim", "sync"):
         return importlib.import_module(f"paceline.{name}")
     if name in __all__:
-        module = {"Session": "session", "TrainerCallback": "trainer"}.get(name, "script")
+        module = {"Session": "session", "TrainerCallback": "trainer", "notebook_launcher": "notebook"}.get(name, "script")
         return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))
     raise AttributeError(f"module 'paceline' has no attribute {name!r}")

@@ -75,9 +75,7 @@ class Code:
     """
 
     def __init__(self, spec: str, workers: int, seed: int = 1) -> None:
-        self._code = _paceline.make_code(
-            _text("spec", spec), _count("workers", workers, 1, 1024), _count("seed", seed, 0, 2**64 - 1)
-        )
+        self._code = _paceline.make_code(_text("spec", spec), _count("workers", workers, 1, 1024), _count("seed", seed, 0, 2**64 - 1))
         self.spec: str = self._code.spec
         self.is_exact = not self._code.is_approximate
         shape = self._code.shape
@@ -144,9 +142,7 @@ class Code:
     def _gradients(self, gradients: Any) -> NDArray[Any]:
         array = _real("gradients", gradients)
         if array.ndim != 2 or len(array) != self.partitions:
-            raise InvalidArgument(
-                f"gradients has the shape {array.shape}", f"({self.partitions}, size): a row a partition"
-            )
+            raise InvalidArgument(f"gradients has the shape {array.shape}", f"({self.partitions}, size): a row a partition")
         return array
 
     def __repr__(self) -> str:
@@ -193,17 +189,13 @@ class Sketch:
             raise TypeError(f"shape is {shape!r}; it must be (rows, columns)") from None
         self.shape = _count("shape", rows, 1, 2**24), _count("shape", columns, 1, 2**24)
         self.rank = _count("rank", rank, 1, min(self.shape))
-        self._sketch = _paceline.LayerSketch(
-            code._code, *self.shape, self.rank, _count("seed", seed, 0, 2**64 - 1)
-        )
+        self._sketch = _paceline.LayerSketch(code._code, *self.shape, self.rank, _count("seed", seed, 0, 2**64 - 1))
 
     def encode(self, worker: int, gradients: Any) -> NDArray[Any]:
         """What that worker sends. gradients: array [k, rows, columns]."""
         array = _real("gradients", gradients).astype(numpy.float32)
         if array.shape != (self.code.partitions, *self.shape):
-            raise InvalidArgument(
-                f"gradients has the shape {array.shape}", f"{(self.code.partitions, *self.shape)}"
-            )
+            raise InvalidArgument(f"gradients has the shape {array.shape}", f"{(self.code.partitions, *self.shape)}")
         worker = _count("worker", worker, 0, self.code.workers - 1)
         mine = [numpy.ascontiguousarray(each).reshape(-1) for each in array[self.code.assignment[worker]]]
         if not numpy.isfinite(mine).all():
@@ -220,8 +212,6 @@ class Sketch:
         sent = [_real("payloads", payloads[worker]).astype(numpy.float32) for worker in survivors]
         for worker, each in zip(survivors, sent):
             if each.ndim != 1:
-                raise InvalidArgument(
-                    f"payloads have the shape {each.shape} for worker {worker}", "a flat array, as encode() makes it"
-                )
+                raise InvalidArgument(f"payloads have the shape {each.shape} for worker {worker}", "a flat array, as encode() makes it")
         total = numpy.frombuffer(self._sketch.decode(survivors, sent), numpy.float32)
         return total.reshape(self.shape).copy()

@@ -1,20 +1,28 @@
-"""What `paceline run` tells a script, and the worker's library. This module does not need PyTorch."""
+"""What `paceline run` tells a script, the worker's library, and the program. This module does not need PyTorch."""
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import dataclasses
 import functools
 import json
 import os
 import pathlib
+import shutil
+import stat
+import sys
 from typing import Any, cast
 
-from paceline.errors import InvalidArgument, Unavailable
+from paceline.errors import InvalidArgument, NotFound, Unavailable
 
-__all__ = ["Settings", "Signatures", "ask_for_status", "declare", "library", "settings"]
+__all__ = ["Settings", "Signatures", "ask_for_status", "declare", "library", "program", "settings", "variables"]
 
 Signatures = dict[str, tuple[type | None, list[type]]]
+
+# Ray or a notebook may run in a job of a scheduler. `paceline run` would then believe that the scheduler has started it.
+_SCHEDULER_VARIABLES = {"RANK", "WORLD_SIZE", "TORCHELASTIC_RUN_ID", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
+_SCHEDULER_VARIABLES |= {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES"}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -38,6 +46,9 @@ class Settings:
         """Reads the JSON of PACELINE_WORKER."""
         try:
             values = json.loads(text)
+            if "pipes" in values:
+                values["from_launcher"] = _pipe(values["from_launcher"], values["pipes"][0], os.O_RDONLY)
+                values["to_launcher"] = _pipe(values["to_launcher"], values["pipes"][1], os.O_WRONLY)
             return cls(**{each.name: values[each.name] for each in dataclasses.fields(cls) if each.name in values})
         except (ValueError, TypeError):
             raise InvalidArgument(
@@ -45,9 +56,38 @@ class Settings:
             ) from None
 
 
+def _pipe(descriptor: int, path: str, mode: int) -> int:
+    """Returns a descriptor of the launcher's pipe. A wrapper such as `conda run` closes the inherited one."""
+    with contextlib.suppress(OSError):
+        if stat.S_ISFIFO(os.fstat(descriptor).st_mode):
+            return descriptor
+    try:
+        return os.open(path, mode)
+    except OSError as error:
+        raise Unavailable(
+            f"the program that has started Python has closed the pipes to `paceline run`, and {path} cannot be opened: {error.strerror}",
+            "put that program first, and `paceline run` after it",
+        ) from None
+
+
 # The variable is removed, so that child processes do not act as workers.
 _text = os.environ.pop("PACELINE_WORKER", "")
 settings: Settings | None = Settings.parse(_text) if _text else None
+
+
+def program() -> str:
+    """Returns the path of the program `paceline` that belongs to this package, in a wheel or in a build tree."""
+    package = pathlib.Path(__file__).parent
+    path = shutil.which("paceline", path=os.pathsep.join(map(str, [package / "bin", package.parent.parent / "bin", *os.get_exec_path()])))
+    if path is None:
+        raise NotFound(f"the package in {package} has no program `paceline`", "install Paceline's wheel")
+    return path
+
+
+def variables(**more: str) -> dict[str, str]:
+    """Returns the environment in which the program starts a run of its own, with this same Python."""
+    kept = {name: value for name, value in os.environ.items() if name not in _SCHEDULER_VARIABLES}
+    return kept | {"PACELINE_PYTHON": sys.executable} | more
 
 
 @functools.cache

@@ -16,7 +16,6 @@ import pathlib
 import secrets
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -28,7 +27,7 @@ import ray.train
 from ray import cloudpickle
 
 import paceline
-from paceline import _compat
+from paceline import _compat, environment
 from paceline.errors import InvalidArgument
 
 __all__ = ["Trainer", "report"]
@@ -37,8 +36,6 @@ _POLL_SECONDS = 0.5
 _REPORTS_VARIABLE = "RAY_REPORTS_TO"  # It names the folder that `report` writes to.
 _REPORTS_FILE = "reports.jsonl"
 _TAIL = 2000  # An error quotes so many characters of the first worker's output.
-# Ray may run in a job of Slurm or Open MPI. Paceline would then believe that the job scheduler has started it.
-_SCHEDULER_VARIABLES = {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
 
 
 def report(metrics: Mapping[str, Any], checkpoint: ray.train.Checkpoint | None = None) -> None:
@@ -249,15 +246,11 @@ class _Machine:
 
     def _start(self, words: list[str], token: str) -> None:
         """Starts `paceline`. The token goes into the environment, because other users can read a command line."""
-        program = shutil.which("paceline")
-        command = [program] if program else [sys.executable, "-m", "paceline"]
-        environment = {name: value for name, value in os.environ.items() if name not in _SCHEDULER_VARIABLES}
-        environment |= {"PACELINE_PYTHON": sys.executable, "PACELINE_JOIN": token, _REPORTS_VARIABLE: str(self._reports)}
         with (self._home / "output").open("ab") as output:
             self._process = subprocess.Popen(
-                [*command, *words, str(self._home / "train_fn.py")],
+                [environment.program(), *words, str(self._home / "train_fn.py")],
                 cwd=self._home,
-                env=environment,
+                env=environment.variables(PACELINE_JOIN=token, **{_REPORTS_VARIABLE: str(self._reports)}),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,

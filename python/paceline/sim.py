@@ -82,9 +82,7 @@ def _plain(value: Any) -> Any:
 def _cluster_of_file(path: Path) -> Cluster:
     if not path.exists():
         names = ", ".join(profile.name for profile in profiles())
-        raise NotFound(
-            f"there is no cluster and no file '{path}'", f"the profiles are {names}"
-        )
+        raise NotFound(f"there is no cluster and no file '{path}'", f"the profiles are {names}")
     if path.is_dir():
         path = path / "decisions.jsonl"
         if not path.exists():
@@ -158,8 +156,7 @@ class Comparison:
         self._dict: dict[str, Any] = json.loads(result.json)
         names = {field.name for field in fields(PolicyOutcome)}
         self.policies = [
-            PolicyOutcome(**{key: value for key, value in policy.items() if key in names})
-            for policy in self._dict["policies"]
+            PolicyOutcome(**{key: value for key, value in policy.items() if key in names}) for policy in self._dict["policies"]
         ]
         self.cluster: str = self._dict["cluster"]
         self.workers: int = self._dict["workers"]
@@ -226,9 +223,7 @@ class Comparison:
             columns=["policy", "seed", "seconds", "samples", "test_accuracy", "test_loss"],
         )
 
-    def plot_steps(
-        self, policy: str, seconds: float | None = None, ax: matplotlib.axes.Axes | None = None
-    ) -> matplotlib.axes.Axes:
+    def plot_steps(self, policy: str, seconds: float | None = None, ax: matplotlib.axes.Axes | None = None) -> matplotlib.axes.Axes:
         """A row for each worker with its steps; pale ones were never applied. Where nothing is drawn,
         the worker waits, or its step was called off (`k_sync`).
 
@@ -270,10 +265,7 @@ class Comparison:
         for outcome in self.policies:
             late = "/".join(f"{outcome.staleness[q]:.0f}" for q in ("p50", "p95", "max"))
             accuracy = "" if outcome.test_accuracy is None else f"  accuracy {outcome.test_accuracy:.4f}"
-            lines.append(
-                f"{outcome.policy:{width}}  {outcome.batches_per_second:9.2f}  "
-                f"{outcome.wait_share_mean:7.1%}  {late}{accuracy}"
-            )
+            lines.append(f"{outcome.policy:{width}}  {outcome.batches_per_second:9.2f}  {outcome.wait_share_mean:7.1%}  {late}{accuracy}")
         return "\n".join([*lines, *(f"{policy}: {why}" for policy, why in self.failed.items())])
 
     def __repr__(self) -> str:

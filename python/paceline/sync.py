@@ -292,10 +292,7 @@ def _plain_fields(who: str, fields: tuple[Any, ...]) -> tuple[Any, ...]:
 
 def _fields(method: str, policy: Policy, decision: object) -> tuple[Any, ...]:
     if not isinstance(decision, Decision):
-        raise TypeError(
-            f"{type(policy).__name__}.{method}() returned {decision!r}; it must return a "
-            "paceline.sync.Decision"
-        )
+        raise TypeError(f"{type(policy).__name__}.{method}() returned {decision!r}; it must return a paceline.sync.Decision")
     return decision.apply, decision.drop, decision.cancel, decision.release, decision.reason
 
 
@@ -359,9 +356,7 @@ def _factory(policy: str | Callable[[], SyncPolicy]) -> Callable[[], str | Polic
     return make
 
 
-def check_contract(
-    policy: str | Callable[[], SyncPolicy], *, seed: int = 1, events: int = 20_000
-) -> None:
+def check_contract(policy: str | Callable[[], SyncPolicy], *, seed: int = 1, events: int = 20_000) -> None:
     """Tests a policy with random conversations.
 
     Each push must be applied or dropped once. Only workers that are in and wait may be released.
@@ -381,9 +376,7 @@ def check_contract(
     ContractError
         Says what is broken, with the shortest conversation found that shows it.
     """
-    _paceline.check_contract(
-        _factory(policy), _count("seed", seed, 0, 2**64 - 1), _count("events", events, 1, 2**40)
-    )
+    _paceline.check_contract(_factory(policy), _count("seed", seed, 0, 2**64 - 1), _count("events", events, 1, 2**40))
 
 
 def make_policy(spec: str) -> SyncPolicy:

@@ -378,7 +378,7 @@ def test_one_open_port_is_enough_and_each_trouble_is_named(hosts, tmp_path):
             (key, other, "its script is not the run's"),
             ("10.77.0.1", None, "this is no ADDRESS:PORT/TOKEN"),
         ]:
-            machine = join(hosts, 1, tmp_path, wrong, script=script)
+            machine = join(hosts, 1, tmp_path, wrong, "--set", "cluster.join_timeout=0", script=script)
             assert machine.wait(300) != 0
             assert sentence in (tmp_path / "1/err").read_text()
         assert "may not join: its script is not the run's" in (tmp_path / "0/err").read_text()
@@ -417,3 +417,20 @@ def test_a_slow_way_for_a_large_model_is_named_with_its_rate(hosts, tmp_path):
         said = re.search(r"carries about ([\d.]+) Mbit a second, so the model of 4 MB", (tmp_path / "1/err").read_text())
         assert 0 < float(said.group(1)) < 5
         second.kill()
+
+
+@pytest.mark.full
+def test_hosts_with_only_ipv6_use_the_line_that_the_run_prints(hosts, tmp_path):
+    for i, name in enumerate(hosts.names):
+        inside(name, "ip", "-4", "address", "flush", "dev", "eth0")
+        inside(name, "ip", "address", "add", f"fd77::{i + 1}/64", "dev", "eth0", "nodad")
+    (tmp_path / "train.py").write_text(SCRIPT)
+    run = hosts.start(0, tmp_path / "0", BIN / "paceline", "run", "--open", "--min-machines", 2, *SPLIT, tmp_path / "train.py", tmp_path, 1)
+    try:
+        key = wait_for("an invitation", lambda: re.search(r"paceline join (\S+) ", (tmp_path / "0/err").read_text())).group(1)
+        assert key.startswith("[fd77::1]:7077/")
+        other = hosts.start(1, tmp_path / "1", BIN / "paceline", "join", key, tmp_path / "train.py", tmp_path, 1)
+        assert (other.wait(300), run.wait(300)) == (0, 0)
+        assert trained(tmp_path, 1)
+    finally:
+        run.terminate()

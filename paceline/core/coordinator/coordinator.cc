@@ -226,6 +226,7 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
   const Failure failure = failure_of(died);
   lower_memory_limit(metrics_.stats(), out_, died);
   if (!died.returns) roster_.ended(worker);
+  if (!died.returns && startup_) startup_->quorum().ended(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   if (training_ && training_->is_leaving(worker)) {
     remove(worker, std::nullopt);
@@ -246,6 +247,7 @@ void Coordinator::on(const SlotsAdded& added) {
                  "a code counts on the workers it was made for");
   checkpointer_.take_at_least_every(kCheckpointForOtherHosts);
   roster_.add_slots(added.workers);
+  if (startup_) startup_->quorum().add_machine(added.workers);
   metrics_.resize(std::max(roster_.slots(), static_cast<std::uint32_t>(stats().workers.size())));
   if (training_) training_->resize(roster_.slots());
 }

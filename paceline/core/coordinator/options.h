@@ -69,6 +69,7 @@ struct CheckpointOptions {
 struct QuorumOptions {
   std::uint32_t machines = 1;
   Duration timeout = std::chrono::minutes(30);
+  Duration grace{};  // It also waits this long for further machines that have joined already.
 };
 
 struct RecordingOptions {

@@ -68,7 +68,14 @@ Startup::Outcome Startup::advance() {
   }
   const std::uint32_t ready = roster_.ready_count();
   const bool are_enough = options_.start_workers != 0 && ready >= options_.start_workers;
-  if (are_enough || (roster_.awaited_count() == 0 && ready > 0)) return begin();
+  if (!are_enough && (roster_.awaited_count() > 0 || ready == 0)) return Waiting{};
+  if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
+  return begin();
+}
+
+std::optional<Startup::Outcome> Startup::await_quorum() {
+  if (quorum_.is_met(out_, [&](WorkerId id) { return roster_.is_ready(id); })) return std::nullopt;
+  if (quorum_.failure()) return *quorum_.failure();
   return Waiting{};
 }
 
@@ -109,7 +116,7 @@ Startup::Outcome Startup::tick(bool is_stopping) {
     return outcome;
   }
   const Duration waited = out_.now() - waits_since_;
-  if (reminder_.is_due(out_.now())) {
+  if (reminder_.is_due(out_.now()) && !roster_.missing().empty()) {
     out_.log(Level::Warning,
              cat("still waiting for ", roster_.missing(), " after ", seconds_text(waited),
                  " (up to ", seconds_text(options_.timeouts.start), ")"));
@@ -125,6 +132,7 @@ Startup::Outcome Startup::tick(bool is_stopping) {
                 cat("not all were there after ", seconds_text(options_.timeouts.start), ": ",
                     roster_.missing(), " missing; see logs/ of the run")};
   }
+  if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
   for (std::uint32_t w = 0; is_first && options_.start_workers == 0 && w < roster_.slots(); ++w) {
     if (!roster_.is_awaited({w})) continue;
     failures_.note(failure_of(worker_node({w}), FailureCause::Late,

@@ -7,13 +7,15 @@
 #include "paceline/core/coordinator/calibration.h"
 #include "paceline/core/coordinator/failure_log.h"
 #include "paceline/core/coordinator/recovery.h"
+#include "paceline/core/quorum.h"
 
 namespace paceline::core {
 
 // The first stage of a coordinator. It waits for the servers and for enough workers, recovers the
 // run's state, and calibrates if the plan needs that. Then it hands the state over.
 //
-// Invariant: it gives a state or a reason to stop within options.timeouts.start of each wait.
+// Invariant: it gives a state or a reason to stop within options.timeouts.start of each wait. The
+// wait for other machines has the limits of options.quorum.
 class Startup {
  public:
   struct Parts {
@@ -34,6 +36,7 @@ class Startup {
 
   // Null: the recovery is over.
   Recovery* recovery() { return recovery_ ? &*recovery_ : nullptr; }
+  Quorum& quorum() { return quorum_; }
   bool is_calibrating() const { return calibration_.is_running(); }
 
   void take(std::uint32_t server, const protocol::Held& held);
@@ -47,6 +50,7 @@ class Startup {
   Outcome tick(bool is_stopping);
 
  private:
+  std::optional<Outcome> await_quorum();  // Null: the machines are there.
   Outcome begin();
   void choose(const Timings& timings);
 
@@ -60,6 +64,7 @@ class Startup {
   std::optional<Recovery> recovery_;
   std::optional<RunState> state_;  // from the recovery
   Calibration calibration_;
+  Quorum quorum_{options_.quorum, options_.workers};
   Time waits_since_{};
   Reminder reminder_;
 };

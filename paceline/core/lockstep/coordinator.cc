@@ -221,6 +221,12 @@ void Coordinator::on(const ProcessDied& died) {
          is_failure ? std::optional(failure_of(died.node, FailureCause::Connection, died.cause))
                     : std::nullopt);
   members_.died(died);
+  if (!died.returns) quorum_.ended({died.node.index});
+}
+
+void Coordinator::on(const SlotsAdded& added) {
+  members_.add_slots(added.workers);
+  quorum_.add_machine(added.workers);
 }
 
 // ---- time ----
@@ -277,7 +283,7 @@ bool Coordinator::may_start() {
   const Duration waited = out_.now() - began_;
   const Duration limit =
       options_.history.term == 0 ? options_.timeouts.start : options_.timeouts.silence;
-  if (training_ && (awaited.empty() || waited >= limit)) return true;
+  if (training_ && (awaited.empty() || waited >= limit)) return has_quorum();
   std::vector<std::string> names;
   for (const WorkerId worker : awaited) names.push_back(to_string(worker_node(worker)));
   if (waited >= options_.timeouts.start) {
@@ -288,6 +294,16 @@ bool Coordinator::may_start() {
                                  " (up to ", seconds_text(limit), ")"));
   }
   return false;
+}
+
+// A worker can get a part of the first step once it has reported and its link is measured.
+bool Coordinator::has_quorum() {
+  const bool is_met = quorum_.is_met(out_, [&](WorkerId worker) {
+    const Presence* const presence = members_.find(worker);
+    return presence != nullptr && presence->is_willing() && members_.has_link(worker);
+  });
+  if (quorum_.failure()) finish(*quorum_.failure());
+  return is_met;
 }
 
 void Coordinator::advance() {

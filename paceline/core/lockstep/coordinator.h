@@ -6,6 +6,7 @@
 
 #include "paceline/core/hang_detector.h"
 #include "paceline/core/lockstep/training.h"
+#include "paceline/core/quorum.h"
 
 namespace paceline::core::lockstep {
 
@@ -31,7 +32,7 @@ class Coordinator {
   void on(const PeerDown& down);
   void on(const TimerFired& fired);
   void on(const ProcessDied& died);
-  void on(const SlotsAdded& added) { members_.add_slots(added.workers); }
+  void on(const SlotsAdded& added);
   void on(const StopRequested& request);
   void on(const Saved& saved);
   void on(const SaveNow&);
@@ -47,6 +48,7 @@ class Coordinator {
   Status admit(WorkerId worker, const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<Failure> failure);
   bool may_start();
+  bool has_quorum();
   void advance();
   void end(Stop reason);
   void advance_ending();
@@ -59,6 +61,7 @@ class Coordinator {
   RunStats stats_;
   Members members_;
   HangDetector hangs_{options_.timeouts.hang, out_, stats_};
+  Quorum quorum_{options_.quorum, members_.size()};
   std::optional<protocol::Enroll> script_;  // The first worker of this host has described it.
   std::optional<Training> training_;        // It exists from then on.
   std::map<WorkerId, Presence> early_;      // These have enrolled before.

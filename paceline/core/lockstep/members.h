@@ -61,6 +61,7 @@ class Members {
   void take(WorkerId worker, const protocol::Probe& probe, std::size_t model_bytes);
   // The worker has made so many steps like the one that it reports.
   void observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps);
+  bool has_link(WorkerId worker) const { return members_[worker.value].link.has_value(); }
   // It is null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId worker, const sync::Batching& batch) const;
   // Forgets what is known of workers that have sat out for long, so that they get another trial.

@@ -18,6 +18,7 @@ struct Options {
   std::optional<Compression> compression = {};  // of local steps. If it is null, the run chooses.
   std::string code = {};
   Timeouts timeouts = {};
+  QuorumOptions quorum = {};
   CheckpointOptions checkpoints = {};
   RecordingOptions recording = {};
   // `resume` is the newest checkpoint, also after the death of a coordinator.

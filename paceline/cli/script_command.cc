@@ -1,0 +1,130 @@
+#include "paceline/cli/script_command.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <span>
+#include <utility>
+
+#include <unistd.h>
+
+#include "paceline/base/hash.h"
+#include "paceline/base/text.h"
+#include "paceline/cli/python.h"
+#include "paceline/runtime/process.h"
+#include "paceline/store/run_folder.h"
+
+namespace paceline::cli {
+namespace {
+
+// Prints the file that `python -m` would run, or nothing. It first tries without running the
+// packages on the way, because their imports may take long.
+constexpr const char* kFindModule = R"(
+import importlib.util, sys
+def find(name, runs_packages):
+    path = ""
+    for part in [*name.split("."), "__main__"]:
+        path += "." + part if path else part
+        spec = importlib.util.find_spec(path)
+        if spec is None or spec.submodule_search_locations is None:
+            return spec if path.startswith(name) else None
+        if not runs_packages:
+            sys.modules.setdefault(path, importlib.util.module_from_spec(spec))
+known, answer, sys.stdout = set(sys.modules), sys.stdout, sys.stderr
+spec = find(sys.argv[1], False)
+for name in set(sys.modules) - known:
+    del sys.modules[name]
+spec = spec or find(sys.argv[1], True)
+print(spec.origin if spec else "", file=answer)
+)";
+
+// The line that names the interpreter does not count, because installers write a local path there.
+std::string fingerprint(std::string_view text) {
+  if (text.starts_with("#!")) text.remove_prefix(std::min(text.find('\n'), text.size()));
+  Sha256 hash;
+  hash.update(std::as_bytes(std::span(text)));
+  return hash.hex();
+}
+
+Status find_module(const std::string& name, Script& script) {
+  const auto origin = run_python(script.python, kFindModule, name);
+  if (!origin || trim(*origin).empty()) {
+    return fail(Code::NotFound, cat(script.python, " finds no module ", name, " to run"),
+                "write package.module, and start in the folder above the package or install it",
+                "-m");
+  }
+  // A module in an archive has no file of its own.
+  script.sha256 = fingerprint(store::read_file(std::string(trim(*origin))).value_or(name));
+  script.arguments.insert(script.arguments.begin(), "-m");
+  return {};
+}
+
+Status find_file(const std::string& name, bool is_executable, Script& script) {
+  const auto text = store::read_file(name);
+  if (!text) return fail(text.error());
+  script.sha256 = fingerprint(*text);
+  if (!is_executable) return {};
+  if (!text->starts_with("#!") && !text->starts_with("\177ELF")) {
+    return fail(Code::InvalidArgument, cat(name, " does not name its interpreter"),
+                "begin it with a line such as #!/bin/sh", "--no-python");
+  }
+  if (access(name.c_str(), X_OK) != 0) {
+    return fail(Code::InvalidArgument, cat(name, " is not executable"),
+                cat("type: chmod +x ", quoted(name)), "--no-python");
+  }
+  script.program = store::absolute_path(name);
+  script.arguments.erase(script.arguments.begin());
+  return {};
+}
+
+// Only the name counts, because each installer writes a console script in its own way.
+Status find_command(const std::string& name, Script& script) {
+  script.program = name.find('/') == name.npos ? find_in_path(name) : "";
+  if (script.program.empty()) {
+    return fail(Code::NotFound, cat("there is no file ", name, ", and no such command in PATH"),
+                "fix the path, or put -m before the name of a module", "SCRIPT");
+  }
+  script.sha256 = fingerprint(name);
+  script.arguments.erase(script.arguments.begin());
+  return {};
+}
+
+}  // namespace
+
+Result<Script> find_script(const ScriptArgs& args) {
+  if (args.script.empty()) {
+    return fail(Code::InvalidArgument, "a script is missing",
+                "name it last, followed by its arguments", "SCRIPT");
+  }
+  if (args.is_module && args.no_python) {
+    return fail(Code::InvalidArgument, "only Python can run a module",
+                "leave out -m or --no-python", "--no-python");
+  }
+  const auto python = find_python();
+  if (!python && !args.no_python) return fail(python.error());
+  const auto gpus = static_cast<std::uint32_t>(runtime::visible_gpus().size());
+  Script script{.program = python.value_or(""),
+                .arguments = args.script,
+                .python = python.value_or("python3"),
+                .workers = args.workers.value_or(std::max(1U, gpus))};
+  if (script.workers == 0) {
+    return fail(Code::InvalidArgument, "nobody trains with 0 workers", "take 1 or more", "-np");
+  }
+  const std::string& name = args.script.front();
+  std::error_code error;
+  const Status found = args.is_module ? find_module(name, script)
+                       : std::filesystem::is_regular_file(name, error)
+                           ? find_file(name, args.no_python, script)
+                           : find_command(name, script);
+  if (!found) return fail(found.error());
+  return script;
+}
+
+std::string script_words(const ScriptArgs& args) {
+  std::vector<std::string> words;
+  if (args.is_module) words.emplace_back("-m");
+  if (args.no_python) words.emplace_back("--no-python");
+  for (const std::string& word : args.script) words.push_back(quoted(word));
+  return join(words, " ");
+}
+
+}  // namespace paceline::cli

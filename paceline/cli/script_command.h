@@ -1,0 +1,28 @@
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/cli/commands.h"
+
+namespace paceline::cli {
+
+// This host starts so many workers with this command.
+struct Script {
+  std::string program;
+  std::vector<std::string> arguments;
+  std::string python;  // Paceline's own helpers run with this interpreter.
+  std::string sha256;  // All machines of a run have the same one.
+  std::uint32_t workers = 1;
+};
+
+// Finds what SCRIPT names: a Python file, a module with -m, an executable file with --no-python, or
+// else a command in PATH.
+Result<Script> find_script(const ScriptArgs& args);
+
+// Returns the words that start the same script on another machine, quoted for a shell.
+std::string script_words(const ScriptArgs& args);
+
+}  // namespace paceline::cli

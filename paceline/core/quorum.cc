@@ -1,0 +1,65 @@
+#include "paceline/core/quorum.h"
+
+#include <chrono>
+#include <string>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core {
+namespace {
+
+constexpr Duration kRepeatQuorumNotice = std::chrono::minutes(1);
+
+}  // namespace
+
+void Quorum::add_machine(std::uint32_t workers) {
+  machines_.push_back({slots_, workers});
+  slots_ += workers;
+}
+
+Quorum::Count Quorum::count(const std::function<bool(WorkerId)>& is_ready) const {
+  Count found;
+  for (const Machine& machine : machines_) {
+    bool has_ready = false;
+    bool has_starting = false;
+    for (WorkerId id{machine.first}; id.value < machine.first + machine.workers; ++id.value) {
+      has_ready = has_ready || is_ready(id);
+      has_starting = has_starting || (!is_ready(id) && !ended_.contains(id));
+    }
+    if (has_starting) ++found.starting;
+    if (has_ready && !has_starting) ++found.ready;
+  }
+  return found;
+}
+
+bool Quorum::is_met(Outbox& out, const std::function<bool(WorkerId)>& is_ready) {
+  if (is_met_ || failure_) return is_met_;
+  if (!since_) since_ = out.now();
+  const Duration waited = out.now() - *since_;
+  const Count now = count(is_ready);
+  if (now.ready >= options_.machines) {
+    is_met_ = now.starting == 0 || waited >= options_.grace;
+    if (is_met_ && told_) out.log(Level::Warning, cat(now.ready, " machines are ready"));
+    return is_met_;
+  }
+  const std::string state = cat(
+      now.ready, " of ", options_.machines, now.ready == 1 ? " is ready" : " are ready",
+      now.starting == 0 ? ""
+                        : cat(", ", now.starting, now.starting == 1 ? " is" : " are", " starting"));
+  const std::uint32_t missing = options_.machines - now.ready;
+  const std::string wanted = cat(missing, missing == 1 ? " more machine" : " more machines");
+  if (waited >= options_.timeout) {
+    failure_ = {ExitCode::Failed,
+                cat("the run has waited ", fixed(to_seconds(waited), 0), " s for ", wanted, " (",
+                    state, "), and has trained nothing. Start the other machines, lower ",
+                    "--min-machines, or wait longer with --set cluster.join_timeout=SECONDS")};
+  } else if (told_ != now || out.now() - told_at_ >= kRepeatQuorumNotice) {
+    told_ = now;
+    told_at_ = out.now();
+    out.log(Level::Warning, cat("waiting up to ", fixed(to_seconds(options_.timeout - waited), 0),
+                                " s for ", wanted, " (", state, ")"));
+  }
+  return false;
+}
+
+}  // namespace paceline::core

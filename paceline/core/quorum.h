@@ -1,0 +1,57 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <set>
+#include <vector>
+
+#include "paceline/core/coordinator/options.h"
+#include "paceline/core/outbox.h"
+
+namespace paceline::core {
+
+// Decides whether a run has the machines for its first step. Both coordinators ask it once their
+// own workers are ready. Each `paceline join` counts as one machine.
+//
+// A machine is ready when at least one of its workers is ready, and all its others have ended.
+//
+// Invariant: the wait ends within the longer of the two limits in QuorumOptions. A quorum that was
+// met stays met.
+class Quorum {
+ public:
+  // The first `own` workers run on this host.
+  Quorum(QuorumOptions options, std::uint32_t own) : options_(options), slots_(own) {}
+
+  void add_machine(std::uint32_t workers);
+  void ended(WorkerId worker) { ended_.insert(worker); }  // Its process does not come back.
+
+  // Returns true if training may begin. Otherwise it tells the user what the run waits for.
+  bool is_met(Outbox& out, const std::function<bool(WorkerId)>& is_ready);
+  // This is set once too few machines have come in time.
+  const std::optional<Stop>& failure() const { return failure_; }
+
+ private:
+  struct Machine {
+    std::uint32_t first = 0;
+    std::uint32_t workers = 0;
+  };
+  struct Count {
+    std::uint32_t ready = 1;  // This host is ready.
+    std::uint32_t starting = 0;
+    bool operator==(const Count&) const = default;
+  };
+  Count count(const std::function<bool(WorkerId)>& is_ready) const;
+
+  QuorumOptions options_;
+  std::uint32_t slots_;
+  std::vector<Machine> machines_;
+  std::set<WorkerId> ended_;
+  std::optional<Time> since_;
+  std::optional<Count> told_;
+  Time told_at_{};
+  bool is_met_ = false;
+  std::optional<Stop> failure_;
+};
+
+}  // namespace paceline::core

@@ -1,0 +1,56 @@
+#include "paceline/core/quorum.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+namespace paceline::core {
+namespace {
+
+class QuorumTest : public testing::Test {
+ protected:
+  bool is_met_at(Quorum& quorum, int second) {
+    out_.begin(std::chrono::seconds(second), outputs_);
+    return quorum.is_met(out_, [&](WorkerId id) { return ready_.contains(id.value); });
+  }
+  std::string said() const { return std::get<Log>(outputs_.back()).text; }
+
+  Outbox out_;
+  Outputs outputs_;
+  std::set<std::uint32_t> ready_;
+};
+
+TEST_F(QuorumTest, CountsAMachineWhenAllItsLivingWorkersAreReady) {
+  Quorum quorum({.machines = 3, .timeout = std::chrono::seconds(100)}, 2);
+  quorum.add_machine(2);
+  quorum.add_machine(1);
+  quorum.ended({4});  // The run has refused this machine.
+  ready_ = {2};
+  EXPECT_FALSE(is_met_at(quorum, 0));
+  EXPECT_EQ(said(), "waiting up to 100 s for 2 more machines (1 of 3 is ready, 1 is starting)");
+  quorum.ended({3});
+  EXPECT_FALSE(is_met_at(quorum, 1));
+  quorum.add_machine(1);
+  ready_.insert(5);
+  EXPECT_TRUE(is_met_at(quorum, 2));
+  ready_.clear();
+  EXPECT_TRUE(is_met_at(quorum, 200));
+}
+
+TEST_F(QuorumTest, GivesUpAfterItsTimeout) {
+  Quorum quorum({.machines = 2, .timeout = std::chrono::seconds(100)}, 1);
+  EXPECT_FALSE(is_met_at(quorum, 50));
+  EXPECT_FALSE(is_met_at(quorum, 149));
+  EXPECT_FALSE(quorum.failure());
+  EXPECT_FALSE(is_met_at(quorum, 150));
+  EXPECT_THAT(quorum.failure().value().why, testing::HasSubstr("100 s for 1 more machine"));
+}
+
+TEST_F(QuorumTest, WaitsBrieflyForAMachineThatItDoesNotNeed) {
+  Quorum quorum({.timeout = {}, .grace = std::chrono::seconds(15)}, 1);
+  quorum.add_machine(1);
+  EXPECT_FALSE(is_met_at(quorum, 0));
+  EXPECT_TRUE(is_met_at(quorum, 15));
+}
+
+}  // namespace
+}  // namespace paceline::core

@@ -1,0 +1,20 @@
+#pragma once
+
+#include <string>
+#include <string_view>
+#include <vector>
+
+namespace paceline::net {
+
+// Returns the numeric addresses at which other machines may reach this one. The most likely one
+// comes first, and IPv4 comes before IPv6.
+std::vector<std::string> own_hosts();
+
+// Returns the host at which a port listens on all network cards: "0.0.0.0" or "::". It is "::" if
+// this machine has only IPv6, or if `known_host` is an IPv6 address. The user's IPv4 network may be
+// private while IPv6 is public, so a port opens for IPv6 only in these cases.
+std::string any_host(std::string_view known_host = {});
+
+inline bool is_ipv6(std::string_view host) { return host.find(':') != host.npos; }
+
+}  // namespace paceline::net
