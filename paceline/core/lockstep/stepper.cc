@@ -28,6 +28,7 @@ Stepper::Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
     : out_(out),
       pool_(pool),
       units_(script.units),
+      is_open_ended_(script.epoch_steps == 0),
       tensors_(script.tensors),
       layout_(script.tensors),
       ids_(script.process_id),
@@ -118,6 +119,15 @@ Action Stepper::begin_step(std::uint64_t until) {
     return Action::ReadModel;
   }
   if (assign.mode == protocol::Mode::Whole) skip_steps_of_others(*round);
+  // The round reaches past the end of a stream. The barrier after it ends the epoch.
+  if (is_open_ended_ && position_.step >= until && !assign.is_extra) {
+    if (assign.mode == protocol::Mode::Whole) position_.step = until;
+    cut();
+    if (!round->is_over()) {
+      abandon(assign.round);
+      return Action::Wait;
+    }
+  }
   if (round->is_over()) return merge().value_or(Action::Wait);
   if (position_.step >= until && !assign.is_extra) return Action::Return;
   turn_ = {.step = position_.step, .mode = assign.mode, .is_extra = assign.is_extra};

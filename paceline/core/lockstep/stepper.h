@@ -170,6 +170,7 @@ class Stepper {
   Outbox& out_;
   BufferPool& pool_;
   std::uint64_t units_;
+  bool is_open_ended_;  // The script finds the end of an epoch only when it gets there.
   std::vector<Tensor> tensors_;
   Layout layout_;
   std::optional<ScriptCode> code_;  // The rounds in `rounds_` have this code, if any.

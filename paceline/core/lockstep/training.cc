@@ -373,8 +373,10 @@ void Training::hold_barrier() {
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     if (!presence.is_willing() || !holds(worker, lead->position, false)) continue;
-    loop = std::max(loop.value_or(std::pair(0, 0)),
-                    std::pair(presence.report->epoch, presence.report->until));
+    const std::pair own(presence.report->epoch, presence.report->until);
+    // It is enough that one worker has found the end of a stream.
+    const bool is_same_stream = loop && loop->first == own.first && script_.epoch_steps == 0;
+    loop = is_same_stream ? std::min(*loop, own) : std::max(loop.value_or(own), own);
   }
   const std::uint64_t trained = count_of(lead->position.trained);
   is_complete_ = is_complete_ || (!loop && trained > 0 && ended_after_ >= trained);
