@@ -156,7 +156,6 @@ class LightningLoop:
         loop = self._loop = fit.epoch_loop
         self._accumulates = self._is_complete = self._zeroes = self._validates = False
         self._is_validation_due = loop._should_check_val_fx
-        self._is_first_epoch = True
         usual_start, make_zero_grad = fit.on_advance_start, loop.automatic_optimization._make_zero_grad_fn
 
         def start() -> None:
@@ -167,13 +166,10 @@ class LightningLoop:
             begin_epoch()
             usual_start()
 
-        def run(fetcher: Any) -> None:
-            if not self._is_first_epoch:
-                iter(fetcher)
-            self._is_first_epoch = False
-            run_epoch(batch for batch, _, _ in iter(fetcher.__next__, None))
+        def batches(fetcher: Any) -> Iterator[Any]:
+            yield from (batch for batch, _, _ in fetcher)
 
-        fit.on_advance_start, loop.run = start, run
+        fit.on_advance_start, loop.run = start, lambda fetcher: run_epoch(batches(fetcher))
         loop._should_accumulate = lambda: self._accumulates
         loop._num_ready_batches_reached = lambda: self._is_complete
         loop._should_check_val_fx = lambda _: self._validates
@@ -183,6 +179,12 @@ class LightningLoop:
     def batches(self) -> tuple[int, int]:
         """So many batches were begun in this epoch, and in all epochs."""
         return self._loop.batch_progress.current.ready, self._loop.batch_progress.total.ready
+
+    @property
+    def batches_of_open_epoch(self) -> int:
+        """A checkpoint has completed so many batches of the epoch that the training goes on with."""
+        is_open = self._fit.epoch_progress.current.started > self._fit.epoch_progress.current.processed
+        return int(self._loop.batch_progress.current.ready) if is_open else 0
 
     @property
     def wants_to_stop(self) -> bool:

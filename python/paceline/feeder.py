@@ -54,18 +54,20 @@ class Feeder:
         self.session = session
         self.accumulation = accumulation
         self.is_shared = loader is not None
-        self.length = 0  # An epoch of the shared loader has so many micro-batches.
-        self._first: Turn | None = None  # `begin_epoch` has begun this turn.
         if loader is not None:
-            self.length = min(len(loader), limit or len(loader))
-            session.use_loader(loader, accumulation, keeps_passes=accumulation == 1, limit=self.length)
+            session.use_loader(loader, accumulation, keeps_passes=accumulation == 1, limit=limit)
         elif session.settings.rank:
             seed_apart(session.settings.rank)
         else:
             logger.warning(
                 "paceline: the workers cannot share this data, so each one trains whole batches of what it reads. Give each worker "
-                "other data, for example by adding paceline.rank() to the seed of the stream"
+                "other data, for example by adding paceline.rank() to the seed of the samplers"
             )
+
+    @property
+    def length(self) -> int:
+        """This is `Session.epoch_batches`."""
+        return self.session.epoch_batches
 
     @property
     def is_main(self) -> bool:
@@ -93,10 +95,8 @@ class Feeder:
         while True:
             run_epoch = 0 if session.run_epoch == TRAINING_OVER else session.run_epoch
             session.begin_epoch(max(session.epoch + 1, session.progress.epoch, run_epoch))
-            turn = session.next_turn()
-            if turn or not session.is_behind:
+            if session.await_turn() or not session.is_behind:
                 break
-        self._first = turn or session.dummy_turn()
 
     def next_work(self, own_data: Iterator[Any]) -> Work | None:
         """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
@@ -105,8 +105,7 @@ class Feeder:
         """
         session = self.session
         if self.is_shared:
-            turn, self._first = self._first or session.next_turn(), None
-            if turn is None:
+            if (turn := session.next_turn(or_dummy=True)) is None:
                 return None
             window = self.accumulation if _is_added(turn) else min(self.accumulation, self.length - turn.index * self.accumulation)
             return Work(turn, turn.passes, [session.read(each) for each in turn.passes], window, [each.weight for each in turn.passes])
@@ -122,14 +121,15 @@ def _is_added(turn: Turn) -> bool:
     return turn.assignment is None or turn.assignment.is_extra
 
 
-def start_lazily(loader: DataLoader[Any]) -> None:
+def start_lazily(loader: DataLoader[Any], skips_first: bool = False) -> None:
     """Makes `iter(loader)` do nothing until the first batch is read.
 
     A framework calls `iter` on a loader that the session reads instead. That must start no processes, and draw no random numbers.
+    With `skips_first` the first loop is empty, because Lightning reads a batch of a stream ahead.
     """
-    start = type(loader).__iter__
+    start, loops = type(loader).__iter__, itertools.count(not skips_first)
 
     def batches(self: DataLoader[Any]) -> Iterator[Any]:
         yield from start(self)
 
-    _compat.override(loader, "__iter__", batches)
+    _compat.override(loader, "__iter__", lambda self: batches(self) if next(loops) else iter(()))

@@ -16,9 +16,11 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat, environment
 from paceline.feeder import Feeder, Work, start_lazily
+from paceline.backend import ENDLESS
 from paceline.errors import InvalidArgument
 from paceline.order import can_share
 from paceline.session import Session, current
+from paceline.stream import is_stream
 
 __all__ = ["Strategy"]
 
@@ -28,7 +30,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     The workers divide the batches of each optimizer step, by whole batches where `accumulate_grad_batches` allows it. `global_step`,
     `current_epoch` and the schedulers are those of the run. A loss that `training_step` logs is that of this worker's part.
-    The workers cannot divide an `IterableDataset` or several loaders, so each worker then trains on what it reads.
+    The workers cannot divide several loaders, so each worker then trains on what it reads.
 
     All workers validate, so that early stopping and schedulers decide alike. Worker 0 logs and saves. On the other workers `fit()` raises
     `SystemExit(0)` at its end, so the rest of the script runs once.
@@ -68,7 +70,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
 
     def process_dataloader(self, dataloader: object) -> object:
         if environment.settings and isinstance(dataloader, DataLoader) and self.lightning_module and self.lightning_module.trainer.training:
-            start_lazily(dataloader)
+            start_lazily(dataloader, skips_first=is_stream(dataloader))
         return dataloader
 
     def on_train_start(self) -> None:
@@ -105,15 +107,19 @@ class _Fit:
         self._pass: tuple[Work, int] | None = None
         self._seen = 0  # The loop has passed so many batches of the script's epoch.
         self._epoch_start = self._loop.batches[1]  # So many batches came before this epoch.
-        limit = int(trainer.num_training_batches) if is_shared else None
+        limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
         self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit)
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
         session.add(module, *trainer.optimizers, *(each.scheduler for each in trainer.lr_scheduler_configs), *([scaler] if scaler else []))
         # With manual optimization, global_step counts the calls of all optimizers, and a step of the run is a batch.
-        session.start_at(trainer.global_step if self._is_automatic else self._epoch_start)
+        step = trainer.global_step if self._is_automatic else self._epoch_start
+        if session.stream:  # The step does not tell the epoch of a stream.
+            session.start_at(step, trainer.current_epoch, -(-self._loop.batches_of_open_epoch // self.feeder.accumulation))
+        else:
+            session.start_at(step)
         session.progress.calls = trainer.global_step
-        limits = [(trainer.max_epochs or 0) * session.epoch_steps, trainer.max_steps if self._is_automatic else 0]
+        limits = [0 if session.stream else (trainer.max_epochs or 0) * session.epoch_steps, trainer.max_steps if self._is_automatic else 0]
         session.options.last_step = min((each for each in limits if each > 0), default=0)
         for each in trainer.lr_scheduler_configs if self._is_automatic else ():
             self.feeder.expect(each.scheduler, each.interval if each.frequency == 1 else "other")
@@ -133,7 +139,7 @@ class _Fit:
         feeder.begin_epoch()
         if feeder.is_shared:
             self._loop.set_epoch(session.epoch)
-            self._epoch_start = session.epoch * feeder.length
+            self._epoch_start = session.progress.epoch_start * feeder.accumulation if session.stream else session.epoch * feeder.length
             self._seen = self._trained_batches()
         else:
             self._epoch_start, self._seen = self._loop.batches[1], 0
@@ -156,7 +162,7 @@ class _Fit:
         if feeder.is_shared:
             session.leave_epoch()
             end = self._trained_batches()
-            is_complete = end == feeder.length
+            is_complete = end == feeder.length or session.epoch < session.progress.epoch
         else:
             is_complete = not is_cut and not session.is_done
             if trainer.should_stop or loop.wants_to_stop or trainer.current_epoch + 1 == trainer.max_epochs:
@@ -175,7 +181,7 @@ class _Fit:
             raise InvalidArgument("accumulate_grad_batches has changed during the training", "use one value for all epochs")
         for number, (one, batch) in enumerate(zip(work.passes, work.batches)):
             index = end - 1 if one.exchanges else min(first + number, end - 1)
-            is_last = one.exchanges and work.turn.counts and end == self._trainer.num_training_batches
+            is_last = one.exchanges and work.turn.counts and end == (self.feeder.length or self._trainer.num_training_batches)
             self._loop.set_batches(index, self._epoch_start + index, is_last)
             self._set_steps(0 if work.turn.counts or not self._is_automatic else -1)
             self._session.begin_pass(one)
@@ -200,8 +206,9 @@ class _Fit:
     def _trained_batches(self) -> int:
         """The run has trained so many batches of this epoch."""
         progress, feeder = self._session.progress, self.feeder
-        steps = progress.step - progress.epoch_start if progress.epoch == self._session.epoch else self._session.epoch_steps
-        return min(steps * feeder.accumulation, feeder.length)
+        if progress.epoch != self._session.epoch:
+            return self._seen if self._session.stream else feeder.length
+        return min((progress.step - progress.epoch_start) * feeder.accumulation, feeder.length)
 
     def _set_steps(self, shift: int = 0, loggers_shift: int = 0) -> None:
         progress = self._session.progress

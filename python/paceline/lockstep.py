@@ -12,7 +12,7 @@ from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint
 
 import torch
 
-from paceline import process
+from paceline import process, saving
 from paceline.backend import Assignment, Enrollment, Part, Pause, Reason
 from paceline.environment import Settings, Signatures, declare
 from paceline.errors import InvalidArgument
@@ -122,7 +122,7 @@ class LockstepBackend:
     def await_mean(self) -> float | None:
         weight = c_double()
         while (outcome := self._library.paceline_lockstep_await_mean(weight)) == _Outcome.WAIT:
-            pass  # Python looks for signals between two calls.
+            saving.show_wait()  # Python looks for signals between two calls.
         return weight.value if outcome == _Outcome.MEAN else None
 
     def _by_step(self, begin: int, end: int) -> Iterator[Part]:
@@ -137,6 +137,7 @@ class LockstepBackend:
         while True:
             action, state = question(), b""
             if action == _Action.WAIT:
+                saving.show_wait()
                 continue
             if action == _Action.READ_MODEL:
                 self._replica.read_model(self._flat)

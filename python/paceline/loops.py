@@ -13,7 +13,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat, watchdog
+from paceline import _compat, stream, watchdog
 from paceline.errors import InvalidArgument
 from paceline.generators import mix_seed, seed_all
 from paceline.process import logger
@@ -33,17 +33,26 @@ class EpochLoop:
         self._loop: object = None  # This marks the newest loop. Python may close an older one late.
         self._first_turn: Turn | None = None
         self._next_epoch: int | None = None
+        self._skipped = 0  # `enter` has left out so many epochs since the last loop.
         self._error: BaseException | None = None  # The next loop raises it.
 
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from this one on that the run has not left. The next loop trains it."""
         session = self._session
         if not session.has_joined:
-            self._begin(epoch)
+            self._look_at(epoch)
         while session.is_behind and not session.is_done:
-            self._begin(session.run_epoch)
+            self._look_at(session.run_epoch)
         self._next_epoch = max(epoch, session.progress.epoch)
+        self._skipped += self._next_epoch - epoch
         return self._next_epoch
+
+    def _look_at(self, epoch: int) -> None:
+        if self._session.stream:  # The script has not called `set_epoch` yet.
+            self._session.begin_epoch(epoch)
+            self._session.await_turn()
+        else:
+            self._begin(epoch)
 
     def _begin(self, epoch: int | None = None) -> Turn | None:
         """Begins an epoch, and returns its first turn. If the script has only looked at that turn, it comes again."""
@@ -53,7 +62,8 @@ class EpochLoop:
             raise error
         epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
         if not self._is_looking() or epoch not in (None, session.epoch):
-            session.begin_epoch(epoch)
+            if not session.is_awaited or epoch != session.epoch:
+                session.begin_epoch(epoch)
             self._first_turn = session.next_turn(or_dummy=True)
         return self._first_turn
 
@@ -65,11 +75,10 @@ class EpochLoop:
 class LoaderLoop(EpochLoop):
     """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
 
-    def __init__(self, session: Session, loader: DataLoader[Any], accumulation: int) -> None:
+    def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
         super().__init__(session)
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
-        session.use_loader(inner, accumulation)
-        self._length = len(loader)
+        session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation)
         whole = type(loader).__iter__
         parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
         # Without gradients the script evaluates on its training data, and needs all of it.
@@ -81,6 +90,9 @@ class LoaderLoop(EpochLoop):
 
         session, last, passes_left = self._session, None, 0
         loader.begin()
+        if session.stream:
+            loader.set_epoch(loader.iteration + self._skipped)
+            self._skipped = 0
         try:
             with contextlib.closing(self._batches()) as batches:
                 for batch in batches:
@@ -92,6 +104,7 @@ class LoaderLoop(EpochLoop):
                     ends_early = turn.index + 1 >= session.epoch_steps or len(turn.passes) != session.division.accumulation
                     loader.end_of_dataloader = ends_early and passes_left == 0
                     yield batch if loader.device is None else send_to_device(batch, loader.device)
+            loader.iteration += session.stream is not None
         finally:
             loader.end()
 
@@ -136,7 +149,7 @@ class LoaderLoop(EpochLoop):
         if not window:
             return max(0, min(missed, progress.open_steps * accumulation))
         # A script finds the end of a short last window by comparing its count with len(loader).
-        return missed if self._length % window and 0 < missed <= _MAX_DUMMIES else missed % window
+        return missed if self._session.epoch_batches % window and 0 < missed <= _MAX_DUMMIES else missed % window
 
 
 class HiddenLoop(EpochLoop):

@@ -14,7 +14,7 @@ from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 from paceline.errors import InvalidArgument
 from paceline.generators import Generators
 
-__all__ = ["Order", "can_share"]
+__all__ = ["Order", "Seeds", "can_share"]
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
 _RESEEDED = 64  # From here on, `foreign_seeds` stands for a call of `manual_seed`.
@@ -22,8 +22,10 @@ _RESEEDED = 64  # From here on, `foreign_seeds` stands for a call of `manual_see
 
 def can_share(loader: object) -> bool:
     """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
-    if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset):
+    if not isinstance(loader, DataLoader):
         return False
+    if isinstance(loader.dataset, IterableDataset):
+        return True
     try:
         return 0 < len(loader) <= _MAX_BATCHES
     except TypeError:
@@ -71,28 +73,57 @@ class _Draw(NamedTuple):
     attributes: dict[tuple[int, str], Any]  # and the samplers have these.
 
 
-class Order:
+class Seeds:
+    """Follows the generator from which a loader draws its seeds.
+
+    Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of these seeds at an
+    epoch's first step, and `foreign_seeds` skips them. If the script has seeded the generator anew, they agree on `_RESEEDED` plus that
+    seed instead.
+    """
+
+    def __init__(self, loader: DataLoader[Any]) -> None:
+        self.foreign_seeds = 0
+        self.run_seed: int | None = None  # If it is set, each epoch's order follows from it alone.
+        self._generator: torch.Generator = loader.generator or torch.default_generator
+        self._mark = self._generator.get_state()
+
+    def count_foreign_seeds(self) -> int:
+        """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
+        trial = torch.Generator(self._generator.device)
+        trial.set_state(self._mark)
+        self._mark = self._generator.get_state()
+        for count in range(_RESEEDED):
+            if torch.equal(trial.get_state(), self._mark):
+                return count
+            _draw_seed(trial)
+        seed = self._generator.initial_seed()
+        return _RESEEDED + seed if seed < 2**32 and torch.equal(trial.manual_seed(seed).get_state(), self._mark) else 0
+
+    def skip_seeds(self, count: int) -> None:
+        """Does to the generator what `count_foreign_seeds` has seen."""
+        if count >= _RESEEDED:
+            self._generator.manual_seed(count - _RESEEDED)
+        for _ in range(count if count < _RESEEDED else 0):
+            _draw_seed(self._generator)
+
+
+class Order(Seeds):
     """Keeps a private copy of the generators that a loader draws from.
 
     The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
-    differ. Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of these
-    seeds at an epoch's first step, and `foreign_seeds` skips them. If the script itself loops over this loader (`is_hidden`), the seed
-    of that loop is one of them. If the script has seeded the generator anew, they agree on `_RESEEDED` plus that seed instead.
+    differ. If the script itself loops over this loader (`is_hidden`), the seed of that loop is a foreign seed.
     """
 
     def __init__(self, loader: DataLoader[Any], is_hidden: bool = False, limit: int | None = None) -> None:
+        super().__init__(loader)
         self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
-        self._generator: torch.Generator = loader.generator or torch.default_generator
         self._generators = Generators(loader)
         self._draws_seed_again = not is_hidden and not loader.persistent_workers
         self._limit = limit if limit and limit < len(loader) else None
         self.length = self._limit or len(loader)
-        self.foreign_seeds = 0
-        self.run_seed: int | None = None  # If it is set, each epoch's order follows from it alone.
         self._states: list[Any] = []  # The generators had them before the current epoch.
         self._draws_seed = not is_hidden
         self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
-        self._mark = self._generator.get_state()
         self._samplers = [self._sampler, getattr(self._sampler, "sampler", None)]
         self._attributes: dict[tuple[int, str], Any] = {}  # The samplers had them before the current epoch.
         self._drawn: _Draw | None = None
@@ -124,10 +155,7 @@ class Order:
                     self._generators.load(self._states)
                 else:
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
-                if self.foreign_seeds >= _RESEEDED:
-                    self._generator.manual_seed(self.foreign_seeds - _RESEEDED)
-                for _ in range(self.foreign_seeds if self.foreign_seeds < _RESEEDED else 0):
-                    _draw_seed(self._generator)
+                self.skip_seeds(self.foreign_seeds)
                 iterator = iter(self._sampler)
                 if self._draws_seed or self.run_seed is not None:
                     _draw_seed(self._generator)
@@ -151,18 +179,6 @@ class Order:
             assert self._drawn
             self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
             self._attributes = dict(self._drawn.attributes)
-
-    def count_foreign_seeds(self) -> int:
-        """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
-        trial = torch.Generator(self._generator.device)
-        trial.set_state(self._mark)
-        self._mark = self._generator.get_state()
-        for count in range(_RESEEDED):
-            if torch.equal(trial.get_state(), self._mark):
-                return count
-            _draw_seed(trial)
-        seed = self._generator.initial_seed()
-        return _RESEEDED + seed if seed < 2**32 and torch.equal(trial.manual_seed(seed).get_state(), self._mark) else 0
 
     def digest(self, epoch: int) -> int:
         """Returns a checksum of some of the epoch's batches."""

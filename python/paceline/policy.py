@@ -15,7 +15,7 @@ from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void
 
 import torch
 
-from paceline import process
+from paceline import process, saving
 from paceline.backend import ENDLESS, Assignment, Enrollment, Part, Pause, Reason
 from paceline.environment import Settings, Signatures, declare
 from paceline.errors import InvalidArgument
@@ -41,7 +41,7 @@ _SIGNATURES: Signatures = {
 }
 _MAX_SHARDS = 1000  # cluster.servers has the same limit.
 _MAX_CACHED_VIEWS = 16  # The worker reuses its buffers.
-_ENDLESS_EPOCH = 2**40  # The run's stream has epochs of this length if the workers share no loader.
+_ENDLESS_EPOCH = 2**40  # The run's stream has epochs of this length if the workers share no loader, or one of unknown length.
 
 # This has the values of paceline/trainers/embedded/exchange.h.
 _Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE GRADIENT FETCH RESTORE OVER", start=0)
@@ -110,7 +110,8 @@ class PolicyBackend:
         for optimizer in replica.optimizers:
             optimizer.register_step_post_hook(self._note_weights)
         progress = replica.progress
-        progress.epoch_start = progress.run_start  # The stream begins with an epoch, so an interrupted one begins anew.
+        if enrollment.epoch_steps:
+            progress.epoch_start = progress.run_start  # The stream begins with an epoch, so an interrupted one begins anew.
         self._last_step = progress.run_start + enrollment.last_step if enrollment.last_step else 0
         self._join(settings)
 
@@ -125,13 +126,15 @@ class PolicyBackend:
             self._is_restored = False
             return Pause(Reason.RESTORED, reached)
         if answer == _Answer.TRAIN:
-            self._trained_epoch = epoch
             step = progress.step - progress.run_start
             # An earlier position is the batch of a lost worker. The schedulers have counted it already.
             return dataclasses.replace(self._whole(position), step=max(step, position), is_extra=position < step)
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
         is_at_end = self._rank == 0 or progress.run_start + reached == self._last_step
-        ahead = (progress.run_start + reached - is_at_end - progress.epoch_start) // (self._enrollment.epoch_steps or _ENDLESS_EPOCH)
+        if steps := self._enrollment.epoch_steps:
+            ahead = (progress.run_start + reached - is_at_end - progress.epoch_start) // steps
+        else:  # The script must read each epoch to find its end.
+            ahead = int(reached - is_at_end >= until)
         if self._trained_epoch == epoch or ahead <= (self._trained_epoch is not None):
             return Pause(Reason.COMPLETE, until)
         return Pause(Reason.BEHIND, reached, progress.epoch + ahead)
@@ -156,6 +159,7 @@ class PolicyBackend:
         return True
 
     def end_step(self, sample: Sequence[float]) -> None:
+        self._trained_epoch = self._replica.progress.epoch
         if not self._is_pushed:
             if self._servers and self._replica.progress.open_steps:
                 self._servers.check_skipped()
@@ -207,6 +211,10 @@ class PolicyBackend:
         except (ValueError, KeyError, TypeError, OverflowError):
             raise InvalidArgument(f"the run has begun at {text.value!r:.80}", "use the same version of Paceline on all machines") from None
         progress = self._replica.progress
+        if not self._enrollment.epoch_steps:
+            self._is_restored |= step != progress.run_start or (not progress.epoch_start and epoch != progress.epoch)
+            progress.run_start, progress.epoch = step, progress.epoch if progress.epoch_start else epoch
+            return
         epoch_start = step + (progress.epoch - epoch) * self._enrollment.epoch_steps
         if (step, epoch_start) != (progress.run_start, progress.epoch_start):
             if progress.step == step:  # The script counts only epochs, and its schedulers have the steps of those.
@@ -227,6 +235,7 @@ class PolicyBackend:
         """Repeats the question, and serves the requests for the replica, until the session has something to do."""
         while (answer := question()) not in (_Answer.TRAIN, _Answer.RETURN, _Answer.OVER):
             if answer == _Answer.WAIT:
+                saving.show_wait()
                 continue
             rates, state = [], b""
             if answer == _Answer.READ:

@@ -14,6 +14,7 @@ from paceline import _compat, state
 from paceline.errors import InvalidArgument
 from paceline.order import Order
 from paceline.schedules import Schedule
+from paceline.stream import Stream
 from paceline.tensors import FlatModel, FlatView
 
 __all__ = ["Progress", "Replica"]
@@ -50,7 +51,7 @@ class Replica:
     optimizers: list[Optimizer]
     schedules: list[Schedule]
     scalers: list[torch.amp.GradScaler]
-    order: Order | None
+    order: Order | Stream | None
     progress: Progress
     after_refresh: Callable[[], object] | None = None
     _is_broken: bool = False  # The model that was read last is not finite.

@@ -27,12 +27,13 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 import torch
 from torch.utils.data import DataLoader, Dataset
 
-from paceline import environment
+from paceline import environment, saving
 from paceline.errors import InvalidArgument, Unavailable
 from paceline.generators import seed_apart
 from paceline.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
 from paceline.order import can_share
 from paceline.session import Options, current
+from paceline.stream import is_reading, is_stream
 
 if TYPE_CHECKING:
     from torch.utils.hooks import RemovableHandle
@@ -62,13 +63,13 @@ def in_run() -> bool:
 
 
 def rank() -> int:
-    """Returns this worker's number, from 0."""
-    return environment.settings.rank if environment.settings else 0
+    """Returns this worker's number, from 0. A shared `IterableDataset` gets 0, because all workers read the same stream."""
+    return environment.settings.rank if environment.settings and not is_reading() else 0
 
 
 def size() -> int:
-    """Returns how many workers there are now. It asks the run once a second at most."""
-    if environment.settings is None:
+    """Returns how many workers there are now. It asks the run once a second at most. A shared `IterableDataset` gets 1."""
+    if environment.settings is None or is_reading():
         return 1
     if time.monotonic() > _script.size_time + 1:
         with contextlib.suppress(Unavailable):
@@ -170,16 +171,19 @@ def weight(count: float | torch.Tensor) -> None:
 def save(obj: object, path: str | os.PathLike[str]) -> None:
     """Calls `torch.save` on the main worker only. The file is written whole or not at all.
 
+    When it returns on a worker of the main worker's machine, the file is whole and can be loaded. Such a worker waits until the main
+    worker has saved, or has gone on without saving, for 10 minutes at most. If there is no file then, it writes its own object. It never
+    replaces a file. The main worker does not wait. On other machines, `save` does nothing.
+
     Raises
     ------
     OSError
         The file cannot be written.
     """
-    if is_main():
-        target = pathlib.Path(path)
-        part = target.with_name(target.name + ".part")
-        torch.save(obj, part)
-        part.replace(target)
+    if not in_run():
+        saving.write(obj, pathlib.Path(path))
+    elif board := saving.board():
+        board.save(obj, pathlib.Path(path), current().moment, current().is_behind)
 
 
 def prepare(
@@ -270,7 +274,7 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
     if not session.components.models:
         raise InvalidArgument("paceline.prepare() got no model", fix)
-    if loaders and can_share(loaders[0]):
+    if loaders and (can_share(loaders[0]) or is_stream(getattr(loaders[0], "loader", None))):
         _script.loop = LoaderLoop(session, loaders[0], accumulation)
     elif loaders and can_share(inner := getattr(loaders[0], "loader", None)):
         _script.loop = HiddenLoop(session, cast("DataLoader[Any]", inner))
@@ -363,6 +367,8 @@ def Sampler(data: DataLoader[Any] | Dataset[Any], batch_size: int = 1, shuffle: 
     4
     """
     loader = data if isinstance(data, DataLoader) else DataLoader(data, batch_size, shuffle, num_workers=num_workers)
-    if in_run() and can_share(loader):
+    if in_run() and is_stream(loader):
+        _script.loop = LoaderLoop(current(), loader, 1)
+    elif in_run() and can_share(loader):
         _script.loop = HiddenLoop(current(), loader)
     return loader if loader is data else loader.batch_sampler

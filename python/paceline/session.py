@@ -30,7 +30,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import environment, process, updates, watchdog
+from paceline import environment, process, saving, updates, watchdog
 from paceline.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Enrollment, Pause, Reason
 from paceline.coded import CodedBackend
 from paceline.components import Components
@@ -44,6 +44,7 @@ from paceline.process import logger
 from paceline.reader import Reader
 from paceline.replica import Progress, Replica
 from paceline.schedules import Schedule
+from paceline.stream import Stream, is_stream
 from paceline.tensors import FlatModel
 
 __all__ = ["Options", "Pass", "Session", "Turn", "current"]
@@ -138,8 +139,9 @@ class Session:
         self.restores = 0  # So often has the run replaced this worker's state.
         self.on_update: Callable[[Optimizer, bool], bool] | None = None  # See `before_update`.
         self._connect = connect
-        self._order: Order | None = None
-        self._reader: Reader | None = None
+        self._order: Order | Stream | None = None
+        self._reader: Reader | Stream | None = None
+        self._awaited: Assignment | None = None  # `await_turn` has got it, and `next_turn` has not begun it.
         self._joined: tuple[Backend, Replica, GradientAverager] | None = None
         self._guarded: list[Optimizer] = []
         self._pass: Pass | None = None
@@ -173,15 +175,23 @@ class Session:
 
         A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_passes`, and `Order` `is_hidden`.
         """
+        if is_stream(loader):
+            self._order = self._reader = stream = Stream(loader, accumulation, limit)
+            self.division = Division(stream.batch_size, accumulation, keeps_passes)
+            return
         self._order, self._reader = Order(loader, is_hidden, limit), Reader(loader, is_seeded=bool(self.settings.code))
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
         self.division = Division(size, accumulation, keeps_passes)
 
-    def start_at(self, step: int, epoch: int | None = None) -> None:
-        """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position."""
-        epochs, index = divmod(step, self.epoch_steps or ENDLESS)
+    def start_at(self, step: int, epoch: int | None = None, index: int | None = None) -> None:
+        """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position.
+
+        `index` is the step's number in its epoch. Without it, a stream is read from its first epoch on.
+        """
+        epochs, rest = divmod(step, self.epoch_steps or ENDLESS)
+        index = rest if index is None else min(index, step)
         self.progress = Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step)
         self.epoch = self.progress.epoch - 1
 
@@ -192,9 +202,24 @@ class Session:
         return self._joined is not None
 
     @property
+    def stream(self) -> Stream | None:
+        return self._order if isinstance(self._order, Stream) else None
+
+    @property
+    def epoch_batches(self) -> int:
+        """An epoch has so many batches. It is 0 without a shared loader, and ENDLESS until the end of a stream is in sight."""
+        return self._order.length if self._order else 0
+
+    @property
     def epoch_steps(self) -> int:
-        """An epoch has so many steps. It is 0 without a shared loader."""
-        return -(-self._order.length // self.division.accumulation) if self._order else 0
+        return -(-self.epoch_batches // self.division.accumulation)
+
+    @property
+    def moment(self) -> saving.Moment:
+        """The script is here."""
+        if self.turn:
+            return saving.Moment(self.epoch, self.turn.step)
+        return saving.Moment(self.epoch, self.progress.step if self._is_in_epoch else saving.AFTER_LOOP)
 
     @property
     def is_behind(self) -> bool:
@@ -205,6 +230,11 @@ class Session:
     def is_done(self) -> bool:
         """The run makes no more steps."""
         return self.run_epoch == TRAINING_OVER or 0 < self.options.last_step <= self.progress.step
+
+    @property
+    def is_awaited(self) -> bool:
+        """`await_turn` has found a turn, which has not begun."""
+        return self._awaited is not None
 
     @property
     def has_trained(self) -> bool:
@@ -234,6 +264,15 @@ class Session:
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self._is_in_epoch, self._has_had_turn = epoch, True, False
+        saving.show(epoch, -1)
+
+    def await_turn(self) -> bool:
+        """Waits until `next_turn` would return at once, and says whether the run has a step for this worker.
+
+        It does not read from a stream, so the script can still call `set_epoch`.
+        """
+        self._awaited = self._ask(may_read=False)
+        return self._awaited is not None
 
     def next_turn(self, or_dummy: bool = False) -> Turn | None:
         """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
@@ -244,20 +283,14 @@ class Session:
         if self._postponed:
             postponed, self._postponed = self._postponed, None
             return self._open(*postponed)
-        while self._is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
-            answer = self.backend.next(self.progress.epoch, self._until())
-            if isinstance(answer, Assignment):
-                return self._begin_turn(answer)
-            self._take(answer)
-            if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
-                self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
-            elif answer.reason is not Reason.RESTORED:
-                break
-        self._is_in_epoch = False
+        while assignment := self._ask(may_read=True):
+            if not self._is_past_stream(assignment):
+                return self._begin_turn(assignment)
         if or_dummy and not self._has_had_turn:
             return self.dummy_turn()
         if self._reader:
             self._reader.end_epoch()
+        saving.show(*self.moment)
         return None
 
     def dummy_turn(self, passes: int = 0) -> Turn:
@@ -332,6 +365,7 @@ class Session:
 
     def leave_epoch(self) -> None:
         """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
+        self._awaited = None
         if self._postponed:
             self.next_turn()
         if self.turn and self.turn.counts and not self.has_trained and self.backend.replicates:
@@ -351,6 +385,7 @@ class Session:
         if self._joined is None:
             return
         backend, replica, _ = self._joined
+        saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
         if has_failed and self._is_in_part:
             logger.warning(
                 "paceline: this worker had a part of the batch. If the script needs whole batches, pass split_batches=False to "
@@ -454,7 +489,7 @@ class Session:
             least=division.least,
             grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
             capacity=division.units,
-            epoch_steps=self.epoch_steps,
+            epoch_steps=0 if self.stream else self.epoch_steps,
             last_step=max(0, options.last_step - self.progress.run_start),
             samples=division.batch_size * division.accumulation if is_even else 0,
             local_steps=options.local_steps,
@@ -463,10 +498,42 @@ class Session:
             reads_ahead=-(-self._reader.depth // division.accumulation) if self._reader else 0,
         )
 
+    def _ask(self, may_read: bool) -> Assignment | None:
+        """Waits for the next assignment. Returns None at the end of the epoch."""
+        if awaited := self._awaited:
+            self._awaited = None
+            return awaited
+        while self._is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
+            if may_read:
+                self._catch_up()
+            answer = self.backend.next(self.progress.epoch, self._until())
+            if isinstance(answer, Assignment):
+                return answer
+            self._take(answer)
+            if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
+                self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
+            elif answer.reason is not Reason.RESTORED:
+                break
+        if may_read and self._is_in_epoch:
+            self._catch_up()
+        self._is_in_epoch = False
+        return None
+
+    def _catch_up(self) -> None:
+        """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
+        progress = self.progress
+        if self.stream and self.has_joined and progress.step > progress.epoch_start and not self.is_done:
+            self.stream.window(progress.step - progress.epoch_start)
+
+    def _is_past_stream(self, assignment: Assignment) -> bool:
+        """The run does not know where a stream ends. It learns that when the session asks again, with the true end of the epoch."""
+        index = self.progress.run_start + assignment.step - self.progress.epoch_start
+        return self.stream is not None and index > 0 and not assignment.is_extra and not self.stream.window(index)
+
     def _until(self) -> int:
         """Returns the run's first step after the replica's epoch."""
         end = self.progress.epoch_start + self.epoch_steps if self._order else ENDLESS
-        return max(0, min(end, self.options.last_step or end) - self.progress.run_start)
+        return max(0, min(min(end, self.options.last_step or end) - self.progress.run_start, ENDLESS))
 
     def _take(self, pause: Pause) -> None:
         self.replica.skip_to(self.progress.run_start + pause.step)
@@ -480,13 +547,26 @@ class Session:
 
     def _advance_epoch(self, epoch: int, skipped: int) -> None:
         progress = self.progress
-        if self._order and progress.step > progress.epoch_start:
-            self._order.advance(progress.epoch)
         # Without replicas all workers share one stream of whole epochs, wherever this script has left its loop.
         start = progress.step if self.backend.replicates else progress.epoch_start + (epoch - progress.epoch) * self.epoch_steps
+        if isinstance(self._order, Stream):
+            start = progress.epoch_start + self._leave_stream(self._order)
+        elif self._order and progress.step > progress.epoch_start:
+            self._order.advance(progress.epoch)
         progress.epoch, progress.epoch_start = epoch, start
         for schedule in self.replica.schedules:
             schedule.skip_epochs(skipped)
+
+    def _leave_stream(self, stream: Stream) -> int:
+        """Returns how many steps the epoch has had. Without replicas only the end of the stream ends it."""
+        steps = self.progress.step - self.progress.epoch_start
+        if steps:
+            stream.window(steps)
+        if not steps or (steps < self.epoch_steps and not self.backend.replicates):
+            return 0
+        steps = min(steps, self.epoch_steps)
+        stream.advance(steps)
+        return steps
 
     def _begin_turn(self, assignment: Assignment) -> Turn:
         progress = self.progress
@@ -494,16 +574,20 @@ class Session:
         step = progress.run_start + assignment.step
         self.replica.skip_to(step)
         is_void = self._order is not None and step == progress.epoch_start and not self._agree_on_order(self._order, assignment)
-        return self._open(Turn(step, progress.epoch, step - progress.epoch_start, self._passes(assignment), assignment), is_void)
+        turn = Turn(step, progress.epoch, step - progress.epoch_start, self._passes(assignment), assignment)
+        if self.stream and not assignment.is_extra and step + 1 != self.options.last_step:
+            self.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
+        return self._open(turn, is_void)
 
     def _open(self, turn: Turn, is_void: bool = False) -> Turn:
         exchange = turn.assignment.exchange if turn.assignment else None
         self.gradients.begin(exchange, is_void, turn.assignment.screen if turn.assignment and (turn.weight or exchange) else None)
         self._undo = None if turn.weight or exchange else self.replica.model.set_aside()
         self.turn, self._has_had_turn = turn, True
+        saving.show(*self.moment)
         return turn
 
-    def _agree_on_order(self, order: Order, assignment: Assignment) -> bool:
+    def _agree_on_order(self, order: Order | Stream, assignment: Assignment) -> bool:
         """Tells all workers how many seeds the first one has drawn for other loaders. Returns False if the step is void."""
         exchange = assignment.partition.run if assignment.partition else assignment.exchange
         if assignment.partition and not exchange:  # The first partition has done it.
@@ -532,6 +616,8 @@ class Session:
     def _window(self, run_step: int) -> Sequence[Any]:
         assert self._order
         progress, count = self.progress, self.division.accumulation
+        if isinstance(self._order, Stream):
+            return self._order.window(progress.run_start + run_step - progress.epoch_start)
         epochs, index = divmod(progress.run_start + run_step - progress.epoch_start, self.epoch_steps)
         if epochs and self._order.run_seed is None:
             return []  # The script has left that epoch early.

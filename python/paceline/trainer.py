@@ -34,8 +34,8 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
     With exact steps the logged loss is that of the whole batch. Otherwise it is that of worker 0's parts. `total_flos`,
     `num_input_tokens_seen` and the training metrics that a subclass adds count only worker 0's parts.
 
-    The workers cannot divide an `IterableDataset`, so each worker trains on what it reads. Trainers that generate their own samples, such
-    as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, every machine needs the checkpoint.
+    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, every
+    machine needs the checkpoint.
 
     Worker 0 logs, evaluates and saves. On the other workers `train()` raises `SystemExit(0)` at its end, so a later `save_pretrained()` or
     `push_to_hub()` runs once.
@@ -279,11 +279,15 @@ class _Training:
 
     def _share_by_tokens(self, work: Work) -> None:
         """The model takes the mean over the tokens of each micro-batch. So a part of a micro-batch counts by its share of these tokens."""
-        model, loader = self._trainer.model, self._loader
+        model = self._trainer.model
         for number, (one, batch) in enumerate(zip(work.passes, work.batches)):
             if one.weight and (work.window == 1 or one.whole) and (own := _count_tokens(model, batch)) is not None:
-                whole = 1 if work.window == 1 else _count_tokens(model, loader.collate_fn([loader.dataset[each] for each in one.whole]))
+                whole = 1 if work.window == 1 else _count_tokens(model, self._read(one.whole))
                 work.shares[number] = own / (whole or 1)
+
+    def _read(self, indices: Any) -> Any:
+        stream, loader = self._session.stream, self._loader
+        return stream.read(indices) if stream else loader.collate_fn([loader.dataset[each] for each in indices])
 
     def _show_step(self, control: TrainerControl) -> TrainerControl:
         """Puts the run's step into the state, and tells the callbacks if the step is new. What was due in skipped steps is due now."""
@@ -292,7 +296,8 @@ class _Training:
             transformers.DefaultFlowCallback().on_step_end(args, state, control)
         state.global_step, state.epoch = progress.step, progress.step / self._steps_in_epoch
         if feeder.is_shared:
-            state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / feeder.length)
+            length = self._steps_in_epoch * feeder.accumulation if self._session.stream else feeder.length
+            state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length)
         is_new, self._shown = progress.step > self._shown, progress.step
         return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control
 

@@ -70,7 +70,7 @@ class Gan(Module):
 
 class Stream(IterableDataset):
     def __iter__(self):
-        return iter(torch.ones(5, 3))
+        return iter(torch.randn(41, 3, generator=torch.Generator().manual_seed(1)))
 
 
 ACCUMULATES = dict(accumulate_grad_batches=3, gradient_clip_val=0.5)
@@ -129,6 +129,21 @@ def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kin
     assert [epoch for epoch, _ in main.validations] == [epoch for epoch, _ in alone.validations]
 
 
+def test_lightning_shares_a_stream_and_resumes_in_it(fit_in, tmp_path):
+    from fake_run import FakeRun
+
+    alone = fit(Module(), DataLoader(Stream(), 4), **ACCUMULATES)
+
+    def script(session, checkpoint=None):
+        saves = ModelCheckpoint(tmp_path, "{step}", every_n_train_steps=1, save_top_k=-1, enable_version_counter=False)
+        return fit_in(session, Module(), DataLoader(Stream(), 4), checkpoint, callbacks=[saves], **ACCUMULATES)
+
+    workers = FakeRun(lambda step: [7, 5] if step < 6 else [1, 9, 2]).train(script, 3)
+    assert workers[0].validations == alone.validations
+    workers += FakeRun(lambda _: [12]).train(lambda session: script(session, tmp_path / "step=6.ckpt"), 1)
+    assert max(distance(each.state_dict(), alone.state_dict()) for each in workers) < 1e-5
+
+
 def test_lightning_gives_the_weights_of_one_machine_under_a_gradient_code(fit_in):
     from fake_run import Partitions
 
@@ -157,8 +172,9 @@ def test_lightning_follows_the_steps_that_other_workers_make(fit_in):
     assert sparse.validations == alone.validations == [(0, 4), (1, 8), (2, 12)]
     assert max(sparse.steps) == pytest.approx(sorted(alone.steps)[9])
 
-    stream = fit_in(sparse_session(steps=[1, 2, 6, 8]), Module(), DataLoader(Stream()), max_steps=12, max_epochs=-1, **ACCUMULATES)
-    assert [step for _, step, _ in sorted(stream.steps)] == [1, 2, 6, 8] and stream.trainer.global_step == 12
+    for loader in DataLoader(Stream(), 4), torch.ones(5, 1, 3):
+        own = fit_in(sparse_session(steps=[1, 2, 6, 8]), Module(), loader, max_steps=12, max_epochs=-1, **ACCUMULATES)
+        assert [step for _, step, _ in sorted(own.steps)] == [1, 2, 6, 8] and own.trainer.global_step == 12
 
     with pytest.raises(InvalidArgument, match="reload_dataloaders_every_n_epochs"):
         fit_in(sparse_session(steps=[]), Module(), reload_dataloaders_every_n_epochs=1)

@@ -108,7 +108,20 @@ class Stream(torch.utils.data.IterableDataset):
         self.rows = rows
 
     def __iter__(self):
-        return itertools.islice(self.rows, 20)
+        return itertools.islice(self.rows, 39)
+
+
+def test_a_trainer_shares_a_stream_and_resumes_in_it(tmp_path):
+    def make(folder):
+        return make_trainer(tmp_path / folder, data=Stream, max_steps=7)
+
+    alone = make("alone")
+    alone.train()
+    run = fake_run(lambda step: [7, 5] if step < 3 else [1, 9, 2])
+    workers = run.train(lambda session: train(make(f"worker{session.settings.rank}"), session), 3)
+    checkpoint = str(tmp_path / "worker0/checkpoint-5")
+    workers += fake_run(lambda _: [5, 7]).train(lambda session: train(make("resumed"), session, resume_from_checkpoint=checkpoint), 2)
+    assert max(distance(each.model.state_dict(), alone.model.state_dict()) for each in workers) < 1e-5
 
 
 @pytest.mark.parametrize("data", [None, Stream])

@@ -123,12 +123,12 @@ class SparseBackend:
 
     def next(self, epoch, until):
         if self.steps and self.steps[0] < until:
-            self.step = self.steps.pop(0)
+            self.step, self.is_extra = self.steps[0], False
             return Assignment(self.step, "whole", [Part(self.step, 0, self.units)])
         self.step = until
         if until != self.extra_before:
             return self.flush()
-        self.extra_before = None
+        self.extra_before, self.is_extra = None, True
         return Assignment(until, "alone", [Part(until - 2, 2, self.units), Part(until - 3, 0, 1)], is_extra=True)
 
     def upcoming(self, after):
@@ -138,7 +138,7 @@ class SparseBackend:
         return False
 
     def end_step(self, sample):
-        pass
+        self.steps = [each for each in self.steps if each != self.step or self.is_extra]
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
