@@ -66,6 +66,12 @@ Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
     if (floors.size() == 1) floors.resize(script.workers, floors.front());
     more.push_back({"cluster.step_floor_ms", cat("[", join(floors), "]"), "--step-floor-ms"});
   }
+  if (args.accept_difference) {  // A follower adds its own to the leader's.
+    const std::string& before = spec.cluster.accept_difference;
+    more.push_back({"cluster.accept_difference",
+                    cat(before, before.empty() ? "" : ",", *args.accept_difference),
+                    "--accept-difference"});
+  }
   return apply_options(std::move(spec), args, std::move(more));
 }
 

@@ -32,6 +32,7 @@ struct ScriptArgs : ConfigArgs {
   std::optional<std::string> step_floor_ms;
   bool is_module = false;
   bool no_python = false;
+  std::optional<std::string> accept_difference;
 };
 struct RunArgs : ScriptArgs {
   OptionalValue open;  // "ADDRESS:PORT"

@@ -40,6 +40,8 @@ std::vector<Option> script_options(ScriptArgs& args) {
            &args.workers},
           {"--step-floor-ms T,...", "Imitates slow machines: the least time of a whole batch",
            &args.step_floor_ms},
+          {"--accept-difference NAME,...", "Machines may differ in: data, optimizer, schedule, ...",
+           &args.accept_difference},
           {"--set KEY=VALUE", "A key of the configuration; may come again", &args.set},
           {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
           {"--no-python", "SCRIPT is an executable, such as a shell script", &args.no_python},

@@ -78,6 +78,9 @@ class Joiner {
       return {exit_code_of(*problem_)};
     }
     if (leaving_ != ExitCode::Ok) return {leaving_};
+    if (std::ranges::any_of(members_, [](const Member& each) { return !!each.expelled; })) {
+      return {ExitCode::Failed};
+    }
     if (end_ != Standby::End::None) {
       const net::JoinToken& leader = standby_.leader();
       return {ExitCode::Failed, end_, leader.address.empty() ? proxy() : leader};
@@ -197,7 +200,7 @@ class Joiner {
       listen(*member);
       if (!member->end(ended->how)) continue;
       explainer_.note_memory_kill(*member);
-      const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None;
+      const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None && !member->expelled;
       if (!member->ended_well() && !member->has_left() && is_wanted) report_ending(*member);
     }
   }
@@ -207,6 +210,10 @@ class Joiner {
       auto event = parse_event(line);
       if (event && event->failed)
         member.stop_reason = {exit_code_of(*event->failed), to_string(*event->failed)};
+      if (event && event->notice) options_.on_notice(*event->notice);
+      if (event && event->expelled && !std::exchange(member.expelled, event->expelled)) {
+        options_.on_notice(cat("the run refuses ", to_string(member.node), ": ", *member.expelled));
+      }
       if (event) member.note(*event);
       if (event && event->out_of_memory) member.out_of_memory = event->out_of_memory;
       if (!event || !event->stopped) continue;

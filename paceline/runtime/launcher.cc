@@ -285,10 +285,12 @@ void Launcher::handle_event(Member& member, Event event) {
   if (event.pid && member.is_wrapped) write_process_list();
   if (member.node == kCoordinator) coordinator_heard_ = Clock::now();
   if (event.stopped) member.stop_reason = event.stopped;
+  if (event.expelled) member.expelled = event.expelled;
   if (event.asked) stop(event.asked->exit_code, event.asked->why);
   if (event.hands_over) begin_hand_over(member);
   if (event.out_of_memory) member.out_of_memory = event.out_of_memory;
-  if (event.script_ended && member.node == kMainScript && !member.out_of_memory) {
+  if (event.script_ended && member.node == kMainScript && !member.out_of_memory &&
+      !member.expelled) {
     has_script_ended_ = true;
     stop(*event.script_ended,
          *event.script_ended == ExitCode::Ok ? "the script has ended" : "the script has failed");

@@ -52,8 +52,13 @@ void Launcher::handle_ending(const Member& member) {
   const bool returns = !in_order && !stopping_ && !error_ && may_return(member);
   if (options_.config.is_script() && member.node.role == Role::Worker) {
     const bool is_main = member.node == kMainScript || is_main_lost_;
-    if (is_main && member.ended_well()) return stop(ExitCode::Ok, "the script has ended");
-    if (is_main && !returns && member.ended->signal == 0 && !member.has_left()) {
+    if (is_main && member.expelled && !setup_seconds_) {
+      return stop(ExitCode::Failed, cat("the run has refused the script: ", *member.expelled));
+    }
+    if (is_main && member.ended_well() && !member.expelled)
+      return stop(ExitCode::Ok, "the script has ended");
+    if (is_main && !returns && member.ended->signal == 0 && !member.has_left() &&
+        !member.expelled) {
       const std::string why = cat("the script has failed with exit code ", member.ended->exit_code);
       if (!has_script_ended_) return stop(ExitCode::Failed, why);
       if (stopping_ && stopping_->exit_code == ExitCode::Ok) error_ = {Code::Unavailable, why};
@@ -277,6 +282,7 @@ void Launcher::end_frozen_coordinator() {
 // A worker that has never trained would fail again, unless somebody has killed it. The main script
 // does not restart after an exception, because the user should see it.
 bool Launcher::may_return(const Member& member) {
+  if (member.expelled) return false;
   const NodeId node = member.node;
   Ending how = *member.ended;
   if (member.out_of_memory > 0) {

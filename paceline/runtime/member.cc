@@ -115,6 +115,7 @@ ProcessSpec worker_process(const store::RunSpec& spec, const store::RunFolder& f
                                    {"local_steps", spec.sync.local_steps.count},
                                    {"split_batches", to_string(spec.sync.split_batches)},
                                    {"code", spec.code.scheme == "none" ? "" : spec.code.scheme},
+                                   {"accept_difference", spec.cluster.accept_difference},
                                    {"folder", path},
                                    {"link", folder.link.string()}};
     process.embedded = worker.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);

@@ -205,13 +205,28 @@ void RunProcess::become(NodeId node) {
   begin_time();
 }
 
+// The first machine's screen has the coordinator's warnings already.
+void RunProcess::tell_launcher(const core::Input& input) {
+  const auto* received = std::get_if<core::Received>(&input);
+  if (received == nullptr || received->from != kCoordinator) return;
+  if (const auto* notice = std::get_if<protocol::Notice>(&received->message)) {
+    log(core::Level::Warning, notice->text);
+    if (!job_.proxy.empty()) send({.notice = notice->text});
+  }
+  const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
+  if (expelled != nullptr && expelled->incarnation == 0) send({.expelled = expelled->why});
+}
+
 core::Stop RunProcess::drive(Driver::StepFunction step) {
   if (embedded_ != nullptr) step = watched(std::move(step));
   Fd ended(eventfd(0, EFD_CLOEXEC));
   core::Stop stop;
   std::thread loop([&] {
     try {
-      stop = driver_->run(std::move(step));
+      stop = driver_->run([&](Time now, const core::Input& input) {
+        tell_launcher(input);
+        return step(now, input);
+      });
     } catch (const std::bad_alloc&) {
       stop = {ExitCode::Refused,
               "the machine has no more memory: fewer workers or a smaller model need less"};

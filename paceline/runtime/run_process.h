@@ -116,6 +116,7 @@ class RunProcess {
  private:
   core::Stop drive(Driver::StepFunction step);
   Driver::StepFunction watched(Driver::StepFunction step);  // It adds the script's Watchdog.
+  void tell_launcher(const core::Input& input);
   Status read_job();
   void begin_time();
   void listen_to_launcher(int ended);

@@ -21,6 +21,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 #include "paceline/core/coordinator/coordinator.h"
 
 namespace paceline::store {
@@ -230,6 +231,10 @@ void each_key(C& config, const Visit& visit) {
             "machine waits for the run to begin.",
             {0, 1e6}},
         cluster.join_timeout);
+  visit(Key{"cluster.accept_difference",
+            "For a script: the machines may differ in these things. Commas separate them: data, "
+            "optimizer, schedule, versions, code."},
+        cluster.accept_difference);
   visit(Key{"cluster.start_timeout",
             "Seconds until the run begins without the workers that have not loaded their data.",
             kSeconds},
@@ -684,6 +689,12 @@ Status Reader::check_cluster() const {
     return wrong("cluster.batch_sizes does not go with split batches",
                  "leave it out: the run measures the workers and chooses their parts",
                  "cluster.batch_sizes");
+  }
+  for (const std::string_view topic : split(cluster.accept_difference, ',')) {
+    if (topic.empty() || std::ranges::count(core::kTopics, topic) > 0) continue;
+    const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
+    return wrong(cat("the run compares nothing that is called '", topic, "'"),
+                 cat("take some of these: ", join(topics, ",")), "cluster.accept_difference");
   }
   const std::string_view listen = cluster.listen;
   const std::size_t colon = listen.rfind(':');

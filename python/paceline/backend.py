@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 from collections.abc import Callable, Iterator, Sequence
-from typing import Literal, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 import torch
 
@@ -32,6 +32,7 @@ class Enrollment:
     must_split: bool
     sync: str = ""  # The script asks for this policy.
     reads_ahead: int = 0  # The loader reads so many windows before they are trained.
+    profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # It has the fields of `protocol::Profile`.
 
 
 class Part(NamedTuple):

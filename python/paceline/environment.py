@@ -38,6 +38,7 @@ class Settings:
     local_steps: int = 0  # With 0 the run chooses.
     split_batches: str = "auto"  # It is "off" also if the user has named a policy without "on".
     code: str = ""
+    accept_difference: str = ""  # Commas separate the topics.
     folder: str = ""
     link: str = ""  # It leads to the folder even after somebody has moved the folder.
 

@@ -119,6 +119,7 @@ class _Fit:
         else:
             session.start_at(step)
         session.progress.calls = trainer.global_step
+        session.options.optimizer_settings = {"gradient_clip_val": trainer.gradient_clip_val}
         limits = [0 if session.stream else (trainer.max_epochs or 0) * session.epoch_steps, trainer.max_steps if self._is_automatic else 0]
         session.options.last_step = min((each for each in limits if each > 0), default=0)
         for each in trainer.lr_scheduler_configs if self._is_automatic else ():

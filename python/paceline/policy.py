@@ -196,6 +196,7 @@ class PolicyBackend:
             "start": {"step": progress.run_start, "epoch": progress.epoch, "batch_size": self._enrollment.samples or None},
             "optimizers": servers.configs if servers else [],
             "scalars": scalars,
+            "profile": self._enrollment.profile,
         }
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_policy_join(json.dumps(description).encode(), vectors.data_ptr(), vectors.numel(), problem, len(problem)):

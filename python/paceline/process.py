@@ -27,7 +27,7 @@ def ending(rank: int, ask: Callable[..., int]) -> BaseException:
     """Logs why the run has ended for this worker, and returns the exception that ends the script. `ask` is the library's `ending`."""
     why, run_code = ctypes.create_string_buffer(1000), ctypes.c_int()
     if code := ask(why, len(why), run_code):
-        what = "this worker ends" if code == _TERMINATED else "the run has ended"
+        what = "this worker ends" if code == _TERMINATED or run_code.value < 0 else "the run has ended"
         logger.warning("paceline: %s: %s", what, why.value.decode(errors="replace"))
     return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and rank == 0 else SystemExit(code)
 

@@ -30,7 +30,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import environment, process, saving, updates, watchdog
+from paceline import environment, facts, process, saving, updates, watchdog
 from paceline.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Enrollment, Pause, Reason
 from paceline.coded import CodedBackend
 from paceline.components import Components
@@ -62,6 +62,7 @@ class Options:
     loss_reduction: Literal["mean", "sum"] = "mean"
     after_refresh: Callable[[], object] | None = None
     last_step: int = 0  # The script's training ends before this step. It is 0 if the script does not say.
+    optimizer_settings: dict[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
 
     def splits(self, settings: Settings) -> bool:
         """Says whether the lockstep back end serves the script."""
@@ -139,6 +140,7 @@ class Session:
         self.restores = 0  # So often has the run replaced this worker's state.
         self.on_update: Callable[[Optimizer, bool], bool] | None = None  # See `before_update`.
         self._connect = connect
+        self._loader: DataLoader[Any] | None = None
         self._order: Order | Stream | None = None
         self._reader: Reader | Stream | None = None
         self._awaited: Assignment | None = None  # `await_turn` has got it, and `next_turn` has not begun it.
@@ -183,7 +185,7 @@ class Session:
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
-        self.division = Division(size, accumulation, keeps_passes)
+        self.division, self._loader = Division(size, accumulation, keeps_passes), loader
 
     def start_at(self, step: int, epoch: int | None = None, index: int | None = None) -> None:
         """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position.
@@ -461,6 +463,7 @@ class Session:
             return self._joined
         components, options = self.components, self.options
         components.complete()
+        profile = self._profile()
         self._guard_optimizers()
         model = FlatModel(components.models, components.optimizers)
         self.division = dataclasses.replace(self.division, least=min(model.least_part(), max(1, self.division.batch_size)))
@@ -471,7 +474,7 @@ class Session:
             if self.settings.rank:
                 seed_apart(self.settings.rank)
             self._order.count_foreign_seeds()  # What was drawn so far does not count.
-        backend = self._connect(self.settings, options, self._enrollment(), replica)
+        backend = self._connect(self.settings, options, self._enrollment(profile), replica)
         if self._order and not backend.replicates:
             self._order.run_seed = self.settings.seed
         is_coded = bool(self.settings.code)
@@ -481,7 +484,13 @@ class Session:
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         return self._joined
 
-    def _enrollment(self) -> Enrollment:
+    def _profile(self) -> dict[str, Any]:
+        """Describes the script as it would train alone."""
+        accepted, settings = self.settings.accept_difference.split(","), self.options.optimizer_settings
+        profile = facts.collect(self.components, self._loader, self.progress.epoch, settings, accepted)
+        return profile | {"batch_size": max(1, self.division.batch_size) * self.division.accumulation}
+
+    def _enrollment(self, profile: dict[str, Any]) -> Enrollment:
         division, options = self.division, self.options
         is_even = self._order is None or self._order.has_even_windows(division.accumulation)
         return Enrollment(
@@ -495,6 +504,7 @@ class Session:
             local_steps=options.local_steps,
             must_split=options.split_batches is True,
             sync=options.sync or "",
+            profile=profile,
             reads_ahead=-(-self._reader.depth // division.accumulation) if self._reader else 0,
         )
 

@@ -195,6 +195,7 @@ class _Training:
             if hasattr(args, "num_generations") or session.division.batch_size > args.train_batch_size:
                 session.division = dataclasses.replace(session.division, batch_size=0, keeps_passes=True)
         session.options.last_step = max_steps
+        session.options.optimizer_settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
         return epochs, sys.maxsize, examples, samples, batch_size, sys.maxsize, max_steps
 
     def create_optimizer(self, usual: Callable[..., Optimizer], *args: Any, **kwargs: Any) -> Optimizer:

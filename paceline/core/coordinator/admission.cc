@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 
 namespace paceline::core {
 
@@ -91,6 +92,7 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
   }
   if (incarnation == 0) return std::nullopt;
   const bool is_new = verdict == Roster::Verdict::Admitted;
+  if (is_new) note_profile(stats_, out_, worker, join.profile, roster_.profile());
   if (is_new && join.has_trained && checkpointer_.is_optimizer_old()) {
     has_optimizer_[worker] = incarnation;
   }

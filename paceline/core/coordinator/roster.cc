@@ -6,6 +6,7 @@
 #include "paceline/algo/compression/compressor.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 #include "paceline/core/shards.h"
 
 namespace paceline::core {
@@ -100,11 +101,6 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
     parameter_count_ = join.parameter_count;
     return {};
   }
-  if (join.dataset_size == 0 || join.dataset_size > kMaxDatasetSize ||
-      (dataset_size_ != 0 && join.dataset_size != dataset_size_)) {
-    return misfit(cat("its training set has ", join.dataset_size, " samples",
-                      dataset_size_ == 0 ? "" : cat(", the run's has ", dataset_size_)));
-  }
   std::uint64_t floats = 0;
   for (const Tensor& tensor : join.tensors) {
     floats += std::min(tensor.size(), join.parameter_count + 1);
@@ -113,7 +109,13 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
     return misfit(cat("its ", join.tensors.size(), " tensors have ", floats, " numbers, not ",
                       join.parameter_count));
   }
-  if (auto ok = fits(join.tensors); !ok) return ok;
+  if (auto ok = has_model() ? check_agreement(join, first_) : fits(join.tensors); !ok) return ok;
+  if (join.dataset_size == 0 || join.dataset_size > kMaxDatasetSize ||
+      (first_.dataset_size != 0 && join.dataset_size != first_.dataset_size)) {
+    return misfit(
+        cat("its training set has ", join.dataset_size, " samples",
+            first_.dataset_size == 0 ? "" : cat(", the run's has ", first_.dataset_size)));
+  }
   if (options_.code && join.reads_ahead > 0) {
     return fail(Code::InvalidArgument,
                 "it reads ahead, but a gradient code leases one step at a time");
@@ -121,42 +123,15 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
     if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
   }
-  if (!tensors_.empty() && join.untrained != untrained_) {
-    return fail(Code::InvalidArgument,
-                "the part of its model that is not trained is not the same as in the run",
-                "load the same weights on all machines, with the same dtype and quantization");
-  }
-  if (!tensors_.empty() && (join.policy != policy_ || join.local_steps != local_steps_)) {
-    return fail(Code::InvalidArgument,
-                "its script asks for another policy or other local steps than the run's first one",
-                "call paceline.prepare() in the same way on all workers");
-  }
-  if (tensors_.empty()) {
-    optimizer_configs_ = join.optimizer_configs;
-    start_ = options_.start.empty() ? join.start : options_.start;
-    last_position_ = join.max_steps - std::min(join.max_steps, first_step(start_));
-  }
+  if (has_model()) return {};
+  first_ = join;
+  start_ = options_.start.empty() ? join.start : options_.start;
+  last_position_ = join.max_steps - std::min(join.max_steps, first_step(start_));
   parameter_count_ = join.parameter_count;
-  dataset_size_ = join.dataset_size;
-  tensors_ = join.tensors;
-  inputs_ = join.inputs;
-  untrained_ = join.untrained;
-  policy_ = join.policy;
-  local_steps_ = join.local_steps;
   return {};
 }
 
 Status Roster::fits(const std::vector<Tensor>& tensors) const {
-  if (!tensors_.empty() && tensors != tensors_) {
-    for (std::size_t i = 0; i < std::min(tensors.size(), tensors_.size()); ++i) {
-      if (tensors[i] == tensors_[i]) continue;
-      return misfit(cat("its tensor ", i, " is '", tensors[i].name, "', of ", tensors[i].size(),
-                        " numbers; the run's is '", tensors_[i].name, "', of ",
-                        tensors_[i].size()));
-    }
-    return misfit(
-        cat("its model has ", tensors.size(), " tensors, the run's has ", tensors_.size()));
-  }
   if (!options_.code) return {};
   if (options_.code->needs_whole_tensors() && tensors.size() < options_.servers) {
     return misfit(cat("a model of ", tensors.size(), " tensors cannot be cut between them over ",
@@ -167,13 +142,13 @@ Status Roster::fits(const std::vector<Tensor>& tensors) const {
 
 std::vector<std::uint64_t> Roster::cuts() const {
   return options_.code && options_.code->needs_whole_tensors()
-             ? cut_between(tensors_, options_.servers)
+             ? cut_between(first_.tensors, options_.servers)
              : cut_anywhere(parameter_count_, options_.servers);
 }
 
 std::vector<protocol::OptimizerConfig> Roster::optimizer_configs() const {
-  return optimizer_configs_.empty() ? std::vector{to_protocol(options_.optimizers.servers)}
-                                    : optimizer_configs_;
+  return first_.optimizer_configs.empty() ? std::vector{to_protocol(options_.optimizers.servers)}
+                                          : first_.optimizer_configs;
 }
 
 std::uint64_t Roster::shard_size(std::uint32_t server) const {
@@ -205,7 +180,7 @@ bool Roster::all_initialised() const {
 }
 
 std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const {
-  if (tensors_.empty() || servers_[index].process_id == 0) return {};
+  if (first_.tensors.empty() || servers_[index].process_id == 0) return {};
   if (servers_[index].initialised && !servers_[index].changes_optimizer) return {};
   const auto cut = cuts();
   const std::uint64_t begin = cut[index];
@@ -213,15 +188,15 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
   protocol::Configure configure{.begin = begin,
                                 .count = end - begin,
                                 .optimizer_configs = optimizer_configs(),
-                                .parts = parts_in(tensors_, begin, end),
+                                .parts = parts_in(first_.tensors, begin, end),
                                 .compression = options_.compression};
   if (compression::needs_matrices(options_.compression)) {
-    configure.tensors = matrices_in(tensors_, begin, end);
+    configure.tensors = matrices_in(first_.tensors, begin, end);
   }
   if (!options_.code) return configure;
   configure.coding = {options_.code->spec(), options_.workers, options_.seed};
   if (options_.code->needs_whole_tensors()) {
-    TensorRange range = tensors_in(tensors_, begin, end);
+    TensorRange range = tensors_in(first_.tensors, begin, end);
     configure.tensors = std::move(range.tensors);
     configure.first_tensor = range.first;
   }
@@ -304,7 +279,7 @@ std::vector<WorkerId> Roster::silent(Time now, Duration limit) {
 // ---- joining ----
 
 std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
-  if (!all_registered() || tensors_.empty()) return {};  // The node gets its answer later.
+  if (!all_registered() || first_.tensors.empty()) return {};  // The node gets its answer later.
   const bool is_worker = node.role == Role::Worker;
   protocol::Welcome welcome{
       .attempt = is_worker ? workers_[node.index].attempt : evaluator_.attempt,

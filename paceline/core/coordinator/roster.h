@@ -70,15 +70,16 @@ class Roster {
   // The error says why the process does not fit into the run. The first worker that fits defines
   // the run's model and data.
   Status fits(NodeId from, const protocol::Join& join);
-  bool has_model() const { return !tensors_.empty(); }
+  bool has_model() const { return !first_.tensors.empty(); }
   bool has_workers_optimizers() const {
-    return !optimizer_configs_.empty();
+    return !first_.optimizer_configs.empty();
   }  // The servers apply these.
-  Epochs epochs() const { return {dataset_size_, last_position_}; }
+  Epochs epochs() const { return {first_.dataset_size, last_position_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
-  std::uint64_t dataset_size() const { return dataset_size_; }
-  const std::vector<Tensor>& tensors() const { return tensors_; }
-  const std::string& inputs() const { return inputs_; }
+  std::uint64_t dataset_size() const { return first_.dataset_size; }
+  const std::vector<Tensor>& tensors() const { return first_.tensors; }
+  const protocol::Profile& profile() const { return first_.profile; }
+  const std::string& inputs() const { return first_.inputs; }
   const std::string& start() const { return start_; }                // See protocol::Join::start.
   std::vector<protocol::OptimizerConfig> optimizer_configs() const;  // The servers apply these.
   std::uint64_t shard_size(std::uint32_t server) const;              // floats
@@ -164,16 +165,9 @@ class Roster {
   std::optional<WorkerId> initialiser_;
 
   std::uint64_t parameter_count_ = 0;  // This counts floats. It is 0 until a worker has joined.
-  std::uint64_t dataset_size_ = 0;
-  std::uint64_t last_position_ = 0;  // This becomes Epochs::last.
-  std::vector<Tensor> tensors_;      // It is empty until a worker has joined.
-  std::string inputs_;
+  std::uint64_t last_position_ = 0;    // This becomes Epochs::last.
+  protocol::Join first_;  // This is the request of the first worker. It is empty until then.
   std::string start_;
-  std::string untrained_;
-  std::string policy_;
-  std::optional<std::uint64_t> local_steps_;
-  std::vector<protocol::OptimizerConfig>
-      optimizer_configs_;  // A script has sent these in its Join.
 };
 
 }  // namespace paceline::core

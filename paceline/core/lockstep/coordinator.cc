@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 #include "paceline/core/coordinator/failure_detector.h"
 #include "paceline/core/coordinator/failure_log.h"
 #include "paceline/core/coordinator/shutdown.h"
@@ -37,30 +38,13 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
     return fail(Code::InvalidArgument, std::move(what),
                 "start the same script with the same arguments and data on all machines");
   };
-  const auto [mine, theirs] = std::ranges::mismatch(own.tensors, run.tensors);
-  if (mine != own.tensors.end() && theirs != run.tensors.end()) {
-    return differs(cat("its model has '", mine->name, "' of ", mine->size(),
-                       " numbers where the run's has '", theirs->name, "' of ", theirs->size()));
-  }
-  if (own.tensors.size() != run.tensors.size()) {
-    return differs(
-        cat("its model has ", own.tensors.size(), " tensors, the run's has ", run.tensors.size()));
-  }
-  if (own.untrained != run.untrained) {
-    return fail(Code::InvalidArgument,
-                "the part of its model that is not trained is not the same as in the run",
-                "load the same weights on all machines, with the same dtype and quantization");
-  }
+  if (Status agrees = check_agreement(own, run); !agrees) return agrees;
   if (own.units != run.units) {
     return differs(cat("its batches have ", own.units, " samples, the run's have ", run.units));
   }
   if (own.epoch_steps != run.epoch_steps) {
     return differs(
         cat("its epochs have ", own.epoch_steps, " steps, the run's have ", run.epoch_steps));
-  }
-  if (own.local_steps != run.local_steps || own.must_split != run.must_split) {
-    return differs(
-        "its script calls paceline.prepare() with other settings than the run's first one");
   }
   return {};
 }
@@ -165,6 +149,7 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
     out_.log(Level::Warning, cat("refused ", to_string(node), ": ", why));
     return out_.send(node, protocol::Expelled{0, why});
   }
+  note_profile(stats_, out_, worker, script.profile, script_->profile);
   members_.enroll(worker, script);
   for (const auto& [other, early] : std::exchange(early_, {})) {
     enroll(other, early.script);

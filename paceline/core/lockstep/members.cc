@@ -60,7 +60,6 @@ void Members::enroll(WorkerId worker, const protocol::Enroll& script) {
   Member& member = members_[worker.value];
   member.presence = Presence{script};
   member.is_gone = is_remote(worker);
-  stats_.workers[worker.value].machine = script.profile.machine;
   stats_.workers[worker.value].state = WorkerStats::State::Waiting;
   out_.log(Level::Info, cat("worker ", worker, " is in"));
   member.link = Link{};

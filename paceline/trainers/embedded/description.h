@@ -7,6 +7,7 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/tensor.h"
+#include "paceline/protocol/messages.h"
 
 // The C functions of both back ends read a script's description, and write texts for it.
 namespace paceline::script {
@@ -22,6 +23,25 @@ inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
                        .group = each.value("group", 0U)});
   }
   return tensors;
+}
+
+// Throws if the description is wrong.
+inline protocol::Profile profile_of(const nlohmann::json& description) {
+  const nlohmann::json given = description.value("profile", nlohmann::json::object());
+  protocol::Profile profile{.machine = given.value("machine", ""),
+                            .batch_size = given.value("batch_size", std::uint64_t{0}),
+                            .accepted = given.value("accepted", std::vector<std::string>())};
+  for (const nlohmann::json& each : given.value("facts", nlohmann::json::array())) {
+    profile.facts.push_back({.topic = each.at("topic"),
+                             .name = each.at("name"),
+                             .value = each.at("value"),
+                             .numbers = each.at("numbers"),
+                             .tolerance = each.at("tolerance"),
+                             .is_decisive = each.at("is_decisive"),
+                             .is_rate = each.at("is_rate"),
+                             .counts_steps = each.at("counts_steps")});
+  }
+  return profile;
 }
 
 // Copies as much of the text as fits into `size` bytes, with a zero at its end.

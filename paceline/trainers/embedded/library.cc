@@ -43,6 +43,7 @@ core::TrainerInfo info_of(const nlohmann::json& description) {
                          .start = description.at("start").dump(),
                          .max_steps = description.at("last_step"),
                          .keeps_optimizer = true};
+  info.profile = script::profile_of(description);
   if (const nlohmann::json& steps = description.at("local_steps"); !steps.is_null()) {
     info.local_steps = steps.get<std::uint64_t>();
   }

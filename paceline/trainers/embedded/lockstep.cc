@@ -50,6 +50,7 @@ protocol::Enroll enroll_of(const json& description) {
                           .scales_loss = description.value("scales_loss", false)};
   script.has_passes = description.value("has_passes", false);
   script.batching = description.value("batching", json()).dump();
+  script.profile = profile_of(description);
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
     script.local_steps = steps.get<std::uint64_t>();
   }

@@ -1,0 +1,145 @@
+#include "paceline/core/agreement.h"
+
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <set>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
+
+namespace paceline::core {
+namespace {
+
+using protocol::Fact;
+using protocol::Profile;
+
+// A message names at most so many differences of one topic.
+constexpr std::size_t kNamedReasons = 2;
+constexpr std::size_t kNamedDoubts = 6;
+constexpr std::size_t kLongestValue = 120;  // bytes
+
+constexpr std::string_view kSameScript =
+    "start the same script with the same arguments and data on all machines";
+
+// A peer's text must not control the user's terminal.
+std::string shown(std::string_view text) {
+  std::string result(text.substr(0, kLongestValue));
+  std::ranges::replace_if(
+      result, [](unsigned char c) { return c < 0x20 || c >= 0x7f; }, '?');
+  return result;
+}
+
+bool is_close(const Fact& own, const Fact& first, double factor) {
+  if (own.numbers.size() != first.numbers.size()) return false;
+  double distance = 0;
+  double norm = 0;
+  for (std::size_t i = 0; i < own.numbers.size(); ++i) {
+    distance = std::hypot(distance, own.numbers[i] - factor * first.numbers[i]);
+    norm = std::hypot(norm, factor * first.numbers[i]);
+  }
+  return distance <= first.tolerance * norm;
+}
+
+// `ratio` is the worker's batch size over the first one's.
+bool agree(const Fact& own, const Fact& first, double ratio) {
+  if (ratio != 1 && first.counts_steps) return true;
+  if (own.numbers.empty() || first.numbers.empty()) return own.value == first.value;
+  return is_close(own, first, 1) ||
+         (first.is_rate && (is_close(own, first, ratio) || is_close(own, first, std::sqrt(ratio))));
+}
+
+struct Differences {
+  std::string text;    // It is empty if the machines agree.
+  std::string option;  // This accepts them all.
+};
+
+Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
+  const double ratio =
+      own.batch_size == 0 || first.batch_size == 0
+          ? 1
+          : static_cast<double>(own.batch_size) / static_cast<double>(first.batch_size);
+  std::set<std::string_view> topics(kTopics.begin(), kTopics.end());
+  for (const Profile* profile : {&own, &first}) {
+    for (const std::string& topic : profile->accepted) topics.erase(topic);
+  }
+  std::map<std::string_view, const Fact*> by_name;
+  for (const Fact& fact : first.facts) by_name.emplace(fact.name, &fact);
+
+  std::map<std::string, std::size_t> counts;  // The key is a topic.
+  std::vector<std::string> sentences;
+  for (const Fact& fact : own.facts) {
+    const auto found = by_name.find(fact.name);
+    if (found == by_name.end() || !topics.contains(fact.topic)) continue;
+    const Fact& other = *found->second;
+    if (other.is_decisive != are_decisive || agree(fact, other, ratio)) continue;
+    if (++counts[fact.topic] > (are_decisive ? kNamedReasons : kNamedDoubts)) continue;
+    sentences.push_back(cat(shown(fact.name), " is ", shown(fact.value), " on ", shown(own.machine),
+                            ", but ", shown(other.value), " on the first machine"));
+  }
+  std::vector<std::string> names;
+  std::size_t all = 0;
+  for (const auto& [topic, count] : counts) {
+    names.push_back(topic);
+    all += count;
+  }
+  if (all > sentences.size()) sentences.push_back(cat(all - sentences.size(), " more differ"));
+  return {join(sentences, "; "), cat("--accept-difference ", join(names, ","))};
+}
+
+tl::unexpected<Error> differs(std::string what, std::string_view fix = kSameScript) {
+  return fail(Code::InvalidArgument, std::move(what), std::string(fix));
+}
+
+template <typename Request>
+Status check(const Request& own, const Request& first, bool has_same_mode) {
+  const auto [mine, theirs] = std::ranges::mismatch(own.tensors, first.tensors);
+  if (mine != own.tensors.end() && theirs != first.tensors.end()) {
+    return differs(cat("its model has '", shown(mine->name), "' of ", mine->size(),
+                       " numbers where the run's has '", shown(theirs->name), "' of ",
+                       theirs->size()));
+  }
+  if (own.tensors.size() != first.tensors.size()) {
+    return differs(cat("its model has ", own.tensors.size(), " tensors, the run's has ",
+                       first.tensors.size()));
+  }
+  if (own.untrained != first.untrained) {
+    return differs("the part of its model that is not trained is not the same as in the run",
+                   "load the same weights on all machines, with the same dtype and quantization");
+  }
+  if (!has_same_mode || own.local_steps != first.local_steps) {
+    return differs(
+        "its script asks for another policy or other local steps than the run's first one",
+        "call paceline.prepare() in the same way on all workers");
+  }
+  const Differences found = compare(own.profile, first.profile, true);
+  if (found.text.empty()) return {};
+  return differs(found.text, cat(kSameScript, ". If you want the difference, add ", found.option));
+}
+
+}  // namespace
+
+Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
+  return check(own, first, own.policy == first.policy);
+}
+
+Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first) {
+  return check(own, first, own.must_split == first.must_split);
+}
+
+void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& own,
+                  const Profile& first) {
+  stats.workers[worker.value].machine = shown(own.machine);
+  const Differences found = compare(own, first, false);
+  if (found.text.empty()) return;
+  std::string text = cat(found.text, ". The run goes on, but the result may be wrong. Make the ",
+                         "machines alike, or add ", found.option);
+  // A machine may have many workers, and each of them may join many times.
+  if (std::ranges::find(stats.alerts, text, &Alert::text) != stats.alerts.end()) return;
+  raise_alert(stats, out, AlertKind::Difference, worker, std::move(text));
+}
+
+}  // namespace paceline::core
