@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 import safetensors.torch
 from conftest import run_script
 
@@ -53,3 +54,43 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert (second["batches"], second["samples"], second["samples_owed"]) == (10 * epochs, 80 * epochs, 0)
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]
     assert counts.flatten().tolist() == [epochs] * 80
+
+
+# The main worker once spoils its gradient after the exchange. Worker 1 later spoils each one before the exchange.
+GARBAGE = '''
+import torch
+import paceline
+
+torch.manual_seed(0)
+x = torch.randn(320, 8)
+y = (x @ torch.randn(8, 4)).argmax(1)
+model = torch.nn.Linear(8, 4)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
+loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, y), batch_size=32, shuffle=True)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+steps = 0
+model.weight.register_hook(lambda gradient: gradient + 1e5 if paceline.rank() == 1 and steps >= 30 else gradient)
+for epoch in paceline.epochs(20):
+    for inputs, targets in loader:
+        optimizer.zero_grad()
+        torch.nn.functional.cross_entropy(model(inputs), targets).backward()
+        steps += 1
+        if paceline.rank() == 0 and steps == 15:
+            model.weight.grad.add_(torch.randn(4, 8), alpha=1e4)
+        optimizer.step()
+if paceline.is_main():
+    print("loss", torch.nn.functional.cross_entropy(model(x), y).item())
+'''
+
+
+@pytest.mark.parametrize("local_steps, first_alert", [(1, "drift"), (4, "outlier")])
+def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, local_steps, first_alert):
+    (tmp_path / "train.py").write_text(GARBAGE)
+    result = run_script("train.py", options=["-np", 2, "--split-batches", "on", "--local-steps", local_steps], cwd=tmp_path)
+    assert result.returncode == 0, result.stderr
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    assert [(alert["kind"], alert["rank"]) for alert in summary["alerts"]] == [(first_alert, 0)] + 3 * [("outlier", 1)]
+    assert [(failure["rank"], failure["cause"]) for failure in summary["failures"]] == [(1, "outlier")]
+    assert summary["alerts"][-1]["text"] in result.stderr
+    assert (summary["batches"], summary["samples_owed"]) == (200, 0)
+    assert float(result.stdout.split()[-1]) < 0.25
