@@ -39,8 +39,8 @@ class EpochLoop:
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from this one on that the run has not left. The next loop trains it."""
         session = self._session
-        if not session.has_joined:
-            self._look_at(epoch)
+        if not session.has_joined and not session.stream:  # Joining reads from a stream, which the script may have to set up first.
+            self._begin(epoch)
         while session.is_behind and not session.is_done:
             self._look_at(session.run_epoch)
         self._next_epoch = max(epoch, session.progress.epoch)

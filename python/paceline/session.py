@@ -532,7 +532,7 @@ class Session:
     def _catch_up(self) -> None:
         """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
         progress = self.progress
-        if self.stream and self.has_joined and progress.step > progress.epoch_start and not self.is_done:
+        if self.stream and self.has_joined and progress.step > progress.epoch_start and self.epoch >= progress.epoch and not self.is_done:
             self.stream.window(progress.step - progress.epoch_start)
 
     def _is_past_stream(self, assignment: Assignment) -> bool:
@@ -571,7 +571,7 @@ class Session:
         """Returns how many steps the epoch has had. Without replicas only the end of the stream ends it."""
         steps = self.progress.step - self.progress.epoch_start
         if steps:
-            stream.window(steps)
+            stream.look_for_end(steps)
         if not steps or (steps < self.epoch_steps and not self.backend.replicates):
             return 0
         steps = min(steps, self.epoch_steps)

@@ -229,9 +229,13 @@ class Stream(Seeds):
     def end_epoch(self) -> None:
         """The cursor stays open, because under a policy the script's next loop may go on with it."""
 
+    def look_for_end(self, steps: int) -> None:
+        """Finds out whether the epoch ends after so many steps. The script may have called `set_epoch` for the next one already."""
+        with self._labelled(self._epochs[-1].label):
+            self.window(steps)
+
     def advance(self, steps: int) -> None:
-        """Moves on to the next epoch after so many steps of this one."""
-        self.window(steps)
+        """Moves on to the next epoch after so many steps of this one. Call `look_for_end` first."""
         epoch = self._epochs[-1]
         done, self.foreign_seeds = epoch.skipped + steps, 0
         if epoch.end and done * self.accumulation >= epoch.length:
