@@ -26,8 +26,9 @@ from torch.utils import data
 
 from paceline import _compat, samples
 from paceline.components import Components
+from paceline.stream import Stream
 
-__all__ = ["Fact", "collect"]
+__all__ = ["Fact", "collect", "of_stream"]
 
 _PACKAGES = ("torch", "torchvision", "torchaudio", "transformers", "tokenizers", "accelerate", "peft", "trl", "lightning", "timm")
 _MAX_FILES, _MAX_FILE_BYTES, _MAX_DATA_SETS = 500, 2**20, 50
@@ -67,6 +68,23 @@ def collect(
         *_software_facts(),
     ]
     return {"machine": socket.gethostname(), "facts": [dataclasses.asdict(each) for each in facts], "accepted": list(accepted)}
+
+
+def of_stream(stream: Stream) -> list[dict[str, Any]]:
+    """Returns the facts of a stream that has begun. A part that changes from read to read is only doubtful, because it may be noise."""
+    first: list[dict[str, samples.Content]] = []
+    second = first
+    with contextlib.suppress(Exception):  # A sample may be any object.
+        first, second = ([samples.describe(each) for each in read] for read in stream.first_samples())
+    random = {key for one, other in zip(first, second) for key in one if one[key] != other.get(key)}
+    found = [Fact("data", "the num_workers that decides the order of the stream", str(stream.processes))]
+    for number, parts in enumerate(first):
+        for key, content in parts.items():
+            if key not in random:
+                found.append(Fact("data", f"sample {number}{key} of the stream (which must not be sharded)", *content))
+            elif number == 0:
+                found.append(Fact("data", f"sample 0{key} of the stream (which needs a seed)", *content, is_decisive=False))
+    return [dataclasses.asdict(each) for each in found]
 
 
 # ---- values ----

@@ -22,7 +22,7 @@ from torch.utils.data import DataLoader
 
 from paceline.generators import Generators
 
-__all__ = ["Content", "read_some", "shorten"]
+__all__ = ["Content", "describe", "read_some", "shorten"]
 
 _SAMPLES = 12
 _READS = 3  # A part of the samples counts only if all reads of each sample give the same.
@@ -44,6 +44,11 @@ def shorten(text: str) -> str:
     """Returns at most 80 ASCII characters that differ if the texts differ."""
     text = text.encode("ascii", "backslashreplace").decode()
     return text if len(text) <= 80 else f"{text[:56]}... (checksum {zlib.crc32(text.encode()):08x})"
+
+
+def describe(sample: object) -> dict[str, Content]:
+    """Describes the first parts of a sample, by keys such as "['label']"."""
+    return dict(part for part, _ in zip(_describe("", sample), range(_MAX_PARTS)))
 
 
 def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
@@ -75,7 +80,7 @@ def _read(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:
                 generators.seed(index)
                 if devices:
                     torch.cuda.manual_seed(index)
-                yield index, dict(part for part, _ in zip(_describe("", dataset[index]), range(_MAX_PARTS)))
+                yield index, describe(dataset[index])
 
 
 def _read_in_child(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:

@@ -179,7 +179,7 @@ class Session:
         """
         if is_stream(loader):
             self._order = self._reader = stream = Stream(loader, accumulation, limit)
-            self.division = Division(stream.batch_size, accumulation, keeps_passes)
+            self.division, self._loader = Division(stream.batch_size, accumulation, keeps_passes), loader
             return
         self._order, self._reader = Order(loader, is_hidden, limit), Reader(loader, is_seeded=bool(self.settings.code))
         size = 0
@@ -471,6 +471,8 @@ class Session:
         replica = Replica(model, components.optimizers, schedules, components.scalers, self._order, self.progress, options.after_refresh)
         if self._order:
             self._order.begin(self.progress.epoch)
+            if self.stream and "data" not in profile["accepted"]:
+                profile["facts"] += facts.of_stream(self.stream)
             if self.settings.rank:
                 seed_apart(self.settings.rank)
             self._order.count_foreign_seeds()  # What was drawn so far does not count.

@@ -29,6 +29,7 @@ __all__ = ["Stream", "is_reading", "is_stream", "wrapped"]
 # A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
 _MIN_WINDOWS, _MAX_WINDOWS, _MAX_BYTES = 3, 256, 128 << 20
 _MAX_EPOCHS = 3  # A worker can read so many epochs again.
+_COMPARED = 8  # The workers compare so many samples.
 _MAX_LIST = 10**5  # A longer list of a data set holds data, and not the order of its files.
 
 _thread = threading.local()  # A loader's forked processes inherit it.
@@ -174,13 +175,14 @@ class Stream(Seeds):
         self._loader = copy.copy(loader)  # The copy has the class that the script has given it.
         self.batch_size = (loader.batch_size or 0) if type(self._loader).__iter__ is DataLoader.__iter__ else 0
         self.accumulation = accumulation
+        self.processes = loader.num_workers
         self._limit = limit or ENDLESS
         self._generators = Generators(loader, loader.dataset)
         self._attributes = _Attributes(loader.dataset)
         self._epochs = collections.deque([_Epoch(0, [])], _MAX_EPOCHS)
         self._cursor: _Cursor | None = None
         self._replay: _Cursor | None = None  # It serves the windows that the other cursor has left behind.
-        self._first: list[Any] = []  # This is the first batch with a fixed seed.
+        self._probes: list[Any] = []  # Two reads with a fixed seed have given these first batches.
         self._consumed: list[Any] = []  # A stream that can be read only once has given these batches before the training.
 
     @property
@@ -193,23 +195,22 @@ class Stream(Seeds):
         return self.batch_size > 0  # Only an epoch's last window may be short.
 
     def begin(self, epoch: int) -> None:
-        """Copies the generators as they are now, and reads one batch for dummy steps and for `first_sample`."""
+        """Copies the generators as they are now, and reads the first batch for dummy steps and for `first_samples`."""
         self._epochs[-1] = _Epoch(secrets.randbits(56), self._generators.states())
         own = [self._loader.dataset, *getattr(self._loader.dataset, "__dict__", {}).values()]
         may_run_dry = any(isinstance(each, Iterator) or hasattr(type(each), "get_nowait") for each in own)
-        probes = self._probe() + (self._probe() if may_run_dry else [])
+        probes = self._probes = self._probe() + self._probe()
         if not probes:
             raise InvalidArgument("the loader's stream gives no batch", "check its files, and drop_last")
-        self._first = probes[0]
-        if may_run_dry and probes != [self._first] * 2:
-            self._consumed = probes
+        if may_run_dry and probes != probes[:1] * 2:
+            self._consumed, self._probes = probes, probes[:1]
 
-    def first_sample(self) -> Any:
-        """Returns the first sample with a fixed seed, or the first batch if that comes ready-made."""
-        return _unpack(self._first[:1])[0]
+    def first_samples(self) -> list[list[Any]]:
+        """Returns the first samples of two reads with the same seed. A ready-made batch counts as one sample."""
+        return [_unpack(each[:_COMPARED]) for each in (self._probes[0], self._probes[-1])]
 
     def any_batch(self, epoch: int) -> Any:
-        return self._first
+        return self._probes[0]
 
     def window(self, index: int) -> list[Any]:
         """Returns the batches of a step of the epoch, and none after its end. A negative index names a step of an earlier epoch."""

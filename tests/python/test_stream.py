@@ -6,7 +6,7 @@ import random
 import pytest
 import torch
 from fake_run import FakeRun
-from paceline import environment, stream
+from paceline import environment, facts, stream
 from paceline.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline.loops import LoaderLoop
@@ -106,6 +106,22 @@ def test_old_windows_are_read_again(monkeypatch):
     second = [own.window(index) for index in range(5)]
     assert own.window(1 - len(first)) == first[1] and own.window(0) == second[0] and own.window(4) == second[4]
     assert own.read(own.window(5)[0]).min() >= 1100 and data.loops == 1
+
+
+def test_a_stream_that_is_sharded_or_unseeded_states_other_facts():
+    def state(numbers, seed=0):
+        class Numbers(IterableDataset):
+            def __iter__(self):
+                return iter(numbers())
+
+        random.seed(seed)
+        own = Stream(DataLoader(Numbers(), 4))
+        own.begin(0)
+        return [(each["value"], each["is_decisive"]) for each in facts.of_stream(own)]
+
+    assert state(lambda: random.sample(range(99), 9), seed=1) == state(lambda: random.sample(range(99), 9), seed=2)
+    assert state(lambda: range(0, 9, 2))[1] == ("0", True) and state(lambda: range(1, 9, 2))[1] == ("1", True)
+    assert not state(lambda: [random.SystemRandom().random()])[1][1]
 
 
 def test_ready_made_batches_may_reuse_a_buffer_and_ask_for_the_rank(monkeypatch):
