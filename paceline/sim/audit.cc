@@ -13,6 +13,7 @@ namespace {
 // Once the faults are over, every process makes progress within this time. It covers a link that
 // breaks, a give-up, a silence and a repeated message.
 constexpr Duration kCalm = std::chrono::seconds(90);
+constexpr double kGarbage = 1e7;  // A bad worker's push with a larger norm is garbage.
 
 std::unique_ptr<coding::GradientCode> code_of(const Scenario& scenario) {
   if (scenario.run.code.empty()) return nullptr;
@@ -93,6 +94,7 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
       });
       if (lives && !updates_.dropped().contains(push)) untold_.try_emplace(push, world_.now());
     }
+    if (std::string wrong = check_garbage(*decide); !wrong.empty()) return wrong;
     return updates_.decide(*decide);
   } else if (const auto* welcome = std::get_if<protocol::Welcome>(&send.message)) {
     if (welcome->incarnation == 0 ||
@@ -104,9 +106,27 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
   } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
     return updates_.leased({send.to.index}, *lease);
   } else if (const auto* push = std::get_if<protocol::Push>(&send.message)) {
+    const auto& bad = scenario_.bad_worker;
+    if (bad && push->push.worker == bad->worker && push->norm > kGarbage)
+      garbage_.insert(push->push);
     return updates_.pushed(send.to.index, *push, send.payload, process.made);
   } else if (const auto* head = std::get_if<protocol::Parameters>(&send.message)) {
     return updates_.served(node.index, *head, send.payload);
+  }
+  return {};
+}
+
+// The first gradient that a coordinator applies has nothing to be compared with.
+std::string Audit::check_garbage(const protocol::Decide& decide) {
+  for (const protocol::Update& update : decide.updates) {
+    for (const PushId& push : update.pushes) {
+      if (!garbage_.contains(push)) continue;
+      if (has_history_ && scenario_.run.history.term == 0 && !is_ruined_) {
+        return cat("promise 11: the garbage of ", to_string(push), " is applied");
+      }
+      is_ruined_ = true;
+    }
+    has_history_ = has_history_ || update.weight > 0;
   }
   return {};
 }
@@ -196,6 +216,12 @@ std::string Audit::check_progress(const core::Coordinator& coordinator, Pid coor
 }
 
 std::string Audit::check_end(const core::Coordinator& coordinator, const SimResult& result) const {
+  for (const core::Alert& alert : coordinator.stats().alerts) {
+    const bool is_true = scenario_.bad_worker && alert.worker == scenario_.bad_worker->worker;
+    if (alert.kind == core::AlertKind::Outlier && !is_true && !is_ruined_) {
+      return cat("promise 11: a false alarm: ", alert.text);
+    }
+  }
   if (result.exit_code != 0) {
     if (!scenario_.may_fail) {
       return cat("promise 5: the run ends with ", result.exit_code, ": ", result.why);

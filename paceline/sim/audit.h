@@ -4,6 +4,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -45,6 +46,7 @@ class Audit {
   std::uint64_t final_hash();
 
  private:
+  std::string check_garbage(const protocol::Decide& decide);
   void told(const Process& process, Incarnation incarnation);
   void fold(std::uint64_t word) { hash_ = (hash_ ^ word) * 0x100000001b3U; }
   void fold(std::string_view text);
@@ -60,6 +62,9 @@ class Audit {
   std::uint64_t hash_ = 0xcbf29ce484222325U;
   std::uint64_t seen_decisions_ = 0;
   Time progressed_{};  // The coordinator made its last decision then.
+  std::set<PushId> garbage_;
+  bool has_history_ = false;
+  bool is_ruined_ = false;  // Garbage got in when the guard could not know it.
 };
 
 }  // namespace paceline::sim

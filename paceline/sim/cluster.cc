@@ -11,7 +11,6 @@
 #include "paceline/core/push/coded/library.h"
 #include "paceline/core/push/push.h"
 #include "paceline/protocol/codec.h"
-#include "paceline/sim/quadratic.h"
 
 namespace paceline::sim {
 namespace {
@@ -383,6 +382,12 @@ void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
   if (!process.is_alive || thread.serial != serial) return;
   --activity_.computing;
   activity_.last = world_.now();
+  if (const std::optional<BadWorker>& bad = scenario_.bad_worker) {
+    const Step made = slots_[process.node.index].computed;
+    const bool is_bad = process.node == worker_node(bad->worker) && made > bad->from &&
+                        made - bad->from <= bad->steps;
+    source_.set_factor(is_bad ? bad->factor : 1);
+  }
   core::GradientComputed computed =
       core::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
   thread.job.reset();

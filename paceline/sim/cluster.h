@@ -11,6 +11,7 @@
 #include "paceline/sim/audit.h"
 #include "paceline/sim/network.h"
 #include "paceline/sim/process.h"
+#include "paceline/sim/quadratic.h"
 #include "paceline/sim/simulate.h"
 #include "paceline/sim/step_watch.h"
 #include "paceline/sim/world.h"
@@ -118,7 +119,7 @@ class Cluster final : public Host {
 
   Scenario scenario_;
   SimOptions options_;
-  core::GradientSource& source_;
+  ScaledSource source_;
   HeapPool pool_;
   World world_;
   Rng rng_;

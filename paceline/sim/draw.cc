@@ -1,4 +1,5 @@
 #include <algorithm>
+#include <limits>
 #include <set>
 
 #include "paceline/algo/coding/registry.h"
@@ -367,6 +368,22 @@ class Drawer {
   Scenario scenario_;
 };
 
+// The guard needs a second opinion, so the other workers stay in the run.
+void draw_bad_worker(Scenario& scenario) {
+  Rng rng = Rng(scenario.seed).stream("bad worker");
+  const auto hits_a_worker = [](const Fault& fault) { return fault.node.role == Role::Worker; };
+  if (!scenario.run.code.empty() || scenario.run.workers < 2 || !scenario.cuts.empty() ||
+      std::ranges::any_of(scenario.faults, hits_a_worker) || rng.chance(1, 2)) {
+    return;
+  }
+  scenario.bad_worker = {.worker = {static_cast<std::uint32_t>(rng.below(scenario.run.workers))},
+                         .from = rng.below(20),
+                         .steps = rng.chance(1, 3) ? Step{1} : Step{1'000'000}};
+  if (rng.chance(2, 3)) return;
+  scenario.bad_worker->factor = std::numeric_limits<float>::quiet_NaN();
+  scenario.may_fail = true;  // Too many pushes in a row may have no gradient.
+}
+
 }  // namespace
 
 Scenario draw_whole_batches(std::uint64_t seed) { return Drawer(seed).draw(); }
@@ -375,6 +392,7 @@ Scenario draw_scenario(std::uint64_t seed) {
   Scenario scenario = draw_whole_batches(seed);
   Rng rng = Rng(seed).stream("split batches");
   if (scenario.run.code.empty() && rng.chance(1, 6)) split_batches(scenario, rng);
+  draw_bad_worker(scenario);
   return scenario;
 }
 
@@ -406,7 +424,8 @@ std::string describe(const Scenario& scenario) {
              run.servers, " servers, ", run.samples, " samples by ", run.batch_size, ", loss ",
              scenario.network.loss.of, " %, duplication ", scenario.network.duplication.of,
              " %, reordering ", scenario.network.reordering.of, " %, ", scenario.cuts.size(),
-             " cuts, ", scenario.faults.size(), " faults", scenario.may_fail ? ", may fail" : "");
+             " cuts, ", scenario.faults.size(), " faults",
+             scenario.bad_worker ? ", a bad worker" : "", scenario.may_fail ? ", may fail" : "");
 }
 
 }  // namespace paceline::sim

@@ -90,6 +90,16 @@ Result<core::GradientResult> LayeredQuadratic::gradient(const core::GradientTask
   return result;
 }
 
+Result<core::GradientResult> ScaledSource::gradient(const core::GradientTask& task) {
+  auto result = source_.gradient(task);
+  if (!result || factor_ == 1) return result;
+  for (const std::span<float> shard : task.gradient) {
+    for (float& value : shard) value *= factor_;
+  }
+  result->is_finite.reset();
+  return result;
+}
+
 double Quadratic::accuracy(std::span<const float> parameters) {
   double sum = 0;
   for (const float w : parameters) sum += static_cast<double>(w) * static_cast<double>(w);

@@ -43,4 +43,20 @@ class LayeredQuadratic final : public core::GradientSource {
   Quadratic vectors_;
 };
 
+// Multiplies the gradients of another source, as a bad GPU might.
+class ScaledSource final : public core::GradientSource {
+ public:
+  explicit ScaledSource(core::GradientSource& source) : source_(source) {}
+  void set_factor(float factor) { factor_ = factor; }
+
+  std::uint64_t parameter_count() const override { return source_.parameter_count(); }
+  std::vector<Tensor> tensors() const override { return source_.tensors(); }
+  void initial_parameters(std::span<float> all) override { source_.initial_parameters(all); }
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override;
+
+ private:
+  core::GradientSource& source_;
+  float factor_ = 1;
+};
+
 }  // namespace paceline::sim

@@ -72,6 +72,14 @@ struct Fault {
   NodeId peer;                            // This applies to BreakLink.
 };
 
+// A worker's gradients are multiplied by `factor`, which may be NaN. Steps count as in Fault.
+struct BadWorker {
+  WorkerId worker;
+  Step from = 0;
+  Step steps = 1;
+  float factor = 1e12F;
+};
+
 // The nth message of that type (protocol::type_of), counted from 0, is lost on its way.
 struct Lose {
   std::uint32_t type = 0;
@@ -128,6 +136,7 @@ struct Scenario {
   std::vector<Cut> cuts;
   std::vector<Fault> faults;
   std::vector<Lose> losses;
+  std::optional<BadWorker> bad_worker;
   Time calm_from = std::chrono::hours(24);  // Message faults end then.
   bool launcher = true;                     // A launcher reports each death to the coordinator.
   // When a server is lost, the coordinator and all servers restart from the newest whole
@@ -147,7 +156,8 @@ struct Scenario {
     const auto matters = [](const Cut& cut) {
       return cut.from != kEvaluator && cut.to.role != Role::Replica;
     };
-    return !script && faults.empty() && start_at.empty() && std::ranges::none_of(cuts, matters);
+    return !script && !bad_worker && faults.empty() && start_at.empty() &&
+           std::ranges::none_of(cuts, matters);
   }
 };
 

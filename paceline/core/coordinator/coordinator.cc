@@ -13,6 +13,8 @@ namespace {
 constexpr Duration kCoordinatorTick = std::chrono::milliseconds(250);
 // Another host keeps a copy of the newest checkpoint, in case this host is lost.
 constexpr Duration kCheckpointForOtherHosts = std::chrono::seconds(10);
+constexpr const char* kBadGradients =
+    "it kept sending gradients that cannot be right; check the GPU and the memory of its machine";
 
 RosterOptions roster_options(const CoordinatorOptions& options, const Plan& plan) {
   return {.workers = options.workers,
@@ -146,6 +148,7 @@ void Coordinator::on(const StopRequested& request) {
 
 void Coordinator::advance() {
   if (is_finished_ || !training_) return;
+  follow_quarantine();
   training_->advance_last_merge();
   if (!shutdown_ && training_->ending()) {
     const Stop reason = *training_->ending();
@@ -160,6 +163,35 @@ void Coordinator::advance() {
   }
   if (!shutdown_) return;
   if (const std::optional<Stop> outcome = shutdown_->outcome()) finish(*outcome);
+}
+
+// Each change may lead to an update, and so to further changes.
+void Coordinator::follow_quarantine() {
+  Quarantine& quarantine = training_->quarantine();
+  while (!training_->ending()) {
+    const auto is_free = [&](const auto& each) { return !quarantine.holds_back(each.first); };
+    if (const std::vector<WorkerId> expelled = quarantine.take_expelled(); !expelled.empty()) {
+      for (const WorkerId worker : expelled) expel(worker);
+    } else if (const auto free = std::ranges::find_if(held_back_, is_free);
+               free != held_back_.end()) {
+      const auto entry = held_back_.extract(free);
+      from_worker(entry.key(), protocol::Ready{entry.mapped()});
+    } else {
+      return;
+    }
+  }
+}
+
+// A worker that is removed for good learns that when it joins again.
+void Coordinator::expel(WorkerId worker) {
+  if (!roster_.is_in(worker)) return;
+  out_.send(worker_node(worker),
+            protocol::Expelled{roster_.incarnation(worker), "its push was left out", true});
+  held_back_.erase(worker);
+  if (training_->quarantine().is_removed(worker)) {
+    failures_.note(failure_of(worker_node(worker), FailureCause::Outlier, kBadGradients));
+  }
+  remove(worker, std::nullopt);
 }
 
 void Coordinator::finish(const Stop& stop) {
@@ -411,6 +443,9 @@ bool Coordinator::is_current(WorkerId worker, Incarnation incarnation) {
 void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   if (join.process_id == 0 || shutdown_)
     return;  // The worker learns of the end when the model is saved.
+  if (training_ && training_->quarantine().is_removed(worker)) {
+    return admission_.refuse(worker_node(worker), kBadGradients);
+  }
   if (recovery() && recovery()->defer(worker, join)) return;
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
@@ -427,6 +462,10 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
   if (!is_current(worker, ready.incarnation) || roster_.is_ready(worker)) return;
+  if (training_ && training_->quarantine().holds_back(worker)) {
+    held_back_[worker] = ready.incarnation;
+    return;
+  }
   roster_.ready(worker);
   if (training_) return training_->join(worker);
   if (recovery()) recovery()->stop_awaiting(worker);

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -87,6 +88,8 @@ class Coordinator {
   void try_start();
   void follow(Startup::Outcome outcome);
   void end(Stop reason);
+  void follow_quarantine();
+  void expel(WorkerId worker);
   void advance();
   void finish(const Stop& stop);
 
@@ -103,10 +106,11 @@ class Coordinator {
   Checkpointer checkpointer_;
   Admission admission_;
 
-  std::optional<Startup> startup_;    // until training begins
-  std::optional<Training> training_;  // from then on
-  std::optional<Shutdown> shutdown_;  // once training has ended
-  std::optional<Stop> requested_;     // by the user or the launcher, and not obeyed yet
+  std::optional<Startup> startup_;             // until training begins
+  std::optional<Training> training_;           // from then on
+  std::optional<Shutdown> shutdown_;           // once training has ended
+  std::optional<Stop> requested_;              // by the user or the launcher, and not obeyed yet
+  std::map<WorkerId, Incarnation> held_back_;  // They have said Ready, and are in quarantine.
   bool is_finished_ = false;
 };
 

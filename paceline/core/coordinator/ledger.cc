@@ -80,6 +80,11 @@ bool Ledger::failed(const Batch& batch, WorkerId worker) {
   return false;
 }
 
+bool Ledger::is_settled(const Batch& batch) const {
+  const auto next = std::ranges::upper_bound(settled_, batch.begin, {}, &protocol::Range::begin);
+  return next != settled_.begin() && next[-1].begin + next[-1].count >= batch.begin + batch.count;
+}
+
 // ---- checkpoints ----
 
 void Ledger::settle(std::uint64_t begin, std::uint64_t count) {

@@ -76,6 +76,7 @@ class Ledger {
   std::uint64_t applied_count() const { return applied_; }
   std::uint64_t leased_count() const { return leased_; }
   std::uint64_t skipped_count() const { return skipped_; }
+  bool is_settled(const Batch& batch) const;  // All its samples are applied or skipped.
   bool is_done() const { return applied_ + skipped_ == samples_; }
 
  private:

@@ -187,6 +187,7 @@ void Rounds::take_pushed(PendingPush& push, const protocol::Held& held) {
   WorkerRounds& worker = (*this)[push.id.worker];
   ++worker.next_step;
   push.batch = worker.current.batch;
+  push.norm = held.norm;
   push.trained = worker.samples.take(held.samples);
   // Under a code nothing of a superstep may stay for the next one, whatever the push says.
   push.failed = worker.samples.take(plan_.code() ? worker.samples.size() : held.failed);

@@ -40,7 +40,9 @@ Training::Training(Parts parts, RunState state)
               std::move(state.workers)),
       pushes_(std::move(state.pushes)),
       rule_(options_),
-      owed_at_(out_.now()) {
+      quarantine_({out_, metrics_.stats(), roster_, ledger_}, options_.samples == 0),
+      owed_at_(out_.now()),
+      staffed_at_(out_.now()) {
   metrics_.stats().model.parameter_count = roster_.parameter_count();
   metrics_.training_began(ledger_, roster_.dataset_size());
   checkpointer_.start(ledger_.applied_count());
@@ -155,6 +157,8 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
   // which.
   std::ranges::sort(pushes, {},
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
+  if (!plan_.code()) leave_out_outliers(pushes, decide);
+  if (pushes.empty()) return;
   const double lr = metrics_.stats().lr = scheduled_lr(options_, ledger_);
   decide.updates.push_back(
       rule_.make(pushes, assignment_->weigh(pushes),
@@ -167,6 +171,18 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
   if (tuner_) tuner_->count_merge();
+  quarantine_.settled(pushes);
+}
+
+void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide) {
+  const auto measure = plan_.has_local_steps() ? Guard::Measure::Change : Guard::Measure::Gradient;
+  for (const PendingPush& push : quarantine_.screen(measure, pushes)) {
+    assignment_->give_back(push.trained);
+    assignment_->give_back(push.failed);
+    decide.drop.push_back(push.id);
+    ++metrics_.stats().pushes.dropped;
+    out_.send(worker_node(push.id.worker), protocol::Dropped{push.id});
+  }
 }
 
 // This runs before the samples of dropped pushes return to the ledger.
@@ -512,8 +528,20 @@ void Training::tick(ExitCode failure) {
     end({failure, cat("no worker is left since ", seconds_text(alone))});
   }
   if (plan_.code()) watch_the_code(failure);
+  watch_the_quarantine(failure);
   const bool is_unsaved = rounds_.is_paused() && checkpointer_.is_behind(ledger_.applied_count());
   if (is_unsaved && !ending_ && checkpointer_.is_idle()) checkpoint();
+}
+
+// The worker that is held back counts as awaited. Another awaited one may be starting again.
+void Training::watch_the_quarantine(ExitCode failure) {
+  if (roster_.ready_count() > 0) staffed_at_ = out_.now();
+  const bool may_come =
+      roster_.awaited_count() > 1 && out_.now() - staffed_at_ <= options_.timeouts.workers;
+  if (roster_.ready_count() > 0 || may_come || quarantine_.release_all()) return;
+  end({failure, cat("only ", name_of(metrics_.stats(), {0}),
+                    " is left, and its gradients cannot be right; resume the run on another "
+                    "machine")});
 }
 
 // The run is stuck if all workers that are in have pushed, and their pushes cannot be decoded.

@@ -10,6 +10,7 @@
 #include "paceline/core/coordinator/checkpointer.h"
 #include "paceline/core/coordinator/evaluations.h"
 #include "paceline/core/coordinator/metrics.h"
+#include "paceline/core/coordinator/quarantine.h"
 #include "paceline/core/coordinator/rounds.h"
 #include "paceline/core/coordinator/tuner.h"
 #include "paceline/core/coordinator/update_rule.h"
@@ -81,6 +82,7 @@ class Training {
   void advance_last_merge();                                     // Call it after each input.
   const std::optional<Stop>& ending() const { return ending_; }  // null: training goes on
 
+  Quarantine& quarantine() { return quarantine_; }
   const Ledger& ledger() const { return ledger_; }
   std::size_t undecided() const { return pushes_.size(); }
 
@@ -100,6 +102,7 @@ class Training {
   void feed(Event event);
   void carry_out(const sync::Event& event, const sync::Decision& decision);
   void apply(const sync::Apply& apply, protocol::Decide& decide);
+  void leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide);
   void note_contributions(const sync::Decision& decision);
   void drop(const PushId& push, protocol::Decide& decide);
   void cancel(WorkerId worker, protocol::Decide& decide);
@@ -119,6 +122,7 @@ class Training {
                   Duration took);
   void count_postponed();
   void note_empty(const PushId& push);
+  void watch_the_quarantine(ExitCode failure);
   void watch_the_code(ExitCode failure);
   bool has_unpushed_steps(WorkerId worker) const;
 
@@ -138,6 +142,7 @@ class Training {
   Rounds rounds_;
   PushTracker pushes_;
   UpdateRule rule_;
+  Quarantine quarantine_;
   std::optional<LocalStepTuner> tuner_;  // null: the number of local steps is fixed
 
   std::deque<Event> events_;      // The first one is being decided.
@@ -145,7 +150,8 @@ class Training {
   std::map<WorkerId, Time>
       leaving_;  // They have said goodbye, and the servers hold their last push.
   EmptyPushes empty_;
-  Time owed_at_{};  // when a worker last owed a push
+  Time owed_at_{};     // when a worker last owed a push
+  Time staffed_at_{};  // when a worker was last ready
   std::optional<LastMerge> last_merge_;
   std::optional<Stop> ending_;
 };

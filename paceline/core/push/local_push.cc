@@ -14,6 +14,7 @@ class LocalMaker final : public PushMaker {
   explicit LocalMaker(const MakerOptions& options)
       : optimizer_{options.local, options.shards},
         seed_(options.seed),
+        tensors_(options.tensors),
         pool_(*options.pool),
         shards_(options.shards.size()) {}
 
@@ -104,9 +105,17 @@ class LocalMaker final : public PushMaker {
     if (!finite) discard_steps(computed);
     computed.samples = std::exchange(samples_, 0);
     computed.weight = compute.batch;
+    computed.norm = norm(&Shard::pushed) / (1 + norm(&Shard::merged));
     if (computed.samples > 0) return;
     for (PushPart& part : computed.parts) part = {};
     trainer.load_model(model_);
+  }
+
+  double norm(Payload Shard::*vector) const {
+    std::vector<std::span<const float>> views;
+    views.reserve(shards_.size());
+    for (const Shard& shard : shards_) views.push_back(floats(shard.*vector));
+    return norm_of(views, tensors_);
   }
 
   // The worker starts again from the merged model, as if it had made no step since.
@@ -127,6 +136,7 @@ class LocalMaker final : public PushMaker {
 
   LocalOptimizer optimizer_;
   std::uint64_t seed_;
+  std::vector<Tensor> tensors_;
   BufferPool& pool_;
   std::optional<Status> prepared_;  // It is null until the trainer has a fresh optimizer.
   std::vector<Shard> shards_;

@@ -11,7 +11,8 @@ namespace {
 
 class PlainMaker final : public PushMaker {
  public:
-  explicit PlainMaker(const MakerOptions& options) : pool_(*options.pool), seed_(options.seed) {}
+  explicit PlainMaker(const MakerOptions& options)
+      : pool_(*options.pool), seed_(options.seed), tensors_(options.tensors) {}
 
   GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
@@ -32,6 +33,8 @@ class PlainMaker final : public PushMaker {
     if (result->is_declined) return declined(compute);
     computed.loss = result->loss;
     computed.samples = compute.count;
+    computed.norm =
+        norm_of(std::vector<std::span<const float>>(gradient.begin(), gradient.end()), tensors_);
     computed.took = result->took;
     computed.waited = result->waited;
     computed.rates = std::move(result->rates);
@@ -41,6 +44,7 @@ class PlainMaker final : public PushMaker {
  private:
   BufferPool& pool_;
   std::uint64_t seed_;
+  std::vector<Tensor> tensors_;
 };
 
 class PlainMerger final : public PushMerger {

@@ -1,8 +1,12 @@
 #include "paceline/core/push/push.h"
 
 #include <algorithm>
+#include <cmath>
+#include <limits>
 #include <new>
+#include <utility>
 
+#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/core/push/codes.h"
 #include "paceline/core/push/compressed_push.h"
@@ -42,6 +46,21 @@ std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards)
   views.reserve(shards.size());
   for (const Payload& shard : shards) views.push_back(floats(shard));
   return views;
+}
+
+double norm_of(ConstShards shards, std::span<const Tensor> tensors) {
+  double sum = 0;
+  std::span<const float> rest;
+  for (const Tensor& tensor : tensors) {
+    for (std::size_t left = tensor.size(); left > 0 && !(rest.empty() && shards.empty());) {
+      if (rest.empty()) rest = std::exchange(shards, shards.subspan(1)).front();
+      const std::size_t count = std::min(left, rest.size());
+      if (tensor.kind == TensorKind::Trained) sum += sum_of_squares(rest.first(count));
+      rest = rest.subspan(count);
+      left -= count;
+    }
+  }
+  return std::isfinite(sum) ? std::sqrt(sum) : double{std::numeric_limits<float>::max()};
 }
 
 GradientComputed carry_out(const Compute& compute, Trainer& trainer,

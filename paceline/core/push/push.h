@@ -72,8 +72,8 @@ inline GradientComputed declined(const Compute& compute) {
   return {.step = compute.step, .declined = compute.count};
 }
 std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards);
-// Returns the norm of an uncompressed push. Buffers have a scale of their own, and do not count.
-double norm_of(std::span<const PushPart> parts, std::span<const Tensor> tensors);
+// Returns the norm of a flat vector, as a finite number. Only the trained tensors count.
+double norm_of(ConstShards shards, std::span<const Tensor> tensors);
 
 // Drivers call these on the compute thread, to carry out the worker's outputs of the same name.
 // If memory runs out, the result has an error.

@@ -105,7 +105,8 @@ class Trainer {
   virtual void read_model(Shards model) = 0;
   // Returns the optimizer's state in the trainer's own format, or null if it has none.
   virtual Payload read_optimizer() = 0;
-  // Takes over the state of another worker. A state that does not fit changes nothing.
+  // Takes over the state of another worker. A state that does not fit changes nothing. With
+  // null, a trainer that has its own optimizer resets it, because garbage has spoiled it.
   virtual void write_optimizer(const Payload& state) = 0;
 };
 

@@ -184,7 +184,10 @@ void Worker::say_ready_if_prepared() {
 void Worker::from_coordinator(const protocol::Expelled& expelled) {
   if (expelled.incarnation == 0) return fail(ExitCode::Failed, expelled.why);
   if (!is_current(expelled.incarnation)) return;
-  out_.log(Level::Warning, cat("out of the run: ", expelled.why, "; joining again"));
+  // The push may have been a loss spike. If it was not, the coordinator raises an alert.
+  out_.log(expelled.is_spoiled ? Level::Info : Level::Warning,
+           cat("out of the run: ", expelled.why, "; joining again"));
+  if (expelled.is_spoiled) out_.emit(WriteOptimizer{nullptr, stay_->maker});
   abandon();
   join();
 }

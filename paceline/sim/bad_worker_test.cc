@@ -1,0 +1,94 @@
+#include <algorithm>
+#include <cmath>
+#include <limits>
+
+#include "paceline/base/text.h"
+#include "paceline/sim/quadratic.h"
+#include "paceline/sim/testing.h"
+
+namespace paceline::sim {
+namespace bad_worker_test {
+
+using namespace testing;
+
+// Returns runs of two workers with gradients, local steps, open rounds and split batches.
+std::vector<Scenario> all_kinds() {
+  std::vector<Scenario> all;
+  for (const char* policy : {"bsp", "asp"}) {
+    for (const std::uint64_t local_steps : {1U, 3U, 0U}) {
+      Scenario& scenario = all.emplace_back(plain(policy));
+      scenario.run.workers = 2;
+      scenario.run.samples = 800;
+      scenario.run.lr = 0.1;
+      scenario.run.optimizer.momentum = 0.5;
+      scenario.run.local_steps = local_steps;
+    }
+  }
+  all.push_back(all.front());
+  all.back().run.use_split_batches();
+  return all;
+}
+
+SimResult run_and_learn(const Scenario& scenario) {
+  SimResult result = run_well(scenario);
+  EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
+  EXPECT_GT(Quadratic::accuracy(result.parameters), 0.8);
+  return result;
+}
+
+TEST(BadWorker, OneHugeGradientIsLeftOutAndItsWorkerGoesOn) {
+  for (Scenario scenario : all_kinds()) {
+    SCOPED_TRACE(cat(describe(scenario), ", local steps ", scenario.run.local_steps));
+    scenario.bad_worker = {.worker = {1}, .from = 15};
+    const SimResult result = run_and_learn(scenario);
+    ASSERT_EQ(result.stats.alerts.size(), 1U);
+    EXPECT_THAT(result.stats.alerts[0].text, ::testing::HasSubstr("worker 1"));
+    EXPECT_TRUE(result.stats.failures.empty());
+    EXPECT_GT(steps_of(result, 1), 40U);
+  }
+}
+
+TEST(BadWorker, IsRemovedIfItKeepsSendingGarbageOrNan) {
+  for (Scenario scenario : all_kinds()) {
+    for (const float factor : {1e12F, std::numeric_limits<float>::quiet_NaN()}) {
+      SCOPED_TRACE(
+          cat(describe(scenario), ", local steps ", scenario.run.local_steps, ", ", factor));
+      scenario.bad_worker = {.worker = {1}, .from = 15, .steps = 1'000'000, .factor = factor};
+      const SimResult result = run_and_learn(scenario);
+      EXPECT_EQ(result.stats.alerts.size(), 3U);
+      ASSERT_FALSE(result.stats.failures.empty());
+      EXPECT_EQ(result.stats.failures[0].node, worker_node({1}));
+      EXPECT_EQ(result.stats.failures[0].cause, core::FailureCause::Outlier);
+    }
+  }
+}
+
+// One sample has a huge gradient on every worker.
+class Spiky final : public core::GradientSource {
+ public:
+  std::uint64_t parameter_count() const override { return 24; }
+  void initial_parameters(std::span<float> parameters) override {
+    std::ranges::fill(parameters, 0);
+  }
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
+    const float value = std::ranges::count(task.samples, 7U) > 0 ? 1e6F : 1;
+    for (const std::span<float> shard : task.gradient) std::ranges::fill(shard, value);
+    return core::GradientResult{};
+  }
+};
+
+TEST(BadWorker, NobodyIsBlamedForALossSpike) {
+  for (Scenario scenario : all_kinds()) {
+    SCOPED_TRACE(cat(describe(scenario), ", local steps ", scenario.run.local_steps));
+    scenario.dataset_size = scenario.run.samples;
+    Spiky source;
+    const SimResult result = run(scenario, {.source = &source});
+    EXPECT_EQ(result.failure, "");
+    EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
+    EXPECT_EQ(result.stats.pushes.dropped, 1U);
+    EXPECT_TRUE(result.stats.alerts.empty());
+  }
+}
+
+}  // namespace bad_worker_test
+}  // namespace paceline::sim
