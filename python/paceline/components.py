@@ -33,7 +33,7 @@ class Components:
         group: list[Any]
         if isinstance(obj, torch.nn.Module):
             group = self.models
-        elif isinstance(obj, Optimizer):
+        elif isinstance(obj, Optimizer) or (hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)):
             group, obj = self.optimizers, getattr(obj, "optimizer", obj)
         elif isinstance(obj, _compat.GradScaler):
             group = self.scalers if obj.is_enabled() else []

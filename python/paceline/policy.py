@@ -267,6 +267,7 @@ class PolicyBackend:
         """Takes another worker's optimizers and schedulers. They need not agree between workers, so a misfit is no error."""
         size = c_size_t()
         address = self._library.paceline_policy_state(size)
+        self._replica.is_spoiled |= not address  # The run has left out this worker's last push.
         if not address or self._has_position:
             return
         own = self._replica.snapshot(None, 0)

@@ -16,6 +16,7 @@ from paceline.order import Order
 from paceline.schedules import Schedule
 from paceline.stream import Stream
 from paceline.tensors import FlatModel, FlatView
+from paceline.weight_copies import WeightCopies
 
 __all__ = ["Progress", "Replica"]
 
@@ -54,24 +55,28 @@ class Replica:
     order: Order | Stream | None
     progress: Progress
     after_refresh: Callable[[], object] | None = None
-    _is_broken: bool = False  # The model that was read last is not finite.
+    is_spoiled: bool = False  # Garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
     def scales_loss(self) -> bool:
         return any(each.is_enabled() for each in self.scalers)
 
+    def __post_init__(self) -> None:
+        self._copies = WeightCopies(self.optimizers)
+
     def read_model(self, flat: FlatView) -> None:
         """Copies the model out for a merge."""
         self.model.read(flat, for_merge=True)
-        self._is_broken = bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
+        self.is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
 
     def write_model(self, flat: FlatView) -> None:
         """Takes a merged model."""
-        self.model.write(flat, for_merge=True)
-        for optimizer in self.optimizers if self._is_broken else ():
-            optimizer.state.clear()
-        self._is_broken = False
+        with self._copies.following():
+            self.model.write(flat, for_merge=True)
+        if self.is_spoiled:
+            self._copies.reset_optimizers()
+        self.is_spoiled = False
         self._refreshed()
 
     def skip_to(self, step: int) -> None:
@@ -89,7 +94,7 @@ class Replica:
     def snapshot(self, flat: FlatView | None, run_step: int) -> bytes:
         """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`.
 
-        Without `flat`, the state has nothing of the model.
+        Without `flat`, the state has the weights only if an optimizer keeps a copy of them. The next merge needs them to move it.
         """
         self.skip_to(self.progress.run_start + run_step)
         if flat:
@@ -103,6 +108,8 @@ class Replica:
                 "scalers": [each.state_dict() for each in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
                 "tensors": self.model.inexact_tensors() if flat else {},
+                "copies": self._copies.state_dict(),
+                "weights": self.model.parameters if self._copies.state_dict() and not flat else [],
                 "gradients": [each.grad for each in self.model.parameters] if flat and self.progress.open_steps else None,
             }
         )
@@ -127,6 +134,7 @@ class Replica:
 
     def mark_trained(self) -> None:
         """A step or the run has made the parameters what they are now."""
+        self._copies.note("step")
         self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
 
     def is_as_trained(self) -> bool:
@@ -155,6 +163,11 @@ class Replica:
             self.order.load_state_dict(received["order"], progress.epoch)
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
+        with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
+            if flat:
+                self.model.write(flat)
+            for parameter, weights in zip(self.model.parameters, received["weights"]):
+                parameter.copy_(weights)
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, values)
             own = state.own_attributes(optimizer)
@@ -162,9 +175,9 @@ class Replica:
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
+        self._copies.load_state_dict(received["copies"])
         if flat is None:
             return
-        self.model.write(flat)
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):

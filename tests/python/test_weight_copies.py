@@ -1,0 +1,87 @@
+"""An optimizer that keeps a copy of the weights must not undo a merge."""
+
+import conftest  # noqa: F401, it finds the package
+import pytest
+import torch
+from paceline.components import Components
+from paceline.replica import Progress, Replica
+from paceline.tensors import FlatModel
+from torch import nn
+
+
+class Lookahead:
+    """It wraps an optimizer, is none itself, and keeps the slow weights in a list."""
+
+    def __init__(self, parameters):
+        self.optimizer, self.steps = torch.optim.Adam(parameters, lr=0.01), 0
+        self.slow = [[each.detach().clone() for each in group["params"]] for group in self.optimizer.param_groups]
+
+    def zero_grad(self):
+        self.optimizer.zero_grad()
+
+    def step(self):
+        self.optimizer.step()
+        self.steps += 1
+        for fast, slow in zip(self.optimizer.param_groups[0]["params"], self.slow[0]) if self.steps % 3 == 0 else ():
+            fast.data.copy_(slow.lerp_(fast.data, 0.5))
+
+
+class DualAveraging(torch.optim.Optimizer):
+    """It computes the weights from their first values, which it keeps flat."""
+
+    def __init__(self, parameters):
+        super().__init__(parameters, {})
+
+    def step(self):
+        for each in self.param_groups[0]["params"]:
+            state = self.state[each]
+            if not state:
+                state.update(first=each.detach().flatten().clone(), total=torch.zeros_like(each))
+            each.data.copy_(state["first"].view_as(each) - 0.2 * state["total"].add_(each.grad))
+
+
+class Script:
+    """Its gradients do not depend on the weights, so a merge must only shift what follows."""
+
+    def __init__(self, kind, seed=0):
+        torch.manual_seed(seed)
+        module = nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 4))
+        self.optimizer, components = kind(module.parameters()), Components()
+        components.add(self.optimizer)
+        self.replica = Replica(FlatModel([module]), components.optimizers, [], [], None, Progress())
+
+    def train(self, steps, gradient=1.0):
+        for _ in range(steps):
+            for each in self.replica.model.parameters:
+                each.grad = torch.full_like(each, gradient)
+            self.optimizer.step()
+            self.replica.mark_trained()
+        flat = self.replica.model.view(torch.empty(self.replica.model.size))
+        self.replica.read_model(flat)
+        return flat.vector
+
+    def merge(self, vector):
+        self.replica.write_model(self.replica.model.view(vector))
+
+
+@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, lambda each: torch.optim.SGD(each, lr=0.1, momentum=0.9)])
+def test_a_merge_is_not_undone(kind):
+    alone, worker = Script(kind), Script(kind)
+    worker.merge(worker.train(7) + 2)
+    torch.testing.assert_close(worker.train(7), alone.train(14) + 2)
+
+
+def test_a_joiner_gets_the_weights_that_belong_to_an_old_copy():
+    worker, joiner = Script(DualAveraging), Script(DualAveraging, seed=1)
+    worker.train(1)
+    joiner.replica.restore(None, worker.replica.snapshot(None, 0))
+    joiner.merge(worker.train(9))
+    torch.testing.assert_close(joiner.train(2), worker.train(2))
+
+
+@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, torch.optim.Adagrad])
+def test_a_spoiled_optimizer_begins_afresh(kind):
+    alone, worker = Script(kind), Script(kind)
+    worker.train(6, gradient=float("nan"))
+    worker.merge(alone.train(0))
+    torch.testing.assert_close(worker.train(6), alone.train(6))
