@@ -4,6 +4,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/sim/quadratic.h"
+#include "paceline/sim/script.h"
 #include "paceline/sim/testing.h"
 
 namespace paceline::sim {
@@ -63,6 +64,21 @@ TEST(BadWorker, IsRemovedIfItKeepsSendingGarbageOrNan) {
   }
 }
 
+TEST(BadWorker, TheMainScriptStaysButItsGarbageIsLeftOut) {
+  for (const std::uint64_t local_steps : {1U, 3U}) {
+    Scenario scenario = plain("asp");
+    scenario.run.workers = 2;
+    scenario.run.local_steps = local_steps;
+    scenario.dataset_size = 30;
+    run_as_script(scenario, {.epochs = 6});
+    scenario.bad_worker = {.worker = {0}, .from = 10, .steps = 1'000'000};
+    const SimResult result = run_well(scenario);
+    EXPECT_EQ(result.stats.samples.applied, 180U);
+    EXPECT_EQ(result.stats.alerts.size(), 3U);
+    EXPECT_TRUE(result.stats.failures.empty());
+  }
+}
+
 // One sample has a huge gradient on every worker.
 class Spiky final : public core::GradientSource {
  public:
@@ -81,6 +97,7 @@ TEST(BadWorker, NobodyIsBlamedForALossSpike) {
   for (Scenario scenario : all_kinds()) {
     SCOPED_TRACE(cat(describe(scenario), ", local steps ", scenario.run.local_steps));
     scenario.dataset_size = scenario.run.samples;
+    scenario.start_at = {seconds(0)};  // The checker must not expect the steps of a calm run.
     Spiky source;
     const SimResult result = run(scenario, {.source = &source});
     EXPECT_EQ(result.failure, "");

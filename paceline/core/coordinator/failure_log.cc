@@ -46,6 +46,7 @@ void FailureLog::explain(Failure failure) {
                       known->cause == FailureCause::Exit || known->cause == FailureCause::Memory ||
                       known->cause == FailureCause::Hang;
   if (is_new) return note(std::move(failure));
+  if (known->cause == FailureCause::Outlier) return;  // The run itself has ended the process.
   known->cause = failure.cause;
   known->signal = failure.signal;
   known->exit_code = failure.exit_code;
