@@ -70,12 +70,16 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
   for (const Fact& fact : first.facts) by_name.emplace(fact.name, &fact);
 
   std::map<std::string, std::size_t> counts;  // The key is a topic.
+  std::set<std::pair<std::string_view, std::string_view>> values;
   std::vector<std::string> sentences;
   for (const Fact& fact : own.facts) {
     const auto found = by_name.find(fact.name);
     if (found == by_name.end() || !topics.contains(fact.topic)) continue;
     const Fact& other = *found->second;
     if (other.is_decisive != are_decisive || agree(fact, other, ratio)) continue;
+    // One argument of a script often shows in several facts.
+    const bool is_new = values.emplace(fact.value, other.value).second;
+    if (!is_new && are_decisive && counts.contains(fact.topic)) continue;
     if (++counts[fact.topic] > (are_decisive ? kNamedReasons : kNamedDoubts)) continue;
     sentences.push_back(cat(shown(fact.name), " is ", shown(fact.value), " on ", shown(own.machine),
                             ", but ", shown(other.value), " on the first machine"));

@@ -200,8 +200,12 @@ class Joiner {
       listen(*member);
       if (!member->end(ended->how)) continue;
       explainer_.note_memory_kill(*member);
-      const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None && !member->expelled;
-      if (!member->ended_well() && !member->has_left() && is_wanted) report_ending(*member);
+      const bool is_wanted = !has_ended_them_ && end_ == Standby::End::None;
+      if (is_wanted && member->expelled) {  // The run knows why, and must not wait for it.
+        (void)report_death(proxy(), {member->node, 0, 0, "the run has refused it", false});
+      } else if (!member->ended_well() && !member->has_left() && is_wanted) {
+        report_ending(*member);
+      }
     }
   }
 
