@@ -19,7 +19,7 @@ Mode = Literal["alone", "exact", "coded", "local", "whole"]
 
 @dataclasses.dataclass(frozen=True)
 class Enrollment:
-    """Describes the script's steps to the run. The fields up to `must_split` are those of `protocol::Enroll`."""
+    """Describes the script's steps to the run. The fields up to `batching` are those of `protocol::Enroll`."""
 
     units: int
     least: int
@@ -30,6 +30,8 @@ class Enrollment:
     samples: int
     local_steps: int | None
     must_split: bool
+    has_passes: bool = False
+    batching: dict[str, Any] | None = None  # This is `Batching.to_json`.
     sync: str = ""  # The script asks for this policy.
     reads_ahead: int = 0  # The loader reads so many windows before they are trained.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # It has the fields of `protocol::Profile`.
@@ -130,3 +132,6 @@ class Backend(Protocol):
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
         """The script has ended. This serves the run for as long as it needs the replica, and then leaves."""
+
+    def abandon(self) -> None:
+        """The script has failed in a step, and will start again. This leaves the run, which goes on."""

@@ -118,6 +118,9 @@ class CodedBackend:
     def finish(self, is_sound: bool, has_failed: bool) -> None:
         self._inner.finish(is_sound, has_failed)
 
+    def abandon(self) -> None:
+        self._inner.abandon()
+
     # ---- Exchange ----
 
     @property

@@ -40,6 +40,8 @@ class Pass:
         The gradient of the pass is multiplied by this.
     whole
         The indices of the script's batch, if `keeps_passes` is false and the pass has only some of them.
+    ends_batch
+        It is None unless `memory.Accumulator` adds up the turn's passes. Then it says whether this is the last piece of a batch.
     """
 
     indices: Any
@@ -49,6 +51,7 @@ class Pass:
     seed: int | None = None
     factor: float = 1.0
     whole: Any = None
+    ends_batch: bool | None = None
 
 
 @dataclasses.dataclass(frozen=True)

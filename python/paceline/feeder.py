@@ -48,14 +48,18 @@ class Feeder:
 
     Each epoch has at least one `Work`, which may be a dummy, because frameworks and their callbacks expect a batch.
     Without a shared `loader`, each worker reads whole windows of its own data, and its epochs are its own.
+    With `is_manual`, the script calls its optimizer after each micro-batch. `accumulation` becomes that of the run.
     """
 
-    def __init__(self, session: Session, loader: DataLoader[Any] | None, accumulation: int, limit: int | None = None) -> None:
+    def __init__(
+        self, session: Session, loader: DataLoader[Any] | None, accumulation: int, limit: int | None = None, is_manual: bool = False
+    ) -> None:
         self.session = session
         self.accumulation = accumulation
         self.is_shared = loader is not None
         if loader is not None:
-            session.use_loader(loader, accumulation, keeps_passes=accumulation == 1, limit=limit)
+            session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
+            self.accumulation = session.division.accumulation
         elif session.settings.rank:
             seed_apart(session.settings.rank)
         else:

@@ -12,6 +12,7 @@ import torch
 
 from paceline import _compat
 from paceline.backend import Exchange
+from paceline.memory import Accumulator
 from paceline.tensors import FlatModel, FlatView
 
 __all__ = ["GradientAverager"]
@@ -46,6 +47,8 @@ class GradientAverager:
         So many backward passes only accumulate before the next one is exchanged.
     factor
         New gradients are multiplied by this, if `scales` was set.
+    accumulator
+        It is set while the script computes its part in pieces.
     backward_passes
         So many have ended since `begin`.
     is_pending
@@ -68,7 +71,8 @@ class GradientAverager:
         self._must_repeat = False
         layers = (each for module in model.modules for each in module.modules())
         self._sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}
-        self.weight = self.factor = 1.0
+        self.accumulator: Accumulator | None = None
+        self.weight = self.factor = self._pending_weight = 1.0
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = False
         for index, parameter in enumerate(model.parameters, model.buffer_count):
@@ -81,7 +85,7 @@ class GradientAverager:
         self._exchange, self._screen, self._screened = exchange, screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._unsent = len(self._model.buckets)
-        self.factor = 1.0
+        self.factor, self.accumulator = 1.0, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void = False, is_void
         if exchange and self._flat is None:
@@ -104,7 +108,7 @@ class GradientAverager:
         if not gradients or (writes == self._screened and not is_scaled):
             return
         self._screened = writes
-        if self._screen(_norm(gradients) / (self._loss_scale() if is_scaled else 1.0)):
+        if self._screen(_norm(gradients) / (self.loss_scale() if is_scaled else 1.0)):
             return
         self.is_void = True
         for each in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
@@ -154,7 +158,7 @@ class GradientAverager:
             self._overlaps = False
             self.average()
             return
-        scale = self._loss_scale()
+        scale = self.loss_scale()
         for bucket in model.buckets:
             if scale != 1:
                 flat.span(bucket).mul_(scale)
@@ -167,7 +171,7 @@ class GradientAverager:
             if not self._complete:
                 _compat.after_backward(self._on_backward_end)
             self._complete.add(index)
-            if self._overlaps and self._exchange and not self.deferred and not self.is_void:
+            if self._overlaps and self._exchange and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(self._exchange, index)
 
     def _send_complete_buckets(self, exchange: Exchange, index: int) -> None:
@@ -181,6 +185,14 @@ class GradientAverager:
     def _on_backward_end(self) -> None:
         self._complete.clear()
         self.backward_passes += 1
+        if self.accumulator is None:
+            self._end_batch()
+        elif (weight := self.accumulator.add(self.weight)) is not None:
+            self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
+            self._end_batch()
+            self.accumulator.keep()
+
+    def _end_batch(self) -> None:
         if self.deferred:
             self.deferred -= 1
             self.is_pending = self._exchange is not None
@@ -197,10 +209,10 @@ class GradientAverager:
         bucket, first = self._model.buckets[self._unsent], self._model.buffer_count
         gradients = [each.grad for each in self._model.parameters[bucket.start - first : bucket.stop - first]]
         self._flat.load(bucket, [each.to_dense() if each is not None and each.is_sparse else each for each in gradients])
-        if (scale := self._loss_scale()) != 1:  # A worker that has just joined may have another scale.
+        if (scale := self.loss_scale()) != 1:  # A worker that has just joined may have another scale.
             self._flat.span(bucket).div_(scale)
 
-    def _loss_scale(self) -> float:
+    def loss_scale(self) -> float:
         return self._scalers[0].get_scale() if len(self._scalers) == 1 else 1.0
 
     def _target(self, index: int, has_mean: bool) -> torch.Tensor | None:

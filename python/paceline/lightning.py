@@ -108,7 +108,12 @@ class _Fit:
         self._seen = 0  # The loop has passed so many batches of the script's epoch.
         self._epoch_start = self._loop.batches[1]  # So many batches came before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
-        self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit)
+        self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit, not self._is_automatic)
+        trainer.accumulate_grad_batches = self.feeder.accumulation
+        if session.run_batching and not session.stream:
+            trainer.fit_loop.max_batches = self.feeder.length
+            if trainer.val_check_batch is not None and trainer.val_check_batch < float("inf"):
+                trainer.val_check_batch = max(1, int(trainer.val_check_batch) * self.feeder.length // session.own_batching.length)
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
         session.add(module, *trainer.optimizers, *(each.scheduler for each in trainer.lr_scheduler_configs), *([scaler] if scaler else []))
@@ -127,7 +132,7 @@ class _Fit:
 
     def scale(self, loss: torch.Tensor) -> torch.Tensor:
         """Prepares the backward pass of a micro-batch, and returns its loss."""
-        if self._pass is None or self.feeder.accumulation == 1:
+        if self._pass is None or not self._is_automatic or self.feeder.accumulation == len(self._pass[0].passes) == 1:
             return loss
         work, number = self._pass
         # This undoes a paceline.weight(). Workers have different numbers of micro-batches, so they cannot exchange after each one.

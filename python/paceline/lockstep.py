@@ -113,6 +113,10 @@ class LockstepBackend:
             self._is_over = True
             self._library.paceline_lockstep_leave()
 
+    def abandon(self) -> None:
+        self.drain()  # The run fetches the replica first, if no other worker has it.
+        self.finish(False, True)
+
     def ready(self, offset: int, weight: float) -> None:
         self._library.paceline_lockstep_ready(offset, weight)
 

@@ -79,6 +79,10 @@ class LoaderLoop(EpochLoop):
         super().__init__(session)
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
         session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation)
+        self._accumulation = accumulation
+        if (run := session.run_batching) and not session.stream:  # Scripts compute schedules and the end of an epoch from the length.
+            own, length = len(loader), run.length if run.accumulation == accumulation else session.epoch_steps * accumulation
+            _compat.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own)
         whole = type(loader).__iter__
         parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
         # Without gradients the script evaluates on its training data, and needs all of it.
@@ -101,7 +105,7 @@ class LoaderLoop(EpochLoop):
                     if turn is not last:
                         last, passes_left = turn, len(turn.passes)
                     passes_left -= 1
-                    ends_early = turn.index + 1 >= session.epoch_steps or len(turn.passes) != session.division.accumulation
+                    ends_early = turn.index + 1 >= session.epoch_steps or len(turn.passes) != self._accumulation
                     loader.end_of_dataloader = ends_early and passes_left == 0
                     yield batch if loader.device is None else send_to_device(batch, loader.device)
             loader.iteration += session.stream is not None
@@ -133,13 +137,13 @@ class LoaderLoop(EpochLoop):
         count, turn = 0, self._begin()
         while turn:
             if missed := self._missed_batches(turn, count):
-                turn = self._session.dummy_turn(min(missed, self._session.division.accumulation))
+                turn = self._session.dummy_turn(min(missed, self._accumulation))
             yield turn
             count, turn = count + len(turn.passes), self._session.next_turn()
 
     def _missed_batches(self, turn: Turn, count: int) -> int:
         """A script may count batches to accumulate their gradients. Returns how many dummies put its count right before this turn."""
-        progress, accumulation = self._session.progress, self._session.division.accumulation
+        progress, accumulation = self._session.progress, self._accumulation
         window = progress.period * accumulation
         if turn.assignment is None or turn.assignment.mode in ("whole", "coded"):
             return 0
@@ -246,15 +250,17 @@ class OwnDataLoop:
         if torch.is_inference_mode_enabled():  # The script evaluates. The run could not write into tensors that are made now.
             return whole
         if not session.has_joined:
-            session.division = dataclasses.replace(session.division, batch_size=whole)
+            session.use_own_data(whole)
             self._begin()
         if torch.is_grad_enabled():
             self._seed_draw()
         assert session.turn
         division = session.division
+        if run := session.run_batching:
+            whole = max(1, whole * run.samples // session.own_batching.samples)
         parts = session.turn.assignment.parts if session.turn.assignment else []
         size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in parts)
-        return min(whole, max(size, division.least))
+        return min(whole, max(size, division.least), session.cutter.limit or whole)
 
     def _seed_draw(self) -> None:
         """Under a gradient code, all workers of a partition must draw the same batch, whatever one of them has drawn since its step."""

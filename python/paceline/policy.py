@@ -100,6 +100,8 @@ class PolicyBackend:
         self._is_restored = False  # The session does not know yet that the run has replaced some of the script's state.
         self._trained_epoch: int | None = None  # This worker has had its last batch in it.
         self._is_pushed = False  # The servers have the gradient of the open turn.
+        self._has_stepped = False  # An optimizer has stepped in the open turn.
+        self._owes_end = False  # The script has ended a turn without a step, and the run does not know that yet.
         self._is_over = False
         self._servers: ServerOptimizer | None = None
         if (settings.local_steps if enrollment.local_steps is None else enrollment.local_steps) == 1:
@@ -108,7 +110,7 @@ class PolicyBackend:
         self._memory = _Memory(self._library, replica.model)
         self._sample = replica.model.sample(2)  # The last step or merge has left these weights.
         for optimizer in replica.optimizers:
-            optimizer.register_step_post_hook(self._note_weights)
+            optimizer.register_step_post_hook(self._note_step)
         progress = replica.progress
         if enrollment.epoch_steps:
             progress.epoch_start = progress.run_start  # The stream begins with an epoch, so an interrupted one begins anew.
@@ -163,8 +165,10 @@ class PolicyBackend:
         if not self._is_pushed:
             if self._servers and self._replica.progress.open_steps:
                 self._servers.check_skipped()
-            self._library.paceline_policy_end_step()
-        self._is_pushed = False
+            self._owes_end = True
+            if self._has_stepped:  # Otherwise an exception may have ended the turn. The batch must then go back to the run.
+                self._send_end()
+        self._is_pushed = self._has_stepped = False
 
     def flush(self) -> Pause:
         """Only the policy decides when models merge. The script's next loop goes on where the stream is."""
@@ -182,6 +186,9 @@ class PolicyBackend:
         finally:
             self._library.paceline_policy_leave()
 
+    def abandon(self) -> None:
+        self._library.paceline_policy_leave()
+
     def _join(self, settings: Settings) -> None:
         model, progress, servers = self._replica.model, self._replica.progress, self._servers
         vectors, scalars = servers.hand_over() if servers else (torch.empty(0), [])
@@ -193,7 +200,12 @@ class PolicyBackend:
             "reads_ahead": self._enrollment.reads_ahead,
             "policy": self._enrollment.sync,
             "local_steps": self._enrollment.local_steps,
-            "start": {"step": progress.run_start, "epoch": progress.epoch, "batch_size": self._enrollment.samples or None},
+            "start": {
+                "step": progress.run_start,
+                "epoch": progress.epoch,
+                "batch_size": self._enrollment.samples or None,
+                "batching": self._enrollment.batching,
+            },
             "optimizers": servers.configs if servers else [],
             "scalars": scalars,
             "profile": self._enrollment.profile,
@@ -234,6 +246,7 @@ class PolicyBackend:
 
     def _ask(self, question: Callable[[], int], has_gradient: bool = False) -> int:
         """Repeats the question, and serves the requests for the replica, until the session has something to do."""
+        self._send_end()
         while (answer := question()) not in (_Answer.TRAIN, _Answer.RETURN, _Answer.OVER):
             if answer == _Answer.WAIT:
                 saving.show_wait()
@@ -278,7 +291,16 @@ class PolicyBackend:
             process.logger.warning("paceline: the optimizer begins afresh, because %s", problem.what)
             self._replica.restore(None, own)
 
-    def _note_weights(self, *_: object) -> None:
+    def _note_step(self, *_: object) -> None:
+        self._has_stepped = True
+        self._note_weights()
+
+    def _send_end(self) -> None:
+        if self._owes_end:
+            self._owes_end = False
+            self._library.paceline_policy_end_step()
+
+    def _note_weights(self) -> None:
         self._sample = self._replica.model.sample(2)
 
     def _has_noted_weights(self) -> bool:

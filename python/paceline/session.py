@@ -30,8 +30,9 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import environment, facts, process, saving, updates, watchdog
+from paceline import environment, facts, process, rates, saving, updates, watchdog
 from paceline.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Enrollment, Pause, Reason
+from paceline.batching import Batching, ask_run, rebatched
 from paceline.coded import CodedBackend
 from paceline.components import Components
 from paceline.division import Division, Pass
@@ -39,6 +40,7 @@ from paceline.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline.generators import seed_all, seed_apart
 from paceline.gradients import GradientAverager
+from paceline.memory import Accumulator, Cutter, is_out_of_memory, report_out_of_memory
 from paceline.order import Order
 from paceline.process import logger
 from paceline.reader import Reader
@@ -133,6 +135,9 @@ class Session:
         self.options = Options()
         self.components = Components()
         self.division = Division()
+        self.own_batching = Batching()  # The script has this one. `division` follows the run's.
+        self.run_batching: Batching | None = None  # This is set if the script trains the run's batches instead of its own.
+        self.cutter = Cutter()
         self.progress = Progress()
         self.epoch = -1  # The script's loop is in this one. The replica may be in another one.
         self.run_epoch = 0  # The run has reached at least this one.
@@ -147,6 +152,8 @@ class Session:
         self._joined: tuple[Backend, Replica, GradientAverager] | None = None
         self._guarded: list[Optimizer] = []
         self._pass: Pass | None = None
+        self._untrained: Turn | None = None  # The script has left its loop before this turn's backward pass, perhaps by an exception.
+        self._held_updates = 0  # The script has called an optimizer so often in passes of this turn that must not update.
         self._is_in_epoch = False
         self._has_had_turn = False  # in this epoch
         self._is_in_part = False  # The script has got less than a whole batch, and has not completed its turn.
@@ -176,16 +183,34 @@ class Session:
         """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
 
         A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_passes`, and `Order` `is_hidden`.
+        If the run has other batches, `division` and `epoch_steps` are those of the run afterwards, and no pass is larger than the loader's.
         """
         if is_stream(loader):
             self._order = self._reader = stream = Stream(loader, accumulation, limit)
-            self.division, self._loader = Division(stream.batch_size, accumulation, keeps_passes), loader
+            self._meet_run(Batching(stream.batch_size, accumulation, limit or ENDLESS), accumulation if keeps_passes else 0)
+            if run := self.run_batching:
+                stream.follow(run.batch_size, run.accumulation, run.length)
+            self.division = Division(stream.batch_size, stream.accumulation, keeps_passes or stream.accumulation == 1)
+            self._loader = loader
             return
-        self._order, self._reader = Order(loader, is_hidden, limit), Reader(loader, is_seeded=bool(self.settings.code))
         size = 0
         if loader.batch_sampler is not None:
             size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
-        self.division, self._loader = Division(size, accumulation, keeps_passes), loader
+        length = min(len(loader), limit or len(loader))
+        self._meet_run(
+            Batching(size, accumulation, length), accumulation if keeps_passes else 0, can_follow=rebatched(loader, 1) is not None
+        )
+        ordered = loader
+        if run := self.run_batching:
+            ordered, size, accumulation = rebatched(loader, run.batch_size) or loader, run.batch_size, run.accumulation
+            limit = run.length if length < len(loader) else None
+        self._order, self._reader = Order(ordered, is_hidden, limit), Reader(loader, is_seeded=bool(self.settings.code))
+        self.division, self._loader = Division(size, accumulation, keeps_passes or accumulation == 1), loader
+
+    def use_own_data(self, batch_size: int) -> None:
+        """The script draws batches of so many samples by itself. If the run has other batches, `division` is that of the run afterwards."""
+        self._meet_run(Batching(batch_size, self.division.accumulation), self.division.accumulation)
+        self.division = dataclasses.replace(self.division, batch_size=(self.run_batching or self.own_batching).batch_size)
 
     def start_at(self, step: int, epoch: int | None = None, index: int | None = None) -> None:
         """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position.
@@ -306,7 +331,9 @@ class Session:
                 self._undo()
         self.end_turn()
         batch = self._order.any_batch(self.progress.epoch) if self._order else None
-        passes = passes or (self.division.accumulation if self.division.keeps_passes else 1)
+        if batch is not None and self.cutter.limit and self.division.batch_size:
+            batch = batch[: self.cutter.limit]
+        passes = passes or ((self.cutter.window or self.division.accumulation) if self.division.keeps_passes else 1)
         return self._open(Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False)] * passes, None))
 
     def read(self, one: Pass) -> Any:
@@ -328,7 +355,9 @@ class Session:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
         gradients = self.gradients
         self._pass, self._is_in_part = one, one.updates and one.weight < 1 and self.division.batch_size > 0
-        gradients.weight = one.weight + (gradients.weight if gradients.is_pending else 0)
+        gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)
+        if one.ends_batch is not None:
+            self._begin_piece(one)
         gradients.deferred = 0 if one.exchanges or not self.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
         if self.options.loss_reduction == "sum" and one.weight:  # The gradient becomes that of a whole batch.
@@ -370,6 +399,7 @@ class Session:
         self._awaited = None
         if self._postponed:
             self.next_turn()
+        self._untrained = None if self.has_trained else self.turn
         if self.turn and self.turn.counts and not self.has_trained and self.backend.replicates:
             self.turn = self._pass = self._undo = None  # The step does not count, because `flush` withdraws it.
             self.gradients.begin(None)
@@ -388,7 +418,14 @@ class Session:
             return
         backend, replica, _ = self._joined
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
-        if has_failed and self._is_in_part:
+        error = getattr(sys, "last_value", None)
+        if has_failed and error and is_out_of_memory(error):
+            if (samples := self._samples_at_once(self.turn or self._untrained)) > self.division.least:
+                report_out_of_memory(self.settings, error, samples)
+                self._is_in_epoch, self.turn = False, None
+                return backend.abandon()
+            logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
+        elif has_failed and self._is_in_part:
             logger.warning(
                 "paceline: this worker had a part of the batch. If the script needs whole batches, pass split_batches=False to "
                 "paceline.prepare(), or --split-batches off to `paceline run`"
@@ -436,6 +473,7 @@ class Session:
         progress = self.progress
         if turn := self.turn:
             counts = was_allowed and turn.counts
+            self._held_updates += not was_allowed
             if not (counts and turn.has_updated):
                 progress.updates += counts
                 for schedule in self.replica.schedules:
@@ -467,6 +505,8 @@ class Session:
         self._guard_optimizers()
         model = FlatModel(components.models, components.optimizers)
         self.division = dataclasses.replace(self.division, least=min(model.least_part(), max(1, self.division.batch_size)))
+        if run := self.run_batching:
+            options.last_step = options.last_step and run.last_step
         schedules = [Schedule(each, self._holds_schedulers, lambda: self.turn is not None) for each in components.schedulers]
         replica = Replica(model, components.optimizers, schedules, components.scalers, self._order, self.progress, options.after_refresh)
         if self._order:
@@ -477,6 +517,8 @@ class Session:
                 seed_apart(self.settings.rank)
             self._order.count_foreign_seeds()  # What was drawn so far does not count.
         backend = self._connect(self.settings, options, self._enrollment(profile), replica)
+        if run:
+            rates.follow(run.schedule, components.optimizers, components.schedulers)
         if self._order and not backend.replicates:
             self._order.run_seed = self.settings.seed
         is_coded = bool(self.settings.code)
@@ -490,7 +532,7 @@ class Session:
         """Describes the script as it would train alone."""
         accepted, settings = self.settings.accept_difference.split(","), self.options.optimizer_settings
         profile = facts.collect(self.components, self._loader, self.progress.epoch, settings, accepted)
-        return profile | {"batch_size": max(1, self.division.batch_size) * self.division.accumulation}
+        return profile | {"batch_size": self.own_batching.samples if self.division.batch_size else self.division.accumulation}
 
     def _enrollment(self, profile: dict[str, Any]) -> Enrollment:
         division, options = self.division, self.options
@@ -499,7 +541,9 @@ class Session:
             units=division.units,
             least=division.least,
             grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
-            capacity=division.units,
+            capacity=self._capacity(),
+            has_passes=self._can_cut(),
+            batching=(self.run_batching or self._batching()).to_json(),
             epoch_steps=0 if self.stream else self.epoch_steps,
             last_step=max(0, options.last_step - self.progress.run_start),
             samples=division.batch_size * division.accumulation if is_even else 0,
@@ -541,6 +585,72 @@ class Session:
         """The run does not know where a stream ends. It learns that when the session asks again, with the true end of the epoch."""
         index = self.progress.run_start + assignment.step - self.progress.epoch_start
         return self.stream is not None and index > 0 and not assignment.is_extra and not self.stream.window(index)
+
+    def _meet_run(self, own: Batching, window: int, can_follow: bool = True) -> None:
+        """Learns the run's batches, and how many samples this worker takes at once. `Cutter` explains `window`."""
+        run, limit = ask_run(self.settings)
+        self.own_batching = own
+        if run and can_follow and run.can_replace(own):
+            self.run_batching, limit = run, min(limit or own.batch_size, own.batch_size)
+            logger.warning(
+                "paceline: a step of the run has %d samples, and one of this script has %d. This worker trains the run's steps with the "
+                "run's learning rate, and takes at most %d samples at once",
+                *(run.samples, own.samples, limit),
+            )
+        self.cutter = Cutter(limit, window)
+
+    def _batching(self) -> Batching:
+        division, components = self.division, self.components
+        schedule = rates.describe(components.optimizers, components.schedulers) if division.batch_size else None
+        return Batching(division.batch_size, division.accumulation, self.own_batching.length, self.options.last_step, schedule)
+
+    def _can_cut(self) -> bool:
+        """Says whether the script can compute a part in pieces. The partitions of a code must be computed alike on all workers."""
+        optimizers = self.components.optimizers
+        is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
+        return is_simple and self._order is not None and self.division.batch_size > 0 and not self.settings.code
+
+    def _capacity(self) -> int:
+        """Returns how many positions of a step the script computes without further runs of its loop."""
+        division, cutter = self.division, self.cutter
+        if not cutter.limit or not division.batch_size or (self._can_cut() and not cutter.window):
+            return division.units
+        accumulation = (self.run_batching or self.own_batching).accumulation
+        if self._order and not self._can_cut():
+            is_too_small = cutter.limit < division.batch_size and not self.options.splits(self.settings)
+            if is_too_small or cutter.window not in (0, accumulation):
+                raise InvalidArgument(
+                    f"this machine takes {cutter.limit} samples at once, and the run's step has {accumulation} x {division.batch_size}. "
+                    "Several passes need one optimizer without a closure, and no gradient code",
+                    "use split batches, and the same gradient accumulation on all machines",
+                )
+        return max(division.least, min(division.units, cutter.limit * (cutter.window or accumulation) // accumulation))
+
+    def _begin_piece(self, one: Pass) -> None:
+        assert self.turn
+        gradients, window, count = self.gradients, self.cutter.window, len(self.turn.passes)
+        if one is self.turn.passes[0] or gradients.accumulator is None:
+            ratio = window / self.division.accumulation if self.options.loss_reduction == "mean" else 1.0
+            gradients.accumulator, self._held_updates = Accumulator(self.replica.model.parameters, ratio, gradients.loss_scale), 0
+        gradients.accumulator.begin(one)
+        if one.updates and count > window:
+            is_missing = (
+                self._held_updates < count // window - 1 and gradients.backward_passes >= count - 1 and not self.replica.scales_loss
+            )
+            if is_missing or self.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
+                raise InvalidArgument(
+                    "this worker computes its part of a batch in several passes, which needs backward() and optimizer.step() in each step",
+                    "give gradient_accumulation_steps to paceline.prepare() if the script accumulates gradients",
+                )
+
+    def _samples_at_once(self, turn: Turn | None) -> int:
+        """Returns the size of the turn's largest pass, or 0 if a pass cannot be divided."""
+        if not turn or not self.division.batch_size:
+            return 0
+        if self._order:
+            return max(len(each.indices) for each in turn.passes)
+        samples = round(turn.weight * self.division.batch_size)
+        return min(samples, self.cutter.limit or samples)
 
     def _until(self) -> int:
         """Returns the run's first step after the replica's epoch."""
@@ -621,7 +731,9 @@ class Session:
 
     def _passes(self, assignment: Assignment) -> list[Pass]:
         if self._order:
-            return self.division.passes(assignment, self._window, self._order.any_batch(self.progress.epoch))
+            division = self.division
+            passes = division.passes(assignment, self._window, self._order.any_batch(self.progress.epoch))
+            return self.cutter.cut(passes, division.accumulation, division.least) if self.cutter.limit and self._can_cut() else passes
         weight = sum(each.end - each.begin for each in assignment.parts) / self.division.units
         return [Pass(None, weight, seed=assignment.partition.seed if assignment.partition else None)]
 

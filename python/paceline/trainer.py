@@ -192,8 +192,12 @@ class _Training:
         if self._feeder.is_shared:
             start_lazily(inner)
             # Trainers that generate their samples count their micro-batches, and compare the samples of a step.
-            if hasattr(args, "num_generations") or session.division.batch_size > args.train_batch_size:
+            if hasattr(args, "num_generations") or session.own_batching.batch_size > args.train_batch_size:
                 session.division = dataclasses.replace(session.division, batch_size=0, keeps_passes=True)
+        if run := session.run_batching:
+            max_steps = run.last_step
+            if not session.stream:
+                self._steps_in_epoch, epochs = session.epoch_steps, -(-max_steps // session.epoch_steps)
         session.options.last_step = max_steps
         session.options.optimizer_settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
         return epochs, sys.maxsize, examples, samples, batch_size, sys.maxsize, max_steps
@@ -219,7 +223,8 @@ class _Training:
             self._share_by_tokens(work)
         # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
         empty = dict.fromkeys([getattr(trainer.model, "main_input_name", "input_ids"), "attention_mask"], torch.zeros(0))
-        return (work.batches + [empty] * feeder.accumulation)[: feeder.accumulation], None if items is None else torch.as_tensor(items)
+        calls = trainer.args.gradient_accumulation_steps
+        return (work.batches + [empty] * calls)[:calls], None if items is None else torch.as_tensor(items)
 
     def training_step(
         self, usual: Callable[..., torch.Tensor], model: torch.nn.Module, _: object, items: torch.Tensor | None
@@ -227,7 +232,9 @@ class _Training:
         """The last call also trains the micro-batches that have no call of their own."""
         assert self._work
         first, self._calls = self._calls, self._calls + 1
-        numbers = range(len(self._work.batches))[first : None if self._calls == self._feeder.accumulation else self._calls]
+        numbers = range(len(self._work.batches))[
+            first : None if self._calls == self._trainer.args.gradient_accumulation_steps else self._calls
+        ]
         total = torch.zeros((), device=self._trainer.args.device)
         for number in numbers:
             total += self._loss.train(self._work, number, items, functools.partial(usual, model))

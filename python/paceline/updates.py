@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 
-__all__ = ["UpdateListener", "guard", "local_rate_factor"]
+__all__ = ["UpdateListener", "guard", "local_rate_factor", "needs_closure"]
 
 
 class UpdateListener(Protocol):
@@ -46,13 +46,18 @@ def local_rate_factor(optimizer: Optimizer, share: float) -> float:
     return min(2.0, share**-0.25) if isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW)) else 1.0
 
 
+def needs_closure(optimizer: Optimizer) -> bool:
+    """Says whether the optimizer computes losses and gradients by itself, as LBFGS does."""
+    parameter = inspect.signature(type(optimizer).step).parameters.get("closure")
+    return parameter is not None and parameter.default is parameter.empty
+
+
 def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
     """Wraps the `step` of any optimizer. A step that is left out still runs its closure once.
 
     An optimizer that cannot do without a closure decides by its loss, as LBFGS does. So it gets the loss of the whole batch.
     """
-    parameter = inspect.signature(type(optimizer).step).parameters.get("closure")
-    reads_loss = parameter is not None and parameter.default is parameter.empty
+    reads_loss = needs_closure(optimizer)
 
     def step(inner: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         closure = args[0] if args and callable(args[0]) else kwargs.get("closure")

@@ -2,11 +2,13 @@
 
 import gc
 import itertools
+import json
 import threading
 
 import conftest
 import torch
 from paceline.backend import Assignment, Part, Pause, Reason
+from paceline.batching import Batching
 from paceline.environment import Settings
 from paceline.session import Session
 
@@ -41,6 +43,24 @@ class FakeRun:
         if self.errors:
             raise self.errors[0]
         return results
+
+    def publish_batching(self, monkeypatch, limit=0):
+        """The other workers learn the batches of worker 0, and this limit of their memory."""
+        published, enroll = [], Session._enrollment
+
+        def publish(*arguments):
+            enrollment = enroll(*arguments)
+            published.append(json.dumps(enrollment.batching))
+            return enrollment
+
+        def ask_run(settings):
+            if settings.rank == 0:
+                return None, 0
+            self.wait(lambda: published)
+            return Batching.from_json(json.loads(published[0])), limit
+
+        monkeypatch.setattr(Session, "_enrollment", publish)
+        monkeypatch.setattr("paceline.session.ask_run", ask_run)
 
     def wait(self, is_ready):
         own = torch.get_rng_state()

@@ -59,6 +59,7 @@ class Script:
     """Trains 77 samples for three epochs. Its main worker validates with another loader."""
 
     optimizer: object = lambda parameters: torch.optim.NAdam(parameters, 0.01)
+    batch_size: int = 8
     accumulation: int = 1
     is_told: bool = True  # prepare() gets the accumulation.
     reduction: str = "mean"
@@ -83,13 +84,13 @@ class Script:
         torch.manual_seed(0)
         inputs = torch.randn(77, 4)
         data = TensorDataset(inputs, inputs.sum(1, keepdim=True).sin())
-        loader = DataLoader(data, 8, shuffle=True, **copy.deepcopy(self.loader_options))
+        loader = DataLoader(data, self.batch_size, shuffle=True, **copy.deepcopy(self.loader_options))
         model, self_made = self.make_model(), []
         if self.has_own_parts:
             loader, self_made = DataLoader(data, batch_sampler=Buckets()), [torch.ones(1, requires_grad=True)]
             model.register_forward_hook(lambda _, __, output: output * self_made[0])
         optimizer = self.optimizer([*model.parameters(), *self_made])
-        by_step, by_epoch = lr_scheduler.CosineAnnealingLR(optimizer, 40), lr_scheduler.ExponentialLR(optimizer, 0.7)
+        by_step, by_epoch = lr_scheduler.CosineAnnealingLR(optimizer, 4 * len(loader)), lr_scheduler.ExponentialLR(optimizer, 0.7)
         if session:
             session.add(model, optimizer, by_step, by_epoch)
             session.options.loss_reduction = self.reduction
@@ -123,6 +124,7 @@ class Script:
         return model.state_dict(), by_step.last_epoch, by_epoch.last_epoch, session.progress.updates if session else updates
 
     def backward(self, session, model, inputs, targets):
+        assert len(inputs) <= self.batch_size
         errors = (self.forward(model, inputs) - targets).square()
         if self.has_tokens:
             errors = errors[inputs[:, 0] > -0.5]

@@ -1,0 +1,103 @@
+"""A worker with another batch size, or with little memory, must train the steps of the run's first worker."""
+
+import argparse
+import dataclasses
+import functools
+import json
+
+import pytest
+import torch
+from fake_run import FakeRun
+from paceline import rates
+from paceline.errors import InvalidArgument
+from paceline.loops import HiddenLoop
+from paceline.memory import is_out_of_memory
+from test_session import Experts, Script
+from torch.optim import lr_scheduler
+
+
+def train(monkeypatch, first, limit=0, **changes):
+    """The second worker has these changes in its script, and 5 of a batch's 8 samples."""
+    run, second = FakeRun(lambda step: [3, 5]), dataclasses.replace(first, **changes)
+    run.publish_batching(monkeypatch, limit)
+    return run.train(lambda each: (second if each.settings.rank else first)(each), 2)
+
+
+CASES = {
+    "smaller": (Script(), {"batch_size": 2}),
+    "larger": (Script(), {"batch_size": 20}),
+    "more accumulation": (Script(), {"batch_size": 2, "accumulation": 4}),
+    "less accumulation": (Script(accumulation=3), {"batch_size": 24, "accumulation": 1}),
+    "little memory": (Script(accumulation=3), {"limit": 2}),
+    "tokens": (Script(has_tokens=True), {"batch_size": 2}),
+    "summed loss": (Script(accumulation=2, reduction="sum", optimizer=lambda each: torch.optim.SGD(each, 0.1)), {"batch_size": 3}),
+    "hidden loop": (Script(loop=HiddenLoop), {"batch_size": 2}),
+    "unused and sparse": (Experts(optimizer=lambda each: torch.optim.SGD(each, 0.1, momentum=0.9)), {"batch_size": 2}),
+}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_workers_train_what_the_first_script_trains_alone(monkeypatch, name):
+    first, changes = CASES[name]
+    weights, *counts = first(None)
+    for own, *own_counts in train(monkeypatch, first, **changes):
+        assert own_counts == counts
+        torch.testing.assert_close(own, weights, rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.parametrize("first", [Script(accumulation=3, is_told=False), Script(sets_gradients=True)])
+def test_a_script_that_cannot_make_several_passes_hears_why(monkeypatch, first):
+    with pytest.raises(InvalidArgument, match="several passes"):
+        train(monkeypatch, first, batch_size=2)
+
+
+def decay(step, *, last):
+    return 1 - step / last
+
+
+SCHEDULES = {
+    "one cycle": lambda optimizer, args: lr_scheduler.OneCycleLR(optimizer, 1 / args.steps, total_steps=args.steps),
+    "milestones": lambda optimizer, args: lr_scheduler.MultiStepLR(optimizer, [args.steps // 2]),
+    "closure": lambda optimizer, args: lr_scheduler.LambdaLR(optimizer, lambda step: (step + 1) / args.steps),
+    "partial": lambda optimizer, args: lr_scheduler.LambdaLR(optimizer, functools.partial(decay, last=args.steps)),
+    "warm-up": lambda optimizer, args: lr_scheduler.SequentialLR(
+        optimizer,
+        [lr_scheduler.LinearLR(optimizer, total_iters=args.steps // 4), lr_scheduler.CosineAnnealingLR(optimizer, args.steps)],
+        [args.steps // 4],
+    ),
+}
+
+
+def scheduled(make, steps):
+    optimizer, args = torch.optim.SGD([torch.zeros(1, requires_grad=True)], 1 / steps), argparse.Namespace(steps=steps)
+    return optimizer, make(optimizer, args), args
+
+
+@pytest.mark.parametrize("name", SCHEDULES)
+def test_the_schedule_follows_that_of_the_first_worker(name):
+    first, first_scheduler, _ = scheduled(SCHEDULES[name], 20)
+    own, own_scheduler, args = scheduled(SCHEDULES[name], 80)
+    rates.follow(json.loads(json.dumps(rates.describe([first], [first_scheduler]))), [own], [own_scheduler])
+    for _ in range(19):
+        assert own.param_groups[0]["lr"] == first.param_groups[0]["lr"]
+        for each in (first, first_scheduler, own, own_scheduler):
+            each.step()
+    assert args.steps == 80
+
+
+def test_a_schedule_that_cannot_follow_is_refused():
+    def table(optimizer, args):
+        return lr_scheduler.LambdaLR(optimizer, torch.linspace(1, 0, args.steps).__getitem__)
+
+    (first, first_scheduler, _), (own, own_scheduler, _) = scheduled(table, 20), scheduled(table, 80)
+    with pytest.raises(InvalidArgument, match="cannot follow the run's schedule"):
+        rates.follow(rates.describe([first], [first_scheduler]), [own], [own_scheduler])
+
+
+def test_a_lack_of_memory_is_told_from_other_errors():
+    with pytest.raises(RuntimeError) as allocator:
+        torch.empty(2**60, dtype=torch.uint8)
+    wrapped = ValueError()
+    wrapped.__cause__ = torch.OutOfMemoryError()
+    assert all(map(is_out_of_memory, [allocator.value, MemoryError(), wrapped]))
+    assert not is_out_of_memory(RuntimeError("an illegal memory access was encountered"))
