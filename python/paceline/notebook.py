@@ -10,6 +10,7 @@ import contextlib
 import ctypes
 import linecache
 import logging
+import marshal
 import os
 import pathlib
 import selectors
@@ -18,6 +19,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+import types
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
@@ -87,12 +89,21 @@ def notebook_launcher(
         raise _ERRORS.get(exit_code, Unavailable)(f"the run has ended with exit code {exit_code}:\n{why}")
 
 
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """It keeps the name of a function's cell, which cloudpickle removes. The workers have the same Python."""
+
+    def reducer_override(self, value: object) -> Any:
+        if isinstance(value, types.CodeType):
+            return marshal.loads, (marshal.dumps(value),)
+        return super().reducer_override(value)
+
+
 def _write_call(folder: pathlib.Path, function: Callable[..., object], args: Sequence[Any]) -> None:
     # The source of a cell is in no file. Without it, a worker's traceback would show no code.
     cells = {name: entry for name, entry in linecache.cache.items() if len(entry) > 1 and entry[1] is None}
     with (folder / "call").open("wb") as file:
         try:
-            cloudpickle.dump((function, tuple(args), cells), file)
+            _Pickler(file).dump((function, tuple(args), cells))
         except OSError:
             raise
         except Exception as error:

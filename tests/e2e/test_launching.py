@@ -70,7 +70,8 @@ def test_a_machine_that_starts_first_waits_and_trains_a_module_from_the_first_st
     follower = next(pid for pid in processes_of(tmp_path) if pid != other.pid)
     os.kill(follower, signal.SIGSTOP)
     try:
-        first = start_script("package.train", tmp_path, 1, options=["--open", "--min-machines", 2, sync, "-m"], cwd=tmp_path, **variables)
+        options = ["--open", "--min-machines", 2, sync, "--local-steps", 1, "-m"]
+        first = start_script("package.train", tmp_path, 1, options=options, cwd=tmp_path, **variables)
         said = read_until(first, "s for 1 more machine (1 of 2 is ready)")
     finally:
         os.kill(follower, signal.SIGCONT)
