@@ -210,6 +210,11 @@ void Cluster::perform(Pid pid, const core::Input& input) {
                         std::holds_alternative<core::MoreComputed>(input) ||
                         std::holds_alternative<core::Measured>(input);
   if (is_event) ++result_.events;
+  const auto* received = std::get_if<core::Received>(&input);
+  if (received != nullptr && std::holds_alternative<protocol::Interrupt>(received->message)) {
+    const Fault* const hang = process.thread.hang;
+    return hang != nullptr ? kill(pid, *hang) : fail("a healthy worker is interrupted");
+  }
   if (audit_) audit_->see_input(pid, input);
   if (options_.keep_log) log_input(pid, input);
   const bool is_watched = watch_ && pid == coordinator_pid_;
@@ -281,6 +286,12 @@ void Cluster::carry_out(Pid pid, core::Output& output) {
 }
 
 void Cluster::carry_out(Pid pid, core::Send& send) {
+  auto* const pong = std::get_if<protocol::Pong>(&send.message);
+  if (pong != nullptr && processes_[pid].thread.hang != nullptr) {
+    const Duration lasted = world_.now() - processes_[pid].thread.hung_since;
+    const auto nanoseconds = static_cast<std::uint64_t>(lasted.count());
+    pong->activity = {protocol::Activity::Kind::Loading, nanoseconds, nanoseconds, 1};
+  }
   if (audit_) fail(audit_->see_send(pid, send));
   if (watch_ && pid == coordinator_pid_) watch_->sent(send, since_release());
   network_.send(pid, send);
@@ -379,7 +390,7 @@ void Cluster::carry_out(Pid pid, const core::Cancel& cancel) {
 void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
   Process& process = processes_[pid];
   ComputeThread& thread = process.thread;
-  if (!process.is_alive || thread.serial != serial) return;
+  if (!process.is_alive || thread.serial != serial || thread.hang != nullptr) return;
   --activity_.computing;
   activity_.last = world_.now();
   if (const std::optional<BadWorker>& bad = scenario_.bad_worker) {

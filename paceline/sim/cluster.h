@@ -108,6 +108,7 @@ class Cluster final : public Host {
   void end_script(Pid pid);
   void plan_faults();
   void carry_out(const Fault& fault);
+  void kill(Pid pid, const Fault& fault);
   void restart(const Fault& fault);
   bool replace(NodeId server);
   bool rolls_back(NodeId lost);

@@ -104,7 +104,8 @@ void Cluster::start(NodeId node) {
   deliver(pid, kScriptEnded);
   // A new coordinator needs a worker to learn what the model is, and none is restarted now.
   const auto hits_main = [](const Fault& fault) {
-    return fault.kind == Fault::Kind::Kill && fault.node == worker_node({0});
+    return (fault.kind == Fault::Kind::Kill || fault.kind == Fault::Kind::Hang) &&
+           fault.node == worker_node({0});
   };
   if (std::ranges::any_of(scenario_.faults, hits_main)) scenario_.may_fail = true;
 }
@@ -312,9 +313,10 @@ void Cluster::carry_out(const Fault& fault) {
   for (const Pid pid : processes_at(fault.node)) {
     Process& process = processes_[pid];
     if (fault.kind == Fault::Kind::Kill) {
-      end_process(pid, -9, "killed by signal 9 (SIGKILL)",
-                  fault.restart_after && (!launcher_.is_stopping || fault.node == kCoordinator));
-      restart(fault);
+      kill(pid, fault);
+    } else if (fault.kind == Fault::Kind::Hang) {
+      if (std::exchange(process.thread.hang, &fault) == nullptr)
+        process.thread.hung_since = world_.now();
     } else if (fault.kind == Fault::Kind::Stop) {
       deliver(pid, core::StopRequested{ExitCode::Interrupted, "Ctrl+C"});
       restart(fault);
@@ -325,6 +327,12 @@ void Cluster::carry_out(const Fault& fault) {
       world_.plan(world_.now() + fault.length, [this, pid] { resume(pid); });
     }
   }
+}
+
+void Cluster::kill(Pid pid, const Fault& fault) {
+  end_process(pid, -9, "killed by signal 9 (SIGKILL)",
+              fault.restart_after && (!launcher_.is_stopping || fault.node == kCoordinator));
+  restart(fault);
 }
 
 void Cluster::restart(const Fault& fault) {

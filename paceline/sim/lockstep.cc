@@ -22,6 +22,8 @@ using core::lockstep::count_of;
 constexpr Duration kNoticeDeath = std::chrono::milliseconds(5);
 constexpr Duration kWrite = std::chrono::milliseconds(30);  // of a checkpoint
 constexpr Duration kStuck = std::chrono::seconds(200);      // No step has ended for so long.
+constexpr Duration kRestart = std::chrono::seconds(1);      // of a process that has hung
+constexpr Duration kNoRescue = std::chrono::seconds(10);    // It ends then without its rescuer.
 constexpr std::uint64_t kEndless = 1'000'000;               // events
 
 constexpr const char* kScriptFailed = "the script has failed";
@@ -51,8 +53,7 @@ class Run final : Host, Script::Listener {
         options_(setup.run),
         keeps_log_(keeps_log),
         network_(world_, *this, cluster_, true),
-        judge_(setup.program,
-               may_drop_pushes() || !cluster_.faults.empty() || !cluster_.cuts.empty()) {
+        judge_(setup.program, may_drop_pushes() || has_faults()) {
     for (const Speed& speed : cluster_.speeds) {
       clocks_.emplace_back(speed, Rng(cluster_.seed).stream("speed", clocks_.size()));
     }
@@ -68,7 +69,7 @@ class Run final : Host, Script::Listener {
     }
     while (outcome_.failure.empty() && !world_.is_empty()) {
       world_.run_next();
-      if (world_.now() - progressed_ > kStuck && !alive_.empty())
+      if (world_.now() - progressed_ > kStuck + hang_limit_ && !alive_.empty())
         fail("promise 5: the run is stuck");
       if (outcome_.events > kEndless) fail("promise 5: the run does not end");
     }
@@ -81,10 +82,15 @@ class Run final : Host, Script::Listener {
     NodeId node;
     std::unique_ptr<Script> script = {};  // It is null for a coordinator.
     bool is_alive = true;
+    bool is_interrupted = false;
     Time frozen_until{};
     std::array<std::uint64_t, core::kTimers> timers{};  // Each counts how often it was set.
     std::optional<Time> wakes = {};
   };
+
+  bool has_faults() const {
+    return !cluster_.faults.empty() || !cluster_.cuts.empty() || setup_.program.hang;
+  }
 
   // ---- the launcher
 
@@ -181,6 +187,21 @@ class Run final : Host, Script::Listener {
     if (died.node != kCoordinator) report_death(died);
   }
 
+  void interrupt(Pid pid, const protocol::Interrupt& order) {
+    Script& script = *processes_[pid].script;
+    if (!script.hangs())
+      return fail(cat("promise 8: a healthy script is interrupted: ", order.why));
+    if (!order.restarts || std::exchange(processes_[pid].is_interrupted, true)) return;
+    script.rescue();
+    if (setup_.program.hang->gives_replica) return;
+    when_awake(pid, world_.now() + kNoRescue, [this, pid] { restart_hung(pid); });
+  }
+
+  void restart_hung(Pid pid) {
+    end_process(pid, {.node = node_of(pid), .signal = 26, .cause = "hung", .returns = true});
+    start_later(node_of(pid), kRestart);
+  }
+
   // The launcher sees only the processes of its own host.
   void report_death(const core::ProcessDied& died) {
     if (died.node.index >= options_.workers) return;
@@ -227,6 +248,10 @@ class Run final : Host, Script::Listener {
     ++outcome_.events;
     Process& process = processes_[pid];
     if (!process.script) return carry_out(pid, coordinator_->step(world_.now(), input));
+    if (const auto* received = std::get_if<core::Received>(&input)) {
+      const auto* order = std::get_if<protocol::Interrupt>(&received->message);
+      if (order != nullptr) interrupt(pid, *order);
+    }
     core::lockstep::Worker& worker = process.script->worker();
     carry_out(pid, worker.step(world_.now(), input));
     if (!process.is_alive) return;
@@ -242,6 +267,8 @@ class Run final : Host, Script::Listener {
     for (core::Output& output : outputs) {
       if (!is_alive(pid)) return;
       if (auto* send = std::get_if<core::Send>(&output)) {
+        if (auto* ping = std::get_if<protocol::Ping>(&send->message))
+          ping->activity = processes_[pid].script->activity(world_.now());
         see(node, *send);
         network_.send(pid, *send);
       } else if (const auto* connect = std::get_if<core::Connect>(&output)) {
@@ -263,6 +290,7 @@ class Run final : Host, Script::Listener {
         const bool is_fault =
             stop->exit_code == ExitCode::Bug || stop->why.find("does not fit") != std::string::npos;
         if (is_fault) fail(cat(to_string(node), " ends: ", stop->why));
+        if (processes_[pid].is_interrupted) return restart_hung(pid);
         end_process(pid, {.node = node, .exit_code = to_int(stop->exit_code), .cause = stop->why});
         if (node == kCoordinator) run_ended(*stop);
       }
@@ -319,7 +347,7 @@ class Run final : Host, Script::Listener {
 
   // After a fault the run may go back and train an epoch again.
   void returned(std::uint64_t epoch, const Model& model) override {
-    if (!cluster_.faults.empty() || !cluster_.cuts.empty()) return;
+    if (has_faults()) return;
     if (Judge::is_garbage(model.values))
       return fail("promise 7: a script ends an epoch with garbage");
     if (returns_.try_emplace(epoch, model.values).first->second == model.values) return;
@@ -337,6 +365,13 @@ class Run final : Host, Script::Listener {
 
   bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }
 
+  // The run waits for twenty steps, and the last one may have included a long pause.
+  bool may_hang() override {
+    if (hang_limit_ > Duration{}) return false;
+    hang_limit_ = std::chrono::minutes(20);
+    return true;
+  }
+
   std::string check_end() const {
     const Program& program = setup_.program;
     const ExitCode exit_code = outcome_.end.exit_code;
@@ -348,7 +383,7 @@ class Run final : Host, Script::Listener {
                           (alert.kind == core::AlertKind::Drift && !program.skips_alone);
       if (blames && !is_guilty) return cat("promise 7: a false alarm: ", alert.text);
     }
-    const bool loses_nobody = !may_drop_pushes() && cluster_.cuts.empty() &&
+    const bool loses_nobody = !may_drop_pushes() && !program.hang && cluster_.cuts.empty() &&
                               std::ranges::all_of(cluster_.faults, [](const Fault& fault) {
                                 return fault.kind == Fault::Kind::Stop;
                               });
@@ -407,6 +442,7 @@ class Run final : Host, Script::Listener {
 
   Time first_step_ = Time::max();
   Time progressed_{};
+  Duration hang_limit_{};  // It is 0 until a script hangs.
   std::uint64_t most_trained_ = 0;
   bool has_whole_batches_ = false;
   bool may_fail_ = cluster_.may_fail;

@@ -21,6 +21,14 @@ struct Garbage {
   bool is_after_exchange = false;
 };
 
+// One process of this worker hangs, in its first step from that one on.
+struct Hang {
+  std::uint32_t worker = 0;
+  std::uint64_t step = 0;
+  bool is_busy = false;       // Its loader spins.
+  bool gives_replica = true;  // Otherwise it holds Python's lock.
+};
+
 // All workers run this script.
 struct Program {
   std::uint64_t units = 32;  // These three are as in protocol::Enroll.
@@ -40,6 +48,10 @@ struct Program {
   std::optional<Garbage> garbage = {};
   std::uint64_t spike_every = 0;  // Each such position has a gradient that is so much larger.
   float spike = 1;
+  std::optional<Hang> hang = {};
+  // The loader of one worker pauses for so long before every seventh step. That is no hang.
+  Duration slow_load{};
+  bool is_slow_load_busy = false;
   Duration validation{};      // The main script takes so long after each epoch.
   Duration copy{};            // A copy of the model takes so long.
   bool counts = true;         // The model counts how often it has seen each position.
@@ -79,7 +91,8 @@ std::string describe(const Setup& setup);
 //   (4) a part fits the worker's capacity, and is not below the least one;
 //   (5) the run ends, and it fails only if Scenario::may_fail;
 //   (6) a complete run saves every step, and a stopped one saves all that was trained;
-//   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed.
+//   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
+//   (8) the run restarts a script that hangs, and suspects no other one.
 Outcome run(const Setup& setup, bool keeps_log = false);
 
 }  // namespace paceline::sim::lockstep

@@ -24,6 +24,7 @@ class SetupDrawer {
     draw_options();
     if (!one_in(4)) draw_faults();
     draw_gradients();
+    draw_pauses();
     return std::move(setup_);
   }
 
@@ -164,6 +165,19 @@ class SetupDrawer {
     }
   }
 
+  // Healthy pauses reach nearly the limits of core::HangDetector.
+  void draw_pauses() {
+    Program& program = setup_.program;
+    const Duration patience = setup_.run.timeouts.hang = seconds(3);
+    if (one_in(8)) {
+      program.is_slow_load_busy = one_in(2);
+      program.slow_load = up_to(program.is_slow_load_busy ? 9 * patience : 9 * patience / 10);
+    }
+    if (!one_in(6) || program.garbage) return;
+    const auto worker = static_cast<std::uint32_t>(rng_.below(setup_.cluster.speeds.size()));
+    program.hang = {worker, rng_.below(program.steps), one_in(4), !one_in(4)};
+  }
+
   Rng rng_;
   Setup setup_;
   Duration length_{};  // One worker would train for about so long.
@@ -186,7 +200,7 @@ std::string describe(const Setup& setup) {
              setup.run.code.empty() ? "" : cat(", ", setup.run.code),
              setup.capacities.empty() ? "" : ", capacities", ", ",
              setup.cluster.faults.size() + setup.cluster.cuts.size(), " faults",
-             program.fails ? ", a script fails" : "",
+             program.hang ? ", a script hangs" : "", program.fails ? ", a script fails" : "",
              program.garbage ? cat(", garbage on worker ", program.garbage->worker,
                                    program.garbage->is_after_exchange ? " after the exchange" : "")
                              : "",

@@ -53,8 +53,29 @@ std::optional<Time> Script::advance(Time now) {
 
 bool Script::go(State state, Duration after) {
   state_ = state;
+  busy_since_ = now_;
   busy_until_ = now_ + after;
   return true;
+}
+
+// Validation counts as idle, as if it ran on another machine.
+protocol::Activity Script::activity(Time now) const {
+  using Kind = protocol::Activity::Kind;
+  const bool is_loading = hangs() || state_ == &Script::load;
+  const bool is_idle = hangs()      ? !program_.hang->is_busy
+                       : is_loading ? !program_.is_slow_load_busy
+                                    : state_ == &Script::end_epoch;
+  const auto lasted = static_cast<std::uint64_t>((now - hung_since_.value_or(busy_since_)).count());
+  return {.kind = is_loading          ? Kind::Loading
+                  : now < busy_until_ ? Kind::Computing
+                                      : Kind::Waiting,
+          .nanoseconds = lasted,
+          .idle_nanoseconds = is_idle ? lasted : 0,
+          .longest_load_nanoseconds = static_cast<std::uint64_t>(longest_load_.count())};
+}
+
+void Script::rescue() {
+  if (state_ == &Script::rest && program_.hang->gives_replica) go(&Script::give_replica);
 }
 
 void Script::check(std::string wrong) {
@@ -165,9 +186,24 @@ bool Script::begin_step() {
   exchanges_ = 0;
   passes_ = 0;
   const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
-  if (!judge_.skips(turn.step, id_.value, workers)) return go(&Script::begin_pass);
+  const std::optional<Hang>& hang = program_.hang;
+  // The run only names a loader that is busy with its first batch.
+  if (hang && hang->worker == id_.value && turn.step >= hang->step &&
+      (!hang->is_busy || longest_load_ > Duration{}) && listener_.may_hang()) {
+    hung_since_ = now_;
+    return go(&Script::rest);
+  }
+  if (!judge_.skips(turn.step, id_.value, workers)) {
+    const bool is_slow = turn.step % 7 == 6 && turn.step / 7 % workers == id_.value;
+    return go(&Script::load, is_slow ? program_.slow_load : Duration{});
+  }
   judge_.skipped(turn.parts);
   return go(&Script::end_step, std::chrono::milliseconds(1));
+}
+
+bool Script::load() {
+  longest_load_ = std::max({longest_load_, busy_until_ - busy_since_, Duration{1}});
+  return go(&Script::begin_pass);
 }
 
 core::lockstep::Ranges Script::parts_of_pass() const {

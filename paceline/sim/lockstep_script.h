@@ -21,6 +21,7 @@ class Script {
     virtual void stepped(WorkerId worker, Time began, const protocol::Position& position) = 0;
     virtual void returned(std::uint64_t epoch, const Model& model) = 0;
     virtual void ended(WorkerId worker, bool has_failed) = 0;
+    virtual bool may_hang() = 0;  // It is true once.
   };
 
   // The references outlive the script.
@@ -30,6 +31,11 @@ class Script {
   core::lockstep::Worker& worker() { return worker_; }
   // Runs until the script waits. Returns when it goes on by itself, or null.
   std::optional<Time> advance(Time now);
+
+  // These play the runtime::Watchdog.
+  protocol::Activity activity(Time now) const;
+  bool hangs() const { return hung_since_.has_value(); }
+  void rescue();
 
  private:
   using State = bool (Script::*)();
@@ -45,7 +51,9 @@ class Script {
   bool finish();
   bool end_epoch();
   bool copy();
+  bool load();
   bool begin_pass();
+  bool give_replica() { return serve(worker_.finish(now_, false)); }
   bool send_half();
   bool end_pass();
   bool await_mean();
@@ -78,7 +86,10 @@ class Script {
   State after_copy_ = nullptr;
   core::lockstep::Action copying_ = core::lockstep::Action::Wait;
   Time now_{};
+  Time busy_since_{};
   Time busy_until_{};
+  std::optional<Time> hung_since_;
+  Duration longest_load_{};
   Time began_{};     // The step began then.
   Duration half_{};  // Half of the pass takes so long.
   std::uint64_t steps_ = 0;

@@ -124,6 +124,23 @@ TEST(Lockstep, ALossSpikeOnOneWorkerBlamesNobody) {
   }
 }
 
+TEST(Lockstep, RestartsAWorkerThatHangsAndTrainsNothingTwice) {
+  for (const auto& [workers, hung] : {std::pair(1U, 0U), {3U, 0U}, {3U, 1U}}) {
+    lockstep::Setup setup = with_slowdowns(std::vector<double>(workers, 1));
+    setup.program.hang = {.worker = hung, .step = 37};
+    const Outcome outcome = run(setup);
+    EXPECT_EQ(outcome.failure, "");
+    ASSERT_EQ(outcome.stats.alerts.size(), 1U);
+    EXPECT_EQ(outcome.stats.alerts[0].worker.value, hung);
+    ASSERT_EQ(outcome.stats.failures.size(), 1U);
+    EXPECT_EQ(outcome.stats.failures[0].cause, core::FailureCause::Hang);
+    EXPECT_EQ(outcome.stats.samples.again.worker, 0U);
+    EXPECT_LT(outcome.seconds, 300 * kBatch + 33);
+    EXPECT_GT(outcome.steps[hung], 200U);
+    EXPECT_LE(outcome.steps[hung], 301U);
+  }
+}
+
 TEST(Lockstep, SharesFollowTheSpeeds) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.cluster.speeds[1].slow = {{.factor = 3, .from = seconds(5), .until = seconds(1000)}};

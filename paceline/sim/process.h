@@ -25,6 +25,8 @@ struct ComputeThread {
   Script* script = nullptr;  // It points to the trainer if that is a script.
   std::optional<core::Compute> job;
   std::optional<core::WriteOptimizer> then_write;  // It waits for the job, as on a real thread.
+  const Fault* hang = nullptr;                     // The thread has been stuck since `hung_since`.
+  Time hung_since{};
 };
 
 // A simulated process runs one role. The fields that every event needs share one cache line.

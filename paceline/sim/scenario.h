@@ -60,6 +60,7 @@ struct Fault {
     BreakLink,  // The link to `peer` breaks once, and is dialled again.
     Twin,       // A second process starts for the same node.
     Stop,       // This acts as Ctrl+C. A worker says goodbye.
+    Hang,       // A worker's loader hangs. When the run interrupts it, this acts as Kill.
   };
   Kind kind = Kind::Kill;
   NodeId node;
@@ -67,7 +68,7 @@ struct Fault {
   // its processes. Without a step, it hits at the time `at`.
   std::optional<Step> step;
   Time at{};
-  std::optional<Duration> restart_after;  // This applies to Kill and Stop.
+  std::optional<Duration> restart_after;  // This applies to Kill, Stop and Hang.
   Duration length{};                      // This applies to Pause.
   NodeId peer;                            // This applies to BreakLink.
 };

@@ -20,6 +20,7 @@ constexpr std::pair<std::string_view, Fault::Kind> kKinds[] = {
     {"pause", Fault::Kind::Pause},
     {"break_link", Fault::Kind::BreakLink},
     {"stop", Fault::Kind::Stop},
+    {"hang", Fault::Kind::Hang},
 };
 
 Status known(const Json& object, std::initializer_list<std::string_view> keys) {
@@ -105,6 +106,7 @@ void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
     script.breaks_after.push_back(rng.chance(1, 5) ? std::optional(batches) : std::nullopt);
   }
   if (scenario.run.local_steps > 1 && rng.chance(1, 3)) scenario.run.local_steps = 0;
+  scenario.run.timeouts.hang = std::chrono::seconds(2);
   run_as_script(scenario, std::move(script));
 }
 

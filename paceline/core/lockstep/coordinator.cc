@@ -131,7 +131,7 @@ void Coordinator::watch(WorkerId worker, const protocol::Activity& activity) {
   std::optional<Failure> failure = hangs_.take(worker, activity);
   if (!failure) return;
   members_.note(std::move(*failure));
-  training_->take(worker, protocol::Goodbye{});
+  members_.find(worker)->is_leaving = true;
   training_->lost(worker);
 }
 

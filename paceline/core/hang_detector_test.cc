@@ -1,0 +1,67 @@
+#include "paceline/core/hang_detector.h"
+
+#include <gtest/gtest.h>
+
+#include "paceline/core/testing.h"
+
+namespace paceline::core {
+namespace hang_detector_test {
+
+using Kind = protocol::Activity::Kind;
+using std::chrono::seconds;
+
+// Worker 1 pauses, while worker 0 waits for it.
+struct Pause {
+  Kind kind = Kind::Loading;
+  bool is_idle = true;
+  Duration longest_load = std::chrono::milliseconds(10);
+  WorkerStats::State other = WorkerStats::State::Computing;
+  Duration step{};
+  std::int64_t frozen_for = 0;  // No heartbeat comes in the first seconds.
+};
+
+// Returns the seconds until the restart and until the warning. With 0 none comes within an hour.
+std::pair<std::int64_t, std::int64_t> verdicts(const Pause& pause) {
+  RunStats stats;
+  stats.phase = Phase::Training;
+  stats.workers.resize(2);
+  stats.workers[0].state = pause.other;
+  stats.workers[1].compute = pause.step;
+  Outbox out;
+  HangDetector detector(seconds(30), out, stats);
+  std::pair<std::int64_t, std::int64_t> found;
+  for (std::int64_t second = 0; second < 3600; ++second) {
+    if (second > 0 && second < pause.frozen_for) continue;
+    Outputs outputs;
+    out.begin(seconds(second), outputs);
+    const auto lasted = static_cast<std::uint64_t>(Duration(seconds(second)).count());
+    detector.take({0}, {});
+    const auto failure =
+        detector.take({1}, {pause.kind, lasted, pause.is_idle ? lasted : 0,
+                            static_cast<std::uint64_t>(pause.longest_load.count())});
+    if (failure) found.first = second;
+    for (const auto& interrupt : testing::sent<protocol::Interrupt>(outputs)) {
+      if (!interrupt.restarts) found.second = second;
+    }
+  }
+  EXPECT_EQ(stats.alerts.size(), found.first > 0 ? 1U : 0U);
+  return found;
+}
+
+TEST(HangDetector, HasMorePatienceForAllThatMayBeWork) {
+  using Seconds = std::pair<std::int64_t, std::int64_t>;
+  EXPECT_EQ(verdicts({}), Seconds(31, 0));
+  EXPECT_EQ(verdicts({.is_idle = false}), Seconds(301, 0));
+  EXPECT_EQ(verdicts({.longest_load = seconds(20)}), Seconds(201, 0));
+  EXPECT_EQ(verdicts({.step = seconds(5)}), Seconds(101, 0));
+  EXPECT_EQ(verdicts({.frozen_for = 1000}), Seconds(1031, 0));
+  EXPECT_EQ(verdicts({.longest_load = {}}), Seconds(301, 0));
+  EXPECT_EQ(verdicts({.is_idle = false, .longest_load = {}}), Seconds(0, 601));
+  EXPECT_EQ(verdicts({.kind = Kind::Computing}), Seconds(601, 0));
+  EXPECT_EQ(verdicts({.kind = Kind::Computing, .is_idle = false}), Seconds(0, 601));
+  EXPECT_EQ(verdicts({.kind = Kind::Computing, .other = WorkerStats::State::SitsOut}), Seconds());
+  EXPECT_EQ(verdicts({.kind = Kind::Waiting}), Seconds());
+}
+
+}  // namespace hang_detector_test
+}  // namespace paceline::core
