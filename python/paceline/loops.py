@@ -93,6 +93,7 @@ class LoaderLoop(EpochLoop):
         from accelerate.utils import send_to_device
 
         session, last, passes_left = self._session, None, 0
+        device = loader.device if hasattr(loader, "device") else loader.state.device  # The loader of a stream has none.
         loader.begin()
         if session.stream:
             loader.set_epoch(loader.iteration + self._skipped)
@@ -107,7 +108,7 @@ class LoaderLoop(EpochLoop):
                     passes_left -= 1
                     ends_early = turn.index + 1 >= session.epoch_steps or len(turn.passes) != self._accumulation
                     loader.end_of_dataloader = ends_early and passes_left == 0
-                    yield batch if loader.device is None else send_to_device(batch, loader.device)
+                    yield batch if device is None else send_to_device(batch, device)
             loader.iteration += session.stream is not None
         finally:
             loader.end()

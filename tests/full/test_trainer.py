@@ -111,6 +111,24 @@ class Stream(torch.utils.data.IterableDataset):
         return itertools.islice(self.rows, 39)
 
 
+def test_accelerate_shares_a_stream_and_sets_its_epoch():
+    from fake_run import sparse_session
+    from paceline.loops import LoaderLoop
+
+    class Numbers(torch.utils.data.IterableDataset):
+        def set_epoch(self, epoch):
+            self.first = 10 * epoch
+
+        def __iter__(self):
+            return iter(range(self.first, self.first + 5))
+
+    session, loader = sparse_session(steps=[0, 2, 4]), accelerate.Accelerator(cpu=True).prepare(torch.utils.data.DataLoader(Numbers(), 2))
+    session.add(torch.nn.Linear(1, 1))
+    LoaderLoop(session, loader, 1)
+    seen = [(batch.tolist(), loader.end_of_dataloader) for _ in range(2) for batch in loader]
+    assert seen == [([0, 1], False), ([4], True), ([12, 13], False)]
+
+
 def test_a_trainer_shares_a_stream_and_resumes_in_it(tmp_path):
     def make(folder):
         return make_trainer(tmp_path / folder, data=Stream, max_steps=7)

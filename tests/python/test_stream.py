@@ -5,7 +5,7 @@ import random
 
 import pytest
 import torch
-from fake_run import FakeRun
+from fake_run import FakeRun, sparse_session
 from paceline import environment, facts, stream
 from paceline.environment import Settings
 from paceline.errors import InvalidArgument
@@ -137,3 +137,14 @@ def test_ready_made_batches_may_reuse_a_buffer_and_ask_for_the_rank(monkeypatch)
     assert own.batch_size == 0 and rank() == 2
     with pytest.raises(InvalidArgument, match="no batch"):
         Stream(DataLoader(Batches(), 5, drop_last=True)).begin(0)
+
+
+def test_a_wrapper_that_reads_ahead_gives_whole_batches():
+    class Ahead:
+        def __iter__(self):
+            return iter([each.tolist() for each in itertools.islice(DataLoader(range(12), 2), 5)])
+
+    session, loader = sparse_session(steps=[1, 4, 5]), Ahead()
+    session.add(torch.nn.Linear(1, 1))
+    LoaderLoop(session, loader, 1)
+    assert [list(loader), list(loader)] == [[[2, 3], [8, 9]], [[0, 1]]]
