@@ -16,9 +16,6 @@ namespace paceline::cli {
 class Progress {
  public:
   Progress(std::FILE* out, const store::RunSpec& config);  // `config` must outlive it.
-  ~Progress() { finish(); }
-  Progress(const Progress&) = delete;
-  Progress& operator=(const Progress&) = delete;
 
   void update(const core::RunStats& stats);
   // Prints a line that later updates do not overwrite.

@@ -208,7 +208,7 @@ constexpr Row kRows[] = {
        const auto steps = number(s, "local_steps");
        if (!steps || *steps <= 1) return std::string();
        const std::string why = text(s, "local_steps_reason");
-       return cat(whole(steps), why.empty() || why == kNone ? "" : cat(": ", why));
+       return cat(whole(steps), why.empty() ? "" : cat(": ", why));
      }},
     {"waited, by worker",
      [](const Json& s) {

@@ -201,8 +201,9 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   store::RunSpec script = store::script_defaults();
   script.model.script = "train.py";
   core::RunStats stats = ended();
+  stats.phase = core::Phase::Training;
   stats.training = true;
-  stats.samples.applied = 20;
+  stats.samples = {.applied = 20};
   stats.workers = {{.steps = 15, .busy = 9s}, {.steps = 5, .busy = 9s}};
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
             "at most 1.20 times as fast as the fastest machine alone");
@@ -225,6 +226,55 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   EXPECT_EQ(summary["samples"], 70 * 8 - 3);
   EXPECT_EQ(summary["share"], Json::parse("[0.7, 0.3, 0.0]"));
   EXPECT_TRUE(summary["policy"].is_null());
+}
+
+TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
+  store::RunSpec script = store::script_defaults();
+  script.model.script = "train.py";
+  core::RunStats stats = ended();
+  stats.samples.skipped = 0;
+  stats.split.emplace();
+  stats.workers = {{.steps = 9, .applied = {.samples = 9}, .machine = "box"},
+                   {.machine = "laptop"}};
+  stats.alerts = {{core::AlertKind::Difference, {1}, "other data", 2s}};
+  EXPECT_THAT(outcome_text(script, stats),
+              testing::StartsWith("1 of 2 workers trained 640 batches in 10.0 s (9, 0), exactly"));
+  stats.workers[1].applied.samples = 1;
+  EXPECT_THAT(outcome_text(script, stats), testing::HasSubstr("not exactly"));
+
+  const Json summary = summary_json(script, stats, {.saved = {.model = "m"}});
+  Throughput throughput;
+  throughput.update(stats);
+  for (const Json& fields : {summary, throughput.json(script, {})}) {
+    EXPECT_EQ(fields["alerts"], Json::parse(R"([{"kind": "difference", "rank": 1,
+        "machine": "laptop", "text": "other data", "at_seconds": 2.0}])"));
+  }
+  const std::vector<ReportRun> runs{{summary, {}}};
+  EXPECT_THAT(report_text(runs), testing::HasSubstr("! at 2.0 s: other data"));
+  EXPECT_THAT(report_text(runs), testing::HasSubstr("box · laptop"));
+  EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("loss")));
+}
+
+TEST(SummaryTest, HasNoSpeedOnceTrainingStandsStillOrIsOver) {
+  core::RunStats stats = ended();
+  stats.phase = core::Phase::Training;
+  stats.training = true;
+  stats.workers[0].compute = 2s;
+  Throughput throughput;
+  const auto makes_steps_after = [&](Duration time, std::uint64_t steps) {
+    stats.now += time;
+    stats.workers[0].steps += steps;
+    throughput.update(stats);
+    return throughput.makes_steps();
+  };
+  EXPECT_TRUE(makes_steps_after(2s, 1));
+  EXPECT_TRUE(makes_steps_after(3s, 0));
+  EXPECT_FALSE(makes_steps_after(3s, 0));
+  EXPECT_TRUE(makes_steps_after(1s, 1));
+  stats.phase = core::Phase::Finishing;
+  EXPECT_FALSE(makes_steps_after(1s, 1));
+  EXPECT_EQ(throughput_text(throughput.json(demo(), {})), "");
+  EXPECT_EQ(throughput.json(demo(), {})["seconds"], 10.0);
 }
 
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {

@@ -417,8 +417,7 @@ Status ask_to_scale(const net::JoinToken& proxy, std::uint32_t servers) {
 
 Status ask_to_stop(const net::JoinToken& proxy) {
   const auto answer = ask(proxy, {{"stop", host_name()}});
-  if (!answer) return fail(answer.error());
-  return {};
+  return answer ? Status{} : fail(answer.error());
 }
 
 }  // namespace paceline::runtime

@@ -501,7 +501,7 @@ std::string Launcher::why_no_model() const {
 // The run may last long after it has saved, and somebody may delete its folder meanwhile.
 void Launcher::hold_the_model() {
   if (saved_.model.empty() || !saved_.elsewhere.empty()) return;
-  for (const char* const part : {".safetensors", ".state.safetensors", ".json"}) {
+  for (const char* const part : store::kCheckpointParts) {
     keeper_.hold((keeper_.folder().checkpoints() / saved_.model).replace_extension(part));
   }
 }

@@ -258,6 +258,7 @@ TEST_F(LauncherTest, TooFewOpenFilesAreNamedWithTheNumberNeeded) {
 TEST_F(LauncherTest, SigtermLeavesTheModelTime) {
   coordinate(
       trains(cat("while read line; do case \"$line\" in *stop*why*) break;; esac; done\nsleep 3\n",
+                 "touch \"$2/checkpoints/last.safetensors\"\n",
                  send({.saved = store::SavedFiles{.model = "last.safetensors"}}), "exit 143")));
   Run run = start();
   ASSERT_TRUE(run.wait_for("training"));

@@ -164,7 +164,7 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
 Result<int> coordinate(RunProcess& process) {
   auto options = options_of(process);
   if (!options) return fail(options.error());
-  const store::RunFolder folder = process.folder().through_link();
+  const store::RunFolder folder = process.folder();
   // A replay must begin with a coordinator's first decision, so each coordinator has its own file.
   const std::uint64_t term = process.job().term;
   const auto of_term = [&](std::filesystem::path path) {
@@ -178,8 +178,7 @@ Result<int> coordinate(RunProcess& process) {
       process.config(), {process.job().folder, process.job().link},
       [&](core::Level level, const std::string& text) { process.log(level, text); },
       [&](const store::SavedFiles& saved) { process.send({.saved = saved}); });
-  auto made = process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
-  if (!made) return fail(made.error());
+  process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
   BackendSwitch coordinator(std::move(*options), process.pool());
   if (auto address = process.listen(process.job().coordinator); !address) {
     return fail(address.error());
@@ -271,14 +270,14 @@ Result<int> serve(RunProcess& process) {
                     kMaxJournal, store::LineFile::Full::KeepFirst);
   }
   const auto make_driver = [&] {
-    return process.make_driver(
+    process.make_driver(
         {.journal = journal ? &*journal : nullptr, .replicated = [&](bool is_replicated) {
            process.send({.is_replicated = is_replicated});
            process.log(core::Level::Info, is_replicated ? "its replica has all that it has"
                                                         : "nobody could take its place now");
          }});
   };
-  if (auto made = make_driver(); !made) return fail(made.error());
+  make_driver();
   const std::string& follows = process.job().follows;
   auto address = follows.empty() ? process.listen() : Result<std::string>(follows);
   if (!address) return fail(address.error());
@@ -293,7 +292,7 @@ Result<int> serve(RunProcess& process) {
   const core::Stop stop = process.run(server);
   if (follows.empty() || server.follows()) return process.end(stop);
   process.become(server_node(process.self().index));  // The server has died.
-  if (auto made = make_driver(); !made) return fail(made.error());
+  make_driver();
   if (auto again = process.listen(follows); !again) return fail(again.error());
   return process.end(process.run(server));
 }
@@ -307,7 +306,7 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
       floats(start.vectors).size() / std::max<std::uint64_t>(info.parameter_count(), 1);
   Effects effects{
       .trainer = &trainer, .optimizer = std::move(start.vectors), .save = process.model_cache()};
-  if (auto made = process.make_driver(std::move(effects)); !made) return fail(made.error());
+  process.make_driver(std::move(effects));
   const WorkerId id{process.self().index};
   core::Worker worker(
       {.id = id,
@@ -332,9 +331,7 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
 }
 
 Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
-  if (auto made = process.make_driver({.evaluation = &evaluation}); !made) {
-    return fail(made.error());
-  }
+  process.make_driver({.evaluation = &evaluation});
   core::Evaluator evaluator({.coordinator = process.job().coordinator,
                              .process_id = draw_process_id(),
                              .parameter_count = evaluation.parameter_count(),

@@ -168,7 +168,7 @@ std::function<Status(const core::Save&)> RunProcess::model_cache() {
   };
 }
 
-Status RunProcess::make_driver(Effects effects) {
+void RunProcess::make_driver(Effects effects) {
   net::TransportOptions options{.self = self_, .job = job_.id, .secret = job_.secret, .tls = {}};
   options.link_timeout = from_seconds(config_.cluster.lost_after);
   if (self_ != kCoordinator && !job_.proxy.empty()) {  // The other processes are on another host.
@@ -177,16 +177,13 @@ Status RunProcess::make_driver(Effects effects) {
   }
   effects.log = [this](core::Level level, const std::string& text) { log(level, text); };
   driver_.emplace(*loop_, std::move(options), pool_, std::move(effects));
-  return {};
 }
 
 Result<std::string> RunProcess::listen(std::string wanted) {
-  if (!wanted.empty()) {
-  } else if (config_.cluster.transport == store::Transport::Unix) {
-    wanted = unix_address(job_, self_);
-  } else if (self_ == kCoordinator) {
-    wanted = config_.cluster.listen;
-  } else {  // The configured port belongs to the coordinator.
+  const bool is_unix = config_.cluster.transport == store::Transport::Unix;
+  if (wanted.empty() && is_unix) wanted = unix_address(job_, self_);
+  if (wanted.empty() && self_ == kCoordinator) wanted = config_.cluster.listen;
+  if (wanted.empty()) {  // The configured port belongs to the coordinator.
     auto address = net::parse_address(config_.cluster.listen);
     if (!address) return fail(address.error());
     address->port = 0;

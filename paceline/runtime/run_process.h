@@ -93,7 +93,7 @@ class RunProcess {
   // The first script of each host writes its model with this function when the run's leader is
   // lost. Other processes get null.
   std::function<Status(const core::Save&)> model_cache();
-  Status make_driver(Effects effects);
+  void make_driver(Effects effects);
   Driver& driver() { return *driver_; }
   void drop_driver() { driver_.reset(); }  // This closes all links.
   // Listens, and returns the address that the other processes get. Pass `wanted` if they know an

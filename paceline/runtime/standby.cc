@@ -1,7 +1,6 @@
 #include "paceline/runtime/standby.h"
 
 #include <algorithm>
-#include <array>
 #include <fstream>
 #include <set>
 #include <utility>
@@ -29,7 +28,6 @@ constexpr Duration kShortAskTimeout = 1s;
 constexpr std::uint64_t kMinPiece = 16U << 10U;  // bytes
 constexpr std::uint64_t kMaxPiece = 1U << 20U;
 constexpr int kShare = 10;  // Fetching takes 1 / kShare of the time.
-constexpr std::array<const char*, 3> kParts = {".safetensors", ".state.safetensors", ".json"};
 
 std::string encode(std::string_view bytes) {
   std::string text(4 * ((bytes.size() + 2) / 3) + 1, '\0');
@@ -95,7 +93,7 @@ Json Followers::piece_of(const std::string& name, std::uint64_t offset, std::uin
     if (newest.empty() || !name.starts_with(newest)) return none;
     if (newest != reading_) files_.clear();
     reading_ = newest;
-    for (const char* const part : kParts) {
+    for (const char* const part : store::kCheckpointParts) {
       files_.try_emplace(cat(newest, part), checkpoints_ / cat(newest, part), std::ios::binary);
     }
     if (!files_.contains(name)) return none;
@@ -231,7 +229,7 @@ void Standby::ask_leader(Clock::time_point now) {
 
 // Fetches the checkpoint slowly, to leave the network to the training.
 void Standby::fetch(Clock::time_point now) {
-  const std::string name = cat(wanted_, kParts[part_]);
+  const std::string name = cat(wanted_, store::kCheckpointParts[part_]);
   const Json answer =
       request_json(run_, {{"standby", {{"file", name}, {"offset", offset_}, {"bytes", piece_}}}},
                    times_.ask_every);
@@ -256,7 +254,7 @@ void Standby::fetch(Clock::time_point now) {
   if (error) return give_up_fetching();
   store::sync_to_disk(checkpoints_);
   offset_ = 0;
-  if (++part_ < kParts.size()) return;
+  if (++part_ < store::kCheckpointParts.size()) return;
   have_ = std::exchange(wanted_, "");
   store::remove_old_checkpoints(checkpoints_, 1, have_);
 }

@@ -51,9 +51,9 @@ using nlohmann::json;
 
 static_assert(std::endian::native == std::endian::little, "the file is little-endian");
 
-constexpr std::string_view kModel = ".safetensors";
-constexpr std::string_view kState = ".state.safetensors";
-constexpr std::string_view kRun = ".json";
+constexpr std::string_view kModel = kCheckpointParts[0];
+constexpr std::string_view kState = kCheckpointParts[1];
+constexpr std::string_view kRun = kCheckpointParts[2];
 constexpr std::string_view kNew = ".new";  // A file has this suffix while it is being written.
 constexpr std::string_view kHalf = ".safetensors.new";
 

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <filesystem>
@@ -25,6 +26,10 @@
 // there whole or not at all. NAME is update-VERSION while training, at the end `final` if the run
 // is complete, else `last`.
 namespace paceline::store {
+
+// The names of a checkpoint's files end so, in the order in which they are written.
+inline constexpr std::array<const char*, 3> kCheckpointParts = {".safetensors",
+                                                                ".state.safetensors", ".json"};
 
 // Writes a checkpoint and returns the path of its model. The model's file gets `metadata`, the
 // version, the description of the inputs, and the progress under the name `unit` (RunSpec::unit()).

@@ -42,6 +42,10 @@ class Settings:
     folder: str = ""
     link: str = ""  # It leads to the folder even after somebody has moved the folder.
 
+    def folder_now(self) -> str:
+        """Returns the place of the run's folder, which somebody may have moved."""
+        return os.path.realpath(self.link) if os.path.isdir(self.link) else self.folder
+
     @classmethod
     def parse(cls, text: str) -> Settings:
         """Reads the JSON of PACELINE_WORKER."""
@@ -110,7 +114,6 @@ def ask_for_status(run: Settings) -> dict[str, Any]:
     ask = library().paceline_status
     ask.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t]
     text = ctypes.create_string_buffer(1 << 20)
-    folder = os.path.realpath(run.link) if os.path.isdir(run.link) else run.folder
-    if ask(os.fsencode(folder), text, len(text)):
+    if ask(os.fsencode(run.folder_now()), text, len(text)):
         raise Unavailable(text.value.decode(errors="replace"))
     return cast("dict[str, Any]", json.loads(text.value))

@@ -143,7 +143,7 @@ def board() -> Board | None:
     if settings is None or settings.rank != settings.local:
         return None
     try:
-        with open(pathlib.Path(settings.folder) / "main-worker.state", "a+b") as file:
+        with open(pathlib.Path(settings.folder_now()) / "main-worker.state", "a+b") as file:
             file.truncate(Board.BYTES)
             memory = mmap.mmap(file.fileno(), Board.BYTES)
     except OSError:  # The run's folder is gone. Then nobody waits for the main worker.

@@ -58,7 +58,7 @@ def start(settings: Settings, give_replica: Callable[[], object]) -> None:
     global _mark
     library = declare("paceline_watchdog", _SIGNATURES)
     try:
-        log = os.open(os.path.join(settings.folder, "logs", f"worker-{settings.rank}.log"), os.O_WRONLY | os.O_APPEND)
+        log = os.open(os.path.join(settings.folder_now(), "logs", f"worker-{settings.rank}.log"), os.O_WRONLY | os.O_APPEND)
     except OSError:
         log = 2  # The stacks go to standard error.
 

@@ -69,7 +69,7 @@ class SharedWorker {
 
   Status start(protocol::Enroll script) PACELINE_EXCLUDES(mutex_) {
     if (auto ok = process_.begin(); !ok) return ok;
-    if (auto ok = process_.make_driver({.save = process_.model_cache()}); !ok) return ok;
+    process_.make_driver({.save = process_.model_cache()});
     const MutexLock lock(mutex_);
     worker_.emplace(core::lockstep::WorkerOptions{.id = {embedded_.index},
                                                   .coordinator = process_.job().coordinator,
