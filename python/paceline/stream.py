@@ -49,7 +49,7 @@ class _Batches(IterableDataset[Any]):
         self._source = copy.copy(source)  # The copy keeps its `__iter__` when the session takes over that of the original.
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._source)
+        yield from self._source
 
 
 def wrapped(source: object) -> DataLoader[Any]:
