@@ -54,6 +54,11 @@ class Batching:
         differs = (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation)
         return differs and self.batch_size > 0 and own.batch_size > 0 and bool(self.length) == bool(own.length)
 
+    def differs_only_in_length(self, own: Batching) -> bool:
+        """Says whether the steps are alike, but an epoch has another number of them."""
+        is_alike = (self.batch_size, self.accumulation) == (own.batch_size, own.accumulation)
+        return is_alike and self.length != own.length and min(self.length, own.length) > 0
+
     def to_json(self) -> dict[str, Any]:
         values = dataclasses.asdict(self)
         return values if len(json.dumps(values)) <= _MAX_TEXT else values | {"schedule": None}

@@ -14,7 +14,7 @@ from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 from paceline.errors import InvalidArgument
 from paceline.generators import Generators
 
-__all__ = ["Order", "Seeds", "can_share"]
+__all__ = ["Order", "OwnDataOrder", "Seeds", "can_share"]
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
 _RESEEDED = 64  # From here on, `foreign_seeds` stands for a call of `manual_seed`.
@@ -120,7 +120,7 @@ class Order(Seeds):
         self._generators = Generators(loader)
         self._draws_seed_again = not is_hidden and not loader.persistent_workers
         self._limit = limit if limit and limit < len(loader) else None
-        self.length = self._limit or len(loader)
+        self.length = self._own_length = self._limit or len(loader)
         self._states: list[Any] = []  # The generators had them before the current epoch.
         self._draws_seed = not is_hidden
         self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
@@ -164,8 +164,9 @@ class Order(Seeds):
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
             self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
             self._drawn = _Draw(key, batches, states, changed)
-            if (count := len(batches)) != self.length:
-                raise InvalidArgument(f"the loader's sampler gives {count} batches, and says {self.length}", "fix its __len__")
+            if (count := len(batches)) != self._own_length:
+                raise InvalidArgument(f"the loader's sampler gives {count} batches, and says {self._own_length}", "fix its __len__")
+            batches.extend(batches[number % count] for number in range(count, self.length))
         return self._drawn.batches
 
     def any_batch(self, epoch: int) -> Any:
@@ -180,7 +181,7 @@ class Order(Seeds):
             self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
             self._attributes = dict(self._drawn.attributes)
 
-    def digest(self, epoch: int) -> int:
+    def digest(self, epoch: int) -> int | None:
         """Returns a checksum of some of the epoch's batches."""
         batches = self.batches(epoch)[:: max(1, self.length // 4)]
         numbers = [int(index) for each in batches for index in (each if isinstance(each, list) else [each]) if isinstance(index, int)]
@@ -194,8 +195,19 @@ class Order(Seeds):
         self.foreign_seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
         self._draws_seed = bool(draws_seed)
         self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
-        if self.digest(epoch) != received["digest"]:
+        if None not in (digests := {self.digest(epoch), received["digest"]}) and len(digests) > 1:
             raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")
 
     def _epoch_samplers(self) -> list[Any]:
         return [each for each in self._samplers if hasattr(each, "set_epoch")]
+
+
+class OwnDataOrder(Order):
+    """Serves a machine whose data may differ from the run's. Its epoch has the run's `length`: it ends early, or repeats batches."""
+
+    def __init__(self, loader: DataLoader[Any], is_hidden: bool, length: int | None) -> None:
+        super().__init__(loader, is_hidden, length)
+        self.length = min(length or self.length, _MAX_BATCHES)
+
+    def digest(self, epoch: int) -> None:
+        """Other data have another order, so there is nothing to compare."""

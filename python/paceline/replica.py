@@ -147,8 +147,8 @@ class Replica:
     def drift_sample(self, with_order: bool) -> list[float]:
         """Returns numbers that are the same on all workers while their replicas are. The run compares them by their norm."""
         sample = [value for each in self.model.sample() for value in each.tolist()]
-        if with_order and self.order:
-            sample.append(math.hypot(*sample) * (self.order.digest(self.progress.epoch) % 64) / 64)
+        if with_order and self.order and (digest := self.order.digest(self.progress.epoch)) is not None:
+            sample.append(math.hypot(*sample) * (digest % 64) / 64)
         return sample
 
     @torch.no_grad()

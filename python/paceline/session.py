@@ -41,7 +41,7 @@ from paceline.errors import InvalidArgument
 from paceline.generators import seed_all, seed_apart
 from paceline.gradients import GradientAverager
 from paceline.memory import Accumulator, Cutter, is_out_of_memory, report_out_of_memory
-from paceline.order import Order
+from paceline.order import Order, OwnDataOrder
 from paceline.process import logger
 from paceline.reader import Reader
 from paceline.replica import Progress, Replica
@@ -203,8 +203,9 @@ class Session:
         ordered = loader
         if run := self.run_batching:
             ordered, size, accumulation = rebatched(loader, run.batch_size) or loader, run.batch_size, run.accumulation
-            limit = run.length if length < len(loader) else None
-        self._order, self._reader = Order(ordered, is_hidden, limit), Reader(loader, is_seeded=bool(self.settings.code))
+            limit = run.length if length < len(loader) or self._has_own_data else None
+        self._order = (OwnDataOrder if self._has_own_data else Order)(ordered, is_hidden, limit)
+        self._reader = Reader(loader, is_seeded=bool(self.settings.code))
         self.division, self._loader = Division(size, accumulation, keeps_passes or accumulation == 1), loader
 
     def use_own_data(self, batch_size: int) -> None:
@@ -528,6 +529,10 @@ class Session:
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         return self._joined
 
+    @property
+    def _has_own_data(self) -> bool:
+        return "data" in self.settings.accept_difference.split(",")
+
     def _profile(self) -> dict[str, Any]:
         """Describes the script as it would train alone."""
         accepted, settings = self.settings.accept_difference.split(","), self.options.optimizer_settings
@@ -597,6 +602,8 @@ class Session:
                 "run's learning rate, and takes at most %d samples at once",
                 *(run.samples, own.samples, limit),
             )
+        elif run and self._has_own_data and not self.stream and run.differs_only_in_length(own):
+            self.run_batching = run
         self.cutter = Cutter(limit, window)
 
     def _batching(self) -> Batching:
