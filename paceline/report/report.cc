@@ -146,7 +146,7 @@ struct Row {
 
 constexpr Row kRows[] = {
     {"run", [](const Json& s) { return text(s, "run"); }},
-    {"speed-up", speedup_text},
+    {"speed-up", [](const Json& s) { return number(s, "workers") == 1 ? "" : speedup_text(s); }},
     {"steps as on one machine",
      [](const Json& s) -> std::string {
        if (field(s, "mode").is_null()) return "";

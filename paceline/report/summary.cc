@@ -217,12 +217,16 @@ std::string outcome_text(const store::RunSpec& config, const core::RunStats& sta
   std::vector<std::string> steps;
   for (const core::WorkerStats& worker : stats.workers) steps.push_back(cat(worker.steps));
   const auto idle = static_cast<std::size_t>(std::ranges::count(steps, "0"));
+  // A worker's steps count when its round ends, so a short run may know none.
+  const bool is_divided = steps.size() > 1 && idle < steps.size();
   const std::uint64_t batches =
       stats.samples.applied - std::min(stats.samples.before, stats.samples.applied);
   std::string line = steps.size() > 1 ? speedup_text(training_json(config, stats)) : "";
-  line += cat(line.empty() ? "" : "; ", idle > 0 ? cat(steps.size() - idle, " of ") : "",
-              steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ", batches,
-              " batches in ", fixed(seconds_of(stats).value_or(0), 1), " s (", join(steps), ")");
+  line +=
+      cat(line.empty() ? "" : "; ", idle > 0 && is_divided ? cat(steps.size() - idle, " of ") : "",
+          steps.size(), steps.size() == 1 ? " worker" : " workers", " trained ", batches,
+          " batches in ", fixed(seconds_of(stats).value_or(0), 1), " s",
+          is_divided ? cat(" (", join(steps), ")") : "");
   if (stats.samples.again.all() > 0) line += cat(", and ", stats.samples.again.all(), " again");
   if (stats.samples.skipped > 0) line += cat(", and skipped ", stats.samples.skipped);
   if (stats.split) line += cat(is_exact(stats) ? ", " : ", not ", "exactly as one machine would");
