@@ -122,7 +122,7 @@ std::string Audit::check_garbage(const protocol::Decide& decide) {
     for (const PushId& push : update.pushes) {
       if (!garbage_.contains(push)) continue;
       if (has_history_ && scenario_.run.history.term == 0 && !is_ruined_) {
-        return cat("promise 11: the garbage of ", to_string(push), " is applied");
+        return cat("promise 12: the garbage of ", to_string(push), " is applied");
       }
       is_ruined_ = true;
     }
@@ -219,7 +219,7 @@ std::string Audit::check_end(const core::Coordinator& coordinator, const SimResu
   for (const core::Alert& alert : coordinator.stats().alerts) {
     const bool is_true = scenario_.bad_worker && alert.worker == scenario_.bad_worker->worker;
     if (alert.kind == core::AlertKind::Outlier && !is_true && !is_ruined_) {
-      return cat("promise 11: a false alarm: ", alert.text);
+      return cat("promise 12: a false alarm: ", alert.text);
     }
   }
   if (result.exit_code != 0) {

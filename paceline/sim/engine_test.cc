@@ -62,8 +62,9 @@ class Failing final : public core::GradientSource, public core::Evaluation {
  public:
   std::uint64_t parameter_count() const override { return 2; }
   void initial_parameters(std::span<float>) override {}
-  Result<core::GradientResult> gradient(const core::GradientTask&) override {
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
     if (++gradients == fails_at) return paceline::fail(Code::Unavailable, "the disk is full", "");
+    for (const std::span<float> shard : task.gradient) std::ranges::fill(shard, 0.0F);
     return core::GradientResult{};
   }
   Result<core::EvaluationResult> evaluate(std::span<const float>) override {

@@ -588,3 +588,37 @@ def test_gradients_in_shared_memory_are_applied_once_whoever_dies(tmp_path):
     assert done.returncode == 0 and done.stdout == "[] True\n", done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
     assert counts.unique().tolist() == [-1]
+
+
+GARBAGE_ONCE = """
+import torch, paceline
+
+torch.manual_seed(0)
+x = torch.randn(960, 8)
+y = (x @ torch.randn(8, 4)).argmax(1)
+model = torch.nn.Linear(8, 4)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
+loader = torch.utils.data.DataLoader(range(len(x)), batch_size=16, shuffle=True)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+steps = 0
+for epoch in range(3):
+    for ids in loader:
+        optimizer.zero_grad()
+        torch.nn.functional.cross_entropy(model(x[ids]), y[ids]).backward()
+        steps += 1
+        if paceline.rank() == 1 and steps == 6:
+            model.weight.grad.normal_().mul_(1e9)
+        optimizer.step()
+print(torch.nn.functional.cross_entropy(model(x), y).item())
+"""
+
+
+@pytest.mark.full
+def test_a_worker_goes_on_with_a_fresh_optimizer_after_its_garbage_is_left_out(tmp_path):
+    (tmp_path / "train.py").write_text(GARBAGE_ONCE)
+    done = run_script(tmp_path / "train.py", options=["-n", 2, "--sync", "bsp", "--local-steps", 4], cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    (alert,) = summary["alerts"]  # A spoiled momentum would raise more.
+    assert "worker 1" in alert["text"] and summary["failures"] == []
+    assert float(done.stdout) < 0.5
