@@ -6,7 +6,7 @@
 namespace paceline::core {
 namespace {
 
-class QuorumTest : public testing::Test {
+class QuorumTest : public ::testing::Test {
  protected:
   bool is_met_at(Quorum& quorum, int second) {
     out_.begin(std::chrono::seconds(second), outputs_);
