@@ -42,7 +42,7 @@ TEST_F(QuorumTest, GivesUpAfterItsTimeout) {
   EXPECT_FALSE(is_met_at(quorum, 149));
   EXPECT_FALSE(quorum.failure());
   EXPECT_FALSE(is_met_at(quorum, 150));
-  EXPECT_THAT(quorum.failure().value().why, testing::HasSubstr("100 s for 1 more machine"));
+  EXPECT_THAT(quorum.failure().value().why, ::testing::HasSubstr("100 s for 1 more machine"));
 }
 
 TEST_F(QuorumTest, WaitsBrieflyForAMachineThatItDoesNotNeed) {
