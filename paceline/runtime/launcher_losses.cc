@@ -72,7 +72,7 @@ void Launcher::handle_ending(const Member& member) {
   const int exit_code = member.has_left() ? 0 : member.ended->exit_code;
   send({.died = core::ProcessDied{member.node, exit_code, member.ended->signal, how, returns,
                                   member.out_of_memory}});
-  if (member.ended_well() || stopping_ || error_) return;
+  if (member.ended_well() || member.expelled || stopping_ || error_) return;
   notice(member.has_left() ? cat(to_string(member.node), " has left: it was told to")
                            : cat(to_string(member.node), " is lost: ", how,
                                  returns ? "; it is started again" : ""));

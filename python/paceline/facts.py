@@ -110,7 +110,7 @@ def _setting(topic: str, name: str, values: Sequence[object], is_rate: bool = Fa
     except TypeError:
         return
     leaves = [leaf for group in (groups[:1] if groups.count(groups[0]) == len(groups) else groups) for leaf in group]
-    are_numbers = all(isinstance(each, numbers.Real) and not isinstance(each, bool) and abs(each) < 1e300 for each in leaves)
+    are_numbers = all(type(each) in (int, float) and abs(each) < 1e300 for each in leaves)
     text = samples.shorten(", ".join(f"{each:.7g}" if isinstance(each, float) else str(each) for each in leaves) or "empty")
     # Only rates need numbers: in the distance of two vectors, a large number would hide the difference of a small one.
     rates = [float(each) for each in leaves] if are_numbers and (is_rate or len(leaves) == 1) else []
