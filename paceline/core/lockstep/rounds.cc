@@ -57,6 +57,7 @@ void Rounds::assign(const Plan& plan, std::uint64_t until) {
                          .is_extra = is_extra,
                          .compression = plan.compression,
                          .epoch = epoch_}};
+  // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (members_.present().size() > 1) round.assign.limit = guard_.limit();
   round.assign.allows_overflow = !guard_.suspect() && (scales_loss_ || guard_.has_seen_overflow());
   for (const auto& [worker, share] : plan.shares) round.shares[worker];
