@@ -108,6 +108,22 @@ def distance(first, second):
     return float((first - second).norm() / second.norm())
 
 
+@pytest.mark.parametrize("accumulation", [1, 3])
+def test_lightning_with_a_smaller_batch_makes_the_steps_of_the_first(fit_in, monkeypatch, accumulation):
+    from fake_run import FakeRun
+
+    def arguments(rank):
+        return Module(), DataLoader(torch.randn(41, 3), batch_size=1 if rank else 4, shuffle=True)
+
+    alone = fit(*arguments(0), accumulate_grad_batches=accumulation)
+    run = FakeRun(lambda _: [accumulation, 3 * accumulation])
+    run.publish_batching(monkeypatch)
+    options = [dict(accumulate_grad_batches=each) for each in (accumulation, 4)]
+    for each in run.train(lambda session: fit_in(session, *arguments(session.settings.rank), **options[session.settings.rank]), 2):
+        assert distance(each.state_dict(), alone.state_dict()) < 1e-5
+        assert (each.steps, each.validations) == (alone.steps, alone.validations)
+
+
 @pytest.mark.parametrize(
     "kind, options, shares",
     [

@@ -129,6 +129,21 @@ def test_accelerate_shares_a_stream_and_sets_its_epoch():
     assert seen == [([0, 1], False), ([4], True), ([12, 13], False)]
 
 
+@pytest.mark.parametrize("data, accumulation", [(None, 1), (Stream, 6)])
+def test_a_trainer_with_a_smaller_batch_makes_the_steps_of_the_first(tmp_path, monkeypatch, data, accumulation):
+    def make(rank):
+        smaller = dict(per_device_train_batch_size=2, gradient_accumulation_steps=accumulation) if rank else {}
+        return make_trainer(tmp_path / str(rank), data=data, max_steps=7 if data else -1, warmup_steps=2 + rank, **smaller)
+
+    alone = make(0)
+    alone.train()
+    run = fake_run(lambda _: [5, 7])
+    run.publish_batching(monkeypatch)
+    for each in run.train(lambda session: train(make(session.settings.rank), session), 2):
+        assert distance(each.model.state_dict(), alone.model.state_dict()) < 1e-5
+        assert each.state.global_step == alone.state.global_step
+
+
 def test_a_trainer_shares_a_stream_and_resumes_in_it(tmp_path):
     def make(folder):
         return make_trainer(tmp_path / folder, data=Stream, max_steps=7)

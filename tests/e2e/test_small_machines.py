@@ -1,0 +1,72 @@
+"""A machine with a smaller batch, or with too little memory, trains the run's steps."""
+
+import json
+
+import pytest
+import safetensors.torch
+import torch
+from conftest import DEADLINE, run_script, start_script, wait_for
+
+# Each sample has a weight of its own, which adds up the learning rates of the steps that have trained the sample.
+SCRIPT = """
+import sys
+import torch
+import paceline
+
+batch_size, fits = map(int, sys.argv[1:])
+loader = torch.utils.data.DataLoader(range(64), batch_size=batch_size, shuffle=True)
+model = torch.nn.Embedding(64, 1, _weight=torch.zeros(64, 1))
+optimizer = torch.optim.SGD(model.parameters(), lr=1)
+steps = len(loader)
+scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 1 + step // (2 * steps))
+paceline.prepare(model, optimizer, scheduler, loader)
+for epoch in paceline.epochs(3):
+    for samples in loader:
+        if len(samples) > fits and paceline.steps() >= 5:
+            torch.empty(2**60, dtype=torch.uint8)
+        assert len(samples) <= batch_size
+        optimizer.zero_grad()
+        (-model(samples).mean()).backward()
+        optimizer.step()
+        scheduler.step()
+"""
+BACK_ENDS = {
+    "split": ["--split-batches", "on", "--local-steps", 1],
+    "whole": ["--sync", "asp", "--local-steps", 1, "--set", "optimizer.lr_scale=per_update"],
+}
+
+
+def check_run(folder):
+    """Returns the summary. Each of the three epochs has trained each sample once, in a batch of 16."""
+    weights = safetensors.torch.load_file(folder / "runs/latest/checkpoints/final.safetensors")["weight"]
+    torch.testing.assert_close(weights, torch.full((64, 1), (1 + 1 + 2) / 16))
+    return json.loads((folder / "runs/latest/summary.json").read_text())
+
+
+@pytest.mark.parametrize("back_end", ["split", pytest.param("whole", marks=pytest.mark.full)])
+def test_a_lone_worker_that_runs_out_of_memory_goes_on_in_several_passes(tmp_path, back_end):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    done = run_script("train.py", 16, 8, options=["-np", 1, *BACK_ENDS[back_end]], cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert "has run out of memory. It starts again, and takes at most 8 samples at once" in done.stderr
+    assert {each["kind"] for each in check_run(tmp_path)["alerts"]} == {"memory"}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("back_end", BACK_ENDS)
+def test_a_machine_with_a_smaller_batch_trains_the_steps_of_the_first(tmp_path, back_end):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    (tmp_path / "second").mkdir()
+    options = ["-np", 1, "--open=127.0.0.1:0", "--min-machines", 2, *BACK_ENDS[back_end]]
+    processes = [start_script("train.py", 16, 16, options=options, cwd=tmp_path)]
+    try:
+        token = tmp_path / "runs/latest/join-token"
+        key = wait_for("the token", lambda: token.exists() and token.read_text().split()[0])
+        processes.append(start_script(tmp_path / "train.py", 4, 4, options=[key, "-np", 1], cwd=tmp_path / "second", command="join"))
+        errors = [each.communicate(timeout=DEADLINE)[1] for each in processes]
+    finally:
+        for each in processes:
+            each.kill()
+    assert [each.returncode for each in processes] == [0, 0], errors
+    assert "takes at most 4 samples at once" in "".join(each.read_text() for each in tmp_path.glob("second/runs/*/logs/*"))
+    assert check_run(tmp_path)["failures"] == []
