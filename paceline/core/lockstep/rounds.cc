@@ -47,7 +47,8 @@ bool Rounds::has_room() const {
 
 void Rounds::assign(const Plan& plan, std::uint64_t until) {
   const bool is_coded = plan.mode == protocol::Mode::Coded;
-  const bool is_extra = step_ >= until || (is_coded && !owed_.empty());
+  // A doubt lasts until the owed positions are trained, so they cannot wait for the epoch's end.
+  const bool is_extra = step_ >= until || ((is_coded || guard_.suspect()) && !owed_.empty());
   const std::uint64_t steps =
       is_extra ? 1 : std::min({plan.steps, until - step_, protocol::kMaxRoundSteps});
   Round round{.assign = {.round = next_number(),

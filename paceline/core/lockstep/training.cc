@@ -218,6 +218,7 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   const bool is_news = !plan_.continues(explained_) ||
                        plan_.compression != explained_.compression ||
                        candidates.size() > explained_among_;
+  if (guard_.suspect()) return;  // This plan lasts only for a few steps.
   if (plan_.is_trial || !is_measured || !(is_news || plan_.shares != explained_.shares)) return;
   explained_ = plan_;
   explained_among_ = std::max(explained_among_, candidates.size());
