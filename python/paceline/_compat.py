@@ -31,7 +31,11 @@ def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -
 def total_norm(tensors: list[torch.Tensor]) -> float:
     """Returns the Euclidean norm of tensors on one device. It adds in float32 at least."""
     is_narrow = all(each.dtype in (torch.float16, torch.bfloat16, torch.float32) for each in tensors)
-    norms = torch._foreach_norm(tensors, 2, dtype=torch.float32 if is_narrow else None)
+    dtype = torch.float32 if is_narrow else None
+    try:
+        norms = list(torch._foreach_norm(tensors, 2, dtype=dtype))
+    except TypeError:  # An older PyTorch has no `dtype` here.
+        norms = [torch.linalg.vector_norm(each, dtype=dtype) for each in tensors]
     return torch.linalg.vector_norm(torch.stack([each.float() for each in norms])).item()  # type: ignore[no-any-return]
 
 

@@ -81,7 +81,8 @@ def of_stream(stream: Stream) -> list[dict[str, Any]]:
     for number, parts in enumerate(first):
         for key, content in parts.items():
             if key not in random:
-                found.append(Fact("data", f"sample {number}{key} of the stream (which must not be sharded)", *content))
+                is_sure = not random or len(first) >= 8  # In a few random samples, a label may be equal by chance.
+                found.append(Fact("data", f"sample {number}{key} of the stream (which must not be sharded)", *content, is_decisive=is_sure))
             elif number == 0:
                 found.append(Fact("data", f"sample 0{key} of the stream (which needs a seed)", *content, is_decisive=False))
     return [dataclasses.asdict(each) for each in found]

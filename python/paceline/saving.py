@@ -103,7 +103,7 @@ class Board:
             return
         if not self.is_main and not self._await_main(moment, lambda: stamp + counts[name] <= self.words[slot] < stamp + (1 << 24)):
             logger.warning("paceline: the main worker has not saved %s within %.0f s, so the file may be an older one", path, _DEADLINE)
-        if not is_behind and not path.exists():
+        if not is_behind and not path.exists() and path.parent.is_dir():
             write(obj, path, replaces=False)
 
     def _await_main(self, moment: Moment, is_saved: Callable[[], bool]) -> bool:

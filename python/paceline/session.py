@@ -537,6 +537,8 @@ class Session:
         """Describes the script as it would train alone."""
         accepted, settings = self.settings.accept_difference.split(","), self.options.optimizer_settings
         profile = facts.collect(self.components, self._loader, self.progress.epoch, settings, accepted)
+        if self.run_batching:  # `rates.follow` gives this worker the run's schedule.
+            profile["facts"] = [each for each in profile["facts"] if not each["counts_steps"]]
         return profile | {"batch_size": self.own_batching.samples if self.division.batch_size else self.division.accumulation}
 
     def _enrollment(self, profile: dict[str, Any]) -> Enrollment:
@@ -652,7 +654,7 @@ class Session:
 
     def _samples_at_once(self, turn: Turn | None) -> int:
         """Returns the size of the turn's largest pass, or 0 if a pass cannot be divided."""
-        if not turn or not self.division.batch_size:
+        if not turn or turn.has_updated or not self.division.batch_size:
             return 0
         if self._order:
             return max(len(each.indices) for each in turn.passes)

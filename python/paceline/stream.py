@@ -108,7 +108,9 @@ class _Attributes:
             if name in self.changed and isinstance(value, int):
                 vars(dataset)[name] = value
             elif isinstance(value, list) and len(value) == len(first := self._lists.get(name, [])):
-                vars(dataset)[name] = [first[place] for place in value]
+                wanted, own = [first[place] for place in value], vars(dataset).get(name)
+                if not isinstance(own, list) or list(map(id, own)) != list(map(id, wanted)):  # The script may share the list.
+                    vars(dataset)[name] = wanted
 
 
 class _Window(NamedTuple):

@@ -1,5 +1,6 @@
 """A run starts the way people start things: as a module, a command, a shell script or a function, and on machines at once."""
 
+import contextlib
 import json
 import os
 import re
@@ -127,7 +128,8 @@ echo done
     os.kill(killed, signal.SIGKILL)
     wait_for("another Python", lambda: trainers() - {killed})
     for pid in sorted(processes_of(tmp_path)):  # A job scheduler ends a job in this way.
-        os.kill(pid, signal.SIGTERM)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
     errors = run.communicate(timeout=600)[1]
     assert run.returncode == 143 and "worker 0 is lost: killed by signal 9" in errors, errors
     assert (tmp_path / "runs/latest/checkpoints/last.safetensors").exists(), errors

@@ -230,11 +230,16 @@ void Coordinator::on(const TimerFired& fired) {
   training_->tick();
   if (const Duration empty = out_.now() - members_.deserted_since();
       empty > options_.timeouts.workers) {
-    const char* const problem = members_.present().empty()
-                                    ? "no worker is left since "
-                                    : "the memory of the workers that are left is too small for a "
-                                      "batch, and this script cannot compute a batch in several "
-                                      "passes. Add a machine, and resume. The run has waited for ";
+    const std::vector<WorkerId> left = members_.present();
+    const bool are_benched =
+        std::ranges::all_of(left, [&](WorkerId id) { return members_.find(id)->is_benched; });
+    const std::string problem =
+        left.empty()
+            ? "no worker is left since "
+            : cat(are_benched ? "the only worker that is left has computed garbage"
+                              : "the memory of the workers that are left is too small for a batch, "
+                                "and this script cannot compute a batch in several passes",
+                  ". Add a machine, and resume. The run has waited for ");
     end(training_->is_complete() ? Stop{ExitCode::Ok, "the scripts have ended"}
                                  : Stop{ExitCode::Failed, cat(problem, seconds_text(empty))});
   }
