@@ -108,14 +108,14 @@ TEST(Codec, RefusesUnknownTypes) {
 
 TEST(Codec, RefusesBytesThatItWouldNotWrite) {
   using namespace std::string_literals;
-  EXPECT_EQ(problem_with(Ping{}, ""), "a message of type Ping with too few bytes");
-  EXPECT_EQ(problem_with(Ping{}, "\x01\x01"),
-            "a message of type Ping with bytes after its last field");
-  EXPECT_EQ(problem_with(Ping{}, "\x81\x00"s),
-            "a message of type Ping with a number that is padded with zeros");
-  EXPECT_EQ(problem_with(Ping{}, std::string(9, '\xff') + "\x01"), "");
-  EXPECT_EQ(problem_with(Ping{}, std::string(9, '\xff') + "\x02"),
-            "a message of type Ping with a number that is too large");
+  EXPECT_EQ(problem_with(Probe{}, ""), "a message of type Probe with too few bytes");
+  EXPECT_EQ(problem_with(Probe{}, "\x01\x01"),
+            "a message of type Probe with bytes after its last field");
+  EXPECT_EQ(problem_with(Probe{}, "\x81\x00"s),
+            "a message of type Probe with a number that is padded with zeros");
+  EXPECT_EQ(problem_with(Probe{}, std::string(9, '\xff') + "\x01"), "");
+  EXPECT_EQ(problem_with(Probe{}, std::string(9, '\xff') + "\x02"),
+            "a message of type Probe with a number that is too large");
   EXPECT_EQ(problem_with(Goodbye{}, "\x02"),
             "a message of type Goodbye with a number that is too large");
   // This list claims kMaxList updates, and has none.
