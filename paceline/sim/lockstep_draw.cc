@@ -175,6 +175,7 @@ class SetupDrawer {
     }
     if (!one_in(6) || program.garbage) return;
     const auto worker = static_cast<std::uint32_t>(rng_.below(setup_.cluster.speeds.size()));
+    if (program.spike_every > 0) return;  // Nobody could confirm a spike while the other one hangs.
     program.hang = {worker, rng_.below(program.steps), one_in(4), !one_in(4)};
   }
 
