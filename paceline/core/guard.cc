@@ -15,8 +15,9 @@ namespace {
 constexpr double kAboveBoth = 100;
 constexpr double kAboveOne = 1000;  // or so many times above the only one of the two that is known.
 constexpr double kReproduced = 10;
-// A change below this does no harm. The first changes of a warm-up are 0, or nearly so.
-constexpr double kSmallChange = 1e-3;
+// The usual norm of each measure counts as at least this. A run that begins with a trained model
+// has seen only tiny gradients, and the first changes of a warm-up are nearly 0.
+constexpr double kLeastUsual[] = {1, 1e-3};
 constexpr std::uint32_t kStrikes = 3;
 constexpr Version kForgiveAfter = 10'000;
 
@@ -31,7 +32,8 @@ void Guard::Peak::add(double norm) {
 
 double Guard::usual(Measure measure) const {
   const Peak& peak = peaks_[static_cast<std::size_t>(measure)];
-  return std::max(peak.recent, 0.01 * peak.old);
+  if (peak.old == 0) return 0;
+  return std::max({peak.recent, 0.01 * peak.old, kLeastUsual[static_cast<std::size_t>(measure)]});
 }
 
 std::optional<WorkerId> Guard::screen(Measure measure, std::span<const Push> pushes) {
@@ -44,7 +46,7 @@ std::optional<WorkerId> Guard::screen(Measure measure, std::span<const Push> pus
     }
     const double before = usual(measure);
     const double reference =
-        std::max({others, before, measure == Measure::Change ? kSmallChange : 0});
+        std::max({others, before, kLeastUsual[static_cast<std::size_t>(measure)]});
     const double factor = others > 0 && before > 0 ? kAboveBoth : kAboveOne;
     const bool is_outlier =
         std::isfinite(largest->norm)

@@ -1,0 +1,26 @@
+#include "paceline/core/guard.h"
+
+#include <gtest/gtest.h>
+
+namespace paceline::core {
+namespace guard_test {
+
+// A machine may join a run whose model has learned nearly all of its samples.
+TEST(Guard, AHardSampleAfterTinyGradientsIsNoOutlier) {
+  Outputs outputs;
+  Outbox out;
+  out.begin({}, outputs);
+  RunStats stats;
+  Guard guard(out, stats);
+  const auto screen = [&](double norm) {
+    const Guard::Push pushes[] = {{{0}, 1e-6, 0.5}, {{1}, norm, 0.5}};
+    return guard.screen(Guard::Measure::Gradient, pushes);
+  };
+  EXPECT_FALSE(screen(1e-6));
+  EXPECT_FALSE(screen(20));
+  EXPECT_GT(guard.limit(), 20);
+  EXPECT_TRUE(screen(1e4) == WorkerId{1});
+}
+
+}  // namespace guard_test
+}  // namespace paceline::core
