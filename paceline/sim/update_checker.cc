@@ -16,7 +16,8 @@ namespace paceline::sim {
 namespace {
 
 bool same_bits(std::span<const float> a, std::span<const float> b) {
-  return a.size() == b.size() && std::memcmp(a.data(), b.data(), a.size_bytes()) == 0;
+  return a.size() == b.size() &&
+         (a.empty() || std::memcmp(a.data(), b.data(), a.size_bytes()) == 0);
 }
 
 bool is_near(double a, double b) { return std::abs(a - b) <= 1e-6 * std::abs(b) + 1e-12; }
