@@ -24,10 +24,12 @@ MAY_INCLUDE = {
     "net": {"base", "protocol"},
     "store": PURE | {"net"},  # It needs only net/fd.h.
     "report": PURE | {"store"},
+    "page": PURE | {"report"},
+    "monitor": LIVE | {"page"},
     "runtime": LIVE | {"core/push/coded", "core/lockstep"},
     "trainers": LIVE | {"core/lockstep"},
-    "cli": LIVE | {"trainers", "core/push/coded", "core/lockstep"},
-    "lab": LIVE | {"trainers", "cli", "sim"} | CODES,
+    "cli": LIVE | {"page", "monitor", "trainers", "core/push/coded", "core/lockstep"},
+    "lab": LIVE | {"page", "trainers", "cli", "sim"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
 OURS = re.compile(r'#include\s*"paceline/([a-z_/]+)/')

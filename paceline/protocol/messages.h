@@ -18,7 +18,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 16;
+inline constexpr std::uint32_t kProtocolVersion = 17;
 
 // ---- joining a run ----
 
@@ -488,6 +488,31 @@ struct Interrupt {
   bool operator==(const Interrupt&) const = default;
 };
 
+inline constexpr std::size_t kMaxMetricName = 128;  // bytes
+inline constexpr std::size_t kMaxMetrics = 4096;    // One Telemetry has at most so many.
+
+// A script has logged this value with paceline.log().
+struct Metric {
+  std::string name;
+  std::uint64_t step = 0;  // The run had made so many steps, as paceline.steps() counts them.
+  double value = 0;        // It may be infinite or NaN.
+  double weight = 0;       // The value is a mean over so many samples.
+  bool operator==(const Metric&) const = default;
+};
+// Each worker sends this about once a second. It serves people who watch the run, and no role reads
+// it. A number that the worker does not know is 0.
+struct Telemetry {
+  std::vector<Metric> metrics = {};  // The script has logged these since the last Telemetry.
+  std::string device = {};           // It computes here: "NVIDIA RTX 4090", "CPU, 8 threads".
+  std::uint64_t memory_bytes = 0;    // It uses so much of that device's memory,
+  std::uint64_t memory_total_bytes = 0;
+  std::uint64_t sent_bytes = 0;  // Its process has sent and received so much since it started.
+  std::uint64_t received_bytes = 0;
+  std::uint64_t total_steps = 0;  // Its script will end when the run has made so many steps.
+  std::uint64_t epoch_steps = 0;  // An epoch has so many steps.
+  bool operator==(const Telemetry&) const = default;
+};
+
 // A process tells the coordinator that it cannot go on.
 struct Failed {
   ExitCode exit_code = ExitCode::Bug;
@@ -737,7 +762,7 @@ using Message =
                  Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
                  Failed, Goodbye, Finish, Extend, Extension, FetchOptimizer, OptimizerState, Copy,
                  CommitMarker, Flush, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report,
-                 EpochOver, FetchReplica, ReplicaPart, Notice, Interrupt>;
+                 EpochOver, FetchReplica, ReplicaPart, Notice, Interrupt, Telemetry>;
 
 // Returns the name of the struct, such as "Push".
 std::string_view name_of(const Message& message);

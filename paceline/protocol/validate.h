@@ -26,6 +26,8 @@ template <>
 inline constexpr bool kMayBeNonFinite<Report> = true;
 template <>
 inline constexpr bool kMayBeNonFinite<Piece> = true;
+template <>
+inline constexpr bool kMayBeNonFinite<Metric> = true;
 
 constexpr std::string_view require(bool holds, std::string_view problem) {
   return holds ? std::string_view() : problem;
@@ -92,6 +94,16 @@ inline std::string_view validate(const RunProgress& progress) {
     settled += range.count;
   }
   return require(progress.samples_skipped <= settled, "more skipped samples than settled ones");
+}
+inline std::string_view validate(const Metric& metric) {
+  if (metric.name.empty() || metric.name.size() > kMaxMetricName)
+    return "a metric whose name is empty or too long";
+  return require(metric.weight > 0 && metric.weight <= static_cast<double>(kMaxSamples),
+                 "a metric whose weight is out of range");
+}
+inline std::string_view validate(const Telemetry& telemetry) {
+  if (telemetry.device.size() > kMaxMetricName) return "a device whose name is too long";
+  return require(telemetry.metrics.size() <= kMaxMetrics, "too many metrics");
 }
 inline std::string_view validate(const Tensor& tensor) {
   std::uint64_t size = 1;

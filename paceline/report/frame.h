@@ -1,0 +1,53 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/report/json_field.h"
+
+// A run describes itself in frames, twice a second. The page, the terminal, TensorBoard and
+// Prometheus show nothing else, so they agree (ADR 17). All times are seconds since the first step
+// under the run's present leader.
+namespace paceline::report {
+
+// At each moment a worker does one of these. A worker that sits out waits.
+enum class Occupation : std::uint8_t { Computing, Sending, Waiting, Away };
+inline constexpr std::size_t kOccupations = 4;
+
+struct Span {
+  std::uint32_t worker = 0;
+  Occupation occupation = Occupation::Away;  // Sending includes receiving.
+  double begin = 0;
+  double end = 0;
+  bool operator==(const Span&) const = default;
+};
+
+// This is one value of a metric: the mean over all workers, weighted by samples.
+struct Point {
+  std::string name;  // The training loss is "loss".
+  std::uint64_t step = 0;
+  double seconds = 0;
+  double value = 0;  // It may be infinite or NaN.
+  double weight = 1;
+  bool operator==(const Point&) const = default;
+};
+
+struct Frame {
+  double began = 0;    // The first step began at this Unix time. It is 0 before, and if simulated.
+  double seconds = 0;  // The frame describes this moment.
+  // This is what `paceline status --json` prints. It is complete, and its counters never fall, so a
+  // reader may miss frames.
+  Json status = {};
+  // The rest is new since the frame before. A span that goes on ends at `seconds`.
+  std::vector<Point> points = {};
+  std::vector<Span> spans = {};
+  std::vector<double> barriers = {};  // Several workers met then.
+};
+
+Json to_json(const Frame& frame);
+// Returns null unless `json` is a frame within the limits. Anybody may have written it.
+std::optional<Frame> frame_of(const Json& json);
+
+}  // namespace paceline::report
