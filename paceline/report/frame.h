@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "paceline/report/json_field.h"
@@ -46,8 +47,22 @@ struct Frame {
   std::vector<double> barriers = {};  // Several workers met then.
 };
 
+// With these limits the JSON of a frame stays within kPeerJson.
+inline constexpr std::size_t kMaxFramePoints = 1U << 14U;
+inline constexpr std::size_t kMaxFrameSpans = 1U << 16U;  // The same limit holds for barriers.
+inline constexpr std::size_t kMaxPointName = 128;         // bytes
+// No run lasts 300 years. Larger times are damaged.
+inline constexpr double kMaxSeconds = 1e10;
+
+// Leaves out the oldest points and spans above the limits. The result's dump() never throws.
 Json to_json(const Frame& frame);
 // Returns null unless `json` is a frame within the limits. Anybody may have written it.
 std::optional<Frame> frame_of(const Json& json);
+
+// Returns at most `bytes` of the text as valid UTF-8. A question mark replaces each invalid byte.
+std::string valid_text(std::string_view text, std::size_t bytes);
+// Returns a copy whose dump() never throws. It cuts texts at 4 KiB, objects at 128 keys, and
+// nesting at 8 levels.
+Json valid_json(const Json& json);
 
 }  // namespace paceline::report
