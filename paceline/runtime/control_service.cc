@@ -14,6 +14,7 @@
 #include "paceline/base/text.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/report/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/process.h"
 
@@ -112,6 +113,10 @@ ControlService::ControlService(Options options)
           store::RunFolder{options_.job.folder, options_.job.link}.through_link().checkpoints(),
           HostTimes(options_.config.cluster.host_timeout)) {
   if (options_.workers > hosts_.size()) hosts_.resize(options_.workers, kUnknownHost);
+  // A request may come before the first frame.
+  report::Observer idle(
+      {.config = options_.config, .run = store::RunFolder{options_.job.folder}.name()});
+  status_ = idle.frame({}, {}, hosts_).status;
 }
 
 Result<std::unique_ptr<ControlService>> ControlService::open(Options options) {
@@ -135,7 +140,7 @@ void ControlService::close(const core::RunStats& last) {
   is_stopping_ = true;
   {
     const MutexLock lock(mutex_);
-    throughput_.update(last);
+    stats_ = last;
     while (Followers::Clock::now() < followers_.awaited_until(last)) {
       follower_asked_.wait_until(mutex_, followers_.awaited_until(last));
     }
@@ -145,7 +150,7 @@ void ControlService::close(const core::RunStats& last) {
 
 void ControlService::update(const core::RunStats& stats) {
   const MutexLock lock(mutex_);
-  throughput_.update(stats);
+  stats_ = stats;
   for (std::size_t w = 0; w < std::min(hosts_.size(), stats.workers.size()); ++w) {
     const std::string& machine = stats.workers[w].machine;
     if (hosts_[w] == kUnknownHost && !machine.empty()) hosts_[w] = printable(machine);
@@ -172,10 +177,14 @@ void ControlService::watch_the_hosts() {
                            "latest SCRIPT`");
 }
 
-std::string ControlService::throughput() {
+void ControlService::update(const report::Frame& frame) {
   const MutexLock lock(mutex_);
-  if (!throughput_.makes_steps()) return {};
-  return report::throughput_text(throughput_.json(options_.config, hosts_));
+  status_ = frame.status;
+}
+
+std::vector<std::string> ControlService::hosts() {
+  const MutexLock lock(mutex_);
+  return hosts_;
 }
 
 std::string ControlService::answer(const std::string& question, const std::string& from) {
@@ -206,24 +215,19 @@ std::string ControlService::answer(const std::string& question, const std::strin
   if (asked.contains("reconcile")) return dump(reconcile(asked["reconcile"], from));
   const MutexLock lock(mutex_);
   if (asked.contains("standby")) {
-    const bool ends = is_stopping_ || throughput_.stats().phase == core::Phase::Finishing;
+    const bool ends = is_stopping_ || stats_.phase == core::Phase::Finishing;
     Json told = followers_.answer(asked["standby"], from, ends);
     if (!leader_.empty()) told["leader"] = leader_;
-    if (!throughput_.stats().failure.empty()) told["failure"] = throughput_.stats().failure;
+    if (!stats_.failure.empty()) told["failure"] = stats_.failure;
     follower_asked_.notify_all();
     return dump(told);
   }
-  Json status{{"run", store::RunFolder{options_.job.folder}.name()},
-              {"protocol", protocol::kProtocolVersion}};
-  status.update(throughput_.json(options_.config, hosts_));
-  status["parameter_count"] = throughput_.stats().model.parameter_count;
-  if (minority_since_ && !is_stopping_) status["phase"] = "waiting";
-  return dump(status);
+  return dump(status_);
 }
 
 Status ControlService::scale(std::uint32_t servers) {
   const MutexLock lock(mutex_);
-  const core::RunStats& stats = throughput_.stats();
+  const core::RunStats& stats = stats_;
   if (!report::has_servers(options_.config, stats)) {
     return fail(Code::InvalidArgument, "this run has no servers: each worker holds the whole model",
                 "add machines with `paceline join`");
@@ -263,7 +267,7 @@ Json ControlService::reconcile(const Json& other, const std::string& from) {
     there = net::to_string(address);
     told["steps_down"] = leader_ == there;
     if (leader_ == there) return told;
-    const core::RunStats& stats = throughput_.stats();
+    const core::RunStats& stats = stats_;
     if (is_stopping_ || !leader_.empty() || stats.phase != core::Phase::Training)
       return Json::object();
     if (get<std::uint64_t>(other, "samples", 0) <= (minority_since_ ? 0 : stats.samples.applied))

@@ -12,9 +12,10 @@
 #include "paceline/base/mutex.h"
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
+#include "paceline/core/run_stats.h"
 #include "paceline/net/address.h"
 #include "paceline/net/proxy.h"
-#include "paceline/report/throughput.h"
+#include "paceline/report/frame.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/standby.h"
 #include "paceline/store/run_folder.h"
@@ -50,7 +51,9 @@ class ControlService {
   // again.
   void close(const core::RunStats& last) PACELINE_EXCLUDES(mutex_);
   void update(const core::RunStats& stats) PACELINE_EXCLUDES(mutex_);
-  std::string throughput() PACELINE_EXCLUDES(mutex_);  // It returns a line for the user.
+  // `paceline status` gets this frame's status from now on.
+  void update(const report::Frame& frame) PACELINE_EXCLUDES(mutex_);
+  std::vector<std::string> hosts() PACELINE_EXCLUDES(mutex_);  // Each worker has an entry.
 
  private:
   explicit ControlService(Options options);
@@ -67,7 +70,8 @@ class ControlService {
   std::atomic<bool> is_stopping_ = false;
   Mutex mutex_;
   Condition follower_asked_;
-  report::Throughput throughput_ PACELINE_GUARDED_BY(mutex_);
+  core::RunStats stats_ PACELINE_GUARDED_BY(mutex_);
+  report::Json status_ PACELINE_GUARDED_BY(mutex_);
   // This has an entry for each worker.
   std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);
   Followers followers_ PACELINE_GUARDED_BY(mutex_);

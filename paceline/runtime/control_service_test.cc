@@ -110,27 +110,10 @@ TEST_F(ControlServiceTest, AnswersWhateverItIsAsked) {
       net::request(key_, "{\"a\": " + nested + ", \"b\": 1, \"c\": 2}", std::chrono::seconds(60)));
 }
 
-TEST_F(ControlServiceTest, TellsHowTheRunGoes) {
-  core::RunStats stats;
-  stats.phase = core::Phase::Training;
-  stats.training = true;
-  stats.workers.resize(2);
-  control_->update(stats);
-  stats.now = std::chrono::seconds(10);
-  stats.workers[0] = {.steps = 60, .busy = std::chrono::seconds(10)};
-  stats.workers[1] = {.steps = 20, .busy = std::chrono::seconds(5)};
-  control_->update(stats);
-  const auto status = ask_for_status(key_);
-  ASSERT_TRUE(status) << to_string(status.error());
-  EXPECT_EQ((*status)["run"], "a-run");
-  EXPECT_DOUBLE_EQ((*status)["steps_per_second"], 8);
-  EXPECT_DOUBLE_EQ((*status)["workers"][1]["steps_per_second_alone"], 4);
-  EXPECT_DOUBLE_EQ((*status)["sum_of_parts"], 0.8);
-  EXPECT_THAT(control_->throughput(), HasSubstr("8.0 steps a second"));
-  EXPECT_TRUE((*status)["samples_per_second"].is_null());
-  stats.start = R"({"epoch": 0, "batch_size": 32})";
-  control_->update(stats);
-  EXPECT_THAT(control_->throughput(), HasSubstr("256 samples a second"));
+TEST_F(ControlServiceTest, TellsTheStatusOfTheLastFrame) {
+  EXPECT_EQ(ask_for_status(key_).value()["run"], "a-run");
+  control_->update(report::Frame{.status = {{"step", 7}}});
+  EXPECT_EQ(ask_for_status(key_).value(), Json({{"step", 7}}));
 }
 
 TEST_F(ControlServiceTest, TheLeaderThatHasTrainedLessStepsDown) {
@@ -268,26 +251,6 @@ TEST_F(ControlServiceTest, ARunThatIsFullSaysSo) {
   const auto refused = request_slots(key_, 1024, "abc");
   ASSERT_FALSE(refused);
   EXPECT_THAT(to_string(refused.error()), HasSubstr("room for 65536"));
-}
-
-TEST_F(ControlServiceTest, AWorkerThatIsGoneIsMarkedAndItsRateGoes) {
-  using State = core::WorkerStats::State;
-  core::RunStats stats;
-  stats.training = true;
-  stats.workers.resize(2, {.state = State::Computing});
-  for (int second = 0; second < 30; ++second) {
-    stats.now += std::chrono::seconds(1);
-    if (second == 10) stats.workers[1].state = State::Out;
-    for (core::WorkerStats& worker : stats.workers) {
-      if (worker.state == State::Computing) ++worker.steps;
-    }
-    control_->update(stats);
-  }
-  const auto status = ask_for_status(key_);
-  ASSERT_TRUE(status) << to_string(status.error());
-  EXPECT_EQ((*status)["workers"][1]["state"], "out");
-  EXPECT_DOUBLE_EQ((*status)["workers"][1]["steps_per_second"], 0);
-  EXPECT_DOUBLE_EQ((*status)["workers"][0]["steps_per_second"], 1);
 }
 
 }  // namespace control_service_test

@@ -72,10 +72,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SavedFiles, model, problem, left_out, is_comp
 namespace paceline::runtime {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, folder, coordinator, epoch, proxy, token,
-                                   script, term, before, rolls_back, backend, follows, link)
+                                   script, term, before, rolls_back, backend, follows, link, frame)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Command, died, stop, takes_over, saves)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, pid, listening, proxy, backend, metrics, notice, leader,
-                                   saved, failed, stopped, is_replicated, asked, servers,
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Event, pid, listening, proxy, backend, metrics, frame, notice,
+                                   leader, saved, failed, stopped, is_replicated, asked, servers,
                                    hands_over, expelled, script_ended, out_of_memory)
 
 namespace {

@@ -42,6 +42,7 @@ struct Job {
   std::optional<Backend> backend = {};  // It is null until a script has shown which one it needs.
   std::string follows = {};             // A replica gets the address of its server.
   std::string link = {};                // This is store::RunFolder::link.
+  std::string frame = {};               // A later coordinator gets the last Event::frame.
 };
 
 // The launcher sends commands after the job. Each command has one member set.
@@ -52,12 +53,14 @@ struct Command {
   bool saves = false;  // The coordinator writes a checkpoint, a worker its cache.
 };
 
-// A child sends events to the launcher. Each event has one member set.
+// A child sends events to the launcher. Each event has one member set, but a frame may come with
+// the metrics.
 struct Event {
   std::optional<std::string> listening;      // The child listens at this address.
   std::optional<std::string> proxy;          // Other machines reach the coordinator here.
   std::optional<Backend> backend;            // The coordinator has learned the back end.
   std::optional<core::RunStats> metrics;     // The coordinator sends several a second.
+  std::optional<std::string> frame;          // The coordinator sends a report::Frame as JSON.
   std::optional<std::string> notice;         // The launcher shows this text to the user.
   std::optional<std::string> leader;         // This host steps down for the leader at this address.
   std::optional<core::StopRequested> asked;  // The user has typed `paceline stop`.

@@ -17,6 +17,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/runtime/control_service.h"
+#include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/launcher_class.h"
 #include "paceline/runtime/standby.h"
 #include "paceline/store/checkpoint.h"
@@ -173,6 +174,7 @@ Status Launcher::start(NodeId node) {
   if (node == kCoordinator && !job_.coordinator.empty()) {
     job.term = ++term_;
     job.before = stats_;
+    job.frame = frame_;
     job.rolls_back = rolls_back_;
     const auto adopted =
         store::adopt_cached_model(keeper_.folder().cached_model(), keeper_.folder().checkpoints());
@@ -300,6 +302,10 @@ void Launcher::handle_event(Member& member, Event event) {
     write_process_list();
   }
   if (event.metrics) handle_metrics(std::move(*event.metrics));
+  if (const auto frame = event.frame ? parse_frame(*event.frame) : std::nullopt) {
+    frame_ = std::move(*event.frame);
+    if (options_.on_frame) options_.on_frame(*frame);
+  }
   if (event.notice) notice(*event.notice);
   if (event.leader && !stopping_) {
     steps_down_for_ = {*event.leader, job_.token};

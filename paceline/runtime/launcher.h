@@ -11,6 +11,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/net/proxy.h"
+#include "paceline/report/frame.h"
 #include "paceline/runtime/control_service.h"
 #include "paceline/runtime/job.h"
 #include "paceline/store/run_folder.h"
@@ -35,6 +36,8 @@ struct LaunchOptions {
   std::chrono::steady_clock::time_point began;
   std::function<void(const core::RunStats&)> on_metrics;  // It is called several times a second.
   std::function<void(const std::string&)> on_notice;      // It shows a text to the user.
+  // It is called twice a second, and once more at the end. It must not wait.
+  std::function<void(const report::Frame&)> on_frame = {};
   // It is called once the proxy is open. An error ends the run.
   std::function<Status(const net::JoinToken&)> on_proxy = {};
   // It returns the address for other hosts.

@@ -120,6 +120,7 @@ class Launcher {
   std::optional<Error> error_;
   std::optional<Error> server_lost_;
   core::RunStats stats_;
+  std::string frame_;  // This is the last Event::frame.
   std::optional<double> setup_seconds_;
   store::SavedFiles saved_;
   std::uint64_t log_lines_left_out_ = 0;

@@ -16,9 +16,11 @@
 #include "paceline/core/worker/cached_model.h"
 #include "paceline/core/worker/evaluator.h"
 #include "paceline/core/worker/worker.h"
+#include "paceline/report/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/backend.h"
 #include "paceline/runtime/control_service.h"
+#include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
 #include "paceline/store/checkpoint.h"
@@ -29,7 +31,7 @@ namespace {
 constexpr Duration kMetricsEvery = std::chrono::milliseconds(250);
 constexpr Duration kChoiceEvery = std::chrono::seconds(10);
 constexpr int kChoicesAtOnce = 5;
-constexpr Duration kThroughputEvery = std::chrono::seconds(10);
+constexpr Duration kFrameEvery = std::chrono::milliseconds(500);
 
 // Runs one role and returns the exit code. If the role cannot start, the launcher gets the error.
 int as_process(RunProcess&& process, const std::function<Result<int>(RunProcess&)>& body) {
@@ -161,6 +163,14 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
       .policy = std::move(*policy)};
 }
 
+report::Observer::Options observer_options(const RunProcess& process) {
+  const auto unix_time = std::chrono::system_clock::now().time_since_epoch();
+  return {.config = process.config(),
+          .run = store::RunFolder{process.job().folder}.name(),
+          .epoch = to_seconds(unix_time - process.now()),
+          .before = parse_frame(process.job().frame).value_or(report::Frame{})};
+}
+
 Result<int> coordinate(RunProcess& process) {
   auto options = options_of(process);
   if (!options) return fail(options.error());
@@ -204,19 +214,32 @@ Result<int> coordinate(RunProcess& process) {
   } else {
     process.log(core::Level::Warning, to_string(opened.error()));  // The run trains anyway.
   }
+  report::Observer observer(observer_options(process));
+  FrameOutbox frames;
+  const auto make_frame = [&] {
+    report::Frame frame = observer.frame(process.now(), coordinator.stats(),
+                                         control ? control->hosts() : std::vector<std::string>());
+    if (control) control->update(frame);
+    frames.add(std::move(frame));
+  };
+  const auto news = [&] { return Event{.metrics = coordinator.stats(), .frame = frames.take()}; };
   process.driver().every(kMetricsEvery, [&] {
     if (control) control->update(coordinator.stats());
-    process.offer([&] { return Event{.metrics = coordinator.stats()}; });
+    process.offer(news);
   });
-  if (control && !process.job().script.empty()) {
-    process.driver().every(kThroughputEvery, [&] {
-      if (std::string throughput = control->throughput(); !throughput.empty())
-        process.send({.notice = throughput});
-    });
-  }
+  process.driver().every(kFrameEvery, [&] {
+    make_frame();
+    process.offer(news);
+  });
   Reporting reporting{coordinator, process};
   const core::Stop stop = process.run(reporting);
-  process.send({.metrics = coordinator.stats()});
+  make_frame();
+  process.send(news());
+  if (frames.points_left_out() > 0) {
+    process.log(core::Level::Warning,
+                cat("the curves lack ", frames.points_left_out(),
+                    " points, because this command did not read them in time"));
+  }
   store::SavedFiles saved = saver.saved();
   if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
   saved.left_out = recorder.left_out();

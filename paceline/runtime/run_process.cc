@@ -82,6 +82,11 @@ void EventSender::offer(const std::function<Event()>& event) {
   write_some();
 }
 
+void EventSender::make_room() {
+  constexpr int kBytes = 1 << 20;  // Linux allows this much by default.
+  fcntl(out_.get(), F_SETPIPE_SZ, kBytes);
+}
+
 bool EventSender::write_some() {
   if (rest_.empty()) return false;
   const ssize_t n = write(out_.get(), rest_.data(), rest_.size());
@@ -106,6 +111,7 @@ Status RunProcess::begin() {
   // coordinator and the servers save the model.
   if (self_ == kCoordinator) {
     for (const int signal : {SIGTERM, SIGUSR1}) std::signal(signal, SIG_IGN);
+    sender_.make_room();
   } else if (self_ != kEvaluator && embedded_ == nullptr) {
     sigset_t taken_away;  // A worker finishes its step first, and a server hands its shard over.
     sigemptyset(&taken_away);

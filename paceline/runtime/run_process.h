@@ -39,6 +39,8 @@ class EventSender {
   // Sends the event only if no earlier one is queued, and never waits. Use it for events that
   // repeat.
   void offer(const std::function<Event()>& event) PACELINE_EXCLUDES(mutex_);
+  // Enlarges the pipe, so that it holds the frames of many workers.
+  void make_room();
 
  private:
   bool write_some() PACELINE_REQUIRES(mutex_);  // It returns true if bytes remain.
