@@ -1,0 +1,63 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/protocol/messages.h"
+#include "paceline/report/frame.h"
+
+namespace paceline::report {
+
+// MetricMeans turns the values that workers log into points. A point is the mean of all values with
+// one name and step, weighted by samples. The points of a name come once each, in the order of
+// their steps. Times are those of frames, in seconds.
+//
+// A point is ready as soon as every worker has logged its name for that step or a later one. So the
+// rule holds for split batches, where all workers log each step, and for whole batches, where each
+// step belongs to one worker. A point waits kShortWait for workers that do not usually log its
+// name: they sit out, or leave validation to the main worker. It waits kLongWait for the others. A
+// value that comes after its point, or after a later one, is dropped.
+class MetricMeans {
+ public:
+  static constexpr double kShortWait = 2.5;
+  static constexpr double kLongWait = 10;
+  static constexpr std::size_t kMaxNames = 256;      // Further names are dropped.
+  static constexpr std::size_t kMaxPending = 65536;  // With so many steps, nothing waits.
+
+  // Call this for every Telemetry, also for one without metrics.
+  void add(std::uint32_t worker, std::span<const protocol::Metric> metrics, double seconds);
+  // No point waits for this worker until it reports again.
+  void remove(std::uint32_t worker);
+
+  // Returns the points that have become ready.
+  std::vector<Point> take(double seconds);
+  // Returns all points that still wait. Call it at the end of the run.
+  std::vector<Point> take_all();
+
+ private:
+  struct Sum {
+    double mean = 0;
+    double weight = 0;
+    double logged = 0;   // This is an estimate, because a Telemetry has no times.
+    double arrived = 0;  // The first value came then.
+  };
+  struct Series {
+    std::map<std::uint64_t, Sum> pending;
+    std::map<std::uint32_t, std::uint64_t> reached;  // It has the workers that usually log it.
+    std::optional<std::uint64_t> last_step;
+    double last_seconds = 0;
+  };
+
+  bool is_ready(Series& series, double seconds) const;
+  Point pop(const std::string& name, Series& series);
+
+  std::map<std::string, Series> series_;
+  std::map<std::uint32_t, double> heard_;
+  std::size_t pending_ = 0;
+};
+
+}  // namespace paceline::report
