@@ -510,6 +510,9 @@ struct Telemetry {
   std::uint64_t received_bytes = 0;
   std::uint64_t total_steps = 0;  // Its script will end when the run has made so many steps.
   std::uint64_t epoch_steps = 0;  // An epoch has so many steps.
+  // The coordinator counts batches from 0. These two turn them into the script's steps.
+  std::uint64_t first_step = 0;    // The script had made so many steps when the run began.
+  std::uint64_t step_batches = 0;  // It accumulates the gradients of so many batches by itself.
   bool operator==(const Telemetry&) const = default;
 };
 
