@@ -24,6 +24,8 @@ struct Presence {
 
   // The report describes its replica, which does not change until the coordinator says so.
   bool is_idle() const { return report && report->released >= assigned; }
+  // A script that has passed an epoch without training it has no replica of the run.
+  bool has_replica() const { return is_idle() && report->position.epoch == report->epoch; }
   bool is_willing() const { return report && !report->has_ended && !is_leaving; }
 };
 

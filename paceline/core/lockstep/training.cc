@@ -281,10 +281,7 @@ void Training::obey_guard() {
     presence.is_benched = is_banned || guard_.suspect() == worker;
     if (presence.is_spoiled && presence.is_benched) backup_.distrust(worker);
     if (!is_banned || worker == kMainWorker) continue;
-    const std::string why = "its gradients were garbage again and again";
-    out_.send(worker_node(worker), protocol::Expelled{0, why});
-    members_.remove(worker, failure_of(worker_node(worker), FailureCause::Outlier, why));
-    lost(worker);
+    expel(worker, FailureCause::Outlier, "its gradients were garbage again and again");
   }
   if (guard_.suspect() && !members_.can_train()) {
     guard_.abandon_doubt();
@@ -339,7 +336,7 @@ std::optional<Training::Lead> Training::find_lead() {
   std::tuple<std::uint64_t, bool, std::uint64_t, bool, std::uint64_t> best;
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
-    if (!presence.is_idle()) continue;
+    if (!presence.has_replica()) continue;
     const protocol::Position& position = presence.report->position;
     const std::tuple merit(presence.is_spoiled ? 0 : 1 + count_of(position.trained),
                            presence.report->is_sound && !presence.has_drifted, ~position.step,
@@ -356,7 +353,7 @@ std::optional<Training::Lead> Training::find_lead() {
 
 bool Training::holds(WorkerId worker, const protocol::Position& position, bool with_optimizer) {
   const Presence& presence = *members_.find(worker);
-  if (!presence.is_idle() || presence.has_drifted || presence.is_spoiled) return false;
+  if (!presence.has_replica() || presence.has_drifted || presence.is_spoiled) return false;
   const protocol::Position& own = presence.report->position;
   return own.weights == position.weights && own.step == position.step &&
          own.trained == position.trained &&
@@ -365,7 +362,7 @@ bool Training::holds(WorkerId worker, const protocol::Position& position, bool w
 
 void Training::hold_barrier() {
   const std::optional<Lead> lead = find_lead();
-  if (!lead) return;
+  if (!lead) return expel_those_without_replica();
   if (Presence* const best = lead->worker ? members_.find(*lead->worker) : nullptr) {
     best->has_drifted = best->is_spoiled = false;  // Nothing better is left.
   }
@@ -389,6 +386,23 @@ void Training::hold_barrier() {
   if (is_paused_) return;
   const bool is_over = lead->position.step >= until_ && stats_.split->owed == 0;
   is_over || is_complete_ ? end_epoch(*lead) : begin_rounds(*lead);
+}
+
+// No replica is left, and these scripts cannot go back to their first epoch.
+void Training::expel_those_without_replica() {
+  const std::vector<WorkerId> present = members_.present();
+  if (!std::ranges::all_of(present, [&](WorkerId id) { return members_.find(id)->is_idle(); }))
+    return;
+  for (const WorkerId worker : present) {
+    expel(worker, FailureCause::Error,
+          "it sat out, and all workers that trained were lost before the first checkpoint");
+  }
+}
+
+void Training::expel(WorkerId worker, FailureCause cause, const std::string& why) {
+  out_.send(worker_node(worker), protocol::Expelled{0, why});
+  members_.remove(worker, failure_of(worker_node(worker), cause, why));
+  lost(worker);
 }
 
 // Lets workers go whose script has ended or was told to leave. False: one of them has the only

@@ -96,6 +96,8 @@ class Training {
   std::vector<Candidate> candidates(const Lead* lead);
   bool is_settled();
   void hold_barrier();
+  void expel_those_without_replica();
+  void expel(WorkerId worker, FailureCause cause, const std::string& why);
   bool release_departing(const Lead& lead, bool has_holders);
   void revive(const Lead& lead);
   void end_epoch(const Lead& lead);

@@ -176,13 +176,14 @@ Action Worker::answer(Action action) {
                           action == Action::Snapshot || action == Action::Restore;
   if (needs_done) doing_ = action;
   if (action == Action::Restore) loop_.reset();
+  is_behind_ = action == Action::Behind || (is_behind_ && action != Action::Restore);
   return action;
 }
 
 Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
   out_.begin(now, outputs_);
   loop_ = {epoch, until};
-  stepper_.set_epoch(epoch);
+  if (!is_behind_) stepper_.set_epoch(epoch);
   report();
   const bool is_flushed = stepper_.has_rounds() && stepper_.report().released < flushed_;
   if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
@@ -212,7 +213,8 @@ Action Worker::finish(Time now, bool is_sound) {
     doing_ = Action::Wait;
     if (!is_sound) stepper_.abandon(0);
   }
-  loop_ = {position().epoch, loop_ ? loop_->until : 0, true, is_sound};
+  const Loop last = loop_.value_or(Loop{position().epoch});
+  loop_ = {last.epoch, last.until, true, is_sound};
   stepper_.withdraw_step();
   return answer(wind_down().value_or(Action::Wait));
 }

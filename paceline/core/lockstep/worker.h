@@ -138,6 +138,7 @@ class Worker {
   Action doing_ = Action::Wait;  // The script has not called done() for this.
   std::uint64_t flushed_ = 0;    // The coordinator wants the rounds up to this one to end.
   std::optional<protocol::EpochOver> over_;
+  bool is_behind_ = false;  // The script passes epochs, and its position stays where it was.
   std::optional<std::uint64_t> fetch_;
   bool saves_ = false;
   std::optional<Incoming> incoming_;
