@@ -2,6 +2,8 @@
 
 #include <array>
 #include <cstdint>
+#include <deque>
+#include <optional>
 #include <vector>
 
 #include "paceline/report/frame.h"
@@ -14,15 +16,33 @@ class Timeline {
  public:
   using Totals = std::array<double, kOccupations>;  // seconds
 
-  // The worker does this from `at` on. A time before its last change counts as that time.
+  static constexpr std::size_t kMaxSpans =
+      4096;  // A frame gets at most so many, and as many barriers.
+
+  // The worker does this from `at` on. A time before its last change, or before the last
+  // drain_into(), counts as that time. The first change of a worker may have any time.
   void begin(std::uint32_t worker, Occupation occupation, double at);
   void add_barrier(double at);
 
-  // Moves the spans and barriers up to frame.seconds into the frame. If there are too many, it
-  // leaves out the oldest. The totals still count them.
+  // Moves the spans and barriers into the frame. No change may be later than frame.seconds. If
+  // there are too many, it leaves out the oldest. The totals still count them.
   void drain_into(Frame& frame);
   // Returns how long the worker has done each, up to the last drain_into().
   Totals totals(std::uint32_t worker) const;
+
+ private:
+  struct Lane {
+    std::optional<Span> open;            // It ends at the last change.
+    Occupation next = Occupation::Away;  // The worker does this since that change.
+    Totals counted = {};
+    Totals drained = {};
+  };
+  void advance(Lane& lane, double to);
+  void close(Lane& lane);
+
+  std::vector<Lane> lanes_;  // [workers]
+  std::deque<Span> spans_;
+  std::deque<double> barriers_;
 };
 
 }  // namespace paceline::report

@@ -1,0 +1,53 @@
+#include "paceline/report/timeline.h"
+
+#include <algorithm>
+
+namespace paceline::report {
+
+void Timeline::begin(std::uint32_t worker, Occupation occupation, double at) {
+  if (worker >= lanes_.size()) lanes_.resize(std::size_t{worker} + 1);
+  Lane& lane = lanes_[worker];
+  if (!lane.open) lane.open = Span{worker, occupation, at, at};
+  advance(lane, at);
+  lane.next = occupation;
+}
+
+// A change that lasts no time does not cut a span in two.
+void Timeline::advance(Lane& lane, double to) {
+  Span& span = *lane.open;
+  if (!(to > span.end)) return;
+  if (span.occupation != lane.next) close(lane);
+  lane.counted[static_cast<std::size_t>(lane.next)] += to - span.end;
+  span.occupation = lane.next;
+  span.end = to;
+}
+
+void Timeline::close(Lane& lane) {
+  if (lane.open->end > lane.open->begin) spans_.push_back(*lane.open);
+  if (spans_.size() > kMaxSpans) spans_.pop_front();
+  lane.open->begin = lane.open->end;
+}
+
+void Timeline::add_barrier(double at) {
+  barriers_.push_back(at);
+  if (barriers_.size() > kMaxSpans) barriers_.pop_front();
+}
+
+void Timeline::drain_into(Frame& frame) {
+  for (Lane& lane : lanes_) {
+    if (!lane.open) continue;
+    advance(lane, frame.seconds);
+    close(lane);
+    lane.drained = lane.counted;
+  }
+  frame.spans.insert(frame.spans.end(), spans_.begin(), spans_.end());
+  frame.barriers.insert(frame.barriers.end(), barriers_.begin(), barriers_.end());
+  spans_.clear();
+  barriers_.clear();
+}
+
+Timeline::Totals Timeline::totals(std::uint32_t worker) const {
+  return worker < lanes_.size() ? lanes_[worker].drained : Totals{};
+}
+
+}  // namespace paceline::report
