@@ -9,6 +9,8 @@ help:
 	@echo "make demo       train one script alone and on four unequal workers, and compare: seven minutes"
 	@echo "make build      build all programs: $(BUILD)/bin/paceline"
 	@echo "make wheel      build one file in dist/, which pip installs on other machines"
+	@echo "make docs       build the documentation site in build/docs"
+	@echo "make pictures   make the pictures of README.md again, from real runs"
 	@echo "make test       run unit tests, simulated faults, Python tests and a live case of each kind"
 	@echo "make test-full  also test Ray, Slurm, MPI, lost hosts, the wheel, the notebook and all examples"
 	@echo "make lint       check format, types and layers"
@@ -18,11 +20,16 @@ help:
 	@echo "All of them first install what is missing."
 
 # This builds only what trains a script. `make build` later adds the rest to the same folder.
-demo:
-	@tools/setup demo
+demo pictures:
+	@tools/setup $@
 	@[ -f $(BUILD)/build.ninja ] || cmake --preset demo --log-level=WARNING
 	@cmake --build $(BUILD) -j $(JOBS) --target paceline paceline_worker_library
-	@tools/demo
+	@.venv/bin/python tools/$@
+
+docs:
+	@tools/setup docs
+	@PATH="$(CURDIR)/.venv/bin:$$PATH" NO_MKDOCS_2_WARNING=1 mkdocs build
+	@echo "To read the site at http://localhost:8000, type: python3 -m http.server -b localhost -d build/docs"
 
 CONFIGURE = grep -qs PACELINE_PYTHON:BOOL=ON $(BUILD)/CMakeCache.txt && [ -f $(BUILD)/build.ninja ] || \
 	cmake --preset release --log-level=WARNING
@@ -64,4 +71,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo build wheel test test-full lint format tidy fuzz
+.PHONY: help demo pictures docs build wheel test test-full lint format tidy fuzz

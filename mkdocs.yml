@@ -1,0 +1,98 @@
+# `make docs` builds the site. tools/docs_site.py adds the files outside docs/ that the pages link to.
+site_name: Paceline
+site_description: Train your PyTorch script on all the machines that you have
+site_dir: build/docs
+strict: true
+use_directory_urls: false
+hooks: [tools/docs_site.py]
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false  # The fonts would come from the internet.
+  icon: {logo: material/bike-fast}
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default, primary: black, accent: blue}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: black, accent: blue}
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
+
+markdown_extensions:
+  - tables
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # GitHub names its anchors in this way.
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [python]
+          options:
+            allow_inspection: false  # It reads the sources, so it needs neither a build nor PyTorch.
+            docstring_style: numpy
+            docstring_section_style: list
+            filters: ["!^_"]
+            heading_level: 3
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_bases: false
+            show_root_heading: true
+            show_source: false
+
+not_in_nav: |
+  /adr/0*
+  /source/
+
+nav:
+  - Start:
+      - Paceline: index.md
+      - tutorial/fine-tune.md
+  - Train:
+      - how-to/pytorch.md
+      - Six examples: how-to/examples.md
+      - how-to/machines.md
+      - how-to/watch.md
+      - how-to/resume.md
+      - how-to/own-model.md
+  - troubleshooting.md
+  - Research:
+      - Try it:
+          - how-to/choose-a-policy.md
+          - how-to/choose-a-code.md
+          - tutorial/write-a-policy.md
+      - How it works:
+          - explanation/synchronisation.md
+          - explanation/local-steps.md
+          - explanation/gradient-codes.md
+          - explanation/low-rank.md
+          - explanation/determinism.md
+      - Measurements:
+          - explanation/speedup.md
+          - explanation/learning.md
+          - explanation/reproduction.md
+  - Reference:
+      - reference/cli.md
+      - reference/python.md
+      - reference/config.md
+      - reference/policies.md
+      - reference/cluster-file.md
+      - reference/json.md
+      - reference/glossary.md
+      - CHANGELOG.md
+  - Contribute:
+      - CONTRIBUTING.md
+      - ARCHITECTURE.md
+      - Decisions: adr/index.md
+      - how-to/repeat-a-seed.md
+      - explanation/reports.md
+      - reference/wire-format.md
