@@ -1,5 +1,7 @@
 """Gradient codes: any n - s of n workers give the exact sum of all gradients.
 
+Examples
+--------
 >>> import numpy
 >>> code = Code("ye_abbe:s=1,d=3", workers=6)
 >>> gradients = numpy.random.default_rng(1).normal(size=(code.partitions, 10))
@@ -24,7 +26,7 @@ __all__ = ["Code", "CodeEntry", "Sketch", "codes"]
 
 
 class CodeEntry(NamedTuple):
-    """One code of the library."""
+    """A built-in code, with an `example` of its spelling, its `doc` and its `source`."""
 
     example: str
     doc: str
@@ -32,41 +34,46 @@ class CodeEntry(NamedTuple):
 
 
 def codes() -> list[CodeEntry]:
-    """The codes of the library."""
+    """Returns the built-in codes."""
     return [CodeEntry(*entry) for entry in _paceline.codes()]
 
 
 class Code:
-    """A linear gradient code.
+    """A linear gradient code for n workers and k partitions of a batch.
 
-    Each partition's gradient is cut into m components of equal length, the last one padded with
-    zeros. A worker sends a weighted sum of the components of its partitions.
+    The code cuts each partition's gradient into m components of equal length, and pads the last one with zeros. A worker sends a
+    weighted sum of the components of its partitions.
 
     Parameters
     ----------
-    spec : str
-        As ``paceline codes`` lists them: "grouped:s=1", "ye_abbe:s=1,d=3".
-    workers : int
-        n, 1 to 1024.
-    seed : int
-        Of what is drawn. The same numbers give the same code on every machine.
+    spec
+        The code, as `paceline codes` spells it: `"grouped:s=1"`, `"ye_abbe:s=1,d=3"`.
+    workers
+        The number n of workers, from 1 to 1024.
+    seed
+        The seed of a code with random weights. It gives the same code on every machine.
 
     Attributes
     ----------
-    workers, partitions, stragglers, load, components : int
-        n, k, s, d and m: any s may be missing; a worker computes d partitions at most, and sends 1/m
-        of a gradient's numbers.
+    partitions : int
+        The number k of partitions.
+    stragglers : int
+        The number s of workers that may be missing.
+    load : int
+        The number d of partitions that a worker computes at most.
+    components : int
+        The number m. A worker sends 1/m of a gradient's size.
     is_exact : bool
-        False: `decode` gives an estimate of the sum.
+        If it is false, `decode` only estimates the sum.
     assignment : bool array [n, k]
-        Who computes which partition.
+        It says which worker computes which partition.
     encoding : float64 array [n, k, m]
-        The weights.
+        The weights of each worker's sum.
 
     Raises
     ------
     InvalidArgument
-        Says what is allowed, and which neighbours of n, s and d make a code.
+        There is no such code. The message names similar values of n, s and d that work.
 
     References
     ----------
@@ -89,9 +96,9 @@ class Code:
             self.encoding[worker, held] = weights.reshape(len(held), self.components)
 
     def encode(self, worker: int, gradients: Any) -> NDArray[Any]:
-        """What that worker sends, [ceil(size / m)].
+        """Returns the payload that a worker sends, with the shape `[ceil(size / m)]`.
 
-        gradients: array [k, size]; only the rows of the worker's own partitions are read.
+        `gradients` has the shape `[k, size]`. Only the rows of the worker's own partitions matter.
         """
         worker = _count("worker", worker, 0, self.workers - 1)
         gradients = self._gradients(gradients)
@@ -104,9 +111,9 @@ class Code:
         return numpy.asarray(numpy.einsum("pc,pcl->l", self.encoding[worker, held], parts), mine.dtype)
 
     def decoding(self, survivors: Any) -> NDArray[Any]:
-        """The weights [m, len(survivors)] that turn their payloads into the sum's components.
+        """Returns the weights `[m, len(survivors)]` that turn the survivors' payloads into the sum's components.
 
-        survivors: workers, ascending. Raises Unavailable if they do not suffice.
+        `survivors` lists workers in ascending order. If they are too few, this raises `Unavailable`.
         """
         if not isinstance(survivors, Iterable):
             raise TypeError(f"survivors is {survivors!r}; it must be a list of workers")
@@ -114,10 +121,9 @@ class Code:
         return numpy.array(self._code.decoding_of(workers)).reshape(self.components, len(workers))
 
     def decode(self, payloads: Mapping[int, Any] | Sequence[Any], size: int) -> NDArray[Any]:
-        """The sum of all partitions' gradients, [size].
+        """Returns the sum of all partitions' gradients, with the shape `[size]`.
 
-        payloads: by worker, as `encode` made them; a list or array has those of all workers. size:
-        numbers of a gradient.
+        `payloads` maps each surviving worker to its result of `encode`. A list or an array must have the payloads of all workers.
         """
         payloads = _by_worker(payloads, self.workers)
         survivors = sorted(payloads)
@@ -133,10 +139,7 @@ class Code:
         return numpy.asarray((self.decoding(survivors) @ sent).reshape(-1)[:size], sent.dtype)
 
     def sketch(self, shape: tuple[int, int], rank: int, seed: int = 1) -> Sketch:
-        """The same code for sketches of a layer whose gradients' sum has a low rank.
-
-        shape: of the layer's weights, [rows, columns].
-        """
+        """Returns this code for one layer with weights `[rows, columns]`, whose summed gradient has at most this `rank`."""
         return Sketch(self, shape, rank, seed)
 
     def _gradients(self, gradients: Any) -> NDArray[Any]:
@@ -175,10 +178,9 @@ def _by_worker(payloads: Any, workers: int) -> dict[int, Any]:
 
 
 class Sketch:
-    """Sketches of one layer's gradients, encoded: made by `Code.sketch`.
+    """Encodes and decodes low-rank sketches of one layer's gradients. `Code.sketch` makes it.
 
-    They are float32, as in a run, and hold some probes by which a wrong sum is noticed
-    (docs/explanation/low-rank.md).
+    Sketches are float32, as in a run. They contain probes that reveal a wrong sum (docs/explanation/low-rank.md).
     """
 
     def __init__(self, code: Code, shape: tuple[int, int], rank: int, seed: int) -> None:
@@ -192,7 +194,7 @@ class Sketch:
         self._sketch = _paceline.LayerSketch(code._code, *self.shape, self.rank, _count("seed", seed, 0, 2**64 - 1))
 
     def encode(self, worker: int, gradients: Any) -> NDArray[Any]:
-        """What that worker sends. gradients: array [k, rows, columns]."""
+        """Returns the payload that a worker sends. `gradients` has the shape `[k, rows, columns]`."""
         array = _real("gradients", gradients).astype(numpy.float32)
         if array.shape != (self.code.partitions, *self.shape):
             raise InvalidArgument(f"gradients has the shape {array.shape}", f"{(self.code.partitions, *self.shape)}")
@@ -203,9 +205,9 @@ class Sketch:
         return numpy.frombuffer(self._sketch.encode(worker, mine), numpy.float32).copy()
 
     def decode(self, payloads: Mapping[int, Any] | Sequence[Any]) -> NDArray[Any]:
-        """The sum of all partitions' gradients, [rows, columns].
+        """Returns the sum of all partitions' gradients, with the shape `[rows, columns]`.
 
-        Raises InvalidArgument if its rank is higher than the sketch's.
+        If the sum has a higher rank than the sketch, this raises `InvalidArgument`.
         """
         payloads = _by_worker(payloads, self.code.workers)
         survivors = sorted(payloads)

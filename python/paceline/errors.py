@@ -1,4 +1,4 @@
-"""What Paceline raises: one class for each error code of the C++ library."""
+"""Paceline raises one of these classes. Each matches an error code of the C++ library."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ __all__ = [
 
 
 class Error(Exception):
-    """Something that Paceline could not do.
+    """The base class of all errors of Paceline.
 
     Attributes
     ----------
     what : str
-        The thing, and what is wrong with it.
+        It names the thing, and what is wrong with it.
     fix : str
-        The way out; may be empty.
+        It says what to do, or is empty.
     where : str
-        The file and line, or the option; may be empty.
+        It names the option, or the file and the line, or is empty.
     """
 
     def __init__(self, what: str, fix: str = "", where: str = "") -> None:
@@ -42,32 +42,32 @@ class Error(Exception):
 
 
 class InvalidArgument(Error, ValueError):
-    """The call or the file is wrong."""
+    """An argument or a file is wrong."""
 
 
 class NotFound(Error, LookupError):
-    """The thing named is not there."""
+    """The named file, run or cluster does not exist."""
 
 
 class Unavailable(Error, ConnectionError):
-    """Try again: a peer is gone, or the run cannot go on."""
+    """A peer is gone, or the run cannot go on. A later try may work."""
 
 
 class DeadlineExceeded(Error, TimeoutError):
-    """It took too long; try again or raise the deadline."""
+    """An operation took too long. Try again, or raise its time limit."""
 
 
 class Corruption(Error, ValueError):
-    """A file or message is not what it says it is."""
+    """A file or a message is damaged."""
 
 
 class Refused(Error, PermissionError):
-    """The machine said no: port, folder, memory, permission."""
+    """The operating system has refused a port, a folder, memory or a permission."""
 
 
 class Cancelled(Error):
-    """Somebody asked for it."""
+    """Somebody has stopped the run."""
 
 
 class ContractError(Error, AssertionError):
-    """A policy breaks what every policy promises; `what` shows a conversation that does."""
+    """A policy has broken the rules for all policies. `what` shows the events that lead to it."""

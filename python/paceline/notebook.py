@@ -60,8 +60,9 @@ def notebook_launcher(
 
     Returns
     -------
-    What `function` returns on the main worker, such as `model.state_dict()`. If that value cannot be pickled, you get a
-    warning and None. The trained model is in `runs/latest/checkpoints` in any case.
+    object
+        What `function` returns on the main worker, such as `model.state_dict()`. If that value cannot be pickled, you get a
+        warning and None. The trained model is in `runs/latest/checkpoints` in any case.
 
     Raises
     ------

@@ -125,7 +125,8 @@ class Trainer:
 
         Returns
         -------
-        The last report, and the run's folder as `path`. The trained model is in that folder's `checkpoints`.
+        Result
+            The last report, and the run's folder as `path`. The trained model is in that folder's `checkpoints`.
 
         Raises
         ------

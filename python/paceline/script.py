@@ -222,7 +222,8 @@ def prepare(
 
     Returns
     -------
-    The same objects in the same order, or a single one by itself.
+    tuple or object
+        The same objects in the same order, or a single one by itself.
 
     Raises
     ------
@@ -312,7 +313,8 @@ def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> 
 
     Returns
     -------
-    The same optimizer.
+    Optimizer
+        The same optimizer.
 
     Raises
     ------
@@ -352,7 +354,8 @@ def Sampler(data: DataLoader[Any] | Dataset[Any], batch_size: int = 1, shuffle: 
 
     Returns
     -------
-    The same loader, or a batch sampler for the data set.
+    DataLoader or BatchSampler
+        The same loader, or a batch sampler for the data set.
 
     Raises
     ------

@@ -1,5 +1,7 @@
-"""The laboratory: which policy suits my cluster? Compared in virtual time, on real roles.
+"""Compares policies on a simulated cluster. The simulator runs the code of a live run in virtual time.
 
+Examples
+--------
 >>> result = compare(cluster("one_slow_of_eight"), ["bsp", "asp"], steps=20)
 >>> result["asp"].batches_per_second > result["bsp"].batches_per_second
 True
@@ -31,26 +33,25 @@ Candidate = str | Callable[[], SyncPolicy]
 
 
 def profiles() -> list[Cluster]:
-    """The ready clusters."""
+    """Returns the built-in clusters."""
     return list(_paceline.profiles())
 
 
 def cluster(source: str | os.PathLike[str] | Mapping[str, Any] | int) -> Cluster:
-    """A cluster by the name of a profile, from a file, from a dict as such a file holds it, or so
-    many equal workers.
+    """Returns a cluster for `compare` and `advise`.
 
     Parameters
     ----------
-    source : str, path, dict or int
-        A profile's name; a cluster file; a run's folder or its decisions.jsonl; a dict; a number
-        of workers.
+    source
+        The name of a built-in cluster, a cluster file, a dict with the content of such a file, or a number of equal workers.
+        A run's folder or its `decisions.jsonl` gives the cluster that this run had.
 
     Raises
     ------
     InvalidArgument
-        Naming the field, and the line in a file.
+        The description is wrong. The message names the field, and the line in a file.
     NotFound
-        If there is no such profile or file.
+        There is no such built-in cluster or file.
     """
     if not isinstance(source, (str, os.PathLike, Mapping)):
         if isinstance(source, Sequence) or getattr(source, "ndim", 0) > 0:
@@ -95,10 +96,10 @@ def _cluster_of_file(path: Path) -> Cluster:
 
 @dataclass(frozen=True)
 class PolicyOutcome:
-    """How one policy did: means over the seeds.
+    """The metrics of one policy, as means over the seeds.
 
-    The names and units are those of ``paceline sim --json``; `spread` has the lowest and highest of
-    the seeds for some of them, `by_seed` each seed's own.
+    The names and units are those of `paceline sim --json`. For some metrics, `spread` has the lowest and the highest value, and
+    `by_seed` has the value of each seed.
     """
 
     policy: str
@@ -137,15 +138,16 @@ _PUSH = {  # a column of every push: its type in the extension's bytes
 
 
 class Comparison:
-    """What `compare` gives: the policies in the order in which they were asked for.
+    """The result of `compare`. `result["bsp"]` is the `PolicyOutcome` of that policy.
 
     Attributes
     ----------
     cluster : str
-    workers, servers, seed, seeds : int
+        The cluster's name. `workers`, `servers`, `seed` and `seeds` describe the simulation too.
     policies : list of PolicyOutcome
+        They have the order in which you named them.
     failed : dict
-        Why a policy has no metrics, by the name that was asked for: a run under it could not go on.
+        It maps each policy whose run failed to the reason.
     """
 
     def __init__(self, result: Any, asked: Sequence[str]) -> None:
@@ -165,7 +167,7 @@ class Comparison:
         self.seeds: int = self._dict["seeds"]
 
     def to_dict(self) -> dict[str, Any]:
-        """In the shape of ``paceline sim --json``."""
+        """Returns what `paceline sim --json` prints."""
         return dict(json.loads(self._result.json))
 
     def _index(self, policy: str) -> int:
@@ -187,12 +189,14 @@ class Comparison:
         return policy in (*self, *self._asked)
 
     def pushes(self, policy: str) -> dict[str, NDArray[Any]]:
-        """Every push of the first seed, in the order of their updates, as arrays of one length.
+        """Returns all pushes of the first seed in the order of their updates, as arrays of equal length.
 
-        `worker` and its `step`; `start`, `end` and `applied`, in virtual seconds: the worker was
-        released, every server had the push, it was in the model; the `version` of the parameters
-        that it was computed from, and its `staleness` in versions. Pushes that were never applied
-        come last: they were dropped, or the run ended first. Their `applied` is NaN.
+        - `worker` and `step` name the push.
+        - `start`, `end` and `applied` are virtual seconds. They say when the worker was released, when all servers had the push, and
+          when the push was in the model.
+        - `version` is that of the parameters which the worker used. `staleness` counts the updates since then.
+
+        Pushes that were never applied come last, and their `applied` is NaN.
         """
         import numpy
 
@@ -204,7 +208,7 @@ class Comparison:
         }
 
     def frame(self) -> pandas.DataFrame:
-        """Every push of `pushes`, of all policies, with the policy's name in front."""
+        """Returns the `pushes` of all policies as one pandas table, with a column `policy`."""
         pandas = _pandas()
         names = [outcome.policy for outcome in self.policies]
         frames = [pandas.DataFrame(self.pushes(name)) for name in names]
@@ -212,7 +216,7 @@ class Comparison:
         return joined.reset_index("policy").reset_index(drop=True)
 
     def accuracy(self) -> pandas.DataFrame:
-        """Every evaluation: policy, seed, virtual seconds, samples, test_accuracy, test_loss."""
+        """Returns a row for each evaluation: policy, seed, virtual seconds, samples, test_accuracy and test_loss."""
         return _pandas().DataFrame(
             [
                 {"policy": outcome.policy, "seed": run["seed"], **evaluation}
@@ -224,10 +228,9 @@ class Comparison:
         )
 
     def plot_steps(self, policy: str, seconds: float | None = None, ax: matplotlib.axes.Axes | None = None) -> matplotlib.axes.Axes:
-        """A row for each worker with its steps; pale ones were never applied. Where nothing is drawn,
-        the worker waits, or its step was called off (`k_sync`).
+        """Draws a lane with the steps of each worker. Pale steps were never applied.
 
-        seconds: of the beginning; twenty mean steps if you do not say.
+        In a gap the worker waits, or the policy has cancelled its step. The chart shows the first `seconds`, by default twenty mean steps.
         """
         pushes = self.pushes(policy)
         length = pushes["end"] - pushes["start"]
@@ -245,7 +248,7 @@ class Comparison:
         return ax
 
     def plot_accuracy(self, ax: matplotlib.axes.Axes | None = None) -> matplotlib.axes.Axes:
-        """Test accuracy against virtual seconds: a line for each policy, the mean of its seeds."""
+        """Draws the test accuracy over virtual seconds. Each policy gets one line, the mean of its seeds."""
         frame = self.accuracy()
         if frame.empty:
             raise InvalidArgument("nothing was trained", "give compare() a configuration: train=...")
@@ -380,40 +383,39 @@ def compare(
     seeds: int = 1,
     seed: int = 1,
 ) -> Comparison:
-    """The same cluster under several policies, each over several seeds.
+    """Simulates the same cluster under several policies.
 
     Parameters
     ----------
-    cluster : Cluster
-    policies : sequence of spellings, classes, or functions that make a policy
-        ``["bsp", "ssp:3", MyPolicy, lambda: MyPolicy(2)]``
-    train : path or dict, optional
-        Real gradients, so that each policy gets an accuracy. A configuration file as of ``paceline
-        train``, or settings such as ``{"train.samples": 60_000}`` for a small network on generated
-        data. Models with dense layers only: softmax, mlp_small, mlp.
-    steps : int, optional
-        The run is over when steps times workers pushes are applied. 1000 if nothing else ends it.
-    seconds : float, optional
-        Virtual seconds instead.
-    seeds, seed : int
-        How many, and the first.
+    cluster
+        A result of `paceline.sim.cluster`.
+    policies
+        Spellings, classes, or functions that make a policy: `["bsp", "ssp:3", MyPolicy, lambda: MyPolicy(2)]`.
+    train
+        Computes real gradients, so that each policy gets an accuracy. Give a configuration file of `paceline train`, or settings such as
+        `{"train.samples": 60_000}` for a small network on generated data. The model must be `softmax`, `mlp_small` or `mlp`.
+    steps
+        The run ends after so many applied pushes for each worker, on average. The default is 1000, if nothing else ends the run.
+    seconds
+        The run ends after so many virtual seconds instead.
+    seeds
+        The number of runs for each policy.
+    seed
+        The seed of the first run.
 
     Raises
     ------
     InvalidArgument
-        A spelling that is unknown or there twice, or a number out of range.
+        A policy is unknown or named twice, or a number is out of range.
     Unavailable
-        If no policy can go on: too many workers leave, say. If only some fail, `Comparison.failed`
-        says why.
+        All policies have failed, for example because too many workers leave. If only some fail, `Comparison.failed` says why.
     ContractError
-        If a policy of one's own decides what no policy may. `paceline.sync.check_contract` shows
-        the shortest conversation that does.
+        Your policy has made a forbidden decision. `paceline.sync.check_contract` shows the shortest example.
 
     Notes
     -----
-    What a policy's methods raise comes out as it is. Policies in Python run one after the other,
-    after those of the library, which run side by side. Ctrl+C ends the runs. If they take long, a line on standard
-    error says how far they are.
+    Exceptions of your policy reach the caller unchanged. Built-in policies run in parallel, and then Python policies run one by one.
+    Ctrl+C ends the runs. A long comparison shows its progress on standard error.
     """
     candidates = _candidates(policies)
     _check_cluster(cluster)
@@ -438,7 +440,7 @@ def compare(
 
 @dataclass(frozen=True)
 class Advice:
-    """What `advise` gives. The names are those of ``paceline advise --json``."""
+    """The result of `advise`. The names are those of `paceline advise --json`."""
 
     policy: str
     gain: str
@@ -450,7 +452,7 @@ class Advice:
     failed: dict[str, str]  # policies of which a run could not go on, and why
 
     def frame(self) -> pandas.DataFrame:
-        """The ranking, a row for each policy, the best first."""
+        """Returns the ranking as a pandas table, with the best policy in the first row."""
         return _pandas().DataFrame(self.ranking)
 
     def __str__(self) -> str:
@@ -467,25 +469,26 @@ def advise(
     seed: int = 1,
     within: float = 120,
 ) -> Advice:
-    """Which policy reaches a target accuracy first on this cluster?
+    """Finds the policy that reaches a target accuracy first on this cluster.
+
+    It raises the same errors as `compare`.
 
     Parameters
     ----------
-    cluster, train, seed
-        As for `compare`. Without `train` they train a small network on generated data.
-    policies : sequence, optional
-        As for `compare`. Those that are worth a try, if you name none.
-    target : float, optional
-        A test accuracy, 0 to 1. Else the configuration's, or a point below what bsp ends with.
-    seeds : int
-        At most. It stops earlier if the answer is clear.
-    within : float
-        Real seconds, after which it takes no further seeds.
-
-    Raises
-    ------
-    InvalidArgument, Unavailable, ContractError
-        As `compare`.
+    cluster
+        A result of `paceline.sim.cluster`.
+    policies
+        As for `compare`. By default, Paceline chooses the candidates.
+    train
+        As for `compare`. By default, the policies train a small network on generated data.
+    target
+        A test accuracy from 0 to 1. The default is that of the configuration, or one point below the last accuracy of `bsp`.
+    seeds
+        The most runs for each policy. The search stops earlier if the answer is clear.
+    seed
+        The seed of the first run.
+    within
+        After so many real seconds, the search starts no further seed.
     """
     candidates = _candidates(policies)
     _check_cluster(cluster)

@@ -4,6 +4,8 @@ A policy is a state machine. It is told events (somebody joined, pushed or left)
 with a decision. The same events give the same decisions, live and simulated. Times are seconds
 since the run began.
 
+Examples
+--------
 >>> policy = make_policy("ssp:1")
 >>> print(policy.step(Joined(0)))
 release 0
@@ -380,18 +382,18 @@ def check_contract(policy: str | Callable[[], SyncPolicy], *, seed: int = 1, eve
 
 
 def make_policy(spec: str) -> SyncPolicy:
-    """A policy of the library by its spelling: "bsp", "ssp:3", "elastic_bsp:15,predictor=last".
+    """Returns a built-in policy by its spelling: `"bsp"`, `"ssp:3"`, `"elastic_bsp:15,predictor=last"`.
 
     Raises
     ------
     InvalidArgument
-        With what is allowed, and the nearest known name.
+        The spelling is wrong. The message names the nearest known policy.
     """
     return SyncPolicy(_paceline.adopt(_text("spec", spec)))
 
 
 class PolicyEntry(NamedTuple):
-    """One policy of the library."""
+    """A built-in policy, as `paceline policies` lists it."""
 
     name: str
     spec: str
@@ -402,13 +404,16 @@ class PolicyEntry(NamedTuple):
 
 
 def policies() -> list[PolicyEntry]:
-    """The policies of the library."""
+    """Returns the built-in policies."""
     return [PolicyEntry(**entry) for entry in _paceline.policies()]
 
 
 class Superstep(NamedTuple):
-    """A barrier: when the last worker arrives, how long the first waits, all together, and the
-    steps (from 1) that each makes."""
+    """The result of `zipline`.
+
+    `barrier` is the time at which the last worker arrives. `wait` is the longest wait, and `total_wait` the sum of all waits. `index`
+    has the number of steps that each worker makes.
+    """
 
     barrier: float
     wait: float
