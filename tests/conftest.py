@@ -9,6 +9,7 @@ import gzip
 import json
 import os
 import pathlib
+import re
 import resource
 import select
 import shutil
@@ -58,6 +59,12 @@ def start_script(script, *words, options=(), cwd=None, command="run", **environm
     line = [BIN / "paceline", command, *options, script, *words]
     return subprocess.Popen(list(map(str, line)), env=os.environ | {"PATH": path} | environment,
                             cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=hear_ctrl_c)
+
+
+def commands_in(help_text):
+    """The commands that `paceline --help` describes or names, in its order."""
+    found = re.findall(r"^  (\w+)  |^[A-Z][\w -]+: +(.+)", help_text, re.M)
+    return [name for one, several in found for name in (one or several).split(", ")]
 
 
 def hear_ctrl_c():

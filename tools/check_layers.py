@@ -28,7 +28,7 @@ MAY_INCLUDE = {
     "monitor": LIVE | {"page"},
     "runtime": LIVE | {"core/push/coded", "core/lockstep"},
     "trainers": LIVE | {"core/lockstep"},
-    "cli": LIVE | {"page", "monitor", "trainers", "core/push/coded", "core/lockstep"},
+    "cli": LIVE | {"page", "monitor", "trainers", "core/lockstep"} | CODES,
     "lab": LIVE | {"page", "trainers", "cli", "sim"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')

@@ -11,6 +11,7 @@
 
 #include "paceline/base/exit_code.h"
 #include "paceline/base/text.h"
+#include "paceline/cli/completion.h"
 #include "paceline/cli/environment.h"
 #include "paceline/cli/output.h"
 
@@ -18,15 +19,6 @@ namespace paceline::cli {
 namespace {
 
 // ---- options ----
-
-// "-n, --workers N" has the names -n and --workers.
-std::vector<std::string> names_of(const Option& option) {
-  std::vector<std::string> names;
-  for (const std::string_view word : split(option.name, ' ')) {
-    if (word.starts_with('-')) names.emplace_back(word.substr(0, word.find_first_of(",[")));
-  }
-  return names;
-}
 
 bool takes_many(const Option& option) {
   return std::holds_alternative<std::vector<std::string>*>(option.target);
@@ -73,21 +65,36 @@ std::string first_sentence(const std::string& doc) {
   return doc.substr(0, doc.find_first_of(".\n"));
 }
 
+// A newcomer reads about the first groups. The others only name their commands.
 std::string help_of_all(const std::vector<Command>& commands) {
-  std::string out =
-      "  paceline train demo.toml --sync elastic_bsp:15\n\n"
-      "Trains neural networks on unequal workers: a parameter server with exact policies.\n\n"
-      "Commands:\n";
-  for (const Command& command : commands) {
-    if (command.is_hidden) continue;
-    std::string name = command.name;
-    name.resize(11, ' ');
-    out += cat("  ", name, first_sentence(command.doc), "\n");
-  }
-  return out +
-         "\nOptions: --version, and --help, of a command too: paceline COMMAND --help\n\n"
-         "With --json a command prints one JSON value and nothing else.\n"
-         "Exit codes: 0 done, 2 usage, 3 data, 4 a process, 5 the machine, 1 our bug.\n";
+  const auto padded = [](std::string text, std::size_t width) {
+    text.resize(width, ' ');
+    return text;
+  };
+  const auto described = [&](std::string_view title, Group group) {
+    std::string out = cat("\n", title, ":\n");
+    for (const Command& command : commands) {
+      if (command.group != group) continue;
+      out += cat("  ", padded(command.name, 12), first_sentence(command.doc), "\n");
+    }
+    return out;
+  };
+  const auto named = [&](const char* title, Group group) {
+    std::vector<std::string> names;
+    for (const Command& command : commands) {
+      if (command.group == group) names.push_back(command.name);
+    }
+    return cat(padded(cat(title, ":"), 17), join(names), "\n");
+  };
+  return cat(
+      "  paceline run --open train.py                # on the first machine\n"
+      "  paceline join ADDRESS:PORT/TOKEN train.py   # on the others, as `run` prints\n\n"
+      "Paceline trains one PyTorch model on several machines, fast and slow ones.\n",
+      described("Train", Group::Train), described("Watch and control", Group::Watch),
+      described("Set up", Group::Setup), "\n", named("Past runs", Group::Past),
+      named("Built-in models", Group::BuiltIn), named("Laboratory", Group::Laboratory),
+      "\n`paceline COMMAND --help` explains a command, and begins with an example.\n"
+      "`paceline --version` prints the version.\n");
 }
 
 std::string help_of(const Command& command) {
@@ -119,7 +126,7 @@ const Command* find(const std::vector<Command>& commands, std::string_view name)
 Error unknown_command(const std::vector<Command>& commands, const std::string& word) {
   std::vector<std::string> names;
   for (const Command& command : commands) {
-    if (!command.is_hidden) names.push_back(command.name);
+    if (command.group != Group::Internal) names.push_back(command.name);
   }
   const std::string meant = nearest(word, names);
   return {.what = cat("there is no command '", word, "'"),
@@ -134,22 +141,13 @@ Status read_options(const Command& command, std::span<const std::string> words) 
                 cat("see: paceline ", command.name, " --help"), std::move(where));
   };
   std::vector<const Option*> given;
-  const auto next_place = [&] {
-    return std::ranges::find_if(command.options, [&](const Option& option) {
-      const bool is_free = takes_many(option) || std::ranges::find(given, &option) == given.end();
-      return names_of(option).empty() && is_free;
-    });
-  };
   for (std::size_t i = 0; i < words.size(); ++i) {
     const std::string& word = words[i];
-    const bool is_name = word.starts_with('-') && word != "-";
+    const bool is_name = is_option_name(word);
     const std::size_t equals = is_name ? word.find('=') : word.npos;
     const std::string name = word.substr(0, equals);
-    const auto option =
-        !is_name ? next_place() : std::ranges::find_if(command.options, [&](const Option& one) {
-          return std::ranges::count(names_of(one), name) != 0;
-        });
-    if (option == command.options.end()) {
+    const Option* const option = option_for(command, word, given);
+    if (option == nullptr) {
       if (!is_name) return wrong("nothing more is expected here", word);
       std::vector<std::string> known;
       for (const Option& one : command.options) {
@@ -160,7 +158,7 @@ Status read_options(const Command& command, std::span<const std::string> words) 
       return fail(Code::InvalidArgument, "there is no such option",
                   cat("did you mean ", meant, "?"), name);
     }
-    given.push_back(&*option);
+    given.push_back(option);
     if (option->takes_rest) {
       auto& rest = *std::get<std::vector<std::string>*>(option->target);
       rest.assign(words.begin() + static_cast<std::ptrdiff_t>(i), words.end());
@@ -169,8 +167,7 @@ Status read_options(const Command& command, std::span<const std::string> words) 
     std::string value = word;
     if (is_name && equals != word.npos) {
       value = word.substr(equals + 1);
-    } else if (is_name && (std::holds_alternative<bool*>(option->target) ||
-                           std::holds_alternative<OptionalValue*>(option->target))) {
+    } else if (is_name && !needs_value(*option)) {
       value = "";
     } else if (is_name) {
       if (i + 1 == words.size() || words[i + 1].starts_with("--")) {
@@ -190,6 +187,16 @@ Status read_options(const Command& command, std::span<const std::string> words) 
   return {};
 }
 
+// `words` are those after kCompleteCommand.
+int complete(std::span<const std::string> words, const std::vector<Command>& commands) {
+  if (words.size() == 1) print(complete_command(commands, words.front()));
+  const Command* const command = words.size() > 1 ? find(commands, words.front()) : nullptr;
+  if (command == nullptr) return 0;
+  if (command->options.empty()) return command->run();  // Another program knows the options.
+  print(complete_options(*command, words.subspan(1)));
+  return 0;
+}
+
 int run(const std::vector<std::string>& words, bool json, const std::vector<Command>& commands) {
   if (auto ok = check_environment(environ); !ok) return report_error(ok.error(), json);
   const auto is_help = [](const std::string& word) { return word == "--help" || word == "-h"; };
@@ -197,6 +204,7 @@ int run(const std::vector<std::string>& words, bool json, const std::vector<Comm
     print(help_of_all(commands));
     return words.empty() ? 2 : 0;
   }
+  if (words.front() == kCompleteCommand) return complete(std::span(words).subspan(1), commands);
   if (words.front() == "--version") {
     print("paceline " PACELINE_VERSION "\n");
     return 0;
@@ -225,6 +233,31 @@ int flushed(int exit_code) {
 }
 
 }  // namespace
+
+std::vector<std::string> names_of(const Option& option) {
+  std::vector<std::string> names;
+  for (const std::string_view word : split(option.name, ' ')) {
+    if (word.starts_with('-')) names.emplace_back(word.substr(0, word.find_first_of(",[")));
+  }
+  return names;
+}
+
+bool is_option_name(const std::string& word) { return word.starts_with('-') && word != "-"; }
+
+bool needs_value(const Option& option) {
+  return !std::holds_alternative<bool*>(option.target) &&
+         !std::holds_alternative<OptionalValue*>(option.target);
+}
+
+const Option* option_for(const Command& command, const std::string& word,
+                         const std::vector<const Option*>& given) {
+  const auto found = std::ranges::find_if(command.options, [&](const Option& option) {
+    const std::vector<std::string> names = names_of(option);
+    if (is_option_name(word)) return std::ranges::count(names, word.substr(0, word.find('='))) != 0;
+    return names.empty() && (takes_many(option) || std::ranges::count(given, &option) == 0);
+  });
+  return found == command.options.end() ? nullptr : &*found;
+}
 
 int run_program(int argc, char** argv, const std::vector<Command>& commands) {
   const std::vector<std::string> words(argv + 1, argv + argc);

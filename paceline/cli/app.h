@@ -31,12 +31,17 @@ struct Option {
   Target target;
   bool is_required = false;
   bool takes_rest = false;  // It also takes all later arguments, whatever they look like.
+  // The shell offers these values. It derives others from the name: see completion.cc.
+  std::vector<std::string> choices = {};
 };
 
 // Returns the option --json.
 inline Option json_option(bool& json) {
   return {"--json", "One JSON value on standard output, and nothing else", &json};
 }
+
+// `paceline --help` lists the commands in these groups. Only the launcher starts internal ones.
+enum class Group : std::uint8_t { Train, Watch, Setup, Past, BuiltIn, Laboratory, Internal };
 
 struct Command {
   std::string name;
@@ -45,8 +50,18 @@ struct Command {
   // Without options, run() starts another program, which parses the arguments.
   std::vector<Option> options = {};
   std::function<int()> run = {};  // It is called after the options are parsed.
-  bool is_hidden = false;         // Only the launcher starts a hidden command.
+  Group group = Group::Watch;
 };
+
+// "-n, --workers N" has the names -n and --workers. A positional argument has none.
+std::vector<std::string> names_of(const Option& option);
+bool is_option_name(const std::string& word);
+// Returns true if the word after the option's name is its value.
+bool needs_value(const Option& option);
+// Returns the option that `word` names, or else the first positional argument that is still free.
+// It returns null if there is none.
+const Option* option_for(const Command& command, const std::string& word,
+                         const std::vector<const Option*>& given);
 
 int run_program(int argc, char** argv, const std::vector<Command>& commands);
 

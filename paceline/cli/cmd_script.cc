@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <chrono>
 #include <csignal>
-#include <cstdio>
 #include <cstdlib>
 #include <filesystem>
 #include <functional>
@@ -27,6 +26,7 @@
 #include "paceline/cli/prepared.h"
 #include "paceline/cli/python.h"
 #include "paceline/cli/script_command.h"
+#include "paceline/cli/terminal.h"
 #include "paceline/net/interfaces.h"
 #include "paceline/runtime/joiner.h"
 #include "paceline/runtime/process.h"
@@ -36,8 +36,6 @@ namespace paceline::cli {
 namespace {
 
 constexpr std::uint16_t kOpenPort = 7077;
-
-void notify(const std::string& text) { std::fprintf(stderr, "paceline: %s\n", text.c_str()); }
 
 // The workers divide the cores among them. Otherwise each would take them all.
 void set_environment(std::uint32_t workers) {
@@ -383,6 +381,7 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
       .began = began,
       .on_notice = notify,
       .outside = [](const net::JoinToken& key) { return seen_from_outside(key).front().address; }};
+  options.on_frame = [](const report::Frame& frame) { show_status(frame.status); };
   options.on_proxy = [&](const net::JoinToken& key) -> Status {
     if (args.open.is_given) invite(key, args);
     if (scheduler.size <= 1) return {};
@@ -440,11 +439,11 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
 }  // namespace
 
 int cmd_run(const RunArgs& args) {
-  return runtime::guarded([&](pid_t guard) { return run_script(args, guard); });
+  return guarded_with_terminal([&](pid_t guard) { return run_script(args, guard); });
 }
 
 int cmd_join(const JoinArgs& args) {
-  return runtime::guarded([&](pid_t guard) { return join_run(args, guard); });
+  return guarded_with_terminal([&](pid_t guard) { return join_run(args, guard); });
 }
 
 }  // namespace paceline::cli

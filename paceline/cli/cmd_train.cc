@@ -14,7 +14,7 @@
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
 #include "paceline/cli/prepared.h"
-#include "paceline/cli/progress.h"
+#include "paceline/cli/terminal.h"
 #include "paceline/report/report.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/launcher.h"
@@ -57,27 +57,25 @@ int train(const TrainArgs& args, pid_t guard) {
   auto run = prepare_training(args);
   if (!run) return report_error(run.error(), args.json);
 
-  Progress progress(stderr, run->config);
   const std::string& code = run->config.code.scheme;
-  progress.note(cat(run->config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ",
-                    run->config.cluster.workers, " workers, ", run->config.cluster.servers,
-                    " servers; ", run->folder.path.string()));
+  notify(cat(run->config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ",
+             run->config.cluster.workers, " workers, ", run->config.cluster.servers, " servers; ",
+             run->folder.path.string()));
   const runtime::LaunchResult result =
       runtime::launch({.config = run->config,
                        .folder = run->folder,
                        .paceline = runtime::program_folder() + "/paceline",
                        .guard = guard,
                        .began = began,
-                       .on_metrics = [&](const core::RunStats& stats) { progress.update(stats); },
-                       .on_notice = [&](const std::string& text) { progress.note(text); }});
-  progress.finish();
+                       .on_notice = notify,
+                       .on_frame = [](const report::Frame& frame) { show_status(frame.status); }});
   if (!std::isfinite(result.stats.train_loss)) {
-    progress.note("the loss is not finite: training has diverged; a smaller optimizer.lr may help");
+    notify("the loss is not finite: training has diverged; a smaller optimizer.lr may help");
   }
 
   const report::Json summary = summary_of(*run, result);
   const auto written = write_results(*run, result, summary, args.report);
-  if (!written) progress.note(to_string(written.error()));
+  if (!written) notify(to_string(written.error()));
   if (result.error) {
     report_error(*result.error, args.json);
   } else if (args.json) {
@@ -89,14 +87,14 @@ int train(const TrainArgs& args, pid_t guard) {
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
-  if (!result.error || result.setup_seconds) progress.note(where_the_model_is(result));
+  if (!result.error || result.setup_seconds) notify(where_the_model_is(result));
   return to_int(result.exit_code);
 }
 
 }  // namespace
 
 int cmd_train(const TrainArgs& args) {
-  return runtime::guarded([&](pid_t guard) { return train(args, guard); });
+  return guarded_with_terminal([&](pid_t guard) { return train(args, guard); });
 }
 
 }  // namespace paceline::cli

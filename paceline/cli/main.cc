@@ -13,7 +13,9 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/app.h"
 #include "paceline/cli/commands.h"
+#include "paceline/cli/completion.h"
 #include "paceline/cli/output.h"
+#include "paceline/core/agreement.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
 
@@ -40,8 +42,10 @@ std::vector<Option> script_options(ScriptArgs& args) {
            &args.workers},
           {"--step-floor-ms T,...", "Imitates slow machines: the least time of a whole batch",
            &args.step_floor_ms},
-          {"--accept-difference NAME,...", "Machines may differ in: data, optimizer, schedule, ...",
-           &args.accept_difference},
+          {.name = "--accept-difference NAME,...",
+           .doc = "Machines may differ in: data, optimizer, schedule, ...",
+           .target = &args.accept_difference,
+           .choices = {core::kTopics.begin(), core::kTopics.end()}},
           {"--set KEY=VALUE", "A key of the configuration; may come again", &args.set},
           {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
           {"--no-python", "SCRIPT is an executable, such as a shell script", &args.no_python},
@@ -89,6 +93,7 @@ int main(int argc, char** argv) {
   ReportArgs report;
   DoctorArgs doctor;
   RoleArgs role;
+  std::string shell;
 
   const auto resume = [](ConfigArgs& args) {
     return Option{"--resume RUN", "Goes on from a run's newest checkpoint (latest, or a name)",
@@ -123,21 +128,23 @@ int main(int argc, char** argv) {
   std::vector<Command> commands{
       {"train", "paceline train demo.toml --sync elastic_bsp:15",
        "A whole run on this host: coordinator, servers and workers as processes.", train_options,
-       [&] { return cmd_train(train); }},
+       [&] { return cmd_train(train); }, Group::BuiltIn},
       {"run", "paceline run --open train.py",
-       "A PyTorch script on several workers, which train one model. It needs one line of Paceline; "
+       "Starts a PyTorch script on this machine. All its workers train one model. The script needs "
+       "one line of Paceline; "
        "see docs/how-to/pytorch.md.",
-       run_options, [&] { return cmd_run(run); }},
+       run_options, [&] { return cmd_run(run); }, Group::Train},
       {"join", "paceline join 192.168.1.20:7077/TOKEN train.py",
        "Adds this machine to a run on another one. It waits if that run has not begun yet.",
        join_options,
        [&] {
          hide_token(argv, join.key);
          return cmd_join(join);
-       }},
+       },
+       Group::Train},
       {"status",
        "paceline status",
-       "A run that is going on: how fast it is, and which machine does how much of it.",
+       "Prints how fast a run is, and how much each machine does.",
        {{"RUN", kLive, &show.run}, {"--dir DIR", kRuns, &show.dir}, json_option(show.json)},
        [&] { return cmd_status(show); }},
       {"scale",
@@ -147,34 +154,45 @@ int main(int argc, char** argv) {
         {"--servers N", "Processes that hold the parameters", &scale.servers, true},
         {"--dir DIR", kRuns, &scale.dir},
         json_option(scale.json)},
-       [&] { return cmd_scale(scale); }},
+       [&] { return cmd_scale(scale); },
+       Group::BuiltIn},
       {"stop",
        "paceline stop",
-       "Saves the model of a run that is going on, and ends it, from any of its machines.",
+       "Saves the model and ends the run. It works on any machine of the run.",
        {{"RUN", kLive, &show.run}, {"--dir DIR", kRuns, &show.dir}, json_option(show.json)},
        [&] { return cmd_stop(show); }},
       {"doctor",
        "paceline doctor 192.168.1.20:7077/TOKEN",
-       "Trains twenty steps here, with and without Paceline, or checks the way to a run.",
+       "Checks this machine, or the connection to a run. On this machine it trains twenty steps, "
+       "with and without Paceline.",
        {{"ADDRESS:PORT/TOKEN", "A run, as its first machine prints it", &doctor.key},
         json_option(doctor.json)},
        [&] {
          hide_token(argv, doctor.key);
          return cmd_doctor(doctor);
-       }},
+       },
+       Group::Setup},
+      {"completion",
+       "source <(paceline completion bash)",
+       "Prints the Tab completion for bash or zsh. Put the line above into ~/.bashrc or ~/.zshrc.",
+       {{"bash|zsh", "The shell", &shell, true}},
+       [&] { return cmd_completion(shell); },
+       Group::Setup},
       {"check", "paceline check demo.toml --set optimizer.lr=0.2",
        "Reads, completes and prints a configuration; starts nothing.", check_options,
-       [&] { return cmd_check(check); }},
+       [&] { return cmd_check(check); }, Group::BuiltIn},
       {"runs",
        "paceline runs",
        "Past runs, the oldest first.",
        {{"--dir DIR", kRuns, &runs.dir}, json_option(runs.json)},
-       [&] { return cmd_runs(runs); }},
+       [&] { return cmd_runs(runs); },
+       Group::Past},
       {"show",
        "paceline show latest",
        "One run in detail: metrics, workers, staleness, decisions.",
        {{"RUN", kRun, &show.run}, {"--dir DIR", kRuns, &show.dir}, json_option(show.json)},
-       [&] { return cmd_show(show); }},
+       [&] { return cmd_show(show); },
+       Group::Past},
       {"report",
        "paceline report latest -o report.html",
        "Several runs side by side in one HTML file that needs nothing else.",
@@ -182,47 +200,52 @@ int main(int argc, char** argv) {
         {"-o, --output FILE", "report.html", &report.output},
         {"--dir DIR", kRuns, &report.dir},
         json_option(report.json)},
-       [&] { return cmd_report(report); }},
+       [&] { return cmd_report(report); },
+       Group::Past},
       {"policies",
        "paceline policies",
        "When may a worker go on: the policies.",
        {json_option(list.json)},
-       [&] { return cmd_policies(list); }},
+       [&] { return cmd_policies(list); },
+       Group::Laboratory},
       {"models",
        "paceline models",
        "Models, their sizes and sources.",
        {json_option(list.json)},
-       [&] { return cmd_models(list); }},
+       [&] { return cmd_models(list); },
+       Group::BuiltIn},
       {"datasets",
        "paceline datasets",
        "Data sets, and whether they are here.",
        {json_option(list.json)},
-       [&] { return cmd_datasets(list); }},
+       [&] { return cmd_datasets(list); },
+       Group::BuiltIn},
       {.name = "coordinator",
        .example = "paceline train demo.toml",
        .doc = "Started by `paceline train`, one a run.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true}},
        .run = [&] { return paceline::runtime::run_coordinator(role.folder); },
-       .is_hidden = true},
+       .group = Group::Internal},
       {.name = "server",
        .example = "paceline train demo.toml",
        .doc = "Started by `paceline train`, one a shard.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true},
                    {"--index I", "Of the shard, from 0", &role.index, true}},
        .run = [&] { return paceline::runtime::run_server(role.folder, role.index); },
-       .is_hidden = true},
+       .group = Group::Internal},
       {.name = "replica",
        .example = "paceline train demo.toml",
        .doc = "Started by `paceline train`, one a server where the run has replicas.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true},
                    {"--index I", "Of the shard, from 0", &role.index, true}},
        .run = [&] { return paceline::runtime::run_replica(role.folder, role.index); },
-       .is_hidden = true},
+       .group = Group::Internal},
   };
   for (const LabCommand& command : kLabCommands) {
     commands.push_back({.name = std::string(command.name),
                         .doc = std::string(command.doc),
-                        .run = [&] { return start_laboratory(argv); }});
+                        .run = [&] { return start_laboratory(argv); },
+                        .group = Group::Laboratory});
   }
   return run_program(argc, argv, commands);
 }

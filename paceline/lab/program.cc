@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/app.h"
+#include "paceline/lab/barrier_searches.h"
 #include "paceline/lab/commands.h"
 #include "paceline/lab/laboratory.h"
 
@@ -23,8 +24,10 @@ std::string doc_of(std::string_view name) {
 
 std::vector<Option> with_laboratory(std::vector<Option> options, LabArgs& args) {
   const std::vector<Option> more{
-      {"--cluster NAME|FILE", cat(join(cluster_names()), "; a cluster file; a run's folder"),
-       &args.cluster},
+      {.name = "--cluster NAME|FILE",
+       .doc = cat(join(cluster_names()), "; a cluster file; a run's folder"),
+       .target = &args.cluster,
+       .choices = cluster_names()},
       {"--workers N", "That many equal ones, 5 % jitter", &args.workers},
       {"--train CONFIG.toml", "Real gradients on virtual time", &args.train.config},
       {"--set KEY=VALUE", "Stronger than CONFIG; may come again", &args.train.set},
@@ -47,6 +50,8 @@ int run_laboratory(int argc, char** argv, Laboratory laboratory) {
   advise.seeds = 60;
   ReplayArgs replay;
   ZiplineArgs zipline;
+  std::vector<std::string> algorithms{"all"};
+  for (const auto& search : barrier_searches()) algorithms.emplace_back(search.name);
   CodeArgs code;
   bool codes_json = false;
   return cli::run_program(
@@ -78,9 +83,10 @@ int run_laboratory(int argc, char** argv, Laboratory laboratory) {
         "printf '2 4 6\\n5 9\\n' | paceline zipline -",
         doc_of("zipline"),
         {{"FILE", "Commas or blanks between; -: standard input", &zipline.file, true},
-         {"--algorithm NAME",
-          "Of the papers: zipline_printed, zipline_opt, grid_scan, ...; all compares them",
-          &zipline.algorithm},
+         {.name = "--algorithm NAME",
+          .doc = "Of the papers: zipline_printed, zipline_opt, grid_scan, ...; all compares them",
+          .target = &zipline.algorithm,
+          .choices = algorithms},
          cli::json_option(zipline.json)},
         [&] { return cmd_zipline(zipline); }},
        {"codes",

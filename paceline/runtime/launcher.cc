@@ -368,12 +368,6 @@ void Launcher::handle_metrics(core::RunStats stats) {
     const Duration since_start = stats_.now - stats_.started;
     setup_seconds_ = to_seconds(Clock::now() - options_.began - since_start);
   }
-  if (options_.on_metrics) {
-    core::RunStats shown = stats_;
-    // The coordinator names the version before it writes the file.
-    if (saved_.model.empty() || !saved_.is_complete) shown.model.saved.reset();
-    options_.on_metrics(shown);
-  }
   end_frozen_servers();
   start_replicas();
   if (moves_to_ && stats_.checkpoints.written > checkpoints_then_) move_shards();

@@ -34,8 +34,7 @@ struct LaunchOptions {
   std::optional<FormerRun> former = {};
   pid_t guard = 0;  // The run ends when this process of guarded() does. 0 means no guard.
   std::chrono::steady_clock::time_point began;
-  std::function<void(const core::RunStats&)> on_metrics;  // It is called several times a second.
-  std::function<void(const std::string&)> on_notice;      // It shows a text to the user.
+  std::function<void(const std::string&)> on_notice;  // It shows a text to the user.
   // It is called twice a second, and once more at the end. It must not wait.
   std::function<void(const report::Frame&)> on_frame = {};
   // It is called once the proxy is open. An error ends the run.

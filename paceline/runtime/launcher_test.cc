@@ -34,7 +34,8 @@ std::string trains(const std::string& then) {
   core::RunStats stats;
   stats.phase = core::Phase::Training;
   stats.training = true;
-  return cat(send({.listening = "unix:x"}), send({.metrics = stats}), then, "\n");
+  return cat(send({.listening = "unix:x"}), send({.metrics = stats}), send({.notice = "training"}),
+             then, "\n");
 }
 // Saves its model when it is told to stop.
 std::string saves_when_told() {
@@ -122,9 +123,6 @@ class LauncherTest : public testing::Test {
         options_.guard = guard;
         options_.began = std::chrono::steady_clock::now();
         options_.on_notice = [&](const std::string& text) { say_it(text + "\n"); };
-        options_.on_metrics = [&](const core::RunStats& stats) {
-          say_it(cat(to_string(stats.phase), "\n"));
-        };
         say_it(cat("launcher ", getpid(), "\n"));
         const LaunchResult result = launch(options_);
         say_it(cat("model '", result.saved.model, "' '", result.saved.problem, "'\n"));

@@ -278,7 +278,7 @@ void block_stop_signals() {
   sigprocmask(SIG_BLOCK, &set, nullptr);
 }
 
-int guarded(const std::function<int(pid_t guard)>& run) {
+int guarded(const std::function<int(pid_t guard)>& run, const std::function<void()>& in_guard) {
   std::fflush(nullptr);      // Otherwise both processes would write the buffered output.
   signal(SIGCHLD, SIG_DFL);  // If SIGCHLD is ignored, waitpid() reports no children.
   sigset_t before;
@@ -292,6 +292,7 @@ int guarded(const std::function<int(pid_t guard)>& run) {
     sigprocmask(SIG_SETMASK, &before, nullptr);
     return run(child == 0 ? guard : 0);  // If fork() has failed, the run goes on without a guard.
   }
+  if (in_guard) in_guard();
   while (true) {
     siginfo_t info{};
     const int signal = sigwaitinfo(&heard, &info);

@@ -98,8 +98,9 @@ void end_descendants(Duration patience, const std::function<bool()>& hurries = {
 // Calls run(guard) in a child and returns its exit code. This process, the guard, only waits. If
 // the child is killed, the guard ends all processes that the child has left behind. `guard` is the
 // guard's pid, or 0 without a guard. If that process is no longer the parent, somebody has killed
-// it, and run() must end its processes itself. The caller must have only one thread.
-int guarded(const std::function<int(pid_t guard)>& run);
+// it, and run() must end its processes itself. The caller must have only one thread. The guard
+// calls `in_guard` once the child exists.
+int guarded(const std::function<int(pid_t guard)>& run, const std::function<void()>& in_guard = {});
 
 // Returns SIGINT, SIGTERM, SIGHUP and SIGUSR1, with which job schedulers warn a job. Signals that
 // were ignored when this program started (by nohup, say) are left out and stay ignored.

@@ -8,21 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from conftest import PACELINE
+from conftest import PACELINE, commands_in
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMANDS = ["train", "run", "join", "status", "scale", "stop", "doctor", "check", "runs", "show", "report", "policies", "models",
-            "datasets", "sim", "advise", "replay", "zipline", "codes", "code"]
+COMMANDS = ["run", "join", "status", "stop", "doctor", "completion", "runs", "show", "report", "train", "scale", "check",
+            "models", "datasets", "policies", "sim", "advise", "replay", "zipline", "codes", "code"]
 
 
 def test_help_fits_a_screen_and_begins_with_an_example(paceline):
     done = paceline("--help")
     lines = done.out.splitlines()
     assert done.code == 0 and done.err == ""
-    assert lines[0].startswith("  paceline ")
-    assert len(lines) <= 30 and max(map(len, lines)) <= 100
-    listed = re.findall(r"^  ([a-z]+)  ", done.out, re.M)
-    assert listed == COMMANDS, "what train starts is not for people"
+    assert lines[0].startswith("  paceline run ") and lines[1].startswith("  paceline join ")
+    assert len(lines) <= 24 and max(map(len, lines)) <= 80
+    assert commands_in(done.out) == COMMANDS, "what train starts is not for people"
 
 
 @pytest.mark.parametrize("command", COMMANDS)
@@ -36,7 +35,7 @@ def test_help_of_each_command(paceline, command):
 
 def test_without_words_it_shows_help_and_fails(paceline):
     done = paceline()
-    assert done.code == 2 and "Commands:" in done.out
+    assert done.code == 2 and "paceline run" in done.out
 
 
 def test_version(paceline):

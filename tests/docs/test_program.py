@@ -9,6 +9,8 @@ import subprocess
 import paceline_docs as docs
 import pytest
 
+from conftest import commands_in
+
 CHEAP = {"policies", "codes", "models", "datasets", "check", "zipline", "--help", "--version"}
 
 
@@ -93,12 +95,7 @@ def test_commands_and_options_exist(page, command, output):
     assert given <= known, f"{given - known} of {known}"
 
 
-def help_commands():
-    text = docs.paceline("--help")
-    return re.findall(r"^  (\w+) {2,}", text.split("Commands:")[1].split("Options:")[0], re.M)
-
-
-@pytest.mark.parametrize("command", help_commands())
+@pytest.mark.parametrize("command", commands_in(docs.paceline("--help")))
 def test_cli_page_has_each_command_with_each_option(command):
     page = (docs.ROOT / "docs/reference/cli.md").read_text()
     sections = re.split(r"^## ", page, flags=re.M)

@@ -1,0 +1,57 @@
+#pragma once
+
+#include <chrono>
+#include <memory>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "paceline/cli/screen.h"
+#include "paceline/net/fd.h"
+
+namespace paceline::cli {
+
+// A Relay copies what the processes of a run print to the terminal, and keeps the live block below
+// it. It runs in a thread of the guard, so a terminal that blocks does not delay the guard.
+//
+// It leaves the keyboard and the terminal's modes alone. So Ctrl+C and Ctrl+Z reach all processes.
+class Relay {
+ public:
+  // Points standard error at a new pseudo-terminal, and standard output too if it is the same
+  // terminal. Call it before the fork. It returns null and changes nothing if the machine refuses.
+  static std::unique_ptr<Relay> open();
+  // Prints the remaining output, erases the block, and gives both streams the terminal back.
+  ~Relay();
+
+  // The guard calls this after the fork.
+  void start();
+  // The child calls this after the fork, and its streams then keep the pseudo-terminal. It returns
+  // the socket for blocks. A block is one message, and each of its lines ends with a newline.
+  net::Fd leave_to_guard();
+
+ private:
+  using Clock = std::chrono::steady_clock;
+
+  void run();
+  void read_output();
+  void read_block();
+  void handle_signal();
+  void follow_size();
+  void flush();
+
+  net::Fd terminal_;
+  bool has_stdout_ = false;  // Standard output goes through the relay too.
+  net::Fd master_;
+  net::Fd blocks_in_, blocks_out_;
+  net::Fd signals_;
+  net::Fd stop_;
+  std::thread thread_;
+
+  Screen screen_;
+  std::string output_;  // The terminal has not got this yet.
+  std::vector<std::string> block_;
+  Clock::time_point block_expires_;
+  bool has_news_ = false;
+};
+
+}  // namespace paceline::cli

@@ -1,0 +1,142 @@
+#include "paceline/cli/terminal.h"
+
+#include <chrono>
+#include <cstdio>
+#include <cstdlib>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string_view>
+#include <utility>
+
+#include <sys/ioctl.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/cli/relay.h"
+#include "paceline/report/status_text.h"
+#include "paceline/runtime/process.h"
+
+namespace paceline::cli {
+namespace {
+
+std::string_view variable(const char* name) {
+  const char* const value = std::getenv(name);
+  return value == nullptr ? "" : value;
+}
+
+bool has_utf8_locale() {
+  for (const char* const name : {"LC_ALL", "LC_CTYPE", "LANG"}) {
+    const std::string_view locale = variable(name);
+    if (locale.empty()) continue;
+    return locale.find("UTF") != locale.npos || locale.find("utf") != locale.npos;
+  }
+  return false;
+}
+
+bool can_draw_block() {
+  const std::string_view term = variable("TERM");
+  // Jupyter runs `!paceline` on a pseudo-terminal, but cannot move a cursor.
+  if (term.empty() || term == "dumb" || !variable("JPY_PARENT_PID").empty()) return false;
+  // A program behind a pipe, such as `tee`, would write into the block.
+  struct stat out {};
+  if (fstat(STDOUT_FILENO, &out) != 0 || S_ISFIFO(out.st_mode) || S_ISSOCK(out.st_mode)) {
+    return false;
+  }
+  return tcgetpgrp(STDERR_FILENO) > 0;
+}
+
+// A process has one standard error, so it has one Display.
+class Display {
+ public:
+  static Display& instance() {
+    static Display display;
+    return display;
+  }
+
+  void draw_through(net::Fd blocks) {
+    blocks_ = std::move(blocks);
+    window_ = {.has_unicode = has_utf8_locale(), .has_color = variable("NO_COLOR").empty()};
+  }
+
+  void notify(const std::string& text) {
+    const std::scoped_lock lock(mutex_);
+    if (alerts_.admits(text)) print_line(text);
+  }
+
+  void show_page(const std::string& address) {
+    const std::scoped_lock lock(mutex_);
+    page_ = address;
+  }
+
+  void show_status(const report::Json& status) {
+    const std::scoped_lock lock(mutex_);
+    for (const std::string& alert : alerts_.news(status)) print_line(alert);
+    blocks_.is_open() ? send_block(status) : print_progress(status);
+  }
+
+ private:
+  using Clock = std::chrono::steady_clock;
+
+  static void print_line(const std::string& text) {
+    std::fputs(cat("paceline: ", text, "\n").c_str(), stderr);
+  }
+
+  // If the guard is busy, the block is dropped. The next frame brings another one.
+  void send_block(const report::Json& status) {
+    winsize size{};
+    if (ioctl(STDERR_FILENO, TIOCGWINSZ, &size) != 0) return;
+    window_.columns = size.ws_col;
+    window_.rows = size.ws_row;
+    const bool is_over = report::text(status, "phase") == "done";
+    const std::string block =
+        (is_over ? "" : join(report::status_block(status, page_, window_), "\n")) + "\n";
+    send(blocks_.get(), block.data(), block.size(), MSG_DONTWAIT | MSG_NOSIGNAL);
+  }
+
+  // The log of a long run stays short, and a run that makes no steps adds nothing to it.
+  void print_progress(const report::Json& status) {
+    using namespace std::chrono_literals;
+    if (report::text(status, "phase") != "training") return;
+    const Clock::time_point now = Clock::now();
+    if (!next_line_) next_line_ = now + 5s;
+    const auto batches = report::number(status, "batches");
+    if (now < *next_line_ || batches == batches_) return;
+    const std::string line = report::progress_line(status);
+    if (line.empty()) return;
+    print_line(line);
+    batches_ = batches;
+    next_line_ = now + (++lines_ < 30 ? 10s : 60s);
+  }
+
+  std::mutex mutex_;
+  report::AlertFilter alerts_;
+  net::Fd blocks_;  // This socket leads to the Relay, if there is one.
+  report::Window window_;
+  std::string page_;
+  std::optional<Clock::time_point> next_line_;
+  std::optional<double> batches_;  // The last line was printed after so many batches.
+  std::size_t lines_ = 0;
+};
+
+}  // namespace
+
+int guarded_with_terminal(const std::function<int(pid_t guard)>& run) {
+  std::unique_ptr<Relay> relay = can_draw_block() ? Relay::open() : nullptr;
+  if (!relay) return runtime::guarded(run);
+  return runtime::guarded(
+      [&](pid_t guard) {
+        if (guard != 0) Display::instance().draw_through(relay->leave_to_guard());
+        relay.reset();
+        return run(guard);
+      },
+      [&] { relay->start(); });
+}
+
+void notify(const std::string& text) { Display::instance().notify(text); }
+void show_status(const report::Json& status) { Display::instance().show_status(status); }
+void show_page(const std::string& address) { Display::instance().show_page(address); }
+
+}  // namespace paceline::cli

@@ -1,0 +1,423 @@
+#include "paceline/report/status_text.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstdio>
+#include <functional>
+#include <map>
+#include <optional>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/report/summary.h"
+
+namespace paceline::report {
+namespace {
+
+// ---- words ----
+
+bool continues_character(char byte) { return (static_cast<unsigned char>(byte) & 0xC0U) == 0x80U; }
+
+// Each character counts as one column.
+std::size_t columns_of(std::string_view words) {
+  return words.size() - static_cast<std::size_t>(std::ranges::count_if(words, continues_character));
+}
+
+std::string first_columns(std::string_view words, std::size_t columns) {
+  std::size_t end = 0;
+  while (end < words.size() && (continues_character(words[end]) || columns-- > 0)) ++end;
+  return std::string(words.substr(0, end));
+}
+
+// Replaces the control characters, C0 and C1, with spaces. The JSON parser has checked the UTF-8.
+std::string printable(std::string_view words, bool has_unicode = true) {
+  std::string out;
+  for (std::size_t i = 0; i < words.size();) {
+    const std::size_t begin = i++;
+    while (i < words.size() && continues_character(words[i])) ++i;
+    const std::string_view letter = words.substr(begin, i - begin);
+    if (letter < " " || (letter >= "\x7F" && letter < "\xC2\xA0")) {
+      out += ' ';
+    } else {
+      out += has_unicode || letter.size() == 1 ? letter : "?";
+    }
+  }
+  return out;
+}
+
+std::string whole_percent(double share) {
+  return cat(fixed(100 * std::clamp(share, 0.0, 1.0), 0), " %");
+}
+
+std::string rough_duration(double seconds) {
+  if (seconds < 100) return cat(fixed(std::ceil(std::max(seconds, 0.0)), 0), " s");
+  const double minutes = std::round(seconds / 60);
+  if (minutes < 60) return cat(fixed(minutes, 0), " min");
+  if (minutes >= 48 * 60) return cat(fixed(minutes / (24 * 60), 1), " days");
+  return cat(fixed(std::floor(minutes / 60), 0), " h ", fixed(std::fmod(minutes, 60), 0), " min");
+}
+
+std::string rate_words(double rate) { return fixed(rate, rate < 1 ? 2 : rate < 10 ? 1 : 0); }
+
+std::string joined_words(std::vector<std::string> parts, std::string_view between) {
+  std::erase(parts, "");
+  return join(parts, between);
+}
+
+// The run shows 100 % only when it is complete.
+std::string progress_words(const Json& status) {
+  const auto progress = number(status, "progress");
+  return progress ? whole_percent(std::floor(100 * *progress + 1e-9) / 100) : "";
+}
+
+std::string step_words(const Json& status) {
+  const auto step = number(status, "step");
+  const auto total = number(status, "total_steps");
+  if (!step || *step <= 0) return {};
+  return cat("step ", fixed(*step, 0), total ? cat(" of ", fixed(*total, 0)) : "");
+}
+
+std::string time_left_words(const Json& status) {
+  const auto left = number(status, "seconds_left");
+  return left && *left > 0 ? cat(rough_duration(*left), " left") : "";
+}
+
+std::string metric_words(const Json& status, const char* name) {
+  const auto value = number(field(status, "metrics"), name);
+  if (!value) return {};
+  char digits[32];
+  std::snprintf(digits, sizeof digits, "%#.4g", *value);
+  return cat(name, " ", digits);
+}
+
+std::string speed_words(const Json& status, std::string_view per_second) {
+  const auto samples = number(status, "samples_per_second");
+  const double rate = samples.value_or(number(status, "steps_per_second").value_or(0));
+  return rate > 0 ? cat(rate_words(rate), samples ? " samples" : " steps", per_second) : "";
+}
+
+// ---- machines ----
+
+// This sums up the workers of one machine, or describes one worker.
+struct WorkerGroup {
+  std::string name;
+  std::size_t workers = 0;
+  std::size_t gone = 0;
+  std::size_t sitting_out = 0;
+  std::optional<double> share = {};  // of all samples so far
+  std::optional<double> samples_per_second = {};
+  double waiting_seconds = 0;
+  double present_seconds = 0;
+  bool has_alert = false;
+};
+
+std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
+  std::set<double> alerted;
+  for (const Json& alert : list(status, "alerts")) {
+    if (field(alert, "active") == true) alerted.insert(number(alert, "rank").value_or(-1));
+  }
+  std::vector<WorkerGroup> groups;
+  std::map<std::string, std::size_t> places;
+  for (const Json& worker : list(status, "workers")) {
+    const double rank = number(worker, "rank").value_or(0);
+    const std::string name = by_machine ? text(worker, "host") : cat("worker ", fixed(rank, 0));
+    if (name.empty()) continue;  // This worker has not arrived yet.
+    const auto [place, is_new] = places.try_emplace(name, groups.size());
+    if (is_new) groups.push_back({.name = first_columns(name, 24)});
+    WorkerGroup& group = groups[place->second];
+    const auto add = [&](std::optional<double>& sum, const char* key) {
+      if (const auto value = number(worker, key)) sum = sum.value_or(0) + *value;
+    };
+    add(group.share, "samples_share");
+    add(group.samples_per_second, "samples_per_second");
+    const auto spent = [&](const char* key) {
+      return number(field(worker, "seconds"), key).value_or(0);
+    };
+    group.waiting_seconds += spent("waiting");
+    group.present_seconds += spent("computing") + spent("sending") + spent("waiting");
+    ++group.workers;
+    if (field(worker, "present") == false) ++group.gone;
+    if (field(worker, "sits_out") == true) ++group.sitting_out;
+    group.has_alert |= alerted.contains(rank);
+  }
+  return groups;
+}
+
+std::string absence_words(const WorkerGroup& group) {
+  const auto some = [&](std::size_t count, const char* one, const char* many) -> std::string {
+    if (count == 0) return {};
+    return count == group.workers ? one : cat(count, " ", count == 1 ? one : many);
+  };
+  return joined_words(
+      {some(group.gone, "away", "away"), some(group.sitting_out, "sits out", "sit out")}, ", ");
+}
+
+// ---- the block ----
+
+// These are parameters of the escape sequence SGR.
+constexpr std::string_view kSgrBold = "1";
+constexpr std::string_view kSgrDim = "2";
+constexpr std::string_view kSgrGreen = "32";
+constexpr std::string_view kSgrYellow = "33";
+constexpr std::string_view kSgrCyan = "36";
+
+// A BlockLine never reaches the window's last column, where terminals differ.
+class BlockLine {
+ public:
+  explicit BlockLine(const Window& window)
+      : window_(window), room_(std::max<std::size_t>(window.columns, 1) - 1) {}
+
+  // Cuts the words if they do not fit.
+  BlockLine& add(std::string_view words, std::string_view style = {}) {
+    std::string shown = printable(words, window_.has_unicode);
+    if (columns_of(shown) > room_) {
+      shown = room_ > 3 ? first_columns(shown, room_ - 3) + "..." : "";
+    }
+    room_ -= columns_of(shown);
+    const bool is_styled = window_.has_color && !style.empty() && !shown.empty();
+    text_ += is_styled ? cat("\x1b[", style, "m", shown, "\x1b[0m") : shown;
+    return *this;
+  }
+  // Leaves the words out if they do not fit, because half a number would mislead.
+  BlockLine& add_cell(std::string_view words, std::string_view style = {}) {
+    if (!words.empty() && columns_of(words) + 2 <= room_) add("  ").add(words, style);
+    return *this;
+  }
+  BlockLine& add_bar(double share, std::size_t width, std::string_view style) {
+    if (width + 2 > room_) return *this;
+    const auto full = static_cast<std::size_t>(
+        std::lround(std::clamp(share, 0.0, 1.0) * static_cast<double>(width)));
+    std::string done, rest;
+    for (std::size_t i = 0; i < full; ++i) done += window_.has_unicode ? "━" : "#";
+    for (std::size_t i = full; i < width; ++i) rest += window_.has_unicode ? "─" : "-";
+    return add("  ").add(done, style).add(rest, kSgrDim);
+  }
+  std::size_t room() const { return room_; }
+  const std::string& str() const { return text_; }
+
+ private:
+  const Window& window_;
+  std::size_t room_;
+  std::string text_;
+};
+
+std::string block_headline(const Json& status, const Window& window) {
+  constexpr std::size_t kWordsBehindBar = 44;  // A fixed reserve keeps the bar's width steady.
+  BlockLine line(window);
+  const std::string phase = text(status, "phase");
+  line.add("paceline", kSgrBold).add(" ").add(phase, phase == "training" ? kSgrGreen : kSgrYellow);
+  const auto progress = number(status, "progress");
+  if (progress && line.room() >= 26) {
+    const std::size_t spare = line.room() - std::min(line.room(), kWordsBehindBar);
+    line.add_bar(*progress, std::clamp<std::size_t>(spare, 8, 40), kSgrGreen);
+  }
+  line.add_cell(progress_words(status), kSgrBold).add_cell(time_left_words(status));
+  line.add_cell(step_words(status));
+  const double seconds = number(status, "seconds").value_or(0);
+  if (!progress && seconds > 0) line.add_cell(cat("for ", rough_duration(seconds)));
+  return line.str();
+}
+
+std::string block_metrics(const Json& status, const Window& window) {
+  BlockLine line(window);
+  line.add_cell(metric_words(status, "loss"), kSgrBold);
+  const auto speedup = number(status, "speedup");
+  if (speedup && list(status, "workers").size() > 1) {
+    line.add_cell(cat("speed-up ", field(status, "exact") == true ? "" : "at most ",
+                      fixed(*speedup, 2), window.has_unicode ? "×" : "x"),
+                  kSgrBold);
+  }
+  line.add_cell(metric_words(status, "accuracy")).add_cell(speed_words(status, "/s"));
+  const std::string mode = text(status, "mode");
+  return line.add_cell(mode.empty() ? text(status, "policy") : cat("mode ", mode), kSgrDim).str();
+}
+
+// Pads the cells of one column to the same width.
+void align_cells(std::vector<std::vector<std::string>>& rows, std::size_t column, bool is_right) {
+  std::size_t width = 0;
+  for (const auto& row : rows) width = std::max(width, columns_of(row[column]));
+  for (auto& row : rows) {
+    std::string& cell = row[column];
+    cell.insert(is_right ? 0 : cell.size(), width - columns_of(cell), ' ');
+  }
+}
+
+// Returns a line for each machine. A run on one machine gets a line for each worker instead.
+std::vector<std::string> block_machines(const Json& status, const Window& window,
+                                        std::size_t most) {
+  std::vector<WorkerGroup> groups = worker_groups(status, true);
+  const bool by_machine = groups.size() > 1;
+  if (!by_machine) groups = worker_groups(status, false);
+  const std::size_t all = groups.size();
+  if (all > most) {
+    if (most < 2) return {};
+    std::stable_partition(groups.begin(), groups.end(), std::mem_fn(&WorkerGroup::has_alert));
+    groups.resize(most - 1);
+  }
+  std::vector<std::vector<std::string>> rows;
+  for (const WorkerGroup& group : groups) {
+    const auto& rate = group.samples_per_second;
+    const double present = group.present_seconds;
+    rows.push_back(
+        {cat(group.name, group.workers > 1 ? cat(" (", group.workers, ")") : ""),
+         group.share ? cat(whole_percent(*group.share), " of samples") : "",
+         rate && group.gone < group.workers ? cat(rate_words(*rate), "/s") : "",
+         present > 0 ? cat("waits ", whole_percent(group.waiting_seconds / present)) : ""});
+  }
+  for (std::size_t column = 0; column < 4; ++column) {
+    align_cells(rows, column, column == 1 || column == 2);
+  }
+  std::vector<std::string> lines;
+  for (std::size_t i = 0; i < groups.size(); ++i) {
+    BlockLine line(window);
+    line.add("  ").add(rows[i][0], groups[i].has_alert ? kSgrYellow : "");
+    if (groups[i].share && window.columns >= 70) line.add_bar(*groups[i].share, 10, kSgrCyan);
+    line.add_cell(rows[i][1]);
+    if (const std::string absence = absence_words(groups[i]); !absence.empty()) {
+      line.add_cell(absence, kSgrYellow);
+    } else {
+      line.add_cell(rows[i][2]).add_cell(rows[i][3], kSgrDim);
+    }
+    lines.push_back(line.str());
+  }
+  if (all > groups.size()) {
+    const std::string rest =
+        cat("and ", all - groups.size(), by_machine ? " more machines" : " more workers");
+    lines.push_back(BlockLine(window).add_cell(rest, kSgrDim).str());
+  }
+  return lines;
+}
+
+// Returns the newest active alerts. Their whole texts stand above the block.
+std::vector<std::string> block_alerts(const Json& status, const Window& window, std::size_t most) {
+  std::vector<std::string> texts;
+  for (const Json& alert : list(status, "alerts")) {
+    if (field(alert, "active") == true) texts.push_back(text(alert, "text"));
+  }
+  const std::size_t hidden = texts.size() - std::min(texts.size(), most);
+  std::vector<std::string> lines;
+  for (std::size_t i = hidden; i < texts.size(); ++i) {
+    const std::string more = i == hidden && hidden > 0 ? cat("(", hidden, " more) ") : "";
+    lines.push_back(BlockLine(window).add(cat("! ", more, texts[i]), kSgrYellow).str());
+  }
+  return lines;
+}
+
+// ---- alerts ----
+
+// Returns true if the notice reports the same trouble as the alert, perhaps in other words.
+bool reports_alert(std::string_view notice, const Json& alert) {
+  const std::string kind = text(alert, "kind");
+  const auto has = [&](std::string_view words) { return notice.find(words) != notice.npos; };
+  if (has(text(alert, "text"))) return true;
+  if (kind == "checkpoint") return has("without a new checkpoint");
+  if (!notice.starts_with(cat("worker ", fixed(number(alert, "rank").value_or(-1), 0), " "))) {
+    return false;
+  }
+  if (kind == "silent") return has(" has said nothing ") || has(" has been silent ");
+  return kind == "lost" && has(" is lost");
+}
+
+void remember_recent(std::deque<std::string>& recent, std::string words) {
+  constexpr std::size_t kMost = 128;
+  if (recent.size() == kMost) recent.pop_front();
+  recent.push_back(std::move(words));
+}
+
+}  // namespace
+
+std::string progress_line(const Json& status) {
+  constexpr std::size_t kMostMachines = 8;
+  const std::vector<WorkerGroup> machines = worker_groups(status, true);
+  std::vector<std::string> shares;
+  for (const WorkerGroup& machine : machines) {
+    if (!machine.share || machines.size() == 1) continue;
+    if (shares.size() == kMostMachines) {
+      shares.emplace_back("...");
+      break;
+    }
+    const std::string absence = absence_words(machine);
+    shares.push_back(cat(machine.name, " ", whole_percent(*machine.share),
+                         absence.empty() ? "" : cat(" (", absence, ")")));
+  }
+  const std::string step = step_words(status);
+  const std::string speed = speed_words(status, " a second");
+  if (step.empty() && speed.empty()) return {};
+  return printable(
+      joined_words({joined_words({progress_words(status), step, time_left_words(status),
+                                  metric_words(status, "loss"), metric_words(status, "accuracy")},
+                                 ", "),
+                    list(status, "workers").size() > 1 ? speedup_text(status) : "",
+                    joined_words({speed, join(shares)}, ": ")},
+                   "; "));
+}
+
+std::vector<std::string> status_block(const Json& status, std::string_view page,
+                                      const Window& window) {
+  constexpr std::size_t kMostAlerts = 3;
+  constexpr std::size_t kMostMachines = 8;
+  // The parts get their rows in the order of their importance.
+  std::size_t rows = window.rows / 2;
+  const auto take = [&](std::string line) {
+    if (rows == 0 || line.empty()) return std::string();
+    --rows;
+    return line;
+  };
+  std::vector<std::string> lines{take(block_headline(status, window)),
+                                 take(block_metrics(status, window))};
+  const auto alerts = block_alerts(status, window, std::min(kMostAlerts, (rows + 1) / 2));
+  rows -= alerts.size();
+  const std::string address = take(BlockLine(window).add_cell(page, kSgrDim).str());
+  const auto machines = block_machines(status, window, std::min(kMostMachines, rows));
+  lines.insert(lines.end(), machines.begin(), machines.end());
+  lines.insert(lines.end(), alerts.begin(), alerts.end());
+  lines.push_back(address);
+  std::erase(lines, "");
+  return lines;
+}
+
+std::vector<std::string> AlertFilter::news(const Json& status) {
+  std::vector<std::string> lines;
+  std::set<std::string> known;
+  for (const Json& alert : list(status, "alerts")) {
+    const std::string what = text(alert, "text");
+    const double at = number(alert, "at_seconds").value_or(0);
+    const auto rank = number(alert, "rank");
+    // The text of an alert may change while it lasts. All alerts before the first step have time 0.
+    const std::string key =
+        cat(text(alert, "kind"), " ", rank.value_or(-1), " ", at, at > 0 ? "" : what);
+    if (!known.insert(key).second || known_.contains(key)) continue;
+    // A machine that joins does not repeat the troubles that are over.
+    if (!has_begun_ && field(alert, "active") == false) continue;
+    const std::string fix = text(alert, "fix");
+    const auto notice = std::ranges::find_if(
+        notices_, [&](const std::string& each) { return reports_alert(each, alert); });
+    if (notice == notices_.end()) {
+      lines.push_back(cat(printable(what), fix.empty() ? "" : "\n  fix: ", printable(fix)));
+      remember_recent(printed_, what);
+      continue;
+    }
+    if (notice->find(fix) == std::string::npos) {
+      lines.push_back(
+          cat("fix", rank ? cat(" for worker ", fixed(*rank, 0)) : "", ": ", printable(fix)));
+    }
+    notices_.erase(notice);
+  }
+  // A new coordinator may report no alerts for a moment.
+  if (!known.empty()) known_ = std::move(known);
+  has_begun_ = true;
+  return lines;
+}
+
+bool AlertFilter::admits(const std::string& notice) {
+  const auto alert = std::ranges::find_if(
+      printed_, [&](const std::string& what) { return !what.empty() && notice.starts_with(what); });
+  if (alert != printed_.end()) {
+    printed_.erase(alert);
+    return false;
+  }
+  remember_recent(notices_, notice);
+  return true;
+}
+
+}  // namespace paceline::report

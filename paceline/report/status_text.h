@@ -1,0 +1,48 @@
+#pragma once
+
+#include <cstddef>
+#include <deque>
+#include <set>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "paceline/report/json_field.h"
+
+// This turns the status of a run into text. A peer may have written the status, so any field may be
+// missing, and no control character of it reaches the text.
+namespace paceline::report {
+
+// Returns a line such as "42 %, step 420 of 1000, 2 min left, loss 0.312; 1.38 times as fast as the
+// fastest machine alone; 682 samples a second: gpubox 71 %, laptop 29 %". It leaves out what is
+// unknown, so it is empty before the first step.
+std::string progress_line(const Json& status);
+
+struct Window {
+  std::size_t columns = 80;
+  std::size_t rows = 24;
+  bool has_unicode = true;
+  bool has_color = true;
+};
+// Returns the live block of a terminal. The lines are narrower than the window, and take at most
+// half of its rows. `page` is the address of the run's page, or empty.
+std::vector<std::string> status_block(const Json& status, std::string_view page,
+                                      const Window& window);
+
+// AlertFilter lets the user read each alert and its fix once. The roles report some troubles as
+// notices too, and a notice may come before or after its alert.
+class AlertFilter {
+ public:
+  // Returns what to print for the alerts that are new in this status.
+  std::vector<std::string> news(const Json& status);
+  // Returns false if the user has already read this notice as an alert.
+  bool admits(const std::string& notice);
+
+ private:
+  bool has_begun_ = false;
+  std::set<std::string> known_;      // This identifies the alerts of the last status.
+  std::deque<std::string> notices_;  // These recent notices have not met their alert yet.
+  std::deque<std::string> printed_;  // These recent alerts have not met their notice yet.
+};
+
+}  // namespace paceline::report
