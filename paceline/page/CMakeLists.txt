@@ -28,7 +28,7 @@ endfunction()
 
 page_join(style third_party/uplot/uPlot.min.css web/page.css)
 page_join(script third_party/uplot/uPlot.iife.min.js
-  web/main.js)
+  web/dom.js web/format.js web/run.js web/summary.js web/curves.js web/lanes.js web/zoom.js web/machines.js web/details.js web/main.js)
 page_join(licence third_party/uplot/LICENSE)
 page_hash(style_hash "${style}")
 page_hash(script_hash "${script}")

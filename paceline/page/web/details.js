@@ -1,0 +1,85 @@
+// This file shows the end of the page: where the time goes, the events, the results and the configuration.
+
+const EVENTS_SHOWN = 200;
+const STALENESS_BARS = 40; // The last bar holds all larger values.
+const EVENT_TONES = new Map([["joined", "good"], ["left", "bad"], ["alert", "warn"], ["coordinator", "warn"], ["choice", "accent"]]);
+
+// Returns the share of the pushes for each staleness. It is empty if the run has no such histogram.
+function stalenessOf(run) {
+  const counts = [];
+  for (const [versions, pushes] of listOf(run.summary?.staleness_histogram)) {
+    const bar = clamp(versions, 0, STALENESS_BARS);
+    counts[bar] = (counts[bar] ?? 0) + pushes;
+  }
+  return Array.from(counts, (count = 0) => count / sum(counts));
+}
+
+function stalenessCharts(runs) {
+  const all = runs.map(stalenessOf);
+  const bars = largest(all.map((shares) => shares.length));
+  const name = (bar) => (bar === STALENESS_BARS ? `${bar}+` : String(bar));
+  const chart = (run, shares) => el("div",
+    runs.length > 1 && runName(run),
+    el("div.histogram", { role: "img", "aria-label": `Most pushes were ${name(shares.indexOf(largest(shares)))} updates old` },
+      Array.from({ length: bars }, (_, bar) => el("i", {
+        title: `${name(bar)}: ${percentText(shares[bar] ?? 0, 1)} of the pushes`,
+        style: `height: ${((100 * (shares[bar] ?? 0)) / largest(shares)).toFixed(1)}%; background: var(--${run.colour})`,
+      }))),
+    el("div.ends.note", el("span", "0"), el("span", `${name(bars - 1)} updates`)));
+  return bars > 1 && [el("h3", "Staleness of the pushes"), el("div.histograms", runs.map((run, i) => all[i].length > 0 && chart(run, all[i])))];
+}
+
+function showTime({ runs }) {
+  const advice = (run) => run.status.advice && el("p.advice", sentence(run.status.advice));
+  const single = (run, shares) => [
+    timeBar(shares),
+    el("div.shares", OCCUPATIONS.map((name, i) => el("div", el("div.label", el(`i.${name}`), name), bigValue(percentText(shares[i]))))),
+    advice(run),
+  ];
+  const compared = (run, shares) => el("div.compared",
+    el("div.ends", runName(run), el("span.note", OCCUPATIONS.flatMap((name, i) => (shares[i] > 0 ? `${percentText(shares[i])} ${name}` : [])).join(" · "))),
+    timeBar(shares), advice(run));
+  const known = runs.filter((run) => run.timeShares());
+  section("time", "Where the time goes", null, known.map((run) => (runs.length > 1 ? compared : single)(run, run.timeShares())), stalenessCharts(runs));
+}
+
+function checkpointNote(run, isLive) {
+  const { checkpoints, checkpoint_age_seconds: age } = run.status;
+  if (isLive && isNumber(age)) return `Last checkpoint ${durationText(Math.round(age + run.staleSeconds))} ago`;
+  if (isLive) return checkpoints === 0 && "No checkpoint yet";
+  return checkpoints > 0 && plural(checkpoints, "checkpoint");
+}
+
+function showEvents({ runs, live }) {
+  const events = runs.flatMap((run) => run.events.map((event) => ({ ...event, run }))).sort((a, b) => a.seconds - b.seconds);
+  const item = ({ seconds, kind, text, run }) => el("li",
+    el("time", clockText(seconds)), el(`span.state.${EVENT_TONES.get(kind) ?? "quiet"}`), el("span", runs.length > 1 && `${run.label}: `, sentence(text)));
+  section("events", "Events", runs.length === 1 && checkpointNote(runs[0], live),
+    events.length ? el("ol", { tabindex: 0, "aria-label": "Events, the newest first" }, events.slice(-EVENTS_SHOWN).reverse().map(item))
+      : live && runs.length > 0 && el("p.empty", "Nothing has happened yet."));
+}
+
+// Returns a sentence for each lost process and skipped batch.
+function lossesOf({ summary }) {
+  const unit = summary?.ledger?.unit ?? "samples";
+  return [
+    ...listOf(summary?.failures).map((failure) => `${failure.role} ${failure.rank ?? ""} at ${clockText(failure.at_seconds)}`
+      + `${isNumber(failure.at_step) ? `, step ${failure.at_step}` : ""}: ${failure.text || failure.cause}`),
+    ...listOf(summary?.skipped).map((batch) => `${countText(batch.count)} ${unit} from position ${batch.begin} were skipped: ${batch.why}`),
+  ];
+}
+
+function showResults({ runs }) {
+  const tables = runs.map((run) => new Map(run.table));
+  const names = [...new Set(tables.flatMap((table) => [...table.keys()]))];
+  const cell = (table, name) => String(table.get(name) || MISSING);
+  const losses = runs.flatMap((run) => lossesOf(run).map((text) => el("li", runs.length > 1 && `${run.label}: `, sentence(text))));
+  section("results", names.length || losses.length ? "Results" : "Configuration", null,
+    names.length > 0 && (runs.length === 1
+      ? el("dl", names.map((name) => el("div", el("dt", String(name)), el("dd", cell(tables[0], name)))))
+      : el("div.scroll", { tabindex: 0 }, el("table.results",
+        el("thead", el("tr", el("td"), runs.map((run) => el("th", { scope: "col" }, runName(run))))),
+        el("tbody", names.map((name) => el("tr", el("th", { scope: "row" }, String(name)), tables.map((table) => el("td", cell(table, name))))))))),
+    losses.length > 0 && [el("h3", "What went wrong"), el("ul", losses)],
+    runs.map((run) => run.config && el("details", el("summary", runs.length > 1 ? `config.toml of ${run.label}` : "config.toml"), el("pre", String(run.config)))));
+}

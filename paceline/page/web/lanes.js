@@ -1,0 +1,242 @@
+// A LaneView draws one run: a lane for each worker, and below them a strip with the whole run. Sizes are in CSS pixels.
+
+const LANES_TOP = 18;
+const AXIS_HEIGHT = 26;
+const STRIP_HEIGHT = 26;
+const COLUMN_WIDTH = 4; // Spans that are too thin to see become columns of this width.
+
+// Sets the canvas's size, which clears it, and returns its context.
+function prepareCanvas(canvas, width, height) {
+  const ratio = devicePixelRatio;
+  canvas.style.height = `${height}px`;
+  Object.assign(canvas, { width: Math.round(width * ratio), height: Math.round(height * ratio) });
+  const ctx = canvas.getContext("2d");
+  ctx.scale(ratio, ratio);
+  ctx.textBaseline = "middle";
+  return ctx;
+}
+
+const toPixel = (x) => Math.round(x * devicePixelRatio) / devicePixelRatio;
+
+// Cuts the middle out of a text that is too wide. Names of machines tend to differ at their end.
+function fitText(ctx, text, width) {
+  let fitted = text.slice(0, 80);
+  for (let kept = Math.min(text.length, 40) - 1; kept > 3 && ctx.measureText(fitted).width > width; kept--) {
+    fitted = `${text.slice(0, kept - Math.min(5, kept >> 1))}…${text.slice(-Math.min(5, kept >> 1))}`;
+  }
+  return fitted;
+}
+
+class LaneView {
+  offset = 0; // These seconds are added to the window that all views share.
+
+  constructor() {
+    this.title = el("h3");
+    this.canvas = el("canvas.lanes", { tabindex: 0, role: "img" });
+    this.strip = el("canvas.strip", { "aria-hidden": "true" });
+    this.element = el("div.lane-view", this.title, this.canvas, this.strip);
+  }
+
+  xAt(seconds) {
+    return this.left + ((seconds - this.from) / (this.to - this.from)) * this.width;
+  }
+
+  secondsAt(x) {
+    return this.from + ((x - this.left) / this.width) * (this.to - this.from);
+  }
+
+  // Draws the seconds `from` to `to`. The strip ends at `longest`, the end of the longest run.
+  draw(run, from, to, longest, isCompared) {
+    const all = this.element.clientWidth;
+    const isNarrow = all < 560;
+    const count = run.ranks.length;
+    Object.assign(this, { run, from: from + this.offset, to: to + this.offset, longest, left: isNarrow ? 66 : 112 });
+    this.width = all - this.left - (isNarrow ? 40 : 56);
+    if (this.width <= 0) return;
+    this.pitch = clamp(Math.floor((isCompared ? 150 : 230) / count), count <= 24 ? 16 : clamp(Math.floor((isCompared ? 300 : 500) / count), 1, 16), isCompared ? 28 : 40);
+    this.gap = this.pitch >= 24 ? 6 : this.pitch >= 12 ? 3 : this.pitch >= 3 ? 1 : 0;
+    this.bottom = LANES_TOP + count * this.pitch - this.gap;
+    this.colours = OCCUPATIONS.map(cssValue);
+    this.font = cssValue("font");
+    fill(this.title, isCompared && runName(run));
+    const shares = run.timeShares();
+    this.canvas.setAttribute("aria-label", `Lanes of ${plural(count, "worker")} from ${clockText(this.from, 0.1)} to ${clockText(this.to, 0.1)}. `
+      + `In the whole run they wait ${percentText(shares?.[WAITING])} of the time.`);
+
+    const ctx = prepareCanvas(this.canvas, all, this.bottom + AXIS_HEIGHT);
+    this.drawLabels(ctx, all);
+    this.drawAxis(ctx);
+    ctx.beginPath();
+    ctx.rect(this.left, 0, this.width, this.bottom + 4);
+    ctx.clip();
+    const track = cssValue("track");
+    this.isDense = false;
+    run.ranks.forEach((rank, row) => {
+      const [y, height] = [LANES_TOP + row * this.pitch, this.pitch - this.gap];
+      ctx.fillStyle = track;
+      ctx.fillRect(this.left, y, this.width, height);
+      this.drawLane(ctx, rank, y, height);
+    });
+    this.drawBarriers(ctx);
+    this.drawStrip(prepareCanvas(this.strip, all, STRIP_HEIGHT + 4), all);
+  }
+
+  drawLabels(ctx, all) {
+    const { run } = this;
+    const [ink, dim, faint, warn] = ["ink", "dim", "faint", "warn"].map(cssValue);
+    const isThin = this.pitch < 12;
+    const every = isThin ? [5, 10, 20, 50].find((rows) => rows * this.pitch >= 28) : 1;
+    Object.assign(ctx, { font: `11px ${this.font}`, fillStyle: dim, textAlign: "right" });
+    ctx.fillText("waits", all, 7);
+    ctx.font = `500 ${this.left < 100 || isThin ? 11 : 12}px ${this.font}`;
+    run.ranks.forEach((rank, row) => {
+      const worker = run.byRank.get(rank);
+      const [top, height] = [LANES_TOP + row * this.pitch, this.pitch - this.gap];
+      const waits = sharesOf(worker?.seconds)?.[WAITING];
+      if (row % every === 0) {
+        Object.assign(ctx, { textAlign: "left", fillStyle: isThin ? dim : worker?.present === false && !run.summary ? faint : ink });
+        ctx.fillText(fitText(ctx, isThin ? `worker ${rank}` : run.workerName(rank), this.left - 8), 0, top + height / 2 + 0.5);
+      }
+      if (isThin) {
+        ctx.fillStyle = this.colours[WAITING];
+        const width = (waits ?? 0) * (all - this.left - this.width - 8);
+        ctx.fillRect(all - width, top, width, height);
+      } else {
+        Object.assign(ctx, { textAlign: "right", fillStyle: waits >= 0.25 ? warn : dim });
+        ctx.fillText(percentText(waits), all, top + height / 2 + 0.5);
+      }
+    });
+  }
+
+  drawAxis(ctx) {
+    const step = TIME_STEPS.find((each) => (each / (this.to - this.from)) * this.width >= (this.to < 3600 ? 64 : 96)) ?? this.to;
+    Object.assign(ctx, { font: `11px ${this.font}`, fillStyle: cssValue("dim"), textAlign: "center" });
+    for (let i = Math.max(0, Math.ceil(this.from / step)); i * step <= this.to; i++) {
+      ctx.fillText(timeTickText(i * step, step, this.to), this.xAt(i * step), this.bottom + 14);
+    }
+  }
+
+  // Draws how the time between two places divides, as parts on top of each other.
+  drawColumn(ctx, x0, x1, y, height, parts) {
+    const [left, all] = [toPixel(x0), sum(parts)];
+    let bottom = y + height;
+    parts.forEach((part, occupation) => {
+      if (!(part > 0)) return;
+      const top = bottom - (height * part) / all;
+      ctx.fillStyle = this.colours[occupation];
+      ctx.fillRect(left, toPixel(top), toPixel(x1) - left, toPixel(bottom) - toPixel(top));
+      bottom = top;
+    });
+  }
+
+  drawLane(ctx, rank, y, height) {
+    const { run } = this;
+    const lane = run.spans.get(rank) ?? [];
+    // The overview fills in where the spans are missing.
+    const drawOverview = (from, to) => {
+      if (!(run.bucketSeconds > 0 && from < to)) return;
+      const buckets = run.buckets[rank] ?? [];
+      for (let i = Math.max(0, Math.floor(from / run.bucketSeconds)); i < buckets.length && i * run.bucketSeconds < to; i++) {
+        const [begin, end] = [Math.max(from, i * run.bucketSeconds), Math.min(to, (i + 1) * run.bucketSeconds)];
+        // A worker that has just joined did nothing before its first span.
+        const joinsHere = end === lane[0]?.begin && !buckets[i - 1];
+        if (buckets[i] && !joinsHere) this.drawColumn(ctx, this.xAt(begin), this.xAt(end), y, height, buckets[i]);
+      }
+    };
+    const first = firstIndex(lane, (span) => span.end > this.from);
+    const spans = lane.slice(first, firstIndex(lane, (span) => span.begin >= this.to));
+    let known = Math.max(this.from, lane[first - 1]?.end ?? 0);
+    for (const span of spans) {
+      if (span.begin - known > 0.01) drawOverview(known, span.begin);
+      known = span.end;
+    }
+    if (!spans.length || run.end - run.detail[1] > run.bucketSeconds) drawOverview(known, Math.min(this.to, run.end));
+
+    const covered = spans.length && this.xAt(Math.min(known, this.to)) - this.xAt(Math.max(spans[0].begin, this.from));
+    if (spans.length > covered / 1.2) this.drawDenseSpans(ctx, spans, y, height);
+    else this.drawSpans(ctx, spans, y, height);
+  }
+
+  drawSpans(ctx, spans, y, height) {
+    for (const { occupation, begin, end } of spans) {
+      const x = toPixel(Math.max(this.xAt(begin), this.left - 8));
+      const width = toPixel(Math.min(this.xAt(end), this.left + this.width + 8)) - x;
+      ctx.fillStyle = this.colours[occupation];
+      if (width >= 5 && height >= 8 && ctx.roundRect) {
+        ctx.beginPath();
+        ctx.roundRect(x, y, width - 1, height, Math.min(3, width / 4));
+        ctx.fill();
+      } else {
+        ctx.fillRect(x, y, width, height);
+      }
+    }
+  }
+
+  drawDenseSpans(ctx, spans, y, height) {
+    this.isDense = true;
+    const columns = [];
+    const [first, last] = [Math.max(this.xAt(spans[0].begin), this.left), Math.min(this.xAt(spans.at(-1).end), this.left + this.width)];
+    for (const { occupation, begin, end } of spans) {
+      const [x0, x1] = [begin, end].map((seconds) => (clamp(this.xAt(seconds), first, last) - first) / COLUMN_WIDTH);
+      for (let i = Math.floor(x0); i < x1; i++) (columns[i] ??= [0, 0, 0, 0])[occupation] += Math.min(x1, i + 1) - Math.max(x0, i);
+    }
+    columns.forEach((parts, i) => this.drawColumn(ctx, first + i * COLUMN_WIDTH, Math.min(last, first + (i + 1) * COLUMN_WIDTH), y, height, parts));
+  }
+
+  drawBarriers(ctx) {
+    const { barriers } = this.run;
+    const shown = barriers.slice(firstIndex(barriers, (at) => at >= this.from), firstIndex(barriers, (at) => at > this.to));
+    if (this.isDense || (shown.length > 2 && (this.xAt(shown.at(-1)) - this.xAt(shown[0])) / shown.length < 9)) return;
+    ctx.fillStyle = cssValue("barrier");
+    for (const at of shown) {
+      const x = toPixel(this.xAt(at));
+      ctx.fillRect(x - 1, LANES_TOP - 7, 1, this.bottom - LANES_TOP + 11);
+      ctx.beginPath();
+      ctx.arc(x - 0.5, LANES_TOP - 8, 2.5, 0, 2 * Math.PI);
+      ctx.fill();
+    }
+  }
+
+  drawStrip(ctx, all) {
+    const { run } = this;
+    const xAt = (seconds) => this.left + (clamp(seconds, 0, this.longest) / this.longest) * this.width;
+    Object.assign(ctx, { font: `11px ${this.font}`, fillStyle: cssValue("dim") });
+    ctx.fillText("whole run", 0, 2 + STRIP_HEIGHT / 2);
+    ctx.fillStyle = cssValue("track");
+    ctx.fillRect(this.left, 2, this.width, STRIP_HEIGHT);
+    for (let i = 0; i < largest(run.buckets.map((lane) => lane.length)); i++) {
+      const parts = OCCUPATIONS.map((_, occupation) => sum(run.buckets.map((lane) => lane[i]?.[occupation] ?? 0)));
+      this.drawColumn(ctx, xAt(i * run.bucketSeconds), xAt(Math.min(run.end, (i + 1) * run.bucketSeconds)), 2, STRIP_HEIGHT, parts);
+    }
+    const width = Math.max(4, xAt(this.to) - xAt(this.from));
+    const x = Math.min(xAt(this.from), this.left + this.width - width);
+    ctx.fillStyle = `${cssValue("card")}90`;
+    ctx.fillRect(this.left, 0, x - this.left, STRIP_HEIGHT + 4);
+    ctx.fillRect(x + width, 0, all, STRIP_HEIGHT + 4);
+    Object.assign(ctx, { strokeStyle: cssValue("ink"), lineWidth: 1.5, lineJoin: "round" });
+    ctx.strokeRect(x, 1, width, STRIP_HEIGHT + 2);
+  }
+
+  // Returns the tooltip for a point of the canvas, or null.
+  describe(x, y) {
+    const { run } = this;
+    const rank = run.ranks[Math.floor((y - LANES_TOP + this.gap / 2) / this.pitch)];
+    if (rank === undefined) return null;
+    const title = (note) => el("div.note", `${run.workerName(rank)}, ${note}`);
+    const rows = (shares) => OCCUPATIONS.map((name, i) => shares[i] > 0 && tooltipRow(this.colours[i], name, percentText(shares[i] / sum(shares))));
+    if (x < this.left || x > this.left + this.width) {
+      const shares = sharesOf(run.byRank.get(rank)?.seconds);
+      return shares && [title("in the whole run"), rows(shares)];
+    }
+    const seconds = this.secondsAt(x);
+    const lane = run.spans.get(rank) ?? [];
+    const span = lane[firstIndex(lane, (each) => each.end > seconds)];
+    if (span?.begin <= seconds && !this.isDense) {
+      const length = span.end - span.begin;
+      return [title(`at ${clockText(span.begin, Math.min(1, length))}`), tooltipRow(this.colours[span.occupation], OCCUPATIONS[span.occupation], durationText(length))];
+    }
+    const i = Math.floor(seconds / run.bucketSeconds);
+    const bucket = run.buckets[rank]?.[i];
+    return bucket && [title(`${durationText(run.bucketSeconds)} from ${clockText(i * run.bucketSeconds, Math.min(1, run.bucketSeconds))}`), rows(bucket)];
+  }
+}

@@ -1,0 +1,109 @@
+// A Run holds one entry of `runs` (docs/reference/json.md, "The page's data"), and the spans of earlier answers.
+
+const OCCUPATIONS = ["computing", "sending", "waiting", "away"];
+const [COMPUTING, SENDING, WAITING, AWAY] = [0, 1, 2, 3];
+const MOST_SPANS = 100000; // A page that stays open forgets older spans.
+const RUN_COLOURS = 8;
+
+// Returns the index of the first item that passes the test. All later items must pass it too.
+function firstIndex(items, passes) {
+  let [low, high] = [0, items.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (passes(items[middle])) high = middle;
+    else low = middle + 1;
+  }
+  return low;
+}
+
+// Turns the seconds of each occupation into a list of shares. Returns null if nothing is known.
+function sharesOf(seconds) {
+  const parts = OCCUPATIONS.map((name) => seconds?.[name]);
+  return parts.every(isNumber) && sum(parts) > 0 ? parts.map((part) => part / sum(parts)) : null;
+}
+
+class Run {
+  spans = new Map(); // For each rank it has a sorted list of {occupation, begin, end}.
+  barriers = [];
+
+  constructor(index) {
+    this.colour = `run${index % RUN_COLOURS}`;
+  }
+
+  update(data) {
+    this.name = String(data.name ?? "");
+    this.label = String(data.label || this.name);
+    this.status = data.status ?? {};
+    this.summary = data.summary ?? null;
+    this.seconds = data.seconds;
+    this.staleSeconds = data.stale_seconds;
+    this.table = listOf(data.table);
+    this.config = data.config;
+    this.curves = new Map(Object.entries(data.curves ?? {}));
+    this.events = listOf(data.events);
+    this.workers = listOf(this.status.workers);
+    this.byRank = new Map(this.workers.map((worker) => [worker.rank, worker]));
+    this.bucketSeconds = data.timeline?.overview?.bucket_seconds;
+    this.buckets = listOf(data.timeline?.overview?.lanes).map(listOf);
+    this.addSpans(listOf(data.timeline?.spans));
+    this.addBarriers(listOf(data.timeline?.barriers));
+
+    const lanes = [...this.spans.values()];
+    this.ranks = [...new Set([...this.byRank.keys(), ...this.spans.keys(), ...this.buckets.keys()])].sort((a, b) => a - b);
+    // The spans cover these seconds.
+    this.detail = lanes.length ? [smallest(lanes.map((lane) => lane[0].begin)), largest(lanes.map((lane) => lane.at(-1).end))] : null;
+    this.end = Math.max(isNumber(this.seconds) ? this.seconds : 0, this.detail?.[1] ?? 0);
+    this.machineCounts = new Map();
+    for (const { machine } of this.workers) this.machineCounts.set(machine, (this.machineCounts.get(machine) ?? 0) + 1);
+  }
+
+  // A span that went on arrives again, so a new span replaces what it overlaps.
+  addSpans(spans) {
+    const valid = spans.filter(([, occupation, begin, end]) => OCCUPATIONS[occupation] && end > begin);
+    for (const [rank, occupation, begin, end] of valid.sort((a, b) => a[2] - b[2])) {
+      if (!this.spans.has(rank)) this.spans.set(rank, []);
+      const lane = this.spans.get(rank);
+      while (lane.length && lane.at(-1).begin >= begin) lane.pop();
+      const last = lane.at(-1);
+      if (last?.end > begin) last.end = begin;
+      if (last?.occupation === occupation && last.end === begin) last.end = end;
+      else lane.push({ occupation, begin, end });
+    }
+    const most = Math.ceil(MOST_SPANS / this.spans.size);
+    for (const lane of this.spans.values()) lane.splice(0, lane.length - most);
+  }
+
+  addBarriers(barriers) {
+    const last = this.barriers.at(-1) ?? -Infinity;
+    this.barriers = this.barriers.concat(barriers.filter((at) => at > last)).slice(-MOST_SPANS);
+  }
+
+  // Returns the machine's name, with the rank if the machine has several workers.
+  workerName(rank) {
+    const machine = this.byRank.get(rank)?.machine;
+    if (!machine) return `worker ${rank}`;
+    return this.machineCounts.get(machine) > 1 ? `${machine} #${rank}` : String(machine);
+  }
+
+  // Returns the shares of all workers' time, or null.
+  timeShares() {
+    const total = (name) => [name, sum(this.workers.map((worker) => worker.seconds?.[name] ?? 0))];
+    return sharesOf(this.status.time) ?? sharesOf(Object.fromEntries(OCCUPATIONS.map(total)));
+  }
+
+  // Returns a field that the summary or the status has.
+  field(name) {
+    return this.summary?.[name] ?? this.status[name];
+  }
+}
+
+const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
+
+// Returns a bar that shows the shares of the four occupations.
+function timeBar(shares) {
+  const text = OCCUPATIONS.map((name, i) => `${name} ${percentText(shares[i])}`).join(", ");
+  const parts = OCCUPATIONS.map((name, i) => shares[i] >= 0.002 && el(`i.${name}`, { style: `flex-grow: ${(1000 * shares[i]).toFixed()}` }));
+  return el("div.split", { role: "img", "aria-label": text, title: text }, parts);
+}
+
+const meter = (share) => el("div.meter", el("i", { style: `width: ${(100 * clamp(share, 0, 1)).toFixed(1)}%` }));

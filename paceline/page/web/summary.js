@@ -1,0 +1,146 @@
+// This file shows the top of the page: the state of a run or a comparison of several, and the alerts.
+
+const SILENT_AFTER_SECONDS = 5;
+const ALERTS_SHOWN = 4;
+const MODE_NAMES = new Map([
+  ["alone", "One worker alone"], ["exact", "Split batches"], ["coded", "Gradient code"], ["local", "Local steps"], ["whole", "Local steps, whole batches"],
+]);
+
+const isSilent = (run) => run.staleSeconds > SILENT_AFTER_SECONDS && run.status.phase === "training";
+
+// Returns the run's state as a word and a tone.
+function stateOf(run, page) {
+  const exit = run.summary?.exit;
+  if (exit === "interrupted" || exit === "terminated") return ["Stopped", "quiet"];
+  if (exit && exit !== "ok") return ["Failed", "bad"];
+  if (run.summary || run.status.phase === "done") return ["Finished", "good"];
+  if (!page.live) return ["Unfinished", "quiet"];
+  if (page.trouble) return ["No connection", "warn"];
+  if (isSilent(run)) return ["Silent", "warn"];
+  const phase = String(run.status.phase ?? "starting");
+  return [phase.charAt(0).toUpperCase() + phase.slice(1), phase === "waiting" ? "warn" : "good.live"];
+}
+
+function subtitle(run) {
+  const { model, data, servers, seed } = run.summary ?? {};
+  const present = run.workers.filter((worker) => worker.present !== false).length;
+  const all = run.workers.length || run.summary?.workers;
+  return [
+    model && (data ? `${model} on ${data}` : model),
+    all > 0 && (run.summary || present === all ? plural(all, "worker") : `${present} of ${plural(all, "worker")}`),
+    servers > 0 && plural(servers, "server"),
+    isNumber(seed) && `seed ${seed}`,
+  ].filter(Boolean).join(" · ");
+}
+
+// Shows the units of a text such as "5 min 3 s" smaller than its numbers.
+const bigValue = (text) => el("div.value", text.split(/( [a-z%/]+|×)/).map((part, i) => (i % 2 ? el("small", part) : part)));
+const figure = (name, value, note) => el("div.figure", el("div.label", name), bigValue(value), el("div.note", note));
+
+function speedFigure(run) {
+  const samples = run.summary ? run.summary.samples_per_second ?? (run.summary.samples ?? NaN) / run.summary.seconds : run.status.samples_per_second;
+  if (isNumber(samples)) return figure("Speed", numberText(samples, 3), "samples per second");
+  const batches = run.summary ? run.summary.batches_per_second ?? (run.summary.batches ?? NaN) / run.summary.seconds : run.status.steps_per_second;
+  return figure("Speed", numberText(batches, 3), "batches per second");
+}
+
+function runSummary(run, page) {
+  const { step, total_steps: total, progress, seconds_left: left } = run.status;
+  const [state, tone] = stateOf(run, page);
+  const isOver = run.summary || !page.live;
+  const isCurrent = !isOver && tone !== "warn";
+  const speedup = run.field("speedup");
+  const seconds = run.summary?.seconds ?? run.seconds;
+  const policy = run.field("policy") ?? MODE_NAMES.get(run.field("mode"));
+  const code = run.field("code");
+  const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
+  const waiting = run.timeShares()?.[WAITING];
+  const isCalm = tone === "good.live" && !listOf(run.status.alerts).some((alert) => alert.active !== false);
+  return el("div.card.hero",
+    el("div.head", el(`h1.state.${tone}`, state), el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
+    el("div.figures",
+      isNumber(speedup) || !isOver
+        ? figure(run.field("exact") === false && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
+          isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "over the fastest machine alone")
+        : figure("Waiting", percentText(waiting), "of all workers' time"),
+      isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
+        : figure("Steps", countText(step), !isOver && "the total is not known"),
+      isOver ? figure("Training time", durationText(seconds), isNumber(run.summary?.seconds_to_target) && `target after ${durationText(run.summary.seconds_to_target)}`)
+        : figure("Time left", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
+      isOver || isCurrent ? speedFigure(run) : figure("Speed", MISSING)),
+    isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
+    (policy || run.field("reason")) && el("p.choice",
+      policy && el("span.chip", String(policy)), code && code !== "none" && el("span.chip", String(code)), el("span", sentence(run.field("reason")))));
+}
+
+// Returns the best measure that the runs have in common.
+function measureOf(runs) {
+  const of = (name) => (run) => run.summary?.[name];
+  const rate = (value) => numberText(value, 3);
+  if (runs.some((run) => isNumber(run.summary?.seconds_to_target)) && new Set(runs.map(of("target_accuracy"))).size === 1) {
+    const text = (seconds) => (seconds < 1000 ? `${numberText(seconds, 3)} s` : durationText(seconds));
+    return { value: of("seconds_to_target"), text, note: `to ${percentText(runs[0].summary.target_accuracy, 1)} accuracy`, sign: -1 };
+  }
+  for (const unit of ["samples", "batches"]) {
+    const value = (run) => run.summary?.[`${unit}_per_second`] ?? (run.summary?.[unit] ?? NaN) / run.summary?.seconds;
+    if (runs.every((run) => isNumber(value(run)))) return { value, text: rate, note: `${unit} per second`, sign: 1 };
+  }
+  return { value: (run) => run.seconds, text: durationText, note: "training time", sign: 0 };
+}
+
+function comparisonSummary(runs) {
+  const measure = measureOf(runs);
+  const scores = runs.map((run) => (isNumber(measure.value(run)) ? measure.sign * measure.value(run) : -Infinity));
+  const isBest = (i) => scores[i] === largest(scores) && scores[i] > smallest(scores);
+  const entry = (run, i) => {
+    const value = measure.value(run);
+    const shares = run.timeShares();
+    return el("div.figure",
+      el("div.label", runName(run), isBest(i) && el("span.chip.good", "fastest")),
+      bigValue(isNumber(value) ? measure.text(value) : MISSING),
+      el("div.note", isNumber(value) || measure.sign >= 0 ? measure.note : "did not reach the target"),
+      shares && [timeBar(shares), el("div.note", `waits ${percentText(shares[WAITING])} of the time`)]);
+  };
+  const common = new Set(runs.map(subtitle)).size === 1 && subtitle(runs[0]);
+  return el("div.card.hero", el("div.head", el("h1", `${runs.length} runs compared`), el("span.note", common)), el("div.figures.runs", runs.map(entry)));
+}
+
+function showSummary(page) {
+  const { runs } = page;
+  fill(byId("summary"), runs.length === 1 ? runSummary(runs[0], page) : runs.length > 1 && comparisonSummary(runs));
+  fill(byId("run-name"), runs.length === 1 && runs[0].name);
+  const progress = page.live && isNumber(runs[0]?.status.progress) && percentText(Math.floor(100 * runs[0].status.progress) / 100);
+  document.title = [progress, runs.length === 1 ? runs[0].name : runs.map((run) => run.label).join(" vs "), "Paceline"].filter(Boolean).join(" · ");
+}
+
+const banner = (tone, text, fix, note) =>
+  el(`div.banner.${tone}`, el("div", el("p.what", sentence(text)), fix && el("p.fix", sentence(fix))), note && el("span.note", note));
+
+function showNotices(page) {
+  const silent = !page.trouble && page.live && page.runs.find(isSilent);
+  fill(byId("notices"),
+    page.trouble && banner("warn", ...page.trouble),
+    silent && banner("warn", "The coordinator is silent", "The page shows the last known state. It goes on when the coordinator is back.",
+      `for ${durationText(Math.round(silent.staleSeconds))}`),
+    page.answer && banner(...page.answer),
+    page.problems.map((problem) => banner("warn", String(problem))));
+}
+
+function showAlerts({ runs }) {
+  const active = [];
+  const past = [];
+  for (const run of runs) {
+    const note = (seconds) => [runs.length > 1 && run.label, isNumber(seconds) && `at ${clockText(seconds)}`].filter(Boolean).join(", ");
+    const error = run.summary?.error;
+    if (error) active.push(banner("bad", error.where ? `${error.where}: ${error.what}` : error.what, error.fix, note()));
+    for (const alert of [...listOf(run.status.alerts ?? run.summary?.alerts)].reverse()) {
+      const tone = ["lost", "loss", "checkpoint"].includes(alert.kind) ? "bad" : "warn";
+      if (alert.active === false) past.push(banner("quiet", alert.text, null, note(alert.at_seconds)));
+      else active.push(banner(tone, alert.text, alert.fix, note(alert.at_seconds)));
+    }
+  }
+  const more = active.slice(ALERTS_SHOWN);
+  fill(byId("alerts"), active.slice(0, ALERTS_SHOWN),
+    more.length > 0 && el("details", el("summary", plural(more.length, "more alert")), more),
+    past.length > 0 && el("details", el("summary", plural(past.length, "earlier alert")), past));
+}
