@@ -26,8 +26,8 @@ struct Range {
   }
 };
 
-// A Frame maps values to coordinates.
-struct Frame {
+// A PlotBox maps values to coordinates.
+struct PlotBox {
   Range x;
   Range y;
   double x_at(double value) const {
@@ -78,7 +78,7 @@ std::string colour(std::size_t series) {
   return cat("s", series % kChartColours, series < kChartColours ? "" : " again");
 }
 
-std::string y_axis(const ChartText& text, const Frame& frame) {
+std::string y_axis(const ChartText& text, const PlotBox& frame) {
   std::string out;
   for (const double tick : ticks(frame.y.low, frame.y.high, 6)) {
     const double y = frame.y_at(tick);
@@ -88,7 +88,7 @@ std::string y_axis(const ChartText& text, const Frame& frame) {
   return out;
 }
 
-std::string x_axis(const Frame& frame) {
+std::string x_axis(const PlotBox& frame) {
   std::string out = line(kLeft, kHeight - kBottom, kWidth - kRight, kHeight - kBottom, "frame");
   for (const double tick : ticks(frame.x.low, frame.x.high, 7)) {
     const double x = frame.x_at(tick);
@@ -103,7 +103,7 @@ std::string empty_chart(const ChartText& text) {
              "</svg>\n");
 }
 
-std::string drawn(const ChartText& text, const Frame& frame, const Series& series,
+std::string drawn(const ChartText& text, const PlotBox& frame, const Series& series,
                   std::size_t index) {
   constexpr std::size_t kFew = 12;  // This many dots do not overlap.
   const char* radius = series.points.size() > kFew ? "1.2" : "3";
@@ -163,7 +163,7 @@ std::string line_chart(const ChartText& text, std::span<const Series> series,
   if (!y) return empty_chart(text);
   if (level) y->take(*level);
   if (x.high <= 0) x.high = 1;
-  const Frame frame{x, padded(*y, text.y_percent)};
+  const PlotBox frame{x, padded(*y, text.y_percent)};
   std::string out = begin(text) + y_axis(text, frame) + x_axis(frame);
   if (level) {
     const double at = frame.y_at(*level);
@@ -183,7 +183,7 @@ std::string bar_chart(const ChartText& text, std::span<const std::string> groups
   }
   if (groups.empty()) return empty_chart(text);
   y.high = y.high > 0 ? y.high * 1.06 : 1;
-  const Frame frame{{0, static_cast<double>(groups.size())}, y};
+  const PlotBox frame{{0, static_cast<double>(groups.size())}, y};
   std::string out = begin(text) + y_axis(text, frame);
   const double group = frame.x_at(1) - frame.x_at(0);
   const double bar = group * 0.8 / static_cast<double>(std::max<std::size_t>(series.size(), 1));

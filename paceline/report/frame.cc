@@ -27,18 +27,22 @@ std::size_t character_bytes(std::string_view text) {
 
 Json valid_to_depth(const Json& json, int depth) {
   constexpr std::size_t kTextBytes = 4096;
+  constexpr std::size_t kItems = 4096;
   if (json.is_string()) return valid_text(json.get_ref<const std::string&>(), kTextBytes);
   if (!json.is_structured()) return json;
   if (depth == 0) return nullptr;
-  Json copy(json.type());
-  for (auto item = json.begin(); item != json.end(); ++item) {
-    if (json.is_array()) {
-      copy.push_back(valid_to_depth(*item, depth - 1));
-    } else if (copy.size() < kPeerJson.keys) {
-      copy[valid_text(item.key(), kMaxPointName)] = valid_to_depth(*item, depth - 1);
-    }
+  if (json.is_array()) {
+    Json::array_t items(std::min(json.size(), kItems));
+    for (std::size_t i = 0; i < items.size(); ++i) items[i] = valid_to_depth(json[i], depth - 1);
+    return Json(std::move(items));
   }
-  return copy;
+  Json::object_t members;
+  members.reserve(std::min(json.size(), kPeerJson.keys));  // Growing would copy the members.
+  for (const auto& [key, value] : json.get_ref<const Json::object_t&>()) {
+    if (members.size() == kPeerJson.keys) break;
+    members.emplace_back(valid_text(key, kMaxPointName), valid_to_depth(value, depth - 1));
+  }
+  return Json(std::move(members));
 }
 
 template <typename T>
@@ -104,13 +108,12 @@ bool read_all(const Json& json, std::size_t most, Read read, std::vector<T>& out
 }  // namespace
 
 std::string valid_text(std::string_view text, std::size_t bytes) {
-  std::string valid;
-  while (!text.empty()) {
-    const std::size_t size = character_bytes(text);
-    const std::string_view character = size == 0 ? "?" : text.substr(0, size);
-    if (valid.size() + character.size() > bytes) break;
-    valid += character;
-    text.remove_prefix(character.size());
+  std::string valid(text.substr(0, bytes));
+  for (std::size_t i = 0; i < valid.size();) {
+    const std::size_t size = character_bytes(text.substr(i));
+    if (size == 0) valid[i] = '?';
+    if (i + size > valid.size()) valid.resize(i);
+    i += std::max<std::size_t>(size, 1);
   }
   return valid;
 }

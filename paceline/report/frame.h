@@ -1,5 +1,6 @@
 #pragma once
 
+#include <cmath>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -54,6 +55,9 @@ inline constexpr std::size_t kMaxPointName = 128;         // bytes
 // No run lasts 300 years. Larger times are damaged.
 inline constexpr double kMaxSeconds = 1e10;
 
+// Rounds to the 0.1 ms that the page's data have.
+inline double round_seconds(double seconds) { return std::round(seconds * 1e4) / 1e4; }
+
 // Leaves out the oldest points and spans above the limits. The result's dump() never throws.
 Json to_json(const Frame& frame);
 // Returns null unless `json` is a frame within the limits. Anybody may have written it.
@@ -61,8 +65,8 @@ std::optional<Frame> frame_of(const Json& json);
 
 // Returns at most `bytes` of the text as valid UTF-8. A question mark replaces each invalid byte.
 std::string valid_text(std::string_view text, std::size_t bytes);
-// Returns a copy whose dump() never throws. It cuts texts at 4 KiB, objects at 128 keys, and
-// nesting at 8 levels.
+// Returns a copy whose dump() never throws. It cuts texts at 4 KiB, objects at 128 keys, lists at
+// 4,096 entries and nesting at 8 levels.
 Json valid_json(const Json& json);
 
 }  // namespace paceline::report

@@ -1,9 +1,14 @@
 #pragma once
 
+#include <map>
 #include <optional>
+#include <string>
 
 #include "paceline/base/result.h"
+#include "paceline/report/curve.h"
+#include "paceline/report/events.h"
 #include "paceline/report/frame.h"
+#include "paceline/report/occupations.h"
 
 namespace paceline::report {
 
@@ -11,6 +16,9 @@ namespace paceline::report {
 // depend on the run's length: it thins out curves and lanes, and keeps only the last spans.
 class History {
  public:
+  // Later metrics get no curve. The training loss always gets one.
+  static constexpr std::size_t kMaxCurves = 64;
+
   // Frames may be missing. After a change of the leader their times begin anew.
   void add(const Frame& frame);
 
@@ -22,6 +30,19 @@ class History {
   Json to_json(std::optional<double> since = {}) const;
   // Reads what to_json() has returned without `since`. Anybody may have written it.
   static Result<History> from_json(const Json& json);
+
+ private:
+  void advance(const Frame& frame);
+  Curve* curve_of(const std::string& name);
+
+  Json status_;
+  double seconds_ = 0;  // This is the time of the last frame on the history's own clock.
+  double offset_ = 0;   // The present leader's time 0 is this time on that clock,
+  double began_ = 0;    // and this Unix time.
+  std::map<std::string, Curve> curves_;
+  RecentSpans spans_;
+  Overview overview_;
+  EventLog events_;
 };
 
 }  // namespace paceline::report

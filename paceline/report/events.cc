@@ -1,0 +1,125 @@
+#include "paceline/report/events.h"
+
+#include <algorithm>
+#include <array>
+#include <set>
+
+#include "paceline/base/text.h"
+#include "paceline/report/occupations.h"
+
+namespace paceline::report {
+namespace {
+
+struct EventKind {
+  std::string_view name;
+  std::ptrdiff_t most;  // These add up to 1,000.
+};
+constexpr std::array<EventKind, 7> kEventKinds = {{{"joined", 250},
+                                                   {"left", 250},
+                                                   {"choice", 120},
+                                                   {"checkpoint", 120},
+                                                   {"alert", 200},
+                                                   {"coordinator", 50},
+                                                   {"ended", 10}}};
+constexpr std::size_t kEventTextBytes = 512;
+
+// The measurements in a reason change all the time. That is no new choice.
+std::string choice_key(const Json& status) {
+  std::string reason = text(status, "reason");
+  std::erase_if(reason, [](char c) { return (c >= '0' && c <= '9') || c == '.'; });
+  if (reason.empty()) return {};
+  return cat(text(status, "mode"), ' ', text(status, "code"), ' ', text(status, "policy"), ' ',
+             reason);
+}
+
+std::string alert_key(const Json& alert) {
+  return cat(text(alert, "kind"), ' ', number(alert, "rank").value_or(-1), ' ',
+             number(alert, "at_seconds").value_or(-1));
+}
+
+std::string at_step_text(const Json& status) {
+  const auto step = number(status, "step");
+  return step ? cat(" at step ", fixed(*step, 0)) : "";
+}
+
+}  // namespace
+
+void EventLog::add(Kind kind, double seconds, std::optional<std::size_t> rank,
+                   std::string_view text) {
+  if (std::ranges::count(events_, kind, &Event::kind) ==
+      kEventKinds[static_cast<std::size_t>(kind)].most) {
+    events_.erase(std::ranges::find(events_, kind, &Event::kind));
+  }
+  events_.insert(std::ranges::upper_bound(events_, seconds, {}, &Event::seconds),
+                 {kind, seconds, rank, valid_text(text, kEventTextBytes)});
+}
+
+void EventLog::compare_workers(const Json& status, double now, bool is_news) {
+  for (const Json& worker : list(status, "workers")) {
+    const auto rank = lane_of(field(worker, "rank"));
+    if (!rank) continue;
+    if (*rank >= is_present_.size()) is_present_.resize(*rank + 1);
+    const bool is_present = field(worker, "present") != false;
+    if (is_present == is_present_[*rank]) continue;
+    is_present_[*rank] = is_present;
+    if (!is_news || text(worker, "state") == "finished") continue;
+    const std::string machine = text(worker, "machine");
+    add(is_present ? Kind::Joined : Kind::Left, now, rank,
+        cat("Worker ", *rank, machine.empty() ? "" : " on ", machine,
+            is_present ? " joined." : " left."));
+  }
+}
+
+void EventLog::compare(const Json& before, const Json& status, double now, double offset) {
+  const std::string phase = text(status, "phase");
+  // It is no news that workers are there at the first step, and that they go at the end.
+  const bool had_begun = last_seconds_ > 0;
+  compare_workers(status, now, had_begun && phase != "finishing" && phase != "done");
+  last_seconds_ = now;
+
+  if (std::string choice = choice_key(status); !choice.empty() && choice != choice_) {
+    choice_ = std::move(choice);
+    add(Kind::Choice, now, {}, text(status, "reason"));
+  }
+  if (const auto had = number(before, "checkpoints"); had && number(status, "checkpoints") > had)
+    add(Kind::Checkpoint, now, {}, "The run saved a checkpoint.");
+
+  std::set<std::string> known;
+  for (const Json& alert : list(before, "alerts")) known.insert(alert_key(alert));
+  for (const Json& alert : list(status, "alerts")) {
+    if (known.contains(alert_key(alert))) continue;
+    const double at = offset + number(alert, "at_seconds").value_or(now);
+    add(Kind::Alert, at >= 0 ? std::min(at, now) : 0, lane_of(field(alert, "rank")),
+        text(alert, "text"));
+  }
+  if (phase == "done" && text(before, "phase") != "done")
+    add(Kind::Ended, now, {}, cat("The run ended", at_step_text(status), "."));
+}
+
+Json EventLog::to_json() const {
+  Json events = Json::array();
+  for (const Event& event : events_) {
+    events.push_back({{"seconds", round_seconds(event.seconds)},
+                      {"kind", kEventKinds[static_cast<std::size_t>(event.kind)].name},
+                      {"rank", event.rank ? Json(*event.rank) : Json()},
+                      {"text", event.text}});
+  }
+  return events;
+}
+
+EventLog EventLog::from_json(const Json& json, const Json& status, double now) {
+  EventLog log;
+  log.compare_workers(status, now, false);
+  log.last_seconds_ = now;
+  log.choice_ = choice_key(status);
+  for (const Json& event : json) {
+    const auto kind = std::ranges::find(kEventKinds, text(event, "kind"), &EventKind::name);
+    const auto seconds = number(event, "seconds");
+    if (kind == kEventKinds.end() || !seconds || !(*seconds >= 0 && *seconds <= now)) continue;
+    log.add(static_cast<Kind>(kind - kEventKinds.begin()), *seconds, lane_of(field(event, "rank")),
+            text(event, "text"));
+  }
+  return log;
+}
+
+}  // namespace paceline::report
