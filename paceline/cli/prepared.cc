@@ -49,7 +49,8 @@ report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result
                                .exit_code = result.exit_code,
                                .setup_seconds = result.setup_seconds,
                                .error = result.error,
-                               .saved = result.saved});
+                               .saved = result.saved,
+                               .logged_loss = report::number(result.status, "train_loss")});
 }
 
 Result<store::RunFolder> write_results(const Prepared& run, const runtime::LaunchResult& result,

@@ -39,8 +39,8 @@ struct Point {
 struct Frame {
   double began = 0;    // The first step began at this Unix time. It is 0 before, and if simulated.
   double seconds = 0;  // The frame describes this moment.
-  // This is what `paceline status --json` prints. It is complete, and its counters never fall, so a
-  // reader may miss frames.
+  // This is what `paceline status --json` prints. It is complete, so a reader may miss frames. Its
+  // counters never fall, but its steps and samples do if the run goes back to an older model.
   Json status = {};
   // The rest is new since the frame before. A span that goes on ends at `seconds`.
   std::vector<Point> points = {};

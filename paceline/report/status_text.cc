@@ -10,6 +10,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/report/summary.h"
+#include "paceline/report/table.h"
 
 namespace paceline::report {
 namespace {
@@ -97,6 +98,36 @@ std::string speed_words(const Json& status, std::string_view per_second) {
 }
 
 // ---- machines ----
+
+std::string workers_table(const Json& status) {
+  constexpr auto kRight = Table::Align::Right;
+  const bool has_samples = number(status, "samples_per_second").has_value();
+  Table table({{"worker", kRight},
+               {"host"},
+               {"device"},
+               {"state"},
+               {"steps", kRight},
+               {has_samples ? "samples/s" : "steps/s", kRight},
+               {"share", kRight},
+               {"memory", kRight},
+               {"heard", kRight}});
+  const auto whole = [](double value) { return fixed(value, 0); };
+  for (const Json& worker : list(status, "workers")) {
+    const auto cell = [&](const char* name, const auto& words) -> std::string {
+      const std::optional<double> value = number(worker, name);
+      return value ? words(*value) : "-";
+    };
+    const std::string device = text(worker, "device");
+    table.add({cell("rank", whole), printable(text(worker, "host")),
+               device.empty() ? "-" : printable(device),
+               field(worker, "sits_out") == true ? "sits out" : printable(text(worker, "state")),
+               cell("steps", whole),
+               cell(has_samples ? "samples_per_second" : "steps_per_second", rate_words),
+               cell("samples_share", whole_percent), cell("memory_bytes", bytes_text),
+               cell("heard_seconds", [](double ago) { return cat(rough_duration(ago), " ago"); })});
+  }
+  return table.text();
+}
 
 // This sums up the workers of one machine, or describes one worker.
 struct WorkerGroup {
@@ -350,6 +381,42 @@ std::string progress_line(const Json& status) {
                     list(status, "workers").size() > 1 ? speedup_text(status) : "",
                     joined_words({speed, join(shares)}, ": ")},
                    "; "));
+}
+
+std::string status_report(const Json& status) {
+  const std::string phase = text(status, "phase");
+  std::string report = printable(cat(text(status, "run"), ": ", phase,
+                                     phase == "training" ? " for " : "; it has trained for ",
+                                     rough_duration(number(status, "seconds").value_or(0)))) +
+                       "\n\n";
+  const auto line = [&](std::string label, std::vector<std::string> parts) {
+    label.resize(12, ' ');
+    const std::string words = joined_words(std::move(parts), ", ");
+    if (!words.empty()) report += cat(label, printable(words), "\n");
+  };
+  std::vector<std::string> metrics;
+  for (const auto& [name, value] : field(status, "metrics").items()) {
+    metrics.push_back(value.is_null() ? cat(name, " not finite")
+                                      : metric_words(status, name.c_str()));
+  }
+  std::vector<std::string> shares;
+  for (const char* name : {"computing", "sending", "waiting", "away"}) {
+    const std::optional<double> share = number(field(status, "time"), name);
+    if (share) shares.push_back(cat(name, " ", whole_percent(*share)));
+  }
+  const std::optional<double> saved = number(status, "checkpoint_age_seconds");
+  line("progress", {progress_words(status), step_words(status), time_left_words(status)});
+  line("speed", {speed_words(status, " a second"),
+                 list(status, "workers").size() > 1 ? speedup_text(status) : ""});
+  line("choice", {text(status, "reason")});
+  line("metrics", metrics);
+  line("time", shares);
+  line("advice", {text(status, "advice")});
+  line("checkpoint", {saved ? cat(rough_duration(*saved), " ago") : ""});
+  report += cat(report.ends_with("\n\n") ? "" : "\n", workers_table(status));
+  if (!list(status, "alerts").empty()) report += "\n";
+  for (const std::string& alert : alert_lines(status)) report += cat("! ", printable(alert), "\n");
+  return report;
 }
 
 std::vector<std::string> status_block(const Json& status, std::string_view page,

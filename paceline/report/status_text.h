@@ -18,6 +18,9 @@ namespace paceline::report {
 // unknown, so it is empty before the first step.
 std::string progress_line(const Json& status);
 
+// Returns what `paceline status` prints.
+std::string status_report(const Json& status);
+
 struct Window {
   std::size_t columns = 80;
   std::size_t rows = 24;

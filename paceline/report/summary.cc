@@ -12,12 +12,6 @@
 namespace paceline::report {
 namespace {
 
-template <typename T>
-Json or_null(const std::optional<T>& value) {
-  return value ? Json(*value) : Json(nullptr);
-}
-Json or_null(std::string_view text) { return text.empty() ? Json(nullptr) : Json(text); }
-
 // Returns the time from the first release to the last update, if there was an update.
 std::optional<double> seconds_of(const core::RunStats& stats) {
   if (stats.pushes.applied == 0 && stats.samples.applied <= stats.samples.before)
@@ -174,7 +168,8 @@ bool has_servers(const store::RunSpec& config, const core::RunStats& stats) {
   return !config.is_script() || !stats.split;
 }
 
-Json training_json(const store::RunSpec& config, const core::RunStats& stats) {
+Json training_json(const store::RunSpec& config, const core::RunStats& stats,
+                   std::optional<double> logged_loss) {
   const std::optional<core::SplitStats>& split = stats.split;
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
@@ -185,9 +180,8 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats) {
   out["batches"] = or_null(batches_of(config, stats));
   out["samples"] = or_null(samples_of(config, stats));
   out["samples_owed"] = or_null(samples_owed(stats));
-  // A script keeps its loss to itself.
-  out["train_loss"] =
-      !config.is_script() && stats.pushes.applied > 0 ? Json(stats.train_loss) : Json();
+  const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
+  out["train_loss"] = or_null(config.is_script() ? logged_loss : mean_loss);
   out["alerts"] = alerts_json(stats);
   return out;
 }
@@ -203,7 +197,10 @@ std::vector<std::string> alert_lines(const Json& training) {
   std::vector<std::string> lines;
   for (const Json& alert : list(training, "alerts")) {
     const double at = number(alert, "at_seconds").value_or(0);
-    lines.push_back(cat(at > 0 ? cat("at ", fixed(at, 1), " s: ") : "", text(alert, "text")));
+    const std::string fix = field(alert, "active") == true ? text(alert, "fix") : "";
+    lines.push_back(cat(at > 0 ? cat("at ", fixed(at, 1), " s: ") : "", text(alert, "text"),
+                        fix.empty() ? "" : ". ", fix,
+                        field(alert, "active") == false ? " (over)" : ""));
   }
   return lines;
 }
@@ -255,7 +252,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["exit"] = to_string(outcome.exit_code);
   out["exit_code"] = to_int(outcome.exit_code);
   out["error"] = outcome.error ? error_json(*outcome.error)["error"] : Json(nullptr);
-  out.update(training_json(config, stats));
+  out.update(training_json(config, stats, outcome.logged_loss));
   const bool has_policy = has_servers(config, stats);
   out["policy"] =
       has_policy ? Json(stats.policy.empty() ? config.sync.policy : stats.policy) : Json();

@@ -25,6 +25,7 @@ struct RunOutcome {
   std::optional<double> setup_seconds;  // This runs from the command's start to the first release.
   std::optional<Error> error;           // This says why the run has failed.
   store::SavedFiles saved;
+  std::optional<double> logged_loss = {};  // A script has logged this loss last.
 };
 
 std::string_view to_string(protocol::Mode mode);  // "exact"
@@ -34,7 +35,8 @@ bool has_servers(const store::RunSpec& config, const core::RunStats& stats);
 
 // Returns the fields that the summary and the status share: the speed-up, how the run trains, how
 // many batches and samples it has trained, and its alerts.
-Json training_json(const store::RunSpec& config, const core::RunStats& stats);
+Json training_json(const store::RunSpec& config, const core::RunStats& stats,
+                   std::optional<double> logged_loss = {});
 // Turns these fields into "2.31 times as fast as the fastest machine alone". It begins with "at
 // most" unless the run is exact, and is empty if the speed-up is not known.
 std::string speedup_text(const Json& training);

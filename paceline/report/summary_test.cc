@@ -9,7 +9,6 @@
 
 #include "paceline/base/text.h"
 #include "paceline/report/report.h"
-#include "paceline/report/throughput.h"
 
 namespace paceline::report {
 namespace summary_test {
@@ -184,13 +183,9 @@ TEST(SummaryTest, NeverCallsTheBatchesOfAScriptSamples) {
   store::RunSpec script = store::script_defaults();
   script.model.script = "train.py";
   const Json summary = summary_json(script, ended(), {});
-  Throughput throughput;
-  throughput.update(ended());
-  for (const Json& fields : {summary, throughput.json(script, {})}) {
-    EXPECT_EQ(fields["batches"], 640);
-    for (const auto& [name, value] : fields.items()) {
-      EXPECT_TRUE(!name.starts_with("samples") || value.is_null()) << name;
-    }
+  EXPECT_EQ(summary["batches"], 640);
+  for (const auto& [name, value] : summary.items()) {
+    EXPECT_TRUE(!name.starts_with("samples") || value.is_null()) << name;
   }
   EXPECT_EQ(summary["ledger"]["unit"], "batches");
   const std::vector<ReportRun> runs{{summary, {}}};
@@ -213,15 +208,7 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   stats.workers = {{.share = 6, .applied = {.samples = 70}},
                    {.share = 2, .applied = {.samples = 30}},
                    {.state = core::WorkerStats::State::SitsOut}};
-  Throughput throughput;
-  throughput.update(stats);
-  stats.now += 10s;
   stats.samples.applied += 50;
-  stats.workers[0].steps = stats.workers[1].steps = 50;
-  throughput.update(stats);
-  EXPECT_EQ(throughput_text(throughput.json(script, {"a", "b", "b"})),
-            "1.50 times as fast as the fastest machine alone; 40 samples a second: a 75 %, b 25 %; "
-            "worker 2 sits out");
   const Json summary = summary_json(script, stats, {});
   EXPECT_EQ(summary["samples"], 70 * 8 - 3);
   EXPECT_EQ(summary["share"], Json::parse("[0.7, 0.3, 0.0]"));
@@ -243,38 +230,12 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   EXPECT_THAT(outcome_text(script, stats), testing::HasSubstr("not exactly"));
 
   const Json summary = summary_json(script, stats, {.saved = {.model = "m"}});
-  Throughput throughput;
-  throughput.update(stats);
-  for (const Json& fields : {summary, throughput.json(script, {})}) {
-    EXPECT_EQ(fields["alerts"], Json::parse(R"([{"kind": "difference", "rank": 1,
-        "machine": "laptop", "text": "other data", "at_seconds": 2.0}])"));
-  }
+  EXPECT_EQ(summary["alerts"], Json::parse(R"([{"kind": "difference", "rank": 1,
+      "machine": "laptop", "text": "other data", "at_seconds": 2.0}])"));
   const std::vector<ReportRun> runs{{summary, {}}};
   EXPECT_THAT(report_text(runs), testing::HasSubstr("! at 2.0 s: other data"));
   EXPECT_THAT(report_text(runs), testing::HasSubstr("box · laptop"));
   EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("loss")));
-}
-
-TEST(SummaryTest, HasNoSpeedOnceTrainingStandsStillOrIsOver) {
-  core::RunStats stats = ended();
-  stats.phase = core::Phase::Training;
-  stats.training = true;
-  stats.workers[0].compute = 2s;
-  Throughput throughput;
-  const auto makes_steps_after = [&](Duration time, std::uint64_t steps) {
-    stats.now += time;
-    stats.workers[0].steps += steps;
-    throughput.update(stats);
-    return throughput.makes_steps();
-  };
-  EXPECT_TRUE(makes_steps_after(2s, 1));
-  EXPECT_TRUE(makes_steps_after(3s, 0));
-  EXPECT_FALSE(makes_steps_after(3s, 0));
-  EXPECT_TRUE(makes_steps_after(1s, 1));
-  stats.phase = core::Phase::Finishing;
-  EXPECT_FALSE(makes_steps_after(1s, 1));
-  EXPECT_EQ(throughput_text(throughput.json(demo(), {})), "");
-  EXPECT_EQ(throughput.json(demo(), {})["seconds"], 10.0);
 }
 
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {

@@ -531,7 +531,8 @@ LaunchResult Launcher::result() {
                       .setup_seconds = setup_seconds_,
                       .saved = std::move(saved_),
                       .folder = {keeper_.folder().path},
-                      .servers = job_.backend == Backend::Policy ? server_count_ : 0};
+                      .servers = job_.backend == Backend::Policy ? server_count_ : 0,
+                      .status = parse_frame(frame_).value_or(report::Frame{}).status};
   constexpr Ending kUnknown{-1, 0};  // The coordinator never started, or was ended with all others.
   const Ending ended = members_.empty() ? kUnknown : coordinator().ended.value_or(kUnknown);
   const bool is_asked = is_asked_to_stop();

@@ -52,7 +52,8 @@ struct LaunchResult {
   store::RunFolder folder;              // The run's folder is here now.
   std::uint32_t servers = 0;            // The run ended with this many servers.
   std::optional<net::JoinToken>
-      leader;  // This host has stepped down, and should follow that leader.
+      leader;                // This host has stepped down, and should follow that leader.
+  report::Json status = {};  // The last frame had this status.
 };
 
 // Runs a whole run on this host. It starts the coordinator, servers, workers and evaluator as

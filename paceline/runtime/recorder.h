@@ -22,7 +22,7 @@ class Recorder {
   void on_output(Time now, const core::Output& output);
   // Returns a warning, once for each file that can no longer be written.
   std::string flush();
-  // Closes the files, and returns a warning as flush() does. Nothing may be recorded afterwards.
+  // Closes the trace, and returns a warning as flush() does. Only metrics may follow.
   std::string finish();
 
   // Notes that both files were emptied to make room for the model.

@@ -97,18 +97,25 @@ auto milestones(const core::RunStats& stats) {
 }
 
 // This wraps a coordinator. It tells the launcher of each milestone before the driver carries out
-// that step's outputs, so the launcher never knows less than the other processes.
+// that step's outputs, so the launcher never knows less than the other processes. It also shows the
+// observer each input and output.
 struct Reporting {
   BackendSwitch& coordinator;
   RunProcess& process;
+  report::Observer& observer;
+  std::function<void()> make_frame;
   std::optional<Backend> backend = {};
   std::string reason = coordinator.stats().split.value_or(core::SplitStats{}).reason;
   Time quiet_until = {};
   decltype(milestones({})) told = {};
 
   core::Outputs step(Time now, const core::Input& input) {
+    if (!observer.on_input(now, input, coordinator.stats())) return {};
+    const bool has_trained = coordinator.stats().training;
     core::Outputs outputs = coordinator.step(now, input);
+    for (const core::Output& output : outputs) observer.on_output(now, output);
     const core::RunStats& stats = coordinator.stats();
+    if (stats.training && !has_trained) make_frame();  // A script may ask in its first step.
     if (backend != coordinator.backend())
       process.send({.backend = backend = coordinator.backend()});
     const auto reached = milestones(stats);
@@ -221,6 +228,9 @@ Result<int> coordinate(RunProcess& process) {
                                          control ? control->hosts() : std::vector<std::string>());
     if (control) control->update(frame);
     frames.add(std::move(frame));
+    for (std::string& line : observer.take_lines()) {
+      recorder.on_output(process.now(), core::Record{core::Record::File::Metrics, std::move(line)});
+    }
   };
   const auto news = [&] { return Event{.metrics = coordinator.stats(), .frame = frames.take()}; };
   process.driver().every(kMetricsEvery, [&] {
@@ -231,10 +241,11 @@ Result<int> coordinate(RunProcess& process) {
     make_frame();
     process.offer(news);
   });
-  Reporting reporting{coordinator, process};
+  Reporting reporting{coordinator, process, observer, make_frame};
   const core::Stop stop = process.run(reporting);
   make_frame();
   process.send(news());
+  recorder.flush();
   if (frames.points_left_out() > 0) {
     process.log(core::Level::Warning,
                 cat("the curves lack ", frames.points_left_out(),

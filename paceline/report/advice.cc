@@ -1,0 +1,125 @@
+#include "paceline/report/advice.h"
+
+#include <algorithm>
+#include <tuple>
+#include <utility>
+
+#include "paceline/base/text.h"
+
+namespace paceline::report {
+namespace {
+
+std::string_view family_of(std::string_view policy) { return policy.substr(0, policy.find(':')); }
+
+double seconds_in(const Json& worker, const char* occupation) {
+  return number(field(worker, "seconds"), occupation).value_or(0);
+}
+
+// Returns null if no worker has waited much less than the others.
+const Json* straggler_of(const Json& workers) {
+  const Json* found = nullptr;
+  double least = 1;
+  double most = 0;
+  for (const Json& worker : workers) {
+    const double waiting = seconds_in(worker, "waiting");
+    const double all = waiting + seconds_in(worker, "computing") + seconds_in(worker, "sending");
+    if (all <= 0) continue;
+    most = std::max(most, waiting / all);
+    if (waiting / all < least) std::tie(least, found) = std::pair(waiting / all, &worker);
+  }
+  return least < most / 2 ? found : nullptr;
+}
+
+std::string advice_on_waiting(const Json& status, const AdviceSettings& settings) {
+  const Json& workers = list(status, "workers");
+  double all = 0;
+  double idle = 0;
+  for (const Json& worker : workers) {
+    all += seconds_in(worker, "waiting");
+    if (field(worker, "sits_out") == true) idle += seconds_in(worker, "waiting");
+  }
+  if (idle > all / 2) {
+    return ", mostly because some sit out: a larger batch would give them work";
+  }
+  const Json* const straggler = straggler_of(workers);
+  const std::string whom =
+      straggler != nullptr ? cat(", mostly for ", text(*straggler, "machine")) : "";
+  const std::string policy = text(status, "policy");
+  const std::string_view family = family_of(policy);
+  if (text(status, "code") != "none") {
+    return cat(whom, ": a code with a larger s waits for fewer workers");
+  }
+  if (straggler != nullptr && field(status, "mode").is_null() &&
+      (family == "bsp" || family == "ssp" || family == "dssp")) {
+    return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
+  }
+  if (settings.local_steps > 1) {
+    return cat(whom, ": with `--set sync.local_steps=", 2 * settings.local_steps,
+               "` they meet less often, but the model may learn less from each step");
+  }
+  return cat(whom, ": they meet less often with a larger batch, or with `--set sync.local_steps=8`",
+             field(status, "exact") == true ? ", whose steps are not exact" : "");
+}
+
+}  // namespace
+
+std::string policy_reason(std::string_view policy, std::uint64_t local_steps,
+                          const std::string& local_steps_reason, bool is_coded) {
+  constexpr std::pair<std::string_view, std::string_view> kRules[] = {
+      {"bsp", "all wait for each other before each update"},
+      {"asp", "nobody waits for another worker"},
+      {"ssp", "a worker waits when it is too far ahead of the slowest one"},
+      {"dssp", "a worker that is far ahead waits when that costs the least time"},
+      {"elastic_bsp", "fast workers make more steps than slow ones before all meet"},
+      {"k_sync", "each update takes the first gradients that arrive"},
+      {"backup", "nobody waits for the slowest workers"}};
+  std::string reason = cat("the workers train whole batches under the policy ", policy);
+  for (const auto& [family, rule] : kRules) {
+    if (family != family_of(policy)) continue;
+    reason += cat(": ", is_coded ? "a gradient code replaces the slowest workers" : rule);
+  }
+  if (local_steps > 1) reason += cat("; they merge after about ", local_steps, " local steps");
+  if (local_steps > 1 && !local_steps_reason.empty()) reason += cat(" (", local_steps_reason, ")");
+  return reason;
+}
+
+std::string how_to_send_less(const Json& status, const AdviceSettings& settings) {
+  const std::string otherwise =
+      settings.has_network ? "a larger batch or a faster network" : "a larger batch";
+  if (text(status, "code") != "none") return otherwise;
+  if (settings.local_steps == 1) return cat("`--set sync.local_steps=8`, or ", otherwise);
+  return cat("`--set sync.local_steps=", 2 * settings.local_steps, "`, ",
+             settings.may_compress && settings.has_network ? "`--set sync.compression=int8`, " : "",
+             "or ", otherwise);
+}
+
+std::string advice(const Json& status, const AdviceSettings& settings) {
+  constexpr double kLeastSeconds = 3;
+  constexpr double kBusy = 0.85;
+  const Json& time = field(status, "time");
+  if (!time.is_object() || number(status, "seconds") < kLeastSeconds) return {};
+  const auto share = [&](const char* name) { return number(time, name).value_or(0); };
+  const auto part = [&](const char* name) { return cat(fixed(100 * share(name), 0), " %"); };
+  if (list(status, "workers").size() == 1) {
+    return settings.is_script
+               ? "One worker trains alone: to add machines, start with `paceline run --open`."
+               : "One worker trains alone: to add more, raise `cluster.workers`.";
+  }
+  if (share("computing") >= kBusy) {
+    return cat("The workers compute ", part("computing"),
+               " of the time, so other settings would gain little.");
+  }
+  const double worst = std::max({share("sending"), share("waiting"), share("away")});
+  if (share("waiting") == worst) {
+    return cat("The workers wait ", part("waiting"), " of the time",
+               advice_on_waiting(status, settings), ".");
+  }
+  if (share("sending") == worst) {
+    return cat("The workers send and receive ", part("sending"), " of the time: try ",
+               how_to_send_less(status, settings), ".");
+  }
+  return cat("The workers are away ", part("away"),
+             " of the time, because some have left or were lost: bring their machines back.");
+}
+
+}  // namespace paceline::report
