@@ -1,6 +1,7 @@
 // This file draws a chart for each metric, with a curve for each run.
 
 const FIRST_METRICS = ["loss", "test_accuracy", "test_loss"];
+const SPEED_METRICS = ["speedup", "samples_per_second", "steps_per_second"]; // The run measures these itself.
 const LARGE_CHARTS = 3;
 const CHARTS_SHOWN = 7;
 
@@ -82,7 +83,7 @@ class Chart {
     this.isLog = low > 0 && high > low && (this.wantsLog ?? (/loss|perplexity|norm/.test(this.name) && high > 30 * low));
     const targets = new Set(runs.map((run) => run.summary?.target_accuracy));
     this.target = this.name === "test_accuracy" && targets.size === 1 ? [...targets][0] : null;
-    this.logButton.hidden = !(low > 0 && high > low);
+    this.logButton.hidden = this.isShare || !(low > 0 && high > low);
     setPressed(this.logButton, this.isLog);
 
     // Each run has two series: the faint values behind a moving average, and the line.
@@ -117,7 +118,7 @@ class Chart {
     const yRange = (plot, low, high) => {
       if (low === null) return this.isLog ? [1, 10] : [0, 1];
       if (this.isLog) return [low / 1.1, high * 1.1];
-      return uPlot.rangeNum(low, Math.max(high, this.target ?? high), 0.08, true);
+      return uPlot.rangeNum(SPEED_METRICS.includes(this.name) ? 0 : low, Math.max(high, this.target ?? high), 0.08, true);
     };
     return {
       ...this.size(),
@@ -131,8 +132,8 @@ class Chart {
       axes: [
         { ...axis, size: 26, space: 80, grid: { show: false },
           incrs: isTime ? TIME_STEPS : Array.from({ length: 36 }, (_, i) => [1, 2, 5][i % 3] * 10 ** Math.floor(i / 3)),
-          values: (plot, ticks, i, space, step) => ticks.map((tick) => (isTime ? timeTickText(tick, step, plot.scales.x.max) : tickText(tick))) },
-        { ...axis, size: 48, space: 34, grid: { stroke: cssValue("line"), width: 1 },
+          values: (plot, ticks, i, space, step) => ticks.map((tick) => (isTime ? timeTickText(tick, step, plot.scales.x.max) : tickText(tick, plot.scales.x.max))) },
+        { ...axis, size: 48, space: (plot, i, low, high, height) => (height > 150 ? 40 : 22), grid: { stroke: cssValue("line"), width: 1 },
           ...(this.isLog && { splits: (plot, i, low, high) => logTicks(low, high), filter: (plot, ticks) => ticks }),
           values: (plot, ticks) => ticks.map((tick) => (this.isShare ? `${tickText(100 * tick)} %` : tickText(tick))) },
       ],
@@ -255,13 +256,14 @@ class Curves {
     const { runs } = page;
     const first = runs.length > 1 ? ["test_accuracy", ...FIRST_METRICS] : FIRST_METRICS;
     const all = new Set(runs.flatMap((run) => [...run.curves.keys()]));
-    const names = [...new Set([...first.filter((name) => all.has(name)), ...all])];
+    const own = [...all].filter((name) => !SPEED_METRICS.includes(name));
+    const names = [...new Set([...first, ...own, ...SPEED_METRICS])].filter((name) => all.has(name));
     const shown = this.showsAll ? names : names.slice(0, CHARTS_SHOWN);
     // Policies differ in how long a step takes, so a comparison begins with time.
     const settings = { axis: this.axis ?? (runs.length > 1 ? "seconds" : "steps"), isSmooth: this.isSmooth, theme: cssValue("card") };
 
     byId("curves").hidden = !names.length && !(page.live && runs.length);
-    byId("no-curves").hidden = names.length > 0;
+    byId("no-curves").hidden = own.length > 0 || !page.live;
     byId("curves-tools").hidden = !names.length;
     byId("all-charts").hidden = names.length <= CHARTS_SHOWN;
     fill(byId("all-charts"), this.showsAll ? "Show fewer" : `Show all ${names.length} metrics`);

@@ -24,10 +24,11 @@ const numberText = orMissing((value, digits = 4) => {
   return size >= 10 ** (digits - 1) || Number.isInteger(value) ? countText(value) : value.toPrecision(digits);
 });
 
-const tickText = orMissing((value) => {
+// Returns the label of a tick on an axis that ends at `end`.
+const tickText = orMissing((value, end = value) => {
   const size = Math.abs(value);
   if (size >= 1e12 || (size > 0 && size < 1e-3)) return numberText(value);
-  return size >= 1e4 ? SHORT_NUMBERS.format(value) : String(Number(value.toPrecision(6)));
+  return Math.abs(end) >= 1e4 ? SHORT_NUMBERS.format(value) : String(Number(value.toPrecision(6)));
 });
 
 const bytesText = orMissing((bytes) => {
@@ -66,9 +67,12 @@ function timeTickText(seconds, step, end) {
   return step >= 300 ? (seconds ? durationText(seconds) : "0") : clockText(seconds, step);
 }
 
-// Returns a sentence with a capital letter and a full stop. Words in `backticks` become code.
+const machineNames = new Set();
+
+// Returns a sentence with a full stop, and with a capital letter unless it begins with a machine's name. Words in `backticks` become code.
 function sentence(text) {
   if (typeof text !== "string" || !text) return null;
-  const whole = text.replace(/^[a-z]+(?= )/, (word) => word[0].toUpperCase() + word.slice(1)) + (/[.!?]$/.test(text) ? "" : ".");
+  const capitalize = (word) => (machineNames.has(word) ? word : word[0].toUpperCase() + word.slice(1));
+  const whole = text.replace(/^[a-z]+(?= )/, capitalize).replaceAll(" %", "\u00a0%") + (/[.!?]$/.test(text) ? "" : ".");
   return whole.split("`").map((part, i) => (i % 2 ? el("code", part) : part));
 }

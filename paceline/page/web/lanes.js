@@ -3,6 +3,7 @@
 const LANES_TOP = 18;
 const AXIS_HEIGHT = 26;
 const STRIP_HEIGHT = 26;
+const THIN_PITCH = 12; // Lanes that are closer than this have no names.
 const COLUMN_WIDTH = 4; // Spans that are too thin to see become columns of this width.
 
 // Sets the canvas's size, which clears it, and returns its context.
@@ -53,8 +54,9 @@ class LaneView {
     Object.assign(this, { run, from: from + this.offset, to: to + this.offset, longest, left: isNarrow ? 66 : 112 });
     this.width = all - this.left - (isNarrow ? 40 : 56);
     if (this.width <= 0) return;
-    this.pitch = clamp(Math.floor((isCompared ? 150 : 230) / count), count <= 24 ? 16 : clamp(Math.floor((isCompared ? 300 : 500) / count), 1, 16), isCompared ? 28 : 40);
-    this.gap = this.pitch >= 24 ? 6 : this.pitch >= 12 ? 3 : this.pitch >= 3 ? 1 : 0;
+    this.pitch = clamp(Math.floor((isCompared ? 150 : 230) / count), count <= 24 ? 16 : clamp(Math.floor((isCompared ? 300 : 400) / count), 1, 16), isCompared ? 28 : 40);
+    this.gap = this.pitch >= 24 ? 6 : this.pitch >= 12 ? 3 : this.pitch >= 8 ? 1 : 0;
+    this.orderRows();
     this.bottom = LANES_TOP + count * this.pitch - this.gap;
     this.colours = OCCUPATIONS.map(cssValue);
     this.font = cssValue("font");
@@ -71,8 +73,9 @@ class LaneView {
     ctx.clip();
     const track = cssValue("track");
     this.isDense = false;
-    run.ranks.forEach((rank, row) => {
-      const [y, height] = [LANES_TOP + row * this.pitch, this.pitch - this.gap];
+    this.rows.forEach((rank, row) => {
+      const y = toPixel(LANES_TOP + row * this.pitch);
+      const height = toPixel(LANES_TOP + (row + 1) * this.pitch - this.gap) - y;
       ctx.fillStyle = track;
       ctx.fillRect(this.left, y, this.width, height);
       this.drawLane(ctx, rank, y, height);
@@ -81,27 +84,39 @@ class LaneView {
     this.drawStrip(prepareCanvas(this.strip, all, STRIP_HEIGHT + 4), all);
   }
 
+  // Thin lanes have no room for names, and are easier to read if the busiest worker comes first. On a live page they move ever less often.
+  orderRows() {
+    const { run } = this;
+    if (this.rows?.length === run.ranks.length && run.end < 2 * this.orderedAt) return;
+    const busy = new Map(run.ranks.map((rank) => [rank, sharesOf(run.byRank.get(rank)?.seconds)?.[COMPUTING] ?? 0]));
+    this.rows = this.pitch < THIN_PITCH ? [...run.ranks].sort((a, b) => busy.get(b) - busy.get(a)) : run.ranks;
+    this.orderedAt = run.end;
+  }
+
   drawLabels(ctx, all) {
     const { run } = this;
     const [ink, dim, faint, warn] = ["ink", "dim", "faint", "warn"].map(cssValue);
-    const isThin = this.pitch < 12;
-    const every = isThin ? [5, 10, 20, 50].find((rows) => rows * this.pitch >= 28) : 1;
+    const isThin = this.pitch < THIN_PITCH;
     Object.assign(ctx, { font: `11px ${this.font}`, fillStyle: dim, textAlign: "right" });
     ctx.fillText("waits", all, 7);
-    ctx.font = `500 ${this.left < 100 || isThin ? 11 : 12}px ${this.font}`;
-    run.ranks.forEach((rank, row) => {
+    if (isThin) {
+      ctx.textAlign = "left";
+      ctx.fillText("busiest", 0, LANES_TOP + 6);
+      ctx.fillText(`${this.rows.length} lanes`, 0, (LANES_TOP + this.bottom) / 2);
+      ctx.fillText("least busy", 0, this.bottom - 6);
+    }
+    ctx.font = `500 ${this.left < 100 ? 11 : 12}px ${this.font}`;
+    this.rows.forEach((rank, row) => {
       const worker = run.byRank.get(rank);
       const [top, height] = [LANES_TOP + row * this.pitch, this.pitch - this.gap];
       const waits = sharesOf(worker?.seconds)?.[WAITING];
-      if (row % every === 0) {
-        Object.assign(ctx, { textAlign: "left", fillStyle: isThin ? dim : worker?.present === false && !run.summary ? faint : ink });
-        ctx.fillText(fitText(ctx, isThin ? `worker ${rank}` : run.workerName(rank), this.left - 8), 0, top + height / 2 + 0.5);
-      }
       if (isThin) {
         ctx.fillStyle = this.colours[WAITING];
         const width = (waits ?? 0) * (all - this.left - this.width - 8);
-        ctx.fillRect(all - width, top, width, height);
+        ctx.fillRect(all - width, toPixel(top), width, toPixel(top + height) - toPixel(top));
       } else {
+        Object.assign(ctx, { textAlign: "left", fillStyle: worker && hasLeft(run, worker) ? faint : ink });
+        ctx.fillText(fitText(ctx, run.workerName(rank), this.left - 8), 0, top + height / 2 + 0.5);
         Object.assign(ctx, { textAlign: "right", fillStyle: waits >= 0.25 ? warn : dim });
         ctx.fillText(percentText(waits), all, top + height / 2 + 0.5);
       }
@@ -210,7 +225,7 @@ class LaneView {
     }
     const width = Math.max(4, xAt(this.to) - xAt(this.from));
     const x = Math.min(xAt(this.from), this.left + this.width - width);
-    ctx.fillStyle = `${cssValue("card")}90`;
+    ctx.fillStyle = cssValue("veil");
     ctx.fillRect(this.left, 0, x - this.left, STRIP_HEIGHT + 4);
     ctx.fillRect(x + width, 0, all, STRIP_HEIGHT + 4);
     Object.assign(ctx, { strokeStyle: cssValue("ink"), lineWidth: 1.5, lineJoin: "round" });
@@ -220,7 +235,7 @@ class LaneView {
   // Returns the tooltip for a point of the canvas, or null.
   describe(x, y) {
     const { run } = this;
-    const rank = run.ranks[Math.floor((y - LANES_TOP + this.gap / 2) / this.pitch)];
+    const rank = this.rows[Math.floor((y - LANES_TOP + this.gap / 2) / this.pitch)];
     if (rank === undefined) return null;
     const title = (note) => el("div.note", `${run.workerName(rank)}, ${note}`);
     const rows = (shares) => OCCUPATIONS.map((name, i) => shares[i] > 0 && tooltipRow(this.colours[i], name, percentText(shares[i] / sum(shares))));

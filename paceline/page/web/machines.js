@@ -2,14 +2,13 @@
 
 const ROWS_SHOWN = 8;
 
-const hasLeft = (run, worker) => worker.present === false && !run.summary;
-
 function machineCell(run, worker) {
   const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
   const tone = hasLeft(run, worker) ? "quiet" : hasAlert ? "warn" : "good";
   const state = hasLeft(run, worker) ? "left" : worker.sits_out ? "sits out" : hasAlert && "see the alert";
-  const notes = [worker.machine && `worker ${worker.rank}`, worker.host !== worker.machine && worker.host, state];
-  return [el(`span.state.${tone}`, String(worker.machine || `worker ${worker.rank}`)), el("div.note", notes.filter(Boolean).join(" · "))];
+  const name = run.workerName(worker.rank);
+  const notes = [name !== `worker ${worker.rank}` && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];
+  return [el(`span.state.${tone}`, name), el("div.note", notes.filter(Boolean).join(" · "))];
 }
 
 function memoryCell({ memory_bytes: used, memory_total_bytes: total }) {
@@ -41,6 +40,7 @@ function machineColumns(run, isLive) {
 class Machines {
   order = null; // It is {name, sign} once the reader has sorted the table.
   showsAll = false;
+  chosen = 0; // A comparison shows the workers of this run.
 
   change(state) {
     this.show(Object.assign(this, state).page);
@@ -49,11 +49,9 @@ class Machines {
   show(page) {
     this.page = page;
     const runs = page.runs.filter((run) => run.workers.length);
-    if (page.runs.length > 1) {
-      return section("machines", "Machines", null, runs.map((run) => el("details", el("summary", runName(run)), this.table(run))));
-    }
-    const isCut = runs[0]?.workers.length > 1.5 * ROWS_SHOWN && !this.order;
-    section("machines", "Machines", isCut && "The workers that wait least come first: the others wait for them.", runs.map((run) => this.table(run)));
+    const run = runs[this.chosen];
+    const tab = (each, chosen) => el("button", { "aria-pressed": String(each === run), onclick: () => this.change({ chosen }) }, runName(each));
+    section("machines", "Machines", page.runs.length > 1 && el("span.group", { role: "group", "aria-label": "Run" }, runs.map(tab)), run && this.table(run));
   }
 
   table(run) {

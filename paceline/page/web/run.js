@@ -53,8 +53,7 @@ class Run {
     // The spans cover these seconds.
     this.detail = lanes.length ? [smallest(lanes.map((lane) => lane[0].begin)), largest(lanes.map((lane) => lane.at(-1).end))] : null;
     this.end = Math.max(isNumber(this.seconds) ? this.seconds : 0, this.detail?.[1] ?? 0);
-    this.machineCounts = new Map();
-    for (const { machine } of this.workers) this.machineCounts.set(machine, (this.machineCounts.get(machine) ?? 0) + 1);
+    for (const { machine } of this.workers) machineNames.add(String(machine).split(" ")[0]);
   }
 
   // A span that went on arrives again, so a new span replaces what it overlaps.
@@ -78,11 +77,8 @@ class Run {
     this.barriers = this.barriers.concat(barriers.filter((at) => at > last)).slice(-MOST_SPANS);
   }
 
-  // Returns the machine's name, with the rank if the machine has several workers.
   workerName(rank) {
-    const machine = this.byRank.get(rank)?.machine;
-    if (!machine) return `worker ${rank}`;
-    return this.machineCounts.get(machine) > 1 ? `${machine} #${rank}` : String(machine);
+    return String(this.byRank.get(rank)?.machine || `worker ${rank}`);
   }
 
   // Returns the shares of all workers' time, or null.
@@ -97,6 +93,7 @@ class Run {
   }
 }
 
+const hasLeft = (run, worker) => worker.present === false && !run.summary;
 const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
 
 // Returns a bar that shows the shares of the four occupations.

@@ -6,6 +6,7 @@ const MODE_NAMES = new Map([
   ["alone", "One worker alone"], ["exact", "Split batches"], ["coded", "Gradient code"], ["local", "Local steps"], ["whole", "Local steps, whole batches"],
 ]);
 
+const isGrave = (alert) => ["lost", "loss", "checkpoint"].includes(alert.kind);
 const isSilent = (run) => run.staleSeconds > SILENT_AFTER_SECONDS && run.status.phase === "training";
 
 // Returns the run's state as a word and a tone.
@@ -133,10 +134,9 @@ function showAlerts({ runs }) {
     const note = (seconds) => [runs.length > 1 && run.label, isNumber(seconds) && `at ${clockText(seconds)}`].filter(Boolean).join(", ");
     const error = run.summary?.error;
     if (error) active.push(banner("bad", error.where ? `${error.where}: ${error.what}` : error.what, error.fix, note()));
-    for (const alert of [...listOf(run.status.alerts ?? run.summary?.alerts)].reverse()) {
-      const tone = ["lost", "loss", "checkpoint"].includes(alert.kind) ? "bad" : "warn";
+    for (const alert of [...listOf(run.status.alerts ?? run.summary?.alerts)].sort((a, b) => isGrave(b) - isGrave(a) || b.at_seconds - a.at_seconds)) {
       if (alert.active === false) past.push(banner("quiet", alert.text, null, note(alert.at_seconds)));
-      else active.push(banner(tone, alert.text, alert.fix, note(alert.at_seconds)));
+      else active.push(banner(isGrave(alert) ? "bad" : "warn", alert.text, alert.fix, note(alert.at_seconds)));
     }
   }
   const more = active.slice(ALERTS_SHOWN);

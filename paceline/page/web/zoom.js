@@ -9,7 +9,8 @@ function naturalWidth(run) {
   const starts = (lane) => lane.slice(-200).filter((span) => span.occupation === COMPUTING).map((span) => span.begin);
   const step = median([...run.spans.values()].map((lane) => typicalGap(starts(lane))).filter(isNumber));
   if (!(step > 0)) return 30;
-  return clamp(4.5 * (typicalGap(run.barriers.slice(-50)) ?? 0), STEPS_SHOWN * step, 3 * STEPS_SHOWN * step);
+  const least = (run.ranks.length > 32 ? 0.5 : 1) * STEPS_SHOWN * step;
+  return clamp(4.5 * (typicalGap(run.barriers.slice(-50)) ?? 0), least, 3 * least);
 }
 
 class Lanes {
