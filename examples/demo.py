@@ -42,9 +42,11 @@ for _ in paceline.epochs(args.epochs):
         if not copies or time.perf_counter() > copies[-1][0] + 0.2 * args.epochs:
             copies.append((time.perf_counter(), copy.deepcopy(model.state_dict())))
         optimizer.zero_grad()
-        nn.functional.cross_entropy(model(inputs), labels).backward()
+        loss = nn.functional.cross_entropy(model(inputs), labels)
+        loss.backward()
         optimizer.step()
         scheduler.step()
+        paceline.log({"loss": loss})
 copies.append((time.perf_counter(), copy.deepcopy(model.state_dict())))
 
 if paceline.is_main():

@@ -66,11 +66,15 @@ def main():
         model.train()
         for inputs, labels in loader:
             optimizer.zero_grad()
-            nn.functional.cross_entropy(model(inputs), labels).backward()
+            loss = nn.functional.cross_entropy(model(inputs), labels)
+            loss.backward()
             optimizer.step()
             scheduler.step()
+            paceline.log({"loss": loss})
         if paceline.is_main():
-            print(f"epoch {epoch + 1}: {100 * accuracy(model, test):.2f} % right", flush=True)
+            right = accuracy(model, test)
+            paceline.log({"test_accuracy": right})
+            print(f"epoch {epoch + 1}: {100 * right:.2f} % right", flush=True)
         state = {"epoch": epoch + 1, "model": model.state_dict(), "optimizer": optimizer.state_dict()}
         paceline.save(state, "fashion_mnist.pt")
 

@@ -52,6 +52,7 @@ def main():
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
+            paceline.log({"loss": loss})
         if paceline.is_main():
             model.eval()
             with torch.no_grad():

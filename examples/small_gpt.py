@@ -57,6 +57,7 @@ def main():
         loss.backward()
         nn.utils.clip_grad_norm_(model.parameters(), 1.0)
         optimizer.step()
+        paceline.log({"loss": loss})
         if step % 50 == 0:
             print(f"step {step}: loss {loss.item():.3f}", flush=True)
     paceline.save(model.state_dict(), "small_gpt.pt")

@@ -10,6 +10,7 @@
 #include "paceline/cli/python.h"
 #include "paceline/report/report.h"
 #include "paceline/runtime/process.h"
+#include "paceline/runtime/run_process.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::cli {
@@ -24,6 +25,9 @@ store::RunFolder folder_of_the_model(const runtime::LaunchResult& result) {
 Result<Prepared> prepare(store::RunSpec config) {
   for (std::string* path : {&config.data.path, &config.model.program}) {
     if (!path->empty()) *path = store::absolute_path(*path);
+  }
+  if (config.is_script() && config.run.id.empty()) {
+    config.run.id = cat("paceline-", runtime::draw_process_id());
   }
   std::optional<store::RunFolder> before;
   if (!config.run.resume.empty()) {

@@ -116,6 +116,7 @@ ProcessSpec worker_process(const store::RunSpec& spec, const store::RunFolder& f
                                    {"split_batches", to_string(spec.sync.split_batches)},
                                    {"code", spec.code.scheme == "none" ? "" : spec.code.scheme},
                                    {"accept_difference", spec.cluster.accept_difference},
+                                   {"run_id", spec.run.id},
                                    {"folder", path},
                                    {"link", folder.link.string()}};
     process.embedded = worker.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);

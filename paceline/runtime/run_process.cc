@@ -20,6 +20,7 @@
 #include "paceline/net/address.h"
 #include "paceline/runtime/log.h"
 #include "paceline/runtime/member.h"
+#include "paceline/runtime/telemetry.h"
 #include "paceline/runtime/watchdog.h"
 #include "paceline/store/checkpoint.h"
 
@@ -222,6 +223,7 @@ void RunProcess::tell_launcher(const core::Input& input) {
 
 core::Stop RunProcess::drive(Driver::StepFunction step) {
   if (embedded_ != nullptr) step = watched(std::move(step));
+  if (self_.role == Role::Worker) step = with_telemetry(std::move(step));
   Fd ended(eventfd(0, EFD_CLOEXEC));
   core::Stop stop;
   std::thread loop([&] {
@@ -239,6 +241,7 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
   });
   listen_to_launcher(ended.get());
   loop.join();
+  TelemetrySender::instance().attach(nullptr);
   // The launcher must not hear that a hung worker has ended in order, or it would not restart it.
   if (embedded_ != nullptr) Watchdog::instance().release();
   return stop;
@@ -251,6 +254,15 @@ Driver::StepFunction RunProcess::watched(Driver::StepFunction step) {
     core::Outputs outputs = step(now, input);
     Watchdog::instance().observe(input, outputs, patience, warn);
     return outputs;
+  };
+}
+
+Driver::StepFunction RunProcess::with_telemetry(Driver::StepFunction step) {
+  TelemetrySender::instance().attach(
+      [this](core::Input input) { driver_->post(std::move(input)); });
+  return [this, step = std::move(step)](Time now, const core::Input& input) {
+    return TelemetrySender::instance().step(now, input, step,
+                                            [this] { return driver_->counters(); });
   };
 }
 

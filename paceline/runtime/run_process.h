@@ -118,6 +118,7 @@ class RunProcess {
  private:
   core::Stop drive(Driver::StepFunction step);
   Driver::StepFunction watched(Driver::StepFunction step);  // It adds the script's Watchdog.
+  Driver::StepFunction with_telemetry(Driver::StepFunction step);
   void tell_launcher(const core::Input& input);
   Status read_job();
   void begin_time();

@@ -74,6 +74,10 @@ void each_key(C& config, const Visit& visit) {
       run.save_timeout);
   visit(Key{"run.resume", "A run to go on from, as `paceline runs` names it. `--resume` sets it."},
         run.resume);
+  visit(Key{"run.id",
+            "For a script: W&B and MLflow know the run by this id, which `--resume` keeps. Empty: "
+            "the run draws one."},
+        run.id);
   visit(Key{"run.checkpoint_every",
             "Seconds of training between two checkpoints; more if writing one takes long. 0: only "
             "at the "

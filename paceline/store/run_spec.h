@@ -53,6 +53,7 @@ struct RunSpec {
     std::string dir = "runs";
     double save_timeout = 600;  // seconds
     std::string resume;
+    std::string id;
     double checkpoint_every = 60;  // seconds
     std::uint64_t checkpoint_every_samples = 0;
     std::uint32_t checkpoints = 2;

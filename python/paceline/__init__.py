@@ -20,7 +20,22 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from paceline import codes, lightning, ray, sim, sync
     from paceline.notebook import notebook_launcher
-    from paceline.script import Optimizer, Sampler, batch_size, epochs, is_main, prepare, rank, save, size, status, steps, weight
+    from paceline.script import (
+        Optimizer,
+        Sampler,
+        batch_size,
+        epochs,
+        is_main,
+        log,
+        metrics,
+        prepare,
+        rank,
+        save,
+        size,
+        status,
+        steps,
+        weight,
+    )
     from paceline.session import Session
     from paceline.trainer import TrainerCallback
 from paceline import environment
@@ -55,6 +70,8 @@ __all__ = [
     "epochs",
     "is_main",
     "lightning",
+    "log",
+    "metrics",
     "notebook_launcher",
     "prepare",
     "rank",
@@ -70,6 +87,7 @@ __all__ = [
 
 if environment.settings:
     importlib.import_module("paceline.generators").seed_alike(environment.settings.seed)
+    importlib.import_module("paceline.trackers").share_one_run(environment.settings)
 
 
 def __getattr__(name: str) -> Any:

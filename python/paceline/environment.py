@@ -39,6 +39,7 @@ class Settings:
     split_batches: str = "auto"  # It is "off" also if the user has named a policy without "on".
     code: str = ""
     accept_difference: str = ""  # Commas separate the topics.
+    run_id: str = ""  # It stays the same when the run resumes or gets another leader.
     folder: str = ""
     link: str = ""  # It leads to the folder even after somebody has moved the folder.
 

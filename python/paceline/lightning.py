@@ -14,7 +14,7 @@ from lightning.pytorch.strategies import SingleDeviceStrategy
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat, environment
+from paceline import _compat, environment, telemetry
 from paceline.feeder import Feeder, Work, start_lazily
 from paceline.backend import ENDLESS
 from paceline.errors import InvalidArgument
@@ -31,6 +31,9 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     The workers divide the batches of each optimizer step, by whole batches where `accumulate_grad_batches` allows it. `global_step`,
     `current_epoch` and the schedulers are those of the run. A loss that `training_step` logs is that of this worker's part.
     The workers cannot divide several loaders, so each worker then trains on what it reads.
+
+    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics that a validation
+    logs. With manual optimization, call `paceline.log` for your losses.
 
     All workers validate, so that early stopping and schedulers decide alike. Worker 0 logs and saves. On the other workers `fit()` raises
     `SystemExit(0)` at its end, so the rest of the script runs once.
@@ -54,6 +57,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         super().__init__(device or "cpu", **options)
         self._device = None if device is None else torch.device(device)
         self._fit: _Fit | None = None
+        self._earlier: dict[str, Any] = {}  # Lightning had these metrics before the validation.
         if environment.settings:
             rank_zero_only.rank = self.global_rank = environment.settings.rank
 
@@ -78,8 +82,19 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit = _Fit(self.lightning_module.trainer, current())
 
     def backward(self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any) -> torch.Tensor:
+        if self._fit and optimizer:
+            self._fit.log_loss(closure_loss, optimizer)
         loss = self._fit.scale(closure_loss) if self._fit else closure_loss
         return cast("torch.Tensor", super().backward(loss, optimizer, *args, **kwargs))
+
+    def on_validation_start(self) -> None:
+        if self._fit and self.lightning_module:
+            self._earlier = dict(self.lightning_module.trainer.callback_metrics)
+
+    def on_validation_end(self) -> None:
+        if self._fit and self.lightning_module:
+            metrics = self.lightning_module.trainer.callback_metrics
+            self._fit.log_validation({name: value for name, value in metrics.items() if value is not self._earlier.get(name)})
 
     def on_train_end(self) -> None:
         if self.global_rank > 0:
@@ -139,6 +154,16 @@ class _Fit:
         self._session.gradients.deferred = 0 if work.passes[number].exchanges else sys.maxsize
         self._session.weigh(sum(work.shares))
         return loss * work.factor(number)
+
+    def log_loss(self, loss: torch.Tensor, optimizer: Optimizer) -> None:
+        """Lightning has divided the loss of a micro-batch by the accumulation."""
+        if self._is_automatic:
+            values = {"loss": loss.detach() * self.feeder.accumulation, "learning_rate": optimizer.param_groups[0].get("lr")}
+            self._session.recorder.log(telemetry.usable(values))
+
+    def log_validation(self, metrics: dict[str, Any]) -> None:
+        """The name "loss" belongs to the training."""
+        self._session.recorder.log(telemetry.usable({"val_loss" if name == "loss" else name: value for name, value in metrics.items()}))
 
     def _begin_epoch(self) -> None:
         session, feeder = self._session, self.feeder

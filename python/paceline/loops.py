@@ -255,6 +255,7 @@ class OwnDataLoop:
             self._begin()
         if torch.is_grad_enabled():
             self._seed_draw()
+            session.recorder.follows_step = False
         assert session.turn
         division = session.division
         if run := session.run_batching:
@@ -299,5 +300,6 @@ class OwnDataLoop:
         if is_after and optimizer is session.components.optimizers[-1]:
             if not self._is_stale:
                 self._next_turn()
+                session.recorder.follows_step = True
             self._is_stale = False
         return not self._is_stale

@@ -21,13 +21,13 @@ import os
 import pathlib
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import torch
 from torch.utils.data import DataLoader, Dataset
 
-from paceline import environment, saving
+from paceline import environment, saving, telemetry, trackers
 from paceline.errors import InvalidArgument, Unavailable
 from paceline.generators import seed_apart
 from paceline.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
@@ -38,7 +38,22 @@ from paceline.stream import is_reading, is_stream
 if TYPE_CHECKING:
     from torch.utils.hooks import RemovableHandle
 
-__all__ = ["Optimizer", "Sampler", "batch_size", "epochs", "is_main", "prepare", "rank", "save", "size", "status", "steps", "weight"]
+__all__ = [
+    "Optimizer",
+    "Sampler",
+    "batch_size",
+    "epochs",
+    "is_main",
+    "log",
+    "metrics",
+    "prepare",
+    "rank",
+    "save",
+    "size",
+    "status",
+    "steps",
+    "weight",
+]
 
 AnyOptimizer = TypeVar("AnyOptimizer", bound=torch.optim.Optimizer)
 
@@ -105,6 +120,52 @@ def status() -> dict[str, Any]:
     return environment.ask_for_status(environment.settings) if environment.settings else {}
 
 
+def log(metrics: Mapping[str, Any]) -> None:
+    """Records metrics for the run's page, TensorBoard and Prometheus. Without a run it only checks them.
+
+    Call it on every worker, before or after `optimizer.step()`, in each step or in some. The run shows the mean over all workers. Each
+    value weighs the samples of the batch that this worker has now, or its tokens after `weight`. So log means, and not sums.
+
+    Outside the loop, a value belongs to the last step. It weighs the samples that this worker has trained since it last logged that name,
+    which suits the mean of an epoch. One worker may log alone, such as the main worker after a validation.
+
+    A call inside the loop takes some microseconds. Values on a GPU are read together, once a second.
+
+    Parameters
+    ----------
+    metrics
+        Names of at most 128 bytes, each with a number, or a tensor or NumPy array of one element. Name the training loss `"loss"`.
+
+    Raises
+    ------
+    InvalidArgument
+        A name or a value is of another kind.
+
+    Examples
+    --------
+    >>> log({"loss": torch.tensor(0.25), "accuracy": 0.9})
+    """
+    values = telemetry.checked(metrics)
+    if in_run():
+        current().recorder.log(values)
+
+
+def metrics() -> dict[str, float]:
+    """Returns the run's metrics as a flat dictionary, for `wandb.log` or `mlflow.log_metrics`. The result is empty without a run.
+
+    It has the latest mean of each name that the workers `log`, and `step`, `progress` (0 to 1), `seconds_left`, `speedup`,
+    `samples_per_second` and `workers`. It leaves out what the run does not know or is not finite. The values are a few seconds old.
+
+    You can call it in each step, because a thread asks the run once a second. After a pause it waits 0.5 s at most for fresh values.
+
+    Examples
+    --------
+    >>> metrics()
+    {}
+    """
+    return trackers.run_metrics() if in_run() else {}
+
+
 def epochs(*bounds: int) -> Iterator[int]:
     """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
@@ -117,6 +178,8 @@ def epochs(*bounds: int) -> Iterator[int]:
     ([0, 1, 2], [2, 3])
     """
     epoch, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
+    if in_run():
+        current().recorder.last_epoch = end
     while epoch < end:
         if isinstance(loop := _script.loop, EpochLoop):
             epoch = loop.enter(epoch)
@@ -165,6 +228,7 @@ def weight(count: float | torch.Tensor) -> None:
         if not 0 <= (count := float(count)) < float("inf"):
             raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
         session.weigh(count)
+        session.recorder.weigh(count)
         session.gradients.deferred = 0
 
 

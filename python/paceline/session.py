@@ -30,7 +30,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import environment, facts, process, rates, saving, updates, watchdog
+from paceline import environment, facts, process, rates, saving, telemetry, updates, watchdog
 from paceline.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Enrollment, Pause, Reason
 from paceline.batching import Batching, ask_run, rebatched
 from paceline.coded import CodedBackend
@@ -139,6 +139,7 @@ class Session:
         self.run_batching: Batching | None = None  # This is set if the script trains the run's batches instead of its own.
         self.cutter = Cutter()
         self.progress = Progress()
+        self.recorder = telemetry.Recorder(self)
         self.epoch = -1  # The script's loop is in this one. The replica may be in another one.
         self.run_epoch = 0  # The run has reached at least this one.
         self.turn: Turn | None = None
@@ -318,6 +319,7 @@ class Session:
             return self.dummy_turn()
         if self._reader:
             self._reader.end_epoch()
+        self.recorder.flush()
         saving.show(*self.moment)
         return None
 
@@ -356,6 +358,7 @@ class Session:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
         gradients = self.gradients
         self._pass, self._is_in_part = one, one.updates and one.weight < 1 and self.division.batch_size > 0
+        self.recorder.begin_pass(one)
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)
         if one.ends_batch is not None:
             self._begin_piece(one)
@@ -383,12 +386,13 @@ class Session:
             self._undo()
         self.turn = self._pass = self._undo = None
         self._is_in_part = False
+        if turn.assignment and turn.counts:
+            is_closed = turn.has_updated or turn.assignment.mode == "coded"  # No gradient outlasts a coded step.
+            progress.count_step(turn.step, is_closed, gradients.backward_passes > 0, self.epoch_steps)
+            if self._order and gradients.is_void and turn.index == 0:
+                self._order.foreign_seeds = 0  # Some workers may not have heard the number.
+        self.recorder.end_turn(turn, gradients.is_void)
         if turn.assignment:
-            if turn.counts:
-                is_closed = turn.has_updated or turn.assignment.mode == "coded"  # No gradient outlasts a coded step.
-                progress.count_step(turn.step, is_closed, gradients.backward_passes > 0, self.epoch_steps)
-                if self._order and gradients.is_void and turn.index == 0:
-                    self._order.foreign_seeds = 0  # Some workers may not have heard the number.
             replica.mark_trained()
             self._keep_pace_with_device(replica.model.parameters[0].device)
             is_sampled = turn.assignment.exchange is not None and turn.index % _SAMPLE_EVERY == 0
@@ -419,6 +423,7 @@ class Session:
             return
         backend, replica, _ = self._joined
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
+        self.recorder.finish()
         error = getattr(sys, "last_value", None)
         if has_failed and error and is_out_of_memory(error):
             if (samples := self._samples_at_once(self.turn or self._untrained)) > self.division.least:
@@ -486,7 +491,7 @@ class Session:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
                 self.replica.mark_trained()
         elif (self.has_joined or self._order) and not self.is_behind:
-            _warn_of_step_outside_loop()
+            updates.warn_of_step_outside_loop()
         if self.on_update:
             self.on_update(optimizer, True)
 
@@ -772,15 +777,6 @@ class Session:
                 earlier.synchronize()
 
 
-@functools.cache  # It warns once.
-def _warn_of_step_outside_loop() -> None:
-    logger.warning(
-        "paceline: optimizer.step() was called outside the loop over the prepared loader, so the workers do not share this training. "
-        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. Instead of "
-        "skipping batches with another loader, use `paceline run --resume latest`"
-    )
-
-
 @functools.cache
 def current() -> Session:
     """Returns this process's session. Call it only if `environment.settings` is set."""
@@ -789,6 +785,7 @@ def current() -> Session:
     def connect_process(settings: Settings, options: Options, enrollment: Enrollment, replica: Replica) -> Backend:
         backend = connect(settings, options, enrollment, replica)
         watchdog.start(settings, lambda: backend.finish(False, False) if backend.replicates else None)
+        session.recorder.start(telemetry.Sender())
         process.watch(backend.drain, session.finish)
         return backend
 

@@ -15,7 +15,7 @@ from torch.utils.data import DataLoader
 from transformers import Trainer, TrainerControl, TrainerState, TrainingArguments
 from transformers.trainer_utils import TrainOutput
 
-from paceline import _compat, environment
+from paceline import _compat, environment, telemetry
 from paceline.feeder import Feeder, Work, start_lazily
 from paceline.errors import InvalidArgument
 from paceline.order import can_share
@@ -24,6 +24,7 @@ from paceline.session import Session, current
 __all__ = ["TrainerCallback", "attach"]
 
 _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]
+_TIMINGS = ("_runtime", "_per_second", "_time")  # The metrics of an evaluation that end like this say nothing about the model.
 
 
 class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unused-ignore]
@@ -33,6 +34,8 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
     travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log and the checkpoints are those of the run.
     With exact steps the logged loss is that of the whole batch. Otherwise it is that of worker 0's parts. `total_flos`,
     `num_input_tokens_seen` and the training metrics that a subclass adds count only worker 0's parts.
+
+    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics of each evaluation.
 
     Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, every
     machine needs the checkpoint.
@@ -97,6 +100,7 @@ class _Loss:
         self._means = {"loss": _Mean(), "train_loss": _Mean()}
         self._factor = 1.0
         self._sum = 0.0  # This is the loss of the open step, as far as it is known.
+        self._rate: object = None  # The open step has this learning rate.
         self._shared: torch.Tensor | None = None  # This float travels with the gradient.
 
     def train(self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]) -> torch.Tensor:
@@ -108,6 +112,7 @@ class _Loss:
         trainer, session, assignment = self._trainer, self._session, work.turn.assignment
         self._factor, self._shared = work.factor(number), None
         self._sum = self._sum if number else 0.0
+        self._rate = session.components.optimizers[0].param_groups[0].get("lr")
         session.begin_pass(work.passes[number])
         if work.passes[number].exchanges:
             is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
@@ -128,7 +133,11 @@ class _Loss:
 
     def end_step(self, work: Work) -> None:
         """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""
-        if not work.turn.counts or self._session.gradients.is_void or (self._shared is None and not any(work.shares)):
+        if not work.turn.counts or (self._shared is None and not any(work.shares)):
+            return
+        recorder = self._session.recorder
+        recorder.log(telemetry.usable({"loss": self._sum, "learning_rate": self._rate}), sum(map(recorder.samples_of, work.passes)))
+        if self._session.gradients.is_void:
             return
         if abs(self._sum) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
             for mean in self._means.values():
@@ -142,6 +151,8 @@ class _Loss:
             logs[name] = mean.total / mean.count if mean.count else float("nan")
             if name == "loss" and not mean.count:  # This worker has sat out.
                 del logs[name]
+        evaluated = {name: value for name, value in logs.items() if name.startswith(("eval_", "test_")) and not name.endswith(_TIMINGS)}
+        self._session.recorder.log(telemetry.usable(evaluated))
         usual(logs, *args, **kwargs)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import inspect
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -11,8 +12,9 @@ import torch
 from torch.optim import Optimizer
 
 from paceline import _compat
+from paceline.process import logger
 
-__all__ = ["UpdateListener", "guard", "local_rate_factor", "needs_closure"]
+__all__ = ["UpdateListener", "guard", "local_rate_factor", "needs_closure", "warn_of_step_outside_loop"]
 
 
 class UpdateListener(Protocol):
@@ -50,6 +52,16 @@ def needs_closure(optimizer: Optimizer) -> bool:
     """Says whether the optimizer computes losses and gradients by itself, as LBFGS does."""
     parameter = inspect.signature(type(optimizer).step).parameters.get("closure")
     return parameter is not None and parameter.default is parameter.empty
+
+
+@functools.cache  # It warns once.
+def warn_of_step_outside_loop() -> None:
+    """The script trains without the run."""
+    logger.warning(
+        "paceline: optimizer.step() was called outside the loop over the prepared loader, so the workers do not share this training. "
+        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. Instead of "
+        "skipping batches with another loader, use `paceline run --resume latest`"
+    )
 
 
 def guard(optimizer: Optimizer, listener: UpdateListener) -> None:

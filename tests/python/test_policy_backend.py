@@ -10,7 +10,8 @@ from paceline import policy
 from paceline.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline.server_optimizer import ServerOptimizer
-from paceline.session import Session, _warn_of_step_outside_loop
+from paceline.session import Session
+from paceline.updates import warn_of_step_outside_loop
 
 
 class Library:
@@ -130,6 +131,6 @@ def test_what_the_servers_cannot_apply_is_refused(make, sentence):
 def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypatch, caplog):
     """Accelerate's skip_first_batches() makes such a loader."""
     _, _, optimizer, _ = join(monkeypatch, [])
-    _warn_of_step_outside_loop.cache_clear()
+    warn_of_step_outside_loop.cache_clear()
     optimizer.step()
     assert "`paceline run --resume latest`" in caplog.text
