@@ -2,7 +2,7 @@
 
 #include <algorithm>
 #include <array>
-#include <set>
+#include <map>
 
 #include "paceline/base/text.h"
 #include "paceline/report/occupations.h"
@@ -37,6 +37,11 @@ std::string alert_key(const Json& alert) {
              number(alert, "at_seconds").value_or(-1));
 }
 
+bool is_starting(const Json& status) {
+  const std::string phase = text(status, "phase");
+  return phase == "starting" || phase == "calibrating";
+}
+
 std::string at_step_text(const Json& status) {
   const auto step = number(status, "step");
   return step ? cat(" at step ", fixed(*step, 0)) : "";
@@ -46,12 +51,19 @@ std::string at_step_text(const Json& status) {
 
 void EventLog::add(Kind kind, double seconds, std::optional<std::size_t> rank,
                    std::string_view text) {
+  // The phase and the clock may both tell of one new coordinator.
+  const auto is_same = [&](const Event& old) { return old.kind == kind && old.seconds == seconds; };
+  if (kind == Kind::Coordinator && std::ranges::any_of(events_, is_same)) return;
   if (std::ranges::count(events_, kind, &Event::kind) ==
       kEventKinds[static_cast<std::size_t>(kind)].most) {
     events_.erase(std::ranges::find(events_, kind, &Event::kind));
   }
   events_.insert(std::ranges::upper_bound(events_, seconds, {}, &Event::seconds),
                  {kind, seconds, rank, valid_text(text, kEventTextBytes)});
+}
+
+void EventLog::add_coordinator(double seconds) {
+  add(Kind::Coordinator, seconds, {}, "a new coordinator took over the run");
 }
 
 void EventLog::compare_workers(const Json& status, double now, bool is_news) {
@@ -62,19 +74,24 @@ void EventLog::compare_workers(const Json& status, double now, bool is_news) {
     const bool is_present = field(worker, "present") != false;
     if (is_present == is_present_[*rank]) continue;
     is_present_[*rank] = is_present;
-    if (!is_news || text(worker, "state") == "finished") continue;
-    const std::string machine = text(worker, "machine");
+    if (!is_news) continue;
+    std::string machine = text(worker, "machine");
+    machine = machine.substr(0, machine.find(" #"));  // The status may append the rank.
     add(is_present ? Kind::Joined : Kind::Left, now, rank,
-        cat("Worker ", *rank, machine.empty() ? "" : " on ", machine,
-            is_present ? " joined." : " left."));
+        cat("worker ", *rank, machine.empty() ? "" : " on ", machine,
+            is_present ? " joined" : " left"));
   }
 }
 
 void EventLog::compare(const Json& before, const Json& status, double now, double offset) {
   const std::string phase = text(status, "phase");
+  const std::string phase_before = text(before, "phase");
+  // A new coordinator starts without workers, although none has left.
+  if (is_starting(status) && (phase_before == "training" || phase_before == "waiting"))
+    add_coordinator(last_seconds_);
   // It is no news that workers are there at the first step, and that they go at the end.
-  const bool had_begun = last_seconds_ > 0;
-  compare_workers(status, now, had_begun && phase != "finishing" && phase != "done");
+  if (!is_starting(status))
+    compare_workers(status, now, last_seconds_ > 0 && phase != "finishing" && phase != "done");
   last_seconds_ = now;
 
   if (std::string choice = choice_key(status); !choice.empty() && choice != choice_) {
@@ -82,18 +99,23 @@ void EventLog::compare(const Json& before, const Json& status, double now, doubl
     add(Kind::Choice, now, {}, text(status, "reason"));
   }
   if (const auto had = number(before, "checkpoints"); had && number(status, "checkpoints") > had)
-    add(Kind::Checkpoint, now, {}, "The run saved a checkpoint.");
+    add(Kind::Checkpoint, now, {},
+        cat("the run saved checkpoint ", fixed(*number(status, "checkpoints"), 0)));
 
-  std::set<std::string> known;
-  for (const Json& alert : list(before, "alerts")) known.insert(alert_key(alert));
+  std::map<std::string, bool> was_over;
+  for (const Json& alert : list(before, "alerts"))
+    was_over[alert_key(alert)] = field(alert, "active") == false;
   for (const Json& alert : list(status, "alerts")) {
-    if (known.contains(alert_key(alert))) continue;
-    const double at = offset + number(alert, "at_seconds").value_or(now);
+    const auto known = was_over.find(alert_key(alert));
+    const bool is_new = known == was_over.end();
+    if (!is_new && !(known->second && field(alert, "active") == true)) continue;
+    const auto raised = number(alert, "at_seconds");
+    const double at = is_new && raised ? offset + *raised : now;
     add(Kind::Alert, at >= 0 ? std::min(at, now) : 0, lane_of(field(alert, "rank")),
         text(alert, "text"));
   }
-  if (phase == "done" && text(before, "phase") != "done")
-    add(Kind::Ended, now, {}, cat("The run ended", at_step_text(status), "."));
+  if (phase == "done" && phase_before != "done")
+    add(Kind::Ended, now, {}, cat("the run ended", at_step_text(status)));
 }
 
 Json EventLog::to_json() const {
@@ -118,6 +140,15 @@ EventLog EventLog::from_json(const Json& json, const Json& status, double now) {
     if (kind == kEventKinds.end() || !seconds || !(*seconds >= 0 && *seconds <= now)) continue;
     log.add(static_cast<Kind>(kind - kEventKinds.begin()), *seconds, lane_of(field(event, "rank")),
             text(event, "text"));
+  }
+  // A starting coordinator has not heard of its workers yet. The events say who has left.
+  if (is_starting(status)) {
+    log.is_present_.assign(log.is_present_.size(), now > 0);
+    for (const Event& event : log.events_) {
+      const bool is_move = event.kind == Kind::Joined || event.kind == Kind::Left;
+      if (is_move && event.rank && *event.rank < log.is_present_.size())
+        log.is_present_[*event.rank] = event.kind == Kind::Joined;
+    }
   }
   return log;
 }

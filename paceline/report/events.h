@@ -13,17 +13,16 @@ namespace paceline::report {
 // of its own, so that frequent checkpoints do not push out a lost machine.
 class EventLog {
  public:
-  enum class Kind : std::uint8_t { Joined, Left, Choice, Checkpoint, Alert, Coordinator, Ended };
-
   // `before` is null for the first status. The status's own times are `offset` behind `now`.
   void compare(const Json& before, const Json& status, double now, double offset);
-  void add(Kind kind, double seconds, std::optional<std::size_t> rank, std::string_view text);
+  void add_coordinator(double seconds);
 
   Json to_json() const;
   // Skips damaged events.
   static EventLog from_json(const Json& json, const Json& status, double now);
 
  private:
+  enum class Kind : std::uint8_t { Joined, Left, Choice, Checkpoint, Alert, Coordinator, Ended };
   struct Event {
     Kind kind;
     double seconds;
@@ -31,6 +30,7 @@ class EventLog {
     std::string text;
   };
 
+  void add(Kind kind, double seconds, std::optional<std::size_t> rank, std::string_view text);
   void compare_workers(const Json& status, double now, bool is_news);
 
   std::vector<Event> events_;  // They are in the order of their times.

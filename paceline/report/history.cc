@@ -25,7 +25,7 @@ void History::advance(const Frame& frame) {
     // The wall clocks say how long the run stood still, but two machines' clocks may differ.
     const double earliest = has_moved && has_fallen ? seconds_ : seconds_ - frame.seconds;
     offset_ = std::max(earliest, has_moved ? offset_ + frame.began - began_ : offset_);
-    events_.add(EventLog::Kind::Coordinator, seconds_, {}, "A new coordinator took over the run.");
+    events_.add_coordinator(seconds_);
   }
   if (has_moved || began_ == 0) began_ = frame.began;
   seconds_ = std::clamp(round_seconds(offset_ + frame.seconds), seconds_, kMaxSeconds);

@@ -42,7 +42,11 @@ class Exposition {
     text_ += std::exchange(header_, {});
     text_ += labels.empty() ? name_ : cat(name_, '{', labels, '}');
     const bool is_whole = std::abs(*value) < 1e15 && *value == std::floor(*value);
-    text_ += cat(' ', is_whole ? fixed(*value, 0) : to_text(*value), '\n');
+    text_ += cat(' ',
+                 is_whole                ? fixed(*value, 0)
+                 : std::isfinite(*value) ? to_text(*value)
+                                         : "NaN",
+                 '\n');
   }
   const std::string& text() const { return text_; }
 
@@ -145,8 +149,7 @@ std::string prometheus_text(const Json& status, std::optional<double> stale_seco
   if (const Json& metrics = field(status, "metrics"); metrics.is_object()) {
     for (const auto& [name, value] : metrics.get_ref<const Json::object_t&>()) {
       // The status has null for a value that is not finite.
-      const double latest = as_number(value).value_or(NAN);
-      out.sample(std::isfinite(latest) ? latest : NAN, label_text("name", name));
+      out.sample(as_number(value).value_or(std::nan("")), label_text("name", name));
     }
   }
   if (!is_fresh) return out.text();
