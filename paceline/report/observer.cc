@@ -125,6 +125,10 @@ void Observer::take(Time now, std::uint32_t rank, const protocol::Telemetry& tel
     const bool is_known = telemetry.*count > 0 && telemetry.*count <= kMaxScriptSteps;
     if (is_known && (is_main || script_.*count == 0)) script_.*count = telemetry.*count;
   }
+  if (is_main && telemetry.step_batches > 0) {  // A script may turn out to leave its epochs early.
+    if (telemetry.total_steps == 0) script_.total_steps = 0;
+    if (telemetry.epoch_steps == 0) script_.epoch_steps = 0;
+  }
   std::vector<protocol::Metric> metrics;
   for (const protocol::Metric& metric : telemetry.metrics) {
     if (metric.name.empty() || !(metric.weight > 0 && metric.weight < real(kMaxScriptSteps)))

@@ -51,8 +51,8 @@ def _silence_mlflow(mlflow: Any) -> None:
 
     def create_run(_: object, experiment_id: str, *__: object, **___: object) -> Any:
         run_id = uuid.uuid4().hex
-        values = {"run_id": run_id, "run_uuid": run_id, "run_name": "", "experiment_id": experiment_id, "user_id": "", "status": "RUNNING"}
-        values |= {"lifecycle_stage": "active", "artifact_uri": ""}
+        values: dict[str, object] = {"run_id": run_id, "run_uuid": run_id, "experiment_id": experiment_id, "status": "RUNNING"}
+        values |= {"start_time": 0, "lifecycle_stage": "active", "run_name": "", "user_id": "", "artifact_uri": ""}
         info = entities.RunInfo(**{name: values.get(name) for name in inspect.signature(entities.RunInfo).parameters})
         return runs.setdefault(run_id, entities.Run(info, entities.RunData([], [], [])))
 
@@ -81,10 +81,11 @@ def _resume_mlflow(run_id: str, mlflow: Any) -> None:
 
     def create_run(self: Any, experiment_id: str, start_time: int | None = None, tags: Any = None, *args: Any, **kwargs: Any) -> Any:
         client.create_run = create
-        for run in self.search_runs([experiment_id], f"tags.`{_TAG}` = '{run_id}'", max_results=1):
-            logged.update((run.info.run_id, name) for name in run.data.params)
-            self.update_run(run.info.run_id, status="RUNNING")
-            return self.get_run(run.info.run_id)
+        with contextlib.suppress(mlflow.exceptions.MlflowException):  # A server may forbid the search.
+            for run in self.search_runs([experiment_id], f"tags.`{_TAG}` = '{run_id}'", max_results=1):
+                logged.update((run.info.run_id, name) for name in run.data.params)
+                self.update_run(run.info.run_id, status="RUNNING")
+                return self.get_run(run.info.run_id)
         return create(self, experiment_id, start_time, {**(tags or {}), _TAG: run_id}, *args, **kwargs)
 
     def log_new_param(self: Any, run_id: str, key: str, value: Any, *args: Any, **kwargs: Any) -> Any:

@@ -145,6 +145,32 @@ def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kin
     assert [epoch for epoch, _ in main.validations] == [epoch for epoch, _ in alone.validations]
 
 
+def test_lightning_logs_the_loss_of_all_workers_and_the_validation(fit_in):
+    from fake_run import FakeRun, Heard
+
+    class Logging(Module):
+        def training_step(self, batch, number):
+            self.log("own", 1.0)
+            loss = super().training_step(batch, number)
+            trained.add(b"loss", self.global_step + 1, loss.item(), len(batch))
+            return loss
+
+        def validation_step(self, batch, number):
+            self.log("loss", float(self.global_step))
+
+    def script(session):
+        session.recorder.start(heard)
+        fit_in(session, Logging(), max_epochs=2, **ACCUMULATES)
+
+    heard, trained = Heard(), Heard()
+    fit(Logging(), max_epochs=2, **ACCUMULATES)
+    alone = trained.means("loss")
+    FakeRun(lambda _: [7, 5]).train(script, 2)
+    assert heard.means("loss") == pytest.approx(alone, rel=1e-4)
+    assert heard.means("val_loss") == pytest.approx({4: 4, 8: 8}) and set(heard.values) == {"loss", "learning_rate", "val_loss"}
+    assert (8, 4) in heard.lengths
+
+
 def test_lightning_shares_a_stream_and_resumes_in_it(fit_in, tmp_path):
     from fake_run import FakeRun
 

@@ -61,9 +61,11 @@ def fake_run(shares):
     return Run(shares)
 
 
-def train(trainer, session, **options):
+def train(trainer, session, heard=None, **options):
     from paceline.trainer import attach
 
+    if heard:
+        session.recorder.start(heard)
     attach(trainer, session)
     with pytest.raises(SystemExit) if session.settings.rank else contextlib.nullcontext():
         trainer.train(**options)
@@ -73,7 +75,7 @@ def train(trainer, session, **options):
 @pytest.mark.parametrize("takes_count, order", [(True, "group_by_length"), (False, "random")])
 def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_count, order):
     """The shares cut micro-batches, the last window is short, and a worker joins in the second epoch."""
-    from fake_run import Partitions
+    from fake_run import Heard, Partitions
 
     def make(folder):
         trainer = make_trainer(tmp_path / folder, train_sampling_strategy=order)
@@ -83,7 +85,15 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
     alone = make("alone")
     alone.train()
     run = fake_run(lambda step: [8, 4] if step < 2 else [7, 5] if step < 6 else [1, 9, 2])
-    main, *others = run.train(lambda session: train(make(f"worker{session.settings.rank}"), session), 3)
+    heard = Heard()
+    main, *others = run.train(lambda session: train(make(f"worker{session.settings.rank}"), session, heard), 3)
+    losses, rates = (list(heard.means(name).values()) for name in ("loss", "learning_rate"))
+    assert [sum(losses[step : step + 2]) / 2 for step in range(0, 12, 2)] == pytest.approx(
+        column(alone.state.log_history, "loss"), rel=1e-4
+    )
+    assert rates[1::2] == pytest.approx(column(alone.state.log_history, "learning_rate"))
+    evaluated = {each["step"]: each["eval_loss"] for each in alone.state.log_history if "eval_loss" in each}
+    assert heard.means("eval_loss") == pytest.approx(evaluated, rel=1e-4) and set(heard.values) == {"loss", "learning_rate", "eval_loss"}
     for each in (main, *others):
         assert distance(each.model.state_dict(), alone.model.state_dict()) < 1e-5
         assert (each.state.global_step, each.state.epoch) == (12, 3)

@@ -213,3 +213,23 @@ class Partitions:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+
+class Heard:
+    """Stands in for `telemetry.Sender` on all workers, and averages their values as the coordinator does."""
+
+    def __init__(self):
+        self.values, self.lengths = {}, set()
+
+    def add(self, name, step, value, weight):
+        self.values.setdefault(name.decode(), {}).setdefault(step, []).append((value, weight))
+
+    def describe(self, device, memory, memory_total, total_steps, epoch_steps, first_step, step_batches):
+        self.lengths.add((total_steps, epoch_steps))
+
+    def flush(self):
+        pass
+
+    def means(self, name):
+        steps = sorted(self.values[name].items())
+        return {step: sum(value * weight for value, weight in each) / sum(weight for _, weight in each) for step, each in steps}
