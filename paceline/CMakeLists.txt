@@ -1,12 +1,12 @@
 # tools/check_layers.py says which folder may use which.
 foreach(folder
-    base algo/coding algo/sync algo/optim algo/compression protocol core core/push/coded core/lockstep net store report page runtime
+    base algo/coding algo/sync algo/optim algo/compression protocol core core/push/coded core/lockstep net store report page runtime monitor
     trainers/catalog trainers/eigen trainers/embedded trainers/libtorch cli sim lab)
   add_subdirectory(${folder})
 endforeach()
 
 if(PACELINE_SANITIZE)  # These modules compute little, so optimising them takes longer than their tests.
-  foreach(name net store report runtime script cli lab)
+  foreach(name net store report runtime monitor script cli lab)
     target_compile_options(paceline_${name} PRIVATE -O0)
   endforeach()
 endif()

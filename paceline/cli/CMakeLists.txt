@@ -7,7 +7,7 @@ paceline_glob(commands *.cc)
 paceline_glob(others ${shared} *_test.cc memory.cc paceline_worker.cc)
 list(REMOVE_ITEM commands ${others})
 paceline_program(paceline ${commands})
-target_link_libraries(paceline PRIVATE paceline_cli)
+target_link_libraries(paceline PRIVATE paceline_cli paceline_monitor)
 paceline_use_jemalloc(paceline)
 
 if(PACELINE_TORCH)

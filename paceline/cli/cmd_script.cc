@@ -23,10 +23,12 @@
 #include "paceline/cli/job_scheduler.h"
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
+#include "paceline/cli/page.h"
 #include "paceline/cli/prepared.h"
 #include "paceline/cli/python.h"
 #include "paceline/cli/script_command.h"
 #include "paceline/cli/terminal.h"
+#include "paceline/monitor/poller.h"
 #include "paceline/net/interfaces.h"
 #include "paceline/runtime/joiner.h"
 #include "paceline/runtime/process.h"
@@ -34,6 +36,8 @@
 
 namespace paceline::cli {
 namespace {
+
+using monitor::Monitor;
 
 constexpr std::uint16_t kOpenPort = 7077;
 
@@ -154,9 +158,10 @@ Wait wait_at(const net::JoinToken& key, double seconds) {
 }
 
 int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
-         const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard);
+         const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard,
+         Monitor& monitor);
 int follow_again(const ScriptArgs& args, const Script& script, const net::JoinToken& key,
-                 const std::string& run, int exit_code, pid_t guard);
+                 const std::string& run, int exit_code, pid_t guard, Monitor& monitor);
 
 // Asks the new leader for slots. It may still be starting.
 Result<runtime::Admission> await_leader(const net::JoinToken& leader, const Script& script,
@@ -168,7 +173,7 @@ Result<runtime::Admission> await_leader(const net::JoinToken& leader, const Scri
 // Runs this host as a follower. `before` holds the checkpoints that it has copied from an earlier
 // leader, if any.
 int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admission> admission,
-           pid_t guard, const std::filesystem::path& before = {}) {
+           pid_t guard, Monitor& monitor, const std::filesystem::path& before = {}) {
   if (!admission) return report_error(admission.error(), false);
   const net::JoinToken key{admission->job.proxy, admission->job.token};
   const std::string run = admission->run;
@@ -183,14 +188,19 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
   notify(cat("joined the run ", admission->run, " at ", key.address, " with ", script.workers,
              script.workers == 1 ? " worker" : " workers", "; their output is in ",
              (folder->path / "logs").string()));
+  monitor.open_folder(*folder, admission->config, Monitor::Machine::Follower);
+  std::optional<monitor::Poller> poller(
+      std::in_place, monitor, key, [](const report::Frame& frame) { show_status(frame.status); });
   const runtime::JoinResult result = runtime::join({.admission = std::move(*admission),
                                                     .config = *config,
                                                     .folder = *folder,
                                                     .guard = guard,
                                                     .on_notice = notify});
+  poller.reset();
+  monitor.close_folder();
   runtime::remove_join_token(result.folder);
   if (result.end == runtime::Standby::End::Leads) {
-    return lead(args, script, *config, result.folder, {key, run}, guard);
+    return lead(args, script, *config, result.folder, {key, run}, guard, monitor);
   }
   if (result.end == runtime::Standby::End::Moves) {
     const bool is_back = result.leader.address == key.address;
@@ -198,9 +208,9 @@ int follow(const ScriptArgs& args, const Script& script, Result<runtime::Admissi
                ? "this machine joins the run again"
                : cat("another machine leads the run now: it goes on at ", result.leader.address));
     const int exit_code = follow(args, script, await_leader(result.leader, script, guard), guard,
-                                 result.folder.checkpoints());
+                                 monitor, result.folder.checkpoints());
     if (exit_code != 0 || is_back) return exit_code;
-    return follow_again(args, script, key, run, exit_code, guard);
+    return follow_again(args, script, key, run, exit_code, guard, monitor);
   }
   if (result.exit_code == ExitCode::Ok) notify("the run has ended");
   return to_int(result.exit_code);
@@ -223,7 +233,7 @@ void warn_of_a_slow_link(const net::JoinToken& proxy) {
              " s. If a faster network connects both machines, join with that address"));
 }
 
-int join_run(const JoinArgs& args, pid_t guard) {
+int join_run(const JoinArgs& args, pid_t guard, Monitor& monitor) {
   const auto key = join_token(args);
   if (!key) return report_error(key.error(), false);
   hide_job_scheduler({});
@@ -233,9 +243,12 @@ int join_run(const JoinArgs& args, pid_t guard) {
   const auto own = on_this_host(store::script_defaults(), args, *script);
   Wait wait = wait_at(*key, own.value_or(store::RunSpec{}).cluster.join_timeout);
   wait.is_token_typed = true;
+  const auto url = open_page(monitor, args.page);
+  if (!url) return report_error(url.error(), false);
   auto admission = await_slots(wait, *script, guard);
+  if (admission) announce_page(*url);
   if (admission) warn_of_a_slow_link(*key);
-  return follow(args, *script, std::move(admission), guard);
+  return follow(args, *script, std::move(admission), guard, monitor);
 }
 
 // ---- run ----
@@ -303,7 +316,8 @@ void invite(const net::JoinToken& proxy, const ScriptArgs& args) {
 }
 
 // After a failover, `former` is the run that this host followed, and `saved` is its spec.
-int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun>& former = {},
+int run_script(RunArgs args, pid_t guard, Monitor& monitor,
+               const std::optional<runtime::FormerRun>& former = {},
                std::optional<store::RunSpec> saved = {}) {
   const auto began = std::chrono::steady_clock::now();
   const auto found = find_job_scheduler();
@@ -342,9 +356,12 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   if (scheduler.rank > 0) {
     // All processes may share one folder.
     args.set.push_back(cat("run.dir=", rendezvous, "/others"));
+    // Each machine opens a named page once. Otherwise the first process's page is enough.
+    const auto url = open_page(monitor, scheduler.local == 0 ? args.page.value_or("off") : "off");
+    url ? announce_page(*url) : notify(to_string(url.error()));
     const Wait wait{[&] { return find_run(scheduler, rendezvous, script->python); },
                     config->cluster.join_timeout};
-    return follow(args, *script, await_slots(wait, *script, guard), guard);
+    return follow(args, *script, await_slots(wait, *script, guard), guard, monitor);
   }
   if (!args.open.is_given && config->cluster.min_machines > scheduler.size) {
     return report_error({Code::InvalidArgument,
@@ -364,6 +381,8 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
   }
   const auto proxy = proxy_of(args, scheduler);
   if (!proxy) return report_error(proxy.error(), false);
+  const auto url = former ? "" : open_page(monitor, args.page);  // A follower has its page already.
+  if (!url) return report_error(url.error(), false);
   withdraw(scheduler, rendezvous);  // An earlier attempt may have left its file.
   const auto prepared = prepare(std::move(*config));
   if (!prepared) return report_error(prepared.error(), false);
@@ -381,22 +400,29 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
       .began = began,
       .on_notice = notify,
       .outside = [](const net::JoinToken& key) { return seen_from_outside(key).front().address; }};
-  options.on_frame = [](const report::Frame& frame) { show_status(frame.status); };
   options.on_proxy = [&](const net::JoinToken& key) -> Status {
     if (args.open.is_given) invite(key, args);
     if (scheduler.size <= 1) return {};
     return publish(scheduler, rendezvous, script->python, seen_from_outside(key));
   };
+  options.on_frame = [&](const report::Frame& frame) {
+    monitor.add(frame);
+    show_status(frame.status);
+  };
+  monitor.open_folder(run.folder, store::to_toml(run.config), Monitor::Machine::Leader);
+  announce_page(*url);
   const runtime::LaunchResult result = runtime::launch(options);
+  monitor.close_folder();
   if (scheduler.size > 1) withdraw(scheduler, rendezvous);
   const report::Json summary = summary_of(run, result);
+  monitor.set_summary(summary);
   if (auto written = write_results(run, result, summary); !written)
     notify(to_string(written.error()));
   if (result.error) report_error(*result.error, false);
   if (result.leader) {
     notify(cat("this machine follows the leader at ", result.leader->address,
                " from now on. What it trained alone is in ", result.folder.checkpoints().string()));
-    return follow(args, *script, await_leader(*result.leader, *script, guard), guard);
+    return follow(args, *script, await_leader(*result.leader, *script, guard), guard, monitor);
   }
   if (result.setup_seconds) {
     notify(cat(report::outcome_text(run.config, result.stats), "; ", where_the_model_is(result)));
@@ -410,15 +436,16 @@ int run_script(RunArgs args, pid_t guard, const std::optional<runtime::FormerRun
 
 // Follows the run's first leader if it is back. Otherwise the run is over.
 int follow_again(const ScriptArgs& args, const Script& script, const net::JoinToken& key,
-                 const std::string& run, int exit_code, pid_t guard) {
+                 const std::string& run, int exit_code, pid_t guard, Monitor& monitor) {
   if (runtime::reconcile({key, run}, 0) != runtime::Reconciliation::ItLeads) return exit_code;
   auto admission = request_slots(wait_at(key, 0), script);
-  return admission ? follow(args, script, std::move(admission), guard) : exit_code;
+  return admission ? follow(args, script, std::move(admission), guard, monitor) : exit_code;
 }
 
 // This host takes over from a lost leader. The other followers find it by themselves.
 int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& before,
-         const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard) {
+         const store::RunFolder& folder, const runtime::FormerRun& former, pid_t guard,
+         Monitor& monitor) {
   RunArgs run;
   static_cast<ScriptArgs&>(run) = args;
   const std::string here = runtime::successor_address(former.proxy.address);
@@ -431,19 +458,19 @@ int lead(const ScriptArgs& args, const Script& script, const store::RunSpec& bef
   notify(cat("the run's first machine is lost; this one leads the run from now on, ",
              has_checkpoint ? "from its newest checkpoint" : "from its beginning"));
   setenv("PACELINE_JOIN", cat(here, "/", former.proxy.token).c_str(), 1);
-  const int exit_code = run_script(run, guard, former, std::move(spec));
+  const int exit_code = run_script(run, guard, monitor, former, std::move(spec));
   if (exit_code != to_int(ExitCode::Terminated)) return exit_code;
-  return follow_again(args, script, former.proxy, former.run, exit_code, guard);
+  return follow_again(args, script, former.proxy, former.run, exit_code, guard, monitor);
 }
 
 }  // namespace
 
 int cmd_run(const RunArgs& args) {
-  return guarded_with_terminal([&](pid_t guard) { return run_script(args, guard); });
+  return monitored([&](pid_t guard, Monitor& monitor) { return run_script(args, guard, monitor); });
 }
 
 int cmd_join(const JoinArgs& args) {
-  return guarded_with_terminal([&](pid_t guard) { return join_run(args, guard); });
+  return monitored([&](pid_t guard, Monitor& monitor) { return join_run(args, guard, monitor); });
 }
 
 }  // namespace paceline::cli

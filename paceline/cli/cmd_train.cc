@@ -13,6 +13,7 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
+#include "paceline/cli/page.h"
 #include "paceline/cli/prepared.h"
 #include "paceline/cli/terminal.h"
 #include "paceline/report/report.h"
@@ -49,11 +50,13 @@ Result<Prepared> prepare_training(const TrainArgs& args) {
   return prepare(std::move(*config));
 }
 
-int train(const TrainArgs& args, pid_t guard) {
+int train(const TrainArgs& args, pid_t guard, monitor::Monitor& monitor) {
   const auto began = std::chrono::steady_clock::now();
   if (!args.report.empty()) {
     if (auto ok = check_writable(args.report); !ok) return report_error(ok.error(), args.json);
   }
+  const auto url = open_page(monitor, args.page);
+  if (!url) return report_error(url.error(), args.json);
   auto run = prepare_training(args);
   if (!run) return report_error(run.error(), args.json);
 
@@ -61,6 +64,8 @@ int train(const TrainArgs& args, pid_t guard) {
   notify(cat(run->config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ",
              run->config.cluster.workers, " workers, ", run->config.cluster.servers, " servers; ",
              run->folder.path.string()));
+  monitor.open_folder(run->folder, store::to_toml(run->config), monitor::Monitor::Machine::Leader);
+  announce_page(*url);
   const runtime::LaunchResult result =
       runtime::launch({.config = run->config,
                        .folder = run->folder,
@@ -68,12 +73,17 @@ int train(const TrainArgs& args, pid_t guard) {
                        .guard = guard,
                        .began = began,
                        .on_notice = notify,
-                       .on_frame = [](const report::Frame& frame) { show_status(frame.status); }});
+                       .on_frame = [&](const report::Frame& frame) {
+                         monitor.add(frame);
+                         show_status(frame.status);
+                       }});
+  monitor.close_folder();
   if (!std::isfinite(result.stats.train_loss)) {
     notify("the loss is not finite: training has diverged; a smaller optimizer.lr may help");
   }
 
   const report::Json summary = summary_of(*run, result);
+  monitor.set_summary(summary);
   const auto written = write_results(*run, result, summary, args.report);
   if (!written) notify(to_string(written.error()));
   if (result.error) {
@@ -94,7 +104,8 @@ int train(const TrainArgs& args, pid_t guard) {
 }  // namespace
 
 int cmd_train(const TrainArgs& args) {
-  return guarded_with_terminal([&](pid_t guard) { return train(args, guard); });
+  return monitored(
+      [&](pid_t guard, monitor::Monitor& monitor) { return train(args, guard, monitor); });
 }
 
 }  // namespace paceline::cli

@@ -24,7 +24,8 @@ struct ConfigArgs {
   bool json = false;
 };
 struct TrainArgs : ConfigArgs {
-  std::string report;  // The report is also written to this file.
+  std::string report;               // The report is also written to this file.
+  std::optional<std::string> page;  // "HOST:PORT", or "off"
 };
 struct ScriptArgs : ConfigArgs {
   std::vector<std::string> script;       // The script's arguments follow its name.
@@ -33,6 +34,7 @@ struct ScriptArgs : ConfigArgs {
   bool is_module = false;
   bool no_python = false;
   std::optional<std::string> accept_difference;
+  std::optional<std::string> page;
 };
 struct RunArgs : ScriptArgs {
   OptionalValue open;  // "ADDRESS:PORT"
@@ -61,6 +63,9 @@ struct ShowArgs {
   std::string dir = "runs";
   bool json = false;
 };
+struct WatchArgs : ShowArgs {
+  std::optional<std::string> page;
+};
 struct ScaleArgs : ShowArgs {
   std::uint32_t servers = 0;
 };
@@ -78,6 +83,7 @@ struct ReportArgs {
 int cmd_train(const TrainArgs& args);
 int cmd_run(const RunArgs& args);
 int cmd_join(const JoinArgs& args);
+int cmd_watch(const WatchArgs& args);
 int cmd_status(const ShowArgs& args);
 int cmd_doctor(const DoctorArgs& args);
 int cmd_scale(const ScaleArgs& args);

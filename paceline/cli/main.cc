@@ -16,6 +16,7 @@
 #include "paceline/cli/completion.h"
 #include "paceline/cli/output.h"
 #include "paceline/core/agreement.h"
+#include "paceline/net/proxy.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/role_process.h"
 
@@ -25,6 +26,11 @@ namespace {
 constexpr const char* kRuns = "Where runs are, as run.dir (runs)";
 constexpr const char* kRun = "A name of `paceline runs`, a folder, or latest";
 constexpr const char* kLive = "The same, or ADDRESS:PORT/TOKEN";
+
+Option page_option(std::optional<std::string>& page) {
+  return {"--page HOST:PORT", "Where the live page listens, or off (127.0.0.1, a free port)",
+          &page};
+}
 
 std::vector<Option> config_options(ConfigArgs& args) {
   return {
@@ -47,6 +53,7 @@ std::vector<Option> script_options(ScriptArgs& args) {
            .target = &args.accept_difference,
            .choices = {core::kTopics.begin(), core::kTopics.end()}},
           {"--set KEY=VALUE", "A key of the configuration; may come again", &args.set},
+          page_option(args.page),
           {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
           {"--no-python", "SCRIPT is an executable, such as a shell script", &args.no_python},
           {.name = "SCRIPT",
@@ -89,6 +96,7 @@ int main(int argc, char** argv) {
   ListArgs list;
   RunsArgs runs;
   ShowArgs show;
+  WatchArgs watch;
   ScaleArgs scale;
   ReportArgs report;
   DoctorArgs doctor;
@@ -102,6 +110,7 @@ int main(int argc, char** argv) {
   std::vector<Option> train_options = config_options(train);
   train_options.push_back(resume(train));
   train_options.push_back({"--report FILE", "One HTML file with the curves", &train.report});
+  train_options.push_back(page_option(train.page));
   std::vector<Option> check_options = config_options(check);
   check_options.push_back({"--keys", "Prints what may stand in one instead", &check.keys});
 
@@ -142,6 +151,16 @@ int main(int argc, char** argv) {
          return cmd_join(join);
        },
        Group::Train},
+      {"watch",
+       "paceline watch",
+       "Serves the page of a live or past run, on any of its machines.",
+       {{"RUN", paceline::cat(kRun, "; or ADDRESS:PORT/TOKEN"), &watch.run},
+        {"--dir DIR", kRuns, &watch.dir},
+        {"--page HOST:PORT", "Where the page listens (127.0.0.1, a free port)", &watch.page}},
+       [&] {
+         if (paceline::net::parse_join_token(watch.run)) hide_token(argv, watch.run);
+         return cmd_watch(watch);
+       }},
       {"status",
        "paceline status",
        "Prints how fast a run is, and how much each machine does.",

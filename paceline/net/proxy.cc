@@ -357,6 +357,7 @@ asio::awaitable<void> send_request(asio::io_context& io, Address to,
   asio::ip::tcp::socket socket(io);
   co_await asio::async_connect(socket, found, into(attempt.error));
   if (attempt.error) co_return;
+  close_on_exec(socket.native_handle());
   attempt.stage = Attempt::Stage::Prove;
   TlsSocket stream(Socket(std::move(socket)), std::move(tls));
   co_await stream.async_handshake(/*as_client=*/true, into(attempt.error));
@@ -400,7 +401,8 @@ Error error_of(const Attempt& attempt, const std::string& address, bool is_late)
 
 }  // namespace
 
-Result<std::string> request(const JoinToken& key, const std::string& question, Duration timeout) {
+Result<std::string> request(const JoinToken& key, const std::string& question, Duration timeout,
+                            const std::stop_token& stop) {
   auto address = parse_address(key.address);
   if (!address) return fail(address.error());
   Attempt attempt;
@@ -408,6 +410,7 @@ Result<std::string> request(const JoinToken& key, const std::string& question, D
   asio::co_spawn(
       io, send_request(io, std::move(*address), make_tls(key.token), question + "\n", attempt),
       asio::detached);
+  const std::stop_callback cancel(stop, [&] { io.stop(); });
   io.run_for(timeout);
   if (attempt.stage == Attempt::Stage::Done) return std::move(attempt.answer);
   return fail(error_of(attempt, key.address, !io.stopped()));

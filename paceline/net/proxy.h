@@ -2,6 +2,7 @@
 
 #include <functional>
 #include <memory>
+#include <stop_token>
 #include <string>
 #include <string_view>
 
@@ -51,7 +52,9 @@ class Proxy {
 };
 
 // Sends a request to a proxy, and waits for the response. It returns NotFound if the machine
-// answers but nobody listens at the port, and Refused if the proxy has another token.
-Result<std::string> request(const JoinToken& key, const std::string& question, Duration timeout);
+// answers but nobody listens at the port, and Refused if the proxy has another token. With `stop`
+// another thread ends the wait early.
+Result<std::string> request(const JoinToken& key, const std::string& question, Duration timeout,
+                            const std::stop_token& stop = {});
 
 }  // namespace paceline::net

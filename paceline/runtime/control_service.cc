@@ -108,6 +108,7 @@ std::string host_name() {
 
 ControlService::ControlService(Options options)
     : options_(std::move(options)),
+      frames_(static_cast<std::uint64_t>(Followers::Clock::now().time_since_epoch().count())),
       hosts_(options_.config.cluster.workers, host_name()),
       followers_(
           store::RunFolder{options_.job.folder, options_.job.link}.through_link().checkpoints(),
@@ -180,6 +181,7 @@ void ControlService::watch_the_hosts() {
 void ControlService::update(const report::Frame& frame) {
   const MutexLock lock(mutex_);
   status_ = frame.status;
+  frames_.add(frame);
 }
 
 std::vector<std::string> ControlService::hosts() {
@@ -212,8 +214,15 @@ std::string ControlService::answer(const std::string& question, const std::strin
     const Status told = scale(get<std::uint32_t>(asked, "scale", 0));
     return dump(told ? Json::object() : report::error_json(told.error()));
   }
+  if (asked.contains("save")) {
+    const Status told = save();
+    return dump(told ? Json::object() : report::error_json(told.error()));
+  }
+  if (asked.contains("history")) return history();
   if (asked.contains("reconcile")) return dump(reconcile(asked["reconcile"], from));
   const MutexLock lock(mutex_);
+  if (asked.contains("frames"))
+    return dump(frames_.answer(asked["frames"], Followers::Clock::now()));
   if (asked.contains("standby")) {
     const bool ends = is_stopping_ || stats_.phase == core::Phase::Finishing;
     Json told = followers_.answer(asked["standby"], from, ends);
@@ -223,6 +232,21 @@ std::string ControlService::answer(const std::string& question, const std::strin
     return dump(told);
   }
   return dump(status_);
+}
+
+Status ControlService::save() {
+  const MutexLock lock(mutex_);
+  if (is_stopping_ || stats_.phase != core::Phase::Training) {
+    return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
+  }
+  options_.post(core::SaveNow{});
+  return {};
+}
+
+// The leader's monitor has written the file as one line. Parsing it would hold up the proxy.
+std::string ControlService::history() const {
+  const store::RunFolder folder{options_.job.folder, options_.job.link};
+  return store::read_file(folder.through_link().history()).value_or("{}");
 }
 
 Status ControlService::scale(std::uint32_t servers) {
@@ -416,6 +440,11 @@ Result<LinkSpeed> measure_link(const net::JoinToken& proxy) {
 
 Status ask_to_scale(const net::JoinToken& proxy, std::uint32_t servers) {
   const auto answer = ask(proxy, {{"scale", servers}});
+  return answer ? Status{} : fail(answer.error());
+}
+
+Status ask_to_save(const net::JoinToken& proxy) {
+  const auto answer = ask(proxy, {{"save", true}});
   return answer ? Status{} : fail(answer.error());
 }
 

@@ -16,6 +16,7 @@
 #include "paceline/net/address.h"
 #include "paceline/net/proxy.h"
 #include "paceline/report/frame.h"
+#include "paceline/runtime/frame_log.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/standby.h"
 #include "paceline/store/run_folder.h"
@@ -60,6 +61,8 @@ class ControlService {
   std::string answer(const std::string& question, const std::string& from)
       PACELINE_EXCLUDES(mutex_);
   void watch_the_hosts() PACELINE_REQUIRES(mutex_);
+  Status save() PACELINE_EXCLUDES(mutex_);
+  std::string history() const;
   Status scale(std::uint32_t servers) PACELINE_EXCLUDES(mutex_);
   nlohmann::ordered_json reconcile(const nlohmann::ordered_json& other, const std::string& from)
       PACELINE_EXCLUDES(mutex_);
@@ -72,6 +75,7 @@ class ControlService {
   Condition follower_asked_;
   core::RunStats stats_ PACELINE_GUARDED_BY(mutex_);
   report::Json status_ PACELINE_GUARDED_BY(mutex_);
+  FrameLog frames_ PACELINE_GUARDED_BY(mutex_);
   // This has an entry for each worker.
   std::vector<std::string> hosts_ PACELINE_GUARDED_BY(mutex_);
   Followers followers_ PACELINE_GUARDED_BY(mutex_);
@@ -119,6 +123,8 @@ struct LinkSpeed {
 Result<LinkSpeed> measure_link(const net::JoinToken& proxy);
 // Asks the run to move its parameters to this many servers.
 Status ask_to_scale(const net::JoinToken& proxy, std::uint32_t servers);
+// Asks the run to write a checkpoint now.
+Status ask_to_save(const net::JoinToken& proxy);
 // Asks the run to save its model and end.
 Status ask_to_stop(const net::JoinToken& proxy);
 

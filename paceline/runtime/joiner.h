@@ -31,7 +31,7 @@ struct JoinResult {
 
 // Runs this host as a follower. It starts the workers and waits for their end.
 //
-// The caller must have only one thread and no other children.
+// The caller must have no other children, and its other threads must block all signals.
 JoinResult join(const JoinOptions& options);
 
 }  // namespace paceline::runtime

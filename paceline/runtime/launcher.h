@@ -63,7 +63,7 @@ struct LaunchResult {
 // Each of stop_signals() ends the run after its model is saved; a second SIGINT ends it at once.
 // Those that were ignored when this program started stay ignored.
 //
-// The caller must have only one thread and no other children.
+// The caller must have no other children, and its other threads must block all signals.
 LaunchResult launch(const LaunchOptions& options);
 
 }  // namespace paceline::runtime

@@ -30,6 +30,8 @@ struct RunFolder {
   std::filesystem::path metrics() const { return path / "metrics.jsonl"; }
   std::filesystem::path decisions() const { return path / "decisions.jsonl"; }
   std::filesystem::path trace() const { return path / "trace.json"; }
+  std::filesystem::path history() const { return path / "history.json"; }
+  std::filesystem::path tensorboard() const { return path / "tensorboard"; }
   std::filesystem::path report() const { return path / "report.html"; }
   std::filesystem::path checkpoints() const { return path / "checkpoints"; }
   // A host's first worker writes the newest merged model here when the leader or a server is lost.

@@ -1,5 +1,6 @@
 """Whatever happens to the run's folder, the model is written, and the last line says where."""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -56,7 +57,10 @@ def test_a_new_coordinator_starts_in_a_folder_that_was_deleted_and_moved(train, 
     run = train(**ENDLESS)
     run.wait_for_pushes(10)
     folder, coordinator = run.folder(), run.pid("coordinator")
-    shutil.rmtree(folder)
+    while True:
+        with contextlib.suppress(OSError):  # The run may be writing there.
+            shutil.rmtree(folder)
+            break
     wait_for("a new checkpoint", lambda: list(folder.glob("checkpoints/*.json")))
     moved = folder.rename(folder.with_name("moved"))
     wait_for("the run to follow", lambda: f"is now {moved}" in run.errors())

@@ -1,0 +1,81 @@
+#include "paceline/cli/page.h"
+
+#include <cstdlib>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/cli/terminal.h"
+
+namespace paceline::cli {
+namespace {
+
+constexpr const char* kTokenVariable = "PACELINE_PAGE_TOKEN";
+
+std::string variable_or_empty(const char* name) {
+  const char* const value = std::getenv(name);
+  return std::string(value == nullptr ? "" : trim(value));
+}
+
+Status check_page_token(const std::string& token) {
+  constexpr std::size_t kShortest = 16;
+  constexpr const char* kLetters =
+      "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._~-";
+  constexpr const char* kFix = "make one: openssl rand -hex 16";
+  if (token.size() < kShortest || token.find_first_not_of(kLetters) != token.npos) {
+    return fail(Code::InvalidArgument,
+                cat("the page's token needs ", kShortest, " or more letters and digits"), kFix,
+                kTokenVariable);
+  }
+  if (variable_or_empty("PACELINE_JOIN").ends_with("/" + token)) {
+    return fail(Code::InvalidArgument,
+                "the page's token travels in plain text, so it must not be the join token", kFix,
+                kTokenVariable);
+  }
+  return {};
+}
+
+}  // namespace
+
+int monitored(const std::function<int(pid_t, monitor::Monitor&)>& command) {
+  return guarded_with_terminal([&](pid_t guard) {
+    monitor::Monitor monitor;
+    const int exit_code = command(guard, monitor);
+    monitor.end();
+    return exit_code;
+  });
+}
+
+Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page) {
+  if (page == "off") return "";
+  monitor::PageOptions options{.token = variable_or_empty(kTokenVariable)};
+  if (page) {
+    const auto address = net::parse_address(*page);
+    if (!address || address->kind != net::Address::Kind::Tcp) {
+      return fail(Code::InvalidArgument, cat("'", *page, "' is no HOST:PORT"),
+                  "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off", "--page");
+    }
+    options.address = *address;
+  }
+  const bool is_token_given = !options.token.empty();
+  if (is_token_given) {
+    if (auto ok = check_page_token(options.token); !ok) return fail(ok.error());
+  }
+  const std::string hosts = variable_or_empty("PACELINE_PAGE_HOSTS");
+  for (const std::string_view host : split(hosts, ',')) options.hosts.emplace_back(trim(host));
+  auto url = monitor.serve(std::move(options));
+  if (!url && page) return fail(url.error().code, url.error().what, url.error().fix, "--page");
+  if (!url) {
+    notify(url.error().what);
+    return "";
+  }
+  // Logs outlive a run, and such a token does too.
+  return is_token_given ? cat(url->substr(0, url->rfind('=')), "=$", kTokenVariable) : *url;
+}
+
+void announce_page(const std::string& url) {
+  if (url.empty()) return;
+  notify(cat("watch the run at ", url));
+  show_page(url);
+}
+
+}  // namespace paceline::cli

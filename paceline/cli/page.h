@@ -1,0 +1,24 @@
+#pragma once
+
+#include <functional>
+#include <optional>
+#include <string>
+
+#include <sys/types.h>
+
+#include "paceline/base/result.h"
+#include "paceline/monitor/monitor.h"
+
+namespace paceline::cli {
+
+// Calls `command` as guarded_with_terminal() does, with a monitor that outlives the run.
+int monitored(const std::function<int(pid_t guard, monitor::Monitor&)>& command);
+
+// Opens the page as the option --page and the environment say, and returns the address to show. It
+// is empty if there is no page. Only what the user has named can fail: without the default page,
+// the run warns and trains.
+Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page);
+// Tells the user that address, unless it is empty.
+void announce_page(const std::string& url);
+
+}  // namespace paceline::cli

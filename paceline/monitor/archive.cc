@@ -1,0 +1,70 @@
+#include "paceline/monitor/archive.h"
+
+#include <chrono>
+#include <filesystem>
+#include <utility>
+
+#include "paceline/monitor/background.h"
+
+namespace paceline::monitor {
+namespace {
+
+constexpr std::size_t kMaxQueuedFrames = 256;
+// A machine that begins to watch reads history.json, and runtime::FrameLog must have the rest.
+constexpr int kHistorySeconds = 30;
+constexpr int kFirstHistorySeconds = 5;
+// A checkpoint has the parameters and two moments of each, as float32, and the old one stays.
+constexpr double kReservedBytesPerParameter = 2 * 3 * sizeof(float);
+constexpr double kReservedBytes = 16e6;
+
+}  // namespace
+
+Archive::Archive(const store::RunFolder& folder, std::function<std::string()> history)
+    : keeper_(folder),
+      history_(std::move(history)),
+      thread_(in_background([this](const std::stop_token& stop) { keep_writing(stop); })) {}
+
+Archive::~Archive() {
+  thread_ = {};
+  write_frames();
+  write_history();
+}
+
+void Archive::add(const report::Frame& frame) {
+  const MutexLock lock(mutex_);
+  parameter_count_ = report::number(frame.status, "parameter_count").value_or(0);
+  if (queue_.size() < kMaxQueuedFrames)
+    queue_.push_back({frame.began, frame.seconds, frame.status, frame.points});
+}
+
+void Archive::keep_writing(const std::stop_token& stop) {
+  for (std::int64_t second = 1; pause_for(std::chrono::seconds(1), stop); ++second) {
+    if (!has_room()) continue;
+    write_frames();
+    if (second % kHistorySeconds == kFirstHistorySeconds) write_history();
+  }
+}
+
+bool Archive::has_room() {
+  std::error_code error;
+  const auto space = std::filesystem::space(keeper_.folder().path, error);
+  const MutexLock lock(mutex_);
+  return !error && static_cast<double>(space.available) >
+                       kReservedBytes + kReservedBytesPerParameter * parameter_count_;
+}
+
+void Archive::write_frames() {
+  std::vector<report::Frame> frames;
+  {
+    const MutexLock lock(mutex_);
+    frames.swap(queue_);
+  }
+  const std::string folder = keeper_.folder().tensorboard().string();  // The user may move it.
+  if (std::exchange(tensorboard_folder_, folder) != folder) tensorboard_.emplace(folder);
+  for (const report::Frame& frame : frames) tensorboard_->add(frame);
+}
+
+// If the disk refuses, the launcher tells the user so for the files that matter more.
+void Archive::write_history() { (void)store::write_file(keeper_.folder().history(), history_()); }
+
+}  // namespace paceline::monitor

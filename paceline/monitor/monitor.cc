@@ -1,0 +1,208 @@
+#include "paceline/monitor/monitor.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <sys/random.h>
+
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/net/interfaces.h"
+#include "paceline/page/page.h"
+#include "paceline/protocol/handshake.h"
+#include "paceline/report/prometheus.h"
+#include "paceline/runtime/control_service.h"
+
+namespace paceline::monitor {
+
+using report::Json;
+
+namespace {
+
+constexpr std::size_t kTokenLetters = 32;
+// A page asks once a second. It counts as open for this long, and end() waits no longer for it.
+constexpr auto kPagePatience = std::chrono::seconds(3);
+constexpr auto kPageInterval = std::chrono::milliseconds(1200);
+
+std::string text_of(const Json& json) {
+  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
+}
+
+}  // namespace
+
+Result<std::string> Monitor::serve(PageOptions options) {
+  if (options.token.empty()) {
+    protocol::Secret random{};
+    if (getrandom(random.data(), random.size(), 0) < 0)
+      return fail(Code::Refused, "the machine gives no random numbers");
+    options.token = protocol::secret_hex(random).substr(0, kTokenLetters);
+  }
+  net::Address address = options.address;
+  const bool is_everywhere = address.host == "0.0.0.0" || address.host == "::";
+  rules_ = {options.token, std::move(options.hosts), is_everywhere};
+  rules_.hosts.push_back(is_everywhere ? runtime::host_name() : address.host);
+  auto server = HttpServer::open(address, [this](const Request& asked) { return answer(asked); });
+  if (!server) return fail(server.error());
+  server_ = std::move(*server);
+  address.port = server_->address().port;
+  if (is_everywhere) {
+    std::vector<std::string> hosts = net::own_hosts();
+    if (address.host != "::") std::erase_if(hosts, net::is_ipv6);
+    address.host = hosts.empty() ? "localhost" : hosts.front();
+  }
+  return cat("http://", net::to_string(address), "/?token=", options.token);
+}
+
+void Monitor::open_folder(const store::RunFolder& folder, const std::string& config,
+                          Machine machine) {
+  archive_.reset();
+  {
+    const MutexLock lock(mutex_);
+    about_ = {.config_toml = config, .name = folder.name()};
+    led_ = machine == Machine::Leader ? std::optional(folder) : std::nullopt;
+    cached_.clear();
+  }
+  archive_ = std::make_unique<Archive>(folder, [this] { return text_of(saved()); });
+}
+
+void Monitor::close_folder() {
+  archive_.reset();
+  const MutexLock lock(mutex_);
+  led_.reset();
+}
+
+void Monitor::read_folder(const store::RunFolder& folder) {
+  About run{parse_json_or_null(store::read_file(folder.summary()).value_or(""), kLocalJson),
+            store::read_file(folder.config()).value_or(""), folder.name()};
+  restore(parse_json_or_null(store::read_file(folder.history()).value_or(""), kLocalJson));
+  const MutexLock lock(mutex_);
+  about_ = std::move(run);
+  cached_.clear();
+}
+
+void Monitor::set_summary(const Json& summary) {
+  const MutexLock lock(mutex_);
+  about_.summary = summary;
+  cached_.clear();
+}
+
+void Monitor::end(const std::string& problem) {
+  const auto now = Steady::now();
+  const MutexLock lock(mutex_);
+  has_ended_ = true;
+  if (!problem.empty()) problems_.push_back(problem);
+  if (!asked_at_ || now - *asked_at_ > kPagePatience) return;
+  // After the first page has asked, others may still follow.
+  const auto until = [&]() PACELINE_REQUIRES(mutex_) {
+    return *asked_at_ < now ? now + kPagePatience : now + kPageInterval;
+  };
+  while (Steady::now() < until()) asked_.wait_until(mutex_, until());
+}
+
+void Monitor::add(const report::Frame& frame) {
+  bool leads = false;
+  {
+    const MutexLock lock(mutex_);
+    history_.add(frame);
+    newest_ = {frame.began, frame.seconds};
+    silent_since_ = Steady::now();
+    cached_.clear();
+    leads = led_.has_value();
+  }
+  if (leads) archive_->add(frame);  // A leader's frames come from the main thread.
+}
+
+void Monitor::restore(const Json& saved) {
+  auto history = report::History::from_json(saved);
+  if (!history) return;
+  const Json& newest = report::field(saved, "newest_frame");
+  const MutexLock lock(mutex_);
+  history_ = std::move(*history);
+  newest_ = {report::number(newest, "began").value_or(0),
+             report::number(newest, "seconds").value_or(0)};
+  silent_since_ = Steady::now();
+  if (about_.config_toml.empty()) about_.config_toml = report::text(saved, "config");
+  cached_.clear();
+}
+
+report::Frame Monitor::newest() {
+  const MutexLock lock(mutex_);
+  return {newest_.began, newest_.seconds, history_.status()};
+}
+
+void Monitor::expect_silence(Duration time) {
+  const MutexLock lock(mutex_);
+  silent_since_ = Steady::now() + time;
+}
+
+Response Monitor::answer(const Request& request) {
+  const std::string_view path = path_of(request);
+  if (path == "/healthz") return {.body = "ok\n"};
+  if (auto refusal = refusal_of(request, rules_)) return *std::move(refusal);
+  const bool is_action = path == "/save" || path == "/stop";
+  if (is_action ? request.method != "POST" : request.method != "GET" && request.method != "HEAD")
+    return {405, is_action ? "This needs POST.\n" : "This needs GET.\n"};
+  if (is_action) return act(path, request);
+  if (path == "/") return {.body = page::live_html(), .type = "text/html; charset=utf-8"};
+  if (path == "/data") return {.body = data(request), .type = "application/json"};
+  if (path != "/metrics") return {404, "There is no such page.\n"};
+  const MutexLock lock(mutex_);
+  return {.body = report::prometheus_text(history_.status(), stale_seconds()),
+          .type = std::string(report::kPrometheusContentType)};
+}
+
+// The token travels in plain text, and Prometheus knows it. So it alone must not stop a run.
+Response Monitor::act(std::string_view action, const Request& request) {
+  std::optional<store::RunFolder> folder;
+  {
+    const MutexLock lock(mutex_);
+    folder = led_;
+  }
+  if (!folder || !request.is_local)
+    return {403, "Only the page of a live run's first machine can do this, on that machine.\n"};
+  const Status done = runtime::read_join_token(*folder).and_then(
+      action == "/save" ? runtime::ask_to_save : runtime::ask_to_stop);
+  if (!done) return {503, to_string(done.error()) + "\n"};
+  return {.body = action == "/save" ? "The run writes a checkpoint.\n"
+                                    : "The run saves its model, and ends.\n"};
+}
+
+std::string Monitor::data(const Request& request) {
+  const auto since = parse_double(parameter_of(request, "since").value_or(""));
+  const MutexLock lock(mutex_);
+  asked_at_ = Steady::now();
+  asked_.notify_all();
+  if (cached_.empty() || cached_since_ != since) cached_ = text_of(run(since));
+  cached_since_ = since;
+  const auto stale = stale_seconds();
+  // Only stale_seconds changes between two frames, so it goes in front of the cached fields.
+  return cat(R"({"live":)", !has_ended_, R"(,"actions":)",
+             led_ && request.is_local ? R"(["save","stop"])" : "[]", R"(,"problems":)",
+             text_of(problems_), R"(,"runs":[{"stale_seconds":)", stale ? fixed(*stale, 1) : "null",
+             ",", std::string_view(cached_).substr(1), "]}");
+}
+
+Json Monitor::saved() {
+  const MutexLock lock(mutex_);
+  Json json = run({});
+  json["newest_frame"] = {{"began", newest_.began}, {"seconds", newest_.seconds}};
+  return json;
+}
+
+Json Monitor::run(std::optional<double> since) const {
+  Json json = history_.to_json(since);
+  if (!about_.name.empty()) json["name"] = about_.name;
+  json["label"] = report::text(json, "name");
+  json["config"] = about_.config_toml.empty() ? Json() : Json(about_.config_toml);
+  json["summary"] = about_.summary;
+  json["table"] = Json::array();
+  json.erase("stale_seconds");
+  return json;
+}
+
+std::optional<double> Monitor::stale_seconds() const {
+  if (has_ended_) return std::nullopt;
+  return silent_since_ ? std::max(0.0, to_seconds(Steady::now() - *silent_since_)) : 0;
+}
+
+}  // namespace paceline::monitor

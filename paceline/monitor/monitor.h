@@ -1,0 +1,104 @@
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/base/mutex.h"
+#include "paceline/base/result.h"
+#include "paceline/base/time.h"
+#include "paceline/monitor/access.h"
+#include "paceline/monitor/archive.h"
+#include "paceline/monitor/http.h"
+#include "paceline/report/history.h"
+#include "paceline/report/report.h"
+#include "paceline/store/run_folder.h"
+
+namespace paceline::monitor {
+
+struct PageOptions {
+  net::Address address = {.host = "127.0.0.1"};  // Port 0 means any free port.
+  std::string token = {};                        // An empty token means a random one.
+  std::vector<std::string> hosts = {};           // The page also answers to these names.
+};
+
+// A Monitor folds a run's frames into a history, serves the page, and writes the history into the
+// run's folder (ADR 17). It lives as long as the command that the user typed. So the page keeps its
+// address and its curves when the coordinator dies, and when this machine becomes the leader.
+//
+// Its threads get no signals, and children do not inherit its sockets.
+class Monitor {
+ public:
+  Monitor() = default;
+  Monitor(const Monitor&) = delete;
+  Monitor& operator=(const Monitor&) = delete;
+
+  // ---- Only the command's main thread calls these. ----
+
+  // Opens the page, and returns its address with the token. Call it at most once.
+  Result<std::string> serve(PageOptions options);
+
+  // Only the leader writes TensorBoard's files, and offers to save and to stop the run.
+  enum class Machine : std::uint8_t { Leader, Follower };
+  // Keeps the history in this folder from now on. `config` is the run's configuration as TOML.
+  void open_folder(const store::RunFolder& folder, const std::string& config, Machine machine)
+      PACELINE_EXCLUDES(mutex_);
+  void close_folder() PACELINE_EXCLUDES(mutex_);  // It completes the files in that folder.
+  // Shows what another process has written into this folder.
+  void read_folder(const store::RunFolder& folder) PACELINE_EXCLUDES(mutex_);
+
+  // The page shows this summary, until another folder is opened.
+  void set_summary(const report::Json& summary) PACELINE_EXCLUDES(mutex_);
+  // Marks the run as ended. If a page is open, it waits a few seconds until the page knows that.
+  // The page shows `problem` above the run.
+  void end(const std::string& problem = {}) PACELINE_EXCLUDES(mutex_);
+
+  // ---- Any thread may call these. ----
+
+  void add(const report::Frame& frame) PACELINE_EXCLUDES(mutex_);
+  // Goes on from the content of a history.json. It ignores a damaged one.
+  void restore(const report::Json& saved) PACELINE_EXCLUDES(mutex_);
+  // Returns the times and the status of the newest frame.
+  report::Frame newest() PACELINE_EXCLUDES(mutex_);
+  // The next frame comes so much later on purpose, so the run does not count as silent.
+  void expect_silence(Duration time) PACELINE_EXCLUDES(mutex_);
+
+ private:
+  using Steady = std::chrono::steady_clock;
+
+  Response answer(const Request& request) PACELINE_EXCLUDES(mutex_);
+  Response act(std::string_view action, const Request& request) PACELINE_EXCLUDES(mutex_);
+  std::string data(const Request& request) PACELINE_EXCLUDES(mutex_);
+  report::Json saved() PACELINE_EXCLUDES(mutex_);
+  report::Json run(std::optional<double> since) const PACELINE_REQUIRES(mutex_);
+  std::optional<double> stale_seconds() const PACELINE_REQUIRES(mutex_);
+
+  AccessRules rules_;  // They do not change once the server runs.
+  Mutex mutex_;
+  report::History history_ PACELINE_GUARDED_BY(mutex_);
+  report::Frame newest_ PACELINE_GUARDED_BY(mutex_);  // It has only the times.
+  std::optional<Steady::time_point> silent_since_ PACELINE_GUARDED_BY(mutex_);
+  struct About {
+    report::Json summary;
+    std::string config_toml;
+    std::string name;
+  };
+  About about_ PACELINE_GUARDED_BY(mutex_);
+  report::Json problems_ PACELINE_GUARDED_BY(mutex_) = report::Json::array();
+  bool has_ended_ PACELINE_GUARDED_BY(mutex_) = false;
+  // This is the run as text, for the same `since`. It is empty after each change.
+  std::string cached_ PACELINE_GUARDED_BY(mutex_);
+  std::optional<double> cached_since_ PACELINE_GUARDED_BY(mutex_);
+  std::optional<Steady::time_point> asked_at_ PACELINE_GUARDED_BY(mutex_);  // by a page
+  Condition asked_;
+  // This is set while this machine leads the run.
+  std::optional<store::RunFolder> led_ PACELINE_GUARDED_BY(mutex_);
+  // The threads of these two call the monitor, so they are destroyed first.
+  std::unique_ptr<Archive> archive_;
+  std::unique_ptr<HttpServer> server_;
+};
+
+}  // namespace paceline::monitor

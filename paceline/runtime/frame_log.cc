@@ -1,0 +1,101 @@
+#include "paceline/runtime/frame_log.h"
+
+#include <algorithm>
+
+namespace paceline::runtime {
+namespace {
+
+constexpr std::size_t kLoggedFrames = 128;
+// An answer has at most this many points, spans and barriers each. It leaves out the oldest.
+constexpr std::size_t kItemsInAnswer = 4096;
+constexpr double kReadersBytesPerSecond = 128e3;
+constexpr double kLongestPauseSeconds = 30;
+// These estimates save the log from writing each answer twice.
+constexpr std::size_t kBytesPerItem = 45;
+constexpr std::size_t kBytesPerWorker = 500;
+
+// Returns the newest items that fit, and takes their room.
+template <typename T>
+std::vector<T> take_newest(const std::vector<T>& all, std::size_t& room) {
+  const std::size_t count = std::min(all.size(), room);
+  room -= count;
+  return {all.end() - static_cast<std::ptrdiff_t>(count), all.end()};
+}
+
+struct ItemRoom {
+  std::size_t points = kItemsInAnswer;
+  std::size_t spans = kItemsInAnswer;
+  std::size_t barriers = kItemsInAnswer;
+
+  // Returns what fits of the frame, without its status.
+  report::Frame take(const report::Frame& frame) {
+    return {.began = frame.began,
+            .seconds = frame.seconds,
+            .points = take_newest(frame.points, points),
+            .spans = take_newest(frame.spans, spans),
+            .barriers = take_newest(frame.barriers, barriers)};
+  }
+  std::size_t taken() const { return 3 * kItemsInAnswer - points - spans - barriers; }
+};
+
+std::uint64_t count_in(const report::Json& object, const char* name) {
+  const report::Json& value = report::field(object, name);
+  return value.is_number_unsigned() ? value.get<std::uint64_t>() : 0;
+}
+
+}  // namespace
+
+void FrameLog::add(const report::Frame& frame) {
+  if (!frames_.empty()) frames_.back().status = nullptr;
+  if (frames_.size() == kLoggedFrames) frames_.pop_front();
+  frames_.push_back(ItemRoom().take(frame));
+  frames_.back().status = frame.status;
+  ++count_;
+}
+
+report::Json FrameLog::answer(const report::Json& question,
+                              std::chrono::steady_clock::time_point now) {
+  const std::uint64_t known = count_in(question, "log") == id_ ? count_in(question, "count") : 0;
+  const std::size_t missing = std::min(count_ - std::min(known, count_), frames_.size());
+  std::vector<report::Json> frames(missing);
+  ItemRoom room;
+  std::size_t workers = 0;
+  for (std::size_t age = 0; age < missing; ++age) {
+    const report::Frame& whole = frames_[frames_.size() - 1 - age];
+    report::Frame part = room.take(whole);
+    part.status = whole.status;
+    workers += report::list(whole.status, "workers").size();
+    frames[missing - 1 - age] = report::to_json(part);
+  }
+  const auto bytes = static_cast<double>(kBytesPerItem * room.taken() + kBytesPerWorker * workers);
+  const double pause =
+      std::min(std::max(to_seconds(busy_until_ - now), 0.0) + bytes / kReadersBytesPerSecond,
+               kLongestPauseSeconds);
+  busy_until_ = now + from_seconds(pause);
+  return {{"log", id_}, {"count", count_}, {"pause", pause}, {"frames", std::move(frames)}};
+}
+
+FrameReader::News FrameReader::read(const report::Json& answer) {
+  if (!report::field(answer, "frames").is_array()) return {};  // A standby has answered.
+  const bool continues = log_ != 0 || known_.began == 0;
+  log_ = count_in(answer, "log");
+  count_ = count_in(answer, "count");
+  News news{.pause = from_seconds(std::clamp(report::number(answer, "pause").value_or(0), 0.0,
+                                             kLongestPauseSeconds))};
+  for (const report::Json& json : report::list(answer, "frames")) {
+    auto frame = report::frame_of(json);
+    if (!frame) continue;
+    const bool is_known =
+        frame->began == known_.began ? frame->seconds <= known_.seconds : frame->began == 0;
+    if (continues || !is_known) news.frames.push_back(std::move(*frame));
+  }
+  if (news.frames.empty()) return news;
+  if (known_.status.is_null()) known_.status = news.frames.back().status;
+  for (report::Frame& frame : news.frames) {
+    if (frame.status.is_null()) frame.status = known_.status;
+  }
+  known_.status = news.frames.back().status;
+  return news;
+}
+
+}  // namespace paceline::runtime

@@ -1,0 +1,53 @@
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <deque>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/time.h"
+#include "paceline/report/frame.h"
+
+// Other machines watch a run through its proxy. A FrameLog is the run's side, and a FrameReader is
+// theirs.
+namespace paceline::runtime {
+
+// A FrameLog keeps the frames of the last minute. An answer has a bounded size, and tells the
+// reader how long to pause. So many readers together take no more of the network than a few.
+class FrameLog {
+ public:
+  // The log of the next coordinator must have another id.
+  explicit FrameLog(std::uint64_t id) : id_(id) {}
+
+  void add(const report::Frame& frame);
+  // Answers FrameReader::question(). Only the last frame of an answer has a status.
+  report::Json answer(const report::Json& question, std::chrono::steady_clock::time_point now);
+
+ private:
+  std::uint64_t id_;
+  std::uint64_t count_ = 0;  // This many frames were added.
+  std::deque<report::Frame> frames_;
+  std::chrono::steady_clock::time_point busy_until_;
+};
+
+class FrameReader {
+ public:
+  // The reader skips what happened up to the frame `known`.
+  explicit FrameReader(report::Frame known = {}) : known_(std::move(known)) {}
+
+  report::Json question() const { return {{"log", log_}, {"count", count_}}; }
+  struct News {
+    std::vector<report::Frame> frames;  // Each has the status that was known at its time.
+    Duration pause{};
+  };
+  // Anybody may have written the answer.
+  News read(const report::Json& answer);
+
+ private:
+  report::Frame known_;
+  std::uint64_t log_ = 0;
+  std::uint64_t count_ = 0;
+};
+
+}  // namespace paceline::runtime
