@@ -418,7 +418,7 @@ int run_script(RunArgs args, pid_t guard, Monitor& monitor,
   monitor.set_summary(summary);
   if (auto written = write_results(run, result, summary); !written)
     notify(to_string(written.error()));
-  if (result.error) report_error(*result.error, false);
+  if (result.error) notify(to_string(*result.error));
   if (result.leader) {
     notify(cat("this machine follows the leader at ", result.leader->address,
                " from now on. What it trained alone is in ", result.folder.checkpoints().string()));

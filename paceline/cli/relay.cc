@@ -130,6 +130,7 @@ void Relay::run() {
   flush();
   read_output();  // All writers have ended, and a pseudo-terminal holds less than kFlushBytes.
   flush();
+  write_to_terminal(terminal_.get(), screen_.finish());
 }
 
 void Relay::read_output() {

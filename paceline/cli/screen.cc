@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-// The sequences are those of the VT100: https://vt100.net/docs/vt100-ug/chapter3.html
+// The sequences are those of the VT102: https://vt100.net/docs/vt102-ug/chapter5.html
 namespace paceline::cli {
 namespace {
 
@@ -16,6 +16,25 @@ constexpr std::string_view kRestoreCursor = "\0338";
 constexpr std::string_view kEraseBelow = "\033[J";
 constexpr std::string_view kWrapOff = "\033[?7l";
 constexpr std::string_view kWrapOn = "\033[?7h";
+// A notice travels as an "application program command", so it keeps its place in the output.
+constexpr std::string_view kNoticeBegin = "\033_paceline;";
+constexpr char kNoticeEnd = '\a';
+constexpr std::size_t kMaxNoticeBytes = 1U << 16U;
+
+// Returns the number of rows that these lines take. Each line ends with a newline.
+std::size_t rows_of(std::string_view lines, std::size_t columns) {
+  std::size_t rows = 0;
+  std::size_t column = 0;
+  for (const char byte : lines) {
+    if (std::countl_one(static_cast<unsigned char>(byte)) == 1) continue;
+    if (byte == '\n' || column == columns) {
+      ++rows;
+      column = 0;
+    }
+    if (byte != '\n') ++column;
+  }
+  return rows;
+}
 
 // Scrolls until so many rows exist below the cursor. The cursor stays on its character.
 std::string make_room(std::size_t rows) {
@@ -26,6 +45,13 @@ std::string make_room(std::size_t rows) {
 
 }  // namespace
 
+std::string as_notice(std::string_view line) {
+  std::string text(line.substr(0, kMaxNoticeBytes / 2));
+  std::ranges::replace_if(
+      text, [](unsigned char byte) { return byte < ' ' && byte != '\n'; }, ' ');
+  return cat(kNoticeBegin, text, '\n', kNoticeEnd);
+}
+
 void Screen::resize(std::size_t columns, std::size_t rows) {
   columns_ = std::max<std::size_t>(columns, 1);
   rows_ = std::max<std::size_t>(rows, 1);
@@ -35,8 +61,32 @@ void Screen::resize(std::size_t columns, std::size_t rows) {
 
 std::string Screen::update(std::string_view output, const std::vector<std::string>& block) {
   std::string out = erase();
-  for (const char byte : output) follow(byte, out);
+  const std::string all = cat(std::exchange(held_, {}), output);
+  for (std::string_view rest = all; !rest.empty();) {
+    if (rest.front() == kEscape && kNoticeBegin.starts_with(rest.substr(0, kNoticeBegin.size()))) {
+      if (const std::size_t end = rest.find(kNoticeEnd); end != rest.npos) {
+        notices_ += rest.substr(0, end).substr(kNoticeBegin.size());
+        rest.remove_prefix(end + 1);
+        if (is_interruptible() || notices_.size() > kMaxNoticeBytes) out += print_notices();
+        continue;
+      }
+      if (rest.size() < kMaxNoticeBytes) {
+        held_ = rest;
+        break;
+      }
+    }
+    follow(rest.front(), out);
+    rest.remove_prefix(1);
+    if (!notices_.empty() && is_interruptible()) out += print_notices();
+  }
   return out + draw(block);
+}
+
+std::string Screen::finish() {
+  std::string out = erase();
+  if (!is_on_new_line()) out.append(below_ + 1, '\n');
+  forget();
+  return out + std::exchange(notices_, {});
 }
 
 void Screen::forget() {
@@ -46,18 +96,27 @@ void Screen::forget() {
 
 std::string Screen::erase() {
   if (!std::exchange(is_drawn_, false)) return {};
-  if (column_ == 0 && below_ == 0) return cat(kSaveCursor, kEraseBelow, kRestoreCursor);
+  if (is_on_new_line()) return cat(kSaveCursor, kEraseBelow, kRestoreCursor);
   if (below_ + 1 >= rows_) return {};
   // A window that has shrunk may have no row below the output.
   return cat(make_room(below_ + 1), kSaveCursor, "\033[", below_ + 1, "B\r", kEraseBelow,
              kRestoreCursor);
 }
 
+std::string Screen::print_notices() {
+  const std::string lines = std::exchange(notices_, {});
+  const std::size_t rows = rows_of(lines, columns_);
+  if (is_on_new_line() || rows == 0 || below_ + rows >= rows_) return finish() + lines;
+  owes_wrap_ = column_ == columns_;
+  // The terminal inserts rows at the cursor, and so moves the unfinished lines down.
+  return cat(make_room(below_ + rows), kSaveCursor, "\r\033[", rows, "L", lines, kRestoreCursor,
+             "\033[", rows, "B");
+}
+
 std::string Screen::draw(const std::vector<std::string>& block) {
   // One empty row separates the output from the block.
-  const std::size_t first = below_ + (column_ == 0 && below_ == 0 ? 1 : 2);
-  const bool is_inside = state_ != State::Text || missing_bytes_ > 0;
-  if (block.empty() || is_inside || is_full_screen_ || first + block.size() > rows_) return {};
+  const std::size_t first = below_ + (is_on_new_line() ? 1 : 2);
+  if (block.empty() || !is_interruptible() || first + block.size() > rows_) return {};
   is_drawn_ = true;
   owes_wrap_ = column_ == columns_;
   // A line that is too wide, as after a resize, must not wrap.

@@ -80,8 +80,9 @@ class Display {
  private:
   using Clock = std::chrono::steady_clock;
 
-  static void print_line(const std::string& text) {
-    std::fputs(cat("paceline: ", text, "\n").c_str(), stderr);
+  void print_line(const std::string& text) const {
+    const std::string line = cat("paceline: ", text);
+    std::fputs((blocks_.is_open() ? as_notice(line) : line + "\n").c_str(), stderr);
   }
 
   // If the guard is busy, the block is dropped. The next frame brings another one.

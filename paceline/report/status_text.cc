@@ -84,11 +84,17 @@ std::string time_left_words(const Json& status) {
 }
 
 std::string metric_words(const Json& status, const char* name) {
-  const auto value = number(field(status, "metrics"), name);
-  if (!value) return {};
+  const Json& metrics = field(status, "metrics");
+  const auto value = number(metrics, name);
+  if (!value) return metrics.contains(name) ? cat(name, " not finite") : "";
   char digits[32];
   std::snprintf(digits, sizeof digits, "%#.4g", *value);
   return cat(name, " ", digits);
+}
+
+std::string accuracy_words(const Json& status) {
+  const std::string of_test = metric_words(status, "test_accuracy");
+  return of_test.empty() ? metric_words(status, "accuracy") : of_test;
 }
 
 std::string speed_words(const Json& status, std::string_view per_second) {
@@ -258,7 +264,7 @@ std::string block_metrics(const Json& status, const Window& window) {
                       fixed(*speedup, 2), window.has_unicode ? "×" : "x"),
                   kSgrBold);
   }
-  line.add_cell(metric_words(status, "accuracy")).add_cell(speed_words(status, "/s"));
+  line.add_cell(accuracy_words(status)).add_cell(speed_words(status, "/s"));
   const std::string mode = text(status, "mode");
   return line.add_cell(mode.empty() ? text(status, "policy") : cat("mode ", mode), kSgrDim).str();
 }
@@ -339,20 +345,22 @@ std::vector<std::string> block_alerts(const Json& status, const Window& window, 
 // Returns true if the notice reports the same trouble as the alert, perhaps in other words.
 bool reports_alert(std::string_view notice, const Json& alert) {
   const std::string kind = text(alert, "kind");
+  const std::string what = text(alert, "text");
   const auto has = [&](std::string_view words) { return notice.find(words) != notice.npos; };
-  if (has(text(alert, "text"))) return true;
+  if (!what.empty() && has(what)) return true;
   if (kind == "checkpoint") return has("without a new checkpoint");
-  if (!notice.starts_with(cat("worker ", fixed(number(alert, "rank").value_or(-1), 0), " "))) {
-    return false;
-  }
+  // Both begin with the process: "worker 1 on laptop was lost", "coordinator is lost".
+  const std::size_t end = std::min({what.find(" on "), what.find(" was "), what.find(" has ")});
+  if (!notice.starts_with(cat(what.substr(0, end), " "))) return false;
   if (kind == "silent") return has(" has said nothing ") || has(" has been silent ");
-  return kind == "lost" && has(" is lost");
+  return kind == "lost" && (has(" is lost") || has(" is out"));
 }
 
-void remember_recent(std::deque<std::string>& recent, std::string words) {
+template <typename T>
+void remember_recent(std::deque<T>& recent, const T& entry) {
   constexpr std::size_t kMost = 128;
   if (recent.size() == kMost) recent.pop_front();
-  recent.push_back(std::move(words));
+  recent.push_back(entry);
 }
 
 }  // namespace
@@ -376,7 +384,7 @@ std::string progress_line(const Json& status) {
   if (step.empty() && speed.empty()) return {};
   return printable(
       joined_words({joined_words({progress_words(status), step, time_left_words(status),
-                                  metric_words(status, "loss"), metric_words(status, "accuracy")},
+                                  metric_words(status, "loss"), accuracy_words(status)},
                                  ", "),
                     list(status, "workers").size() > 1 ? speedup_text(status) : "",
                     joined_words({speed, join(shares)}, ": ")},
@@ -396,8 +404,7 @@ std::string status_report(const Json& status) {
   };
   std::vector<std::string> metrics;
   for (const auto& [name, value] : field(status, "metrics").items()) {
-    metrics.push_back(value.is_null() ? cat(name, " not finite")
-                                      : metric_words(status, name.c_str()));
+    metrics.push_back(metric_words(status, name.c_str()));
   }
   std::vector<std::string> shares;
   for (const char* name : {"computing", "sending", "waiting", "away"}) {
@@ -461,7 +468,8 @@ std::vector<std::string> AlertFilter::news(const Json& status) {
         notices_, [&](const std::string& each) { return reports_alert(each, alert); });
     if (notice == notices_.end()) {
       lines.push_back(cat(printable(what), fix.empty() ? "" : "\n  fix: ", printable(fix)));
-      remember_recent(printed_, what);
+      // The notice of a loss also says how the run goes on, so it is printed in any case.
+      if (text(alert, "kind") != "lost") remember_recent(printed_, alert);
       continue;
     }
     if (notice->find(fix) == std::string::npos) {
@@ -477,8 +485,8 @@ std::vector<std::string> AlertFilter::news(const Json& status) {
 }
 
 bool AlertFilter::admits(const std::string& notice) {
-  const auto alert = std::ranges::find_if(
-      printed_, [&](const std::string& what) { return !what.empty() && notice.starts_with(what); });
+  const auto alert =
+      std::ranges::find_if(printed_, [&](const Json& each) { return reports_alert(notice, each); });
   if (alert != printed_.end()) {
     printed_.erase(alert);
     return false;

@@ -45,7 +45,7 @@ class AlertFilter {
   bool has_begun_ = false;
   std::set<std::string> known_;      // This identifies the alerts of the last status.
   std::deque<std::string> notices_;  // These recent notices have not met their alert yet.
-  std::deque<std::string> printed_;  // These recent alerts have not met their notice yet.
+  std::deque<Json> printed_;         // These recent alerts have not met their notice yet.
 };
 
 }  // namespace paceline::report
