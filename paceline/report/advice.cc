@@ -23,7 +23,7 @@ const Json* straggler_of(const Json& workers) {
   for (const Json& worker : workers) {
     const double waiting = seconds_in(worker, "waiting");
     const double all = waiting + seconds_in(worker, "computing") + seconds_in(worker, "sending");
-    if (all <= 0) continue;
+    if (all <= 0 || field(worker, "present") == false) continue;
     most = std::max(most, waiting / all);
     if (waiting / all < least) std::tie(least, found) = std::pair(waiting / all, &worker);
   }
@@ -104,6 +104,11 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
     return settings.is_script
                ? "One worker trains alone: to add machines, start with `paceline run --open`."
                : "One worker trains alone: to add more, raise `cluster.workers`.";
+  }
+  const auto is_present = [](const Json& worker) { return field(worker, "present") != false; };
+  if (field(status, "phase") == "training" &&
+      std::ranges::count_if(list(status, "workers"), is_present) == 1) {
+    return "Only one worker is in the run now: the others have left, or have not joined yet.";
   }
   if (share("computing") >= kBusy) {
     return cat("The workers compute ", part("computing"),

@@ -487,6 +487,9 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   for (std::uint32_t rank = options_.config.cluster.workers; rank < stats.workers.size(); ++rank) {
     last.workers.push_back(lanes_.totals(rank));
   }
+  last.is_cut_off = !last.workers.empty() && stats.split &&
+                    stats.split->mode == protocol::Mode::Alone &&
+                    stats.split->reason.find("faster network") != std::string::npos;
   if (spent_.size() > kPeriods + 1) spent_.pop_front();
   if (spent_.size() <= kPeriods) return;
 
@@ -507,13 +510,21 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
     computing += computed;
     all += computed + sent + waited;
   }
-  if (is_steady && computing > 0 && sending > all / 2) {
+  // Now and then the run tries the other workers again.
+  const auto cut_off =
+      static_cast<std::size_t>(std::ranges::count(spent_, true, &Spent::is_cut_off));
+  if (cut_off >= kPeriods) {
+    alerts_.raise({.kind = "network",
+                   .text = "the network is the limit: one worker alone is faster than all together",
+                   .fix = "Try a larger batch or a faster network",
+                   .at = frame.seconds});
+  } else if (is_steady && computing > 0 && sending > all / 2) {
     alerts_.raise({.kind = "network",
                    .text = cat("the network is the limit: the other machines send and receive ",
                                fixed(100 * sending / all, 0), " % of the time"),
                    .fix = cat("Try ", how_to_send_less(frame.status, settings_of(stats))),
                    .at = frame.seconds});
-  } else if (sending <= all / 3) {
+  } else if (sending <= all / 3 && cut_off == 0) {
     alerts_.clear("network");
   }
 }

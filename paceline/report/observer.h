@@ -56,6 +56,7 @@ class Observer {
   struct Spent {
     double seconds = 0;
     std::vector<Timeline::Totals> workers;
+    bool is_cut_off = false;  // One worker trained alone, because the network is too slow for more.
   };
 
   void add_workers(Time now, const core::RunStats& stats);

@@ -246,6 +246,10 @@ TEST_F(ObserverTest, OnlyALastingSlowNetworkIsAnAlert) {
   EXPECT_THAT(active(), ElementsAre("network"));
   exchange(1min, 100ms);
   EXPECT_THAT(active(), IsEmpty());
+  stats_.split->mode = protocol::Mode::Alone;
+  stats_.split->reason = "worker 0 trains alone; a larger batch or a faster network would help";
+  pass(1min);
+  EXPECT_THAT(active(), ElementsAre("network"));
 }
 
 TEST_F(ObserverTest, TheNextCoordinatorGoesOn) {
