@@ -23,7 +23,7 @@ MAY_INCLUDE = {
     "sim": PURE | CODES | {"core/lockstep"},
     "net": {"base", "protocol"},
     "store": PURE | {"net"},  # It needs only net/fd.h.
-    "report": PURE | {"store"},
+    "report": PURE | {"store", "core/lockstep"},
     "page": PURE | {"report"},
     "monitor": LIVE | {"page"},
     "runtime": LIVE | {"core/push/coded", "core/lockstep"},

@@ -15,6 +15,7 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
 #include "paceline/core/decision_json.h"
+#include "paceline/page/page.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/report.h"
 #include "paceline/report/summary.h"
@@ -182,12 +183,12 @@ int cmd_report(const ReportArgs& args) {
   for (const std::string& name : args.runs) {
     const auto run = store::find_run(args.dir, name);
     if (!run) return report_error(run.error(), args.json);
-    auto summary = report::read_summary(*run);
+    const auto summary = report::read_summary(*run);
     if (!summary) return report_error(summary.error(), args.json);
     summaries.push_back(*summary);
-    runs.push_back({std::move(*summary), store::read_file(run->config()).value_or("")});
+    runs.push_back(report::read_run(*run));
   }
-  if (auto ok = store::write_file(args.output, report::report_html(runs)); !ok) {
+  if (auto ok = store::write_file(args.output, page::report_html(report::page_data(runs))); !ok) {
     return report_error(ok.error(), args.json);
   }
   if (args.json) {

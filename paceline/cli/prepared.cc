@@ -8,6 +8,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/python.h"
+#include "paceline/page/page.h"
 #include "paceline/report/report.h"
 #include "paceline/runtime/process.h"
 #include "paceline/runtime/run_process.h"
@@ -59,8 +60,10 @@ report::Json summary_of(const Prepared& run, const runtime::LaunchResult& result
 
 Result<store::RunFolder> write_results(const Prepared& run, const runtime::LaunchResult& result,
                                        const report::Json& summary, const std::string& report) {
-  const std::vector<report::ReportRun> runs{{summary, store::to_toml(run.config)}};
-  const std::string html = report::report_html(runs);
+  report::ReportRun shown = report::read_run(result.folder);  // The Monitor has saved its history.
+  shown.summary = summary;
+  shown.config_toml = store::to_toml(run.config);
+  const std::string html = page::report_html(report::page_data({&shown, 1}));
   const std::string text = report::summary_text(summary);
   const store::RunFolder folder = folder_of_the_model(result);
   // The run's own folder may still take a small file, which then names the model.

@@ -2,12 +2,12 @@
 set(commands barrier_searches* cmd_* code_* commands.h comparison_report* laboratory.* program.cc run_counter.* training.*)
 
 # Cluster files, comparisons and advice are as pure as the simulator.
-paceline_module(compare DEPS sim EXCEPT ${commands} *main.cc LINK nlohmann_json::nlohmann_json TEST_SOURCES cluster_fuzz.cc)
+paceline_module(compare DEPS sim report EXCEPT ${commands} *main.cc LINK nlohmann_json::nlohmann_json TEST_SOURCES cluster_fuzz.cc)
 if(TARGET compare_test)
   target_compile_definitions(compare_test PRIVATE PACELINE_CORPUS="${PROJECT_SOURCE_DIR}/tests/corpus")
 endif()
 
-paceline_module(lab DEPS cli compare native ONLY ${commands} LINK $<BUILD_INTERFACE:Eigen3::Eigen>)
+paceline_module(lab DEPS cli compare native page ONLY ${commands} LINK $<BUILD_INTERFACE:Eigen3::Eigen>)
 
 paceline_program(paceline-lab main.cc)
 target_link_libraries(paceline-lab PRIVATE paceline_lab)

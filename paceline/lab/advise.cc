@@ -63,6 +63,7 @@ class Race {
     experiment_.seeds = seeds;
     Comparison comparison = *compare(experiment_, machine_);  // The spellings have been checked.
     experiment_.first_seed += seeds;
+    experiment_.history = false;  // A report shows only the first seed.
     for (FailedPolicy& each : comparison.failed) {
       drop(each.policy);
       outcomes_.erase(each.policy);

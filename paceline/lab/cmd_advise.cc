@@ -56,7 +56,7 @@ Result<Advised> advised(const AdviseArgs& args, const Laboratory& laboratory) {
   for (const std::string& policy : policies) experiment->candidates.push_back({.policy = policy});
   complete_for_advice(*experiment, args.train);
   if (args.target) experiment->training->run.evaluation.target_accuracy = args.target;
-  experiment->timeline = !args.report.empty();
+  experiment->history = !args.report.empty();
   if (!args.report.empty()) {
     if (auto ok = check_writable(args.report); !ok) return fail(ok.error());
   }

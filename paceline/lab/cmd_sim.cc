@@ -151,7 +151,7 @@ Result<Comparison> simulate(const SimArgs& args, const Laboratory& laboratory,
   const auto workers = static_cast<std::uint32_t>(experiment->cluster.workers.size());
   const auto spellings = spellings_of(experiment->candidates, workers);
   if (!spellings) return fail(in_compare(spellings.error()));
-  experiment->timeline = !args.report.empty();
+  experiment->history = !args.report.empty();
   if (!args.report.empty()) {
     if (auto ok = check_writable(args.report); !ok) return fail(ok.error());
   }

@@ -11,6 +11,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/core/push/coded/library.h"
+#include "paceline/lab/sim_observer.h"
 #include "paceline/sim/simulate.h"
 
 namespace paceline::lab {
@@ -57,35 +58,24 @@ Result<Spelling> read_spelling(std::string_view text) {
   return spelling;
 }
 
-// Writes down what the workers of a run did.
+// Writes down the pushes of a run.
 class Recorder final : public sim::Observer {
  public:
-  // Either pointer may be null.
-  Recorder(std::uint32_t workers, Timeline* timeline, std::vector<PushRecord>* pushes)
-      : timeline_(timeline), pushes_(pushes), since_(workers) {}
+  explicit Recorder(std::vector<PushRecord>* pushes) : pushes_(pushes) {}
 
-  void came_back(WorkerId worker, Time at) override { since_[worker.value] = at; }
   void released(const PushId& push, Time at) override {
-    close(push.worker, Segment::Kind::Wait, at);
-    if (pushes_ == nullptr) return;
     open_[push] = {.worker = push.worker.value,
                    .step = push.step,
                    .start = to_seconds(at),
                    .version = version_};
   }
-  void computing(WorkerId worker, Time at) override { close(worker, Segment::Kind::Pull, at); }
-  void computed(WorkerId worker, Time at) override { close(worker, Segment::Kind::Compute, at); }
   void pushed(const PushId& push, Time at) override {
-    close(push.worker, Segment::Kind::Push, at);
     const auto open = open_.find(push);
     if (open == open_.end()) return;
     open->second.end = to_seconds(at);
     open->second.staleness = version_ - open->second.version;
   }
   void updated(std::span<const PushId> pushes, Time at) override {
-    if (timeline_ != nullptr && pushes.size() > 1 && !is_full()) {
-      timeline_->barriers.push_back(to_seconds(at));
-    }
     for (const PushId& push : pushes) {
       const auto open = open_.find(push);
       if (open == open_.end()) continue;
@@ -99,7 +89,6 @@ class Recorder final : public sim::Observer {
 
   // Appends the pushes that were never applied, because they were dropped or the run ended first.
   void finish() {
-    if (pushes_ == nullptr) return;
     const auto applied = static_cast<std::ptrdiff_t>(pushes_->size());
     for (const auto& [push, record] : open_) {
       if (record.end > 0) pushes_->push_back(record);
@@ -109,22 +98,8 @@ class Recorder final : public sim::Observer {
   }
 
  private:
-  bool is_full() const {
-    const std::size_t shown = std::min<std::size_t>(since_.size(), kTimelineWorkers);
-    return timeline_->segments.size() >= kTimelineSegments * shown;
-  }
-
-  void close(WorkerId worker, Segment::Kind kind, Time at) {
-    if (timeline_ == nullptr) return;
-    const std::optional<Time> since = std::exchange(since_[worker.value], at);
-    if (!since || *since == at || is_full() || worker.value >= kTimelineWorkers) return;
-    timeline_->segments.push_back({worker.value, kind, to_seconds(*since), to_seconds(at)});
-  }
-
-  Timeline* timeline_;
   std::vector<PushRecord>* pushes_;
-  std::vector<std::optional<Time>> since_;  // [workers]; null: not released yet
-  std::map<PushId, PushRecord> open_;       // These pushes are not applied yet.
+  std::map<PushId, PushRecord> open_;  // These pushes are not applied yet.
   Version version_ = 0;
 };
 
@@ -154,7 +129,7 @@ class Job {
       : experiment_(experiment), machine_(machine), candidate_(candidate), seed_(seed) {}
 
   // Either pointer may be null.
-  Result<Outcome> run(Timeline* timeline, std::vector<PushRecord>* pushes) {
+  Result<Outcome> run(report::Json* history, std::vector<PushRecord>* pushes) {
     Sources sources;
     if (experiment_.training) {
       auto made = experiment_.training->make(seed_);
@@ -170,17 +145,21 @@ class Job {
     }
     const sim::Scenario scenario = scenario_with(sources);
     std::optional<Recorder> observer;
-    if (timeline != nullptr || pushes != nullptr) {
-      observer.emplace(scenario.run.workers, timeline, pushes);
-    }
+    if (pushes != nullptr) observer.emplace(pushes);
     Sha256 hash;
-    const sim::SimOptions options = options_with(sources, observer ? &*observer : nullptr, hash);
+    sim::SimOptions options = options_with(sources, observer ? &*observer : nullptr, hash);
+    SimObserver frames({.policy = experiment_.candidates[candidate_].policy,
+                        .seconds = experiment_.seconds,
+                        .is_trained = experiment_.training.has_value(),
+                        .is_compared = experiment_.candidates.size() > 1});
+    if (history != nullptr) options.tap = std::bind_front(&SimObserver::see, &frames);
 
     const double began = machine_.processor_seconds();
     const sim::SimResult result = sim::run(scenario, options);
     const double took = machine_.processor_seconds() - began;
     if (auto failed = failure_of(result); !failed) return fail(failed.error());
     if (observer) observer->finish();
+    if (history != nullptr) *history = frames.finish(result.ended, result.stats);
     Outcome outcome = outcome_of(result, scenario.run);
     outcome.compute_seconds = took;
     if (is_first()) outcome.decisions_sha256 = hash.hex();
@@ -466,10 +445,10 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
     const std::size_t c = i / experiment.seeds;
     const std::size_t s = i % experiment.seeds;
     PolicyOutcome& policy = comparison.policies[c];
-    Timeline* const timeline = experiment.timeline && s == 0 ? &policy.timeline : nullptr;
+    auto* const history = experiment.history && s == 0 ? &policy.history : nullptr;
     auto* const pushes = experiment.pushes && s == 0 ? &policy.pushes : nullptr;
     Job job(experiment, machine, c, experiment.first_seed + s);
-    auto outcome = job.run(timeline, pushes);
+    auto outcome = job.run(history, pushes);
     if (outcome) {
       policy.outcomes[s] = std::move(*outcome);
     } else {

@@ -17,32 +17,11 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/core/worker/gradient_source.h"
 #include "paceline/lab/cluster_spec.h"
+#include "paceline/report/json_field.h"
 
 // The laboratory runs one cluster under several policies, each with several seeds. It uses the
 // roles and policies of a live run, on virtual time.
 namespace paceline::lab {
-
-// A segment says what a worker did, in virtual seconds since the first release.
-struct Segment {
-  enum class Kind : std::uint8_t {
-    Pull,     // The parameters are on their way.
-    Compute,  // The worker computes a gradient.
-    Push,     // The push is on its way to the servers.
-    Wait,     // The worker waits for its release.
-  };
-  std::uint32_t worker = 0;
-  Kind kind = Kind::Compute;
-  double begin = 0;
-  double end = 0;
-};
-
-// A timeline keeps the beginning of a run for pictures.
-struct Timeline {
-  std::vector<Segment> segments;  // They are sorted by their ends.
-  std::vector<double> barriers;   // A barrier is an update of more than one push.
-};
-inline constexpr std::uint32_t kTimelineWorkers = 16;  // A timeline shows only the first workers.
-inline constexpr std::size_t kTimelineSegments = 100;
 
 // The times of a push are virtual seconds since the first release.
 struct PushRecord {
@@ -90,7 +69,7 @@ struct Outcome {
 struct PolicyOutcome {
   std::string policy;              // It spells out every option.
   std::vector<Outcome> outcomes;   // Each seed has one.
-  Timeline timeline;               // It shows the first seed.
+  report::Json history;            // The page shows this of the first seed.
   std::vector<PushRecord> pushes;  // The first seed's applied pushes come first, in order.
 };
 
@@ -158,8 +137,8 @@ struct Experiment {
   std::uint64_t first_seed = 1;
   std::uint64_t seeds = 1;
   std::optional<Training> training;
-  bool timeline = false;  // It asks for PolicyOutcome::timeline.
-  bool pushes = false;    // It asks for PolicyOutcome::pushes.
+  bool history = false;  // It asks for PolicyOutcome::history.
+  bool pushes = false;   // It asks for PolicyOutcome::pushes.
   // If it is set, it gets each line of decisions.jsonl of each candidate's first seed.
   std::function<void(std::size_t candidate, std::string_view line)> decisions;
   // If it is set, each run's thread reports the share of its run that it did since the last call.

@@ -129,8 +129,8 @@ TEST(Compare, ASeedIsThatOfTheSpeedsAndOfTheBatches) {
 
 TEST(Compare, ABarrierIsAnUpdateOfMoreThanOne) {
   Experiment experiment = plain({"asp"});
-  experiment.timeline = true;
-  EXPECT_TRUE(compared(experiment).policies[0].timeline.barriers.empty());
+  experiment.history = true;
+  EXPECT_TRUE(compared(experiment).policies[0].history.at("timeline").at("barriers").empty());
 }
 
 TEST(Compare, DependsOnTheExperimentAlone) {
@@ -159,26 +159,24 @@ TEST(Compare, TheHashIsOfTheLinesOfTheFirstSeed) {
   }
 }
 
-TEST(Compare, ForgetsNothingOfAWorkersTime) {
-  Experiment experiment = plain({"bsp"});
-  experiment.cluster.network.latency = 0.01;
-  experiment.timeline = true;
-  const Comparison comparison = compared(experiment);
-  const Timeline& timeline = comparison.policies[0].timeline;
-  std::map<std::uint32_t, double> ended;
-  std::map<std::uint32_t, Segment::Kind> last;
-  for (const Segment& segment : timeline.segments) {
-    EXPECT_LT(segment.begin, segment.end);
-    if (ended.contains(segment.worker)) {
-      EXPECT_DOUBLE_EQ(segment.begin, ended[segment.worker]);
-      EXPECT_NE(segment.kind, last[segment.worker]);
-    }
-    ended[segment.worker] = segment.end;
-    last[segment.worker] = segment.kind;
-  }
-  EXPECT_EQ(ended.size(), 4U);
+// Returns the seconds that the report shows for a worker.
+double shown(const PolicyOutcome& policy, std::size_t worker, const char* occupation) {
+  return policy.history.at("status").at("workers").at(worker).at("seconds").at(occupation);
+}
 
-  EXPECT_GT(timeline.barriers.size(), 20U) << "those of the part that is kept";
+TEST(Compare, TheLanesAgreeWithTheMeasuredWaits) {
+  Experiment experiment = plain({"bsp", "ssp:3", "elastic_bsp", "asp"});
+  experiment.cluster.network.latency = 0.01;
+  experiment.steps.reset();  // Nobody runs out of samples, which wait_share does not count.
+  experiment.seconds = 100;
+  experiment.history = true;
+  for (const PolicyOutcome& policy : compared(experiment).policies) {
+    for (std::size_t w = 0; w < 4; ++w) {
+      const double waited = shown(policy, w, "waiting");
+      EXPECT_NEAR(waited, 100 * policy.outcomes[0].wait_share[w], 1e-6) << policy.policy;
+      EXPECT_NEAR(shown(policy, w, "computing") + shown(policy, w, "sending") + waited, 100, 1e-6);
+    }
+  }
 }
 
 TEST(Compare, WhoWasGoneDidNotWait) {
@@ -187,13 +185,10 @@ TEST(Compare, WhoWasGoneDidNotWait) {
                                             {.joins = 40}};
   experiment.seconds = 60;
   experiment.steps.reset();
-  experiment.timeline = true;
-  const Timeline timeline = compared(experiment).policies[0].timeline;
-  for (const Segment& segment : timeline.segments) {
-    if (segment.worker != 0) continue;
-    EXPECT_TRUE(segment.end <= 3.5 || segment.begin >= 40)
-        << segment.begin << " to " << segment.end;
-  }
+  experiment.history = true;
+  const PolicyOutcome policy = compared(experiment).policies[0];
+  EXPECT_NEAR(shown(policy, 0, "away"), 36.5, 0.5);
+  EXPECT_NEAR(shown(policy, 0, "waiting"), 0, 0.5);
 }
 
 TEST(Compare, ALinkCostsTimeAndBytesAreThoseOfTheModel) {

@@ -6,8 +6,8 @@
 
 namespace paceline::lab {
 
-// Renders a comparison as one self-contained HTML page, with a timeline for each policy. The page's
-// size is bounded.
+// Returns the page of a comparison. Its curves and lanes are those of each policy's first seed, and
+// its results are means over the seeds.
 std::string comparison_html(const Comparison& comparison);
 
 }  // namespace paceline::lab

@@ -60,7 +60,7 @@ int run_laboratory(int argc, char** argv, Laboratory laboratory) {
         with_laboratory(
             {{"--compare POLICIES", sim.compare, &sim.compare},
              {"--decisions FILE", "Every decision of the first seed, a line each", &sim.decisions},
-             {"--report FILE", "One HTML file with curves and timelines", &sim.report}},
+             {"--report FILE", "One HTML file with curves and lanes", &sim.report}},
             sim),
         [&] { return cmd_sim(sim, laboratory); }},
        {"advise", "paceline advise --cluster one_slow_of_eight", doc_of("advise"),

@@ -22,8 +22,8 @@ class LockstepLane final : public Lane {
       if (rounds_.empty()) rest(now, Occupation::Computing);
       if (rounds_.size() >= kMaxRounds) rounds_.pop_front();
       const bool is_whole = assign->mode == protocol::Mode::Whole;
-      rounds_.push_back({assign->round, core::lockstep::merges(assign->mode),
-                         is_whole ? assign->parts.size() : assign->steps, now});
+      rounds_.push_back(
+          {assign->round, assign->mode, is_whole ? assign->parts.size() : assign->steps, now});
       has_trained_ = true;
     } else if (const auto* commit = std::get_if<protocol::Commit>(&message)) {
       // Under a code, the others may have the mean before this worker has sent anything.
@@ -50,30 +50,36 @@ class LockstepLane final : public Lane {
     }
   }
 
+  // Pieces travel during the backward pass, and a small model has only one. So the last step says
+  // best when the computation ends.
   void guess(Time now) override {
-    if (!exchange_) return;
-    if (exchange_->is_merge) return show_merge(now, exchange_->first);
-    // Pieces travel during the backward pass, so they do not show when the computation ends.
-    const bool is_notable = upload_ > step_ / 20;
-    const Time pushed = exchange_->arrived ? *exchange_->arrived - upload_
-                        : is_notable       ? since_ + step_
-                                           : now;
-    show(pushed, exchange_->committed ? *exchange_->committed + download_ : now, now);
+    if (exchange_ && exchange_->is_merge) {
+      show_merge(now, exchange_->first);
+      return;
+    }
+    const Time pushed = upload_ > step_ / 20 ? since_ + step_ : now;
+    if (exchange_) {
+      return show(exchange_->arrived ? *exchange_->arrived - upload_ : pushed,
+                  exchange_->committed ? *exchange_->committed + download_ : now, now);
+    }
+    if (rounds_.empty() || !core::lockstep::exchanges_gradients(rounds_.front().mode)) return;
+    if (pushed < now) begin(Occupation::Sending, pushed);
+    if (const Time late = pushed + 2 * upload_; late < now) begin(Occupation::Computing, late);
   }
 
  private:
   static constexpr std::size_t kMaxRounds = 16;
   struct Round {
     std::uint64_t number;
-    bool is_merged;
+    protocol::Mode mode;
     std::uint64_t steps;  // The worker makes so many.
     Time assigned;
   };
   struct Exchange {
     protocol::ExchangeId id;
     bool is_merge = false;
-    Time first{};                      // The worker's first piece arrived then,
-    std::optional<Time> arrived = {};  // and its last one then.
+    Time first{};                      // The worker began to send by then,
+    std::optional<Time> arrived = {};  // and its last piece arrived then.
     std::optional<Time> committed = {};
   };
 
@@ -94,15 +100,18 @@ class LockstepLane final : public Lane {
     if (from < to && to < now) begin(Occupation::Computing, to);
   }
 
-  // The worker stands still only if its next round ends before the merged model is there.
-  void show_merge(Time now, Time pushed) {
+  // The worker stands still only if its next round ends before the merged model is there. Returns
+  // that round if it has ended.
+  std::optional<std::uint64_t> show_merge(Time now, Time pushed) {
     const auto next = std::ranges::find_if(
         rounds_, [&](const Round& round) { return round.number > exchange_->id.round; });
-    if (next == rounds_.end()) return show(pushed, now, now);
-    if (step_ == Duration{}) return;
+    if (next == rounds_.end()) show(pushed, now, now);
+    if (next == rounds_.end() || step_ == Duration{}) return std::nullopt;
     if (next->assigned > pushed) show(pushed, next->assigned, now);
     const double busy = std::min(to_seconds(step_) * static_cast<double>(next->steps), 1e9);
-    show(std::max(pushed, next->assigned) + from_seconds(busy), now, now);
+    const Time ended = std::max(pushed, next->assigned) + from_seconds(busy);
+    show(ended, now, now);
+    return ended < now ? std::optional(next->number) : std::nullopt;
   }
 
   void take(Time now, const protocol::Piece& piece) {
@@ -111,10 +120,11 @@ class LockstepLane final : public Lane {
     if (exchange_ && exchange_->id != piece.exchange) {  // A step may have several exchanges.
       guess(now);
       earlier_waits_ += waited();
+      ++earlier_exchanges_;
       begin(Occupation::Computing, since_ = exchange_->committed.value_or(now));
       exchange_.reset();
     }
-    if (!exchange_) exchange_ = {piece.exchange, round->is_merged, now};
+    if (!exchange_) exchange_ = {piece.exchange, core::lockstep::merges(round->mode), now};
     if (piece.index == 0 || piece.index == core::lockstep::kCodeWord) exchange_->arrived = now;
   }
 
@@ -125,29 +135,44 @@ class LockstepLane final : public Lane {
 
   void take(Time now, const protocol::Report& report) {
     if (report.step_nanoseconds > 0) step_ = reported(report.step_nanoseconds);
-    if (exchange_ && exchange_->id.round <= report.released) {
-      const bool is_measured = exchange_->id.round == report.finished && exchange_->committed;
-      is_measured ? end_exchange(now, reported(report.exchange_nanoseconds)) : guess(now);
-      exchange_.reset();
-      earlier_waits_ = {};
-      begin(Occupation::Computing, now);
-      if (!is_measured) since_ = now;
+    const bool had_exchange = exchange_ && exchange_->id.round <= report.released;
+    if (had_exchange) end_exchange(now, report);
+    const auto is_over = [&](const Round& round) { return round.number <= report.released; };
+    // Under a code a worker may finish a step without sending anything.
+    if (std::erase_if(rounds_, is_over) > 0 && !had_exchange && !exchange_) {
+      begin(Occupation::Computing, since_ = now);
     }
-    std::erase_if(rounds_, [&](const Round& round) { return round.number <= report.released; });
     if (rounds_.empty()) rest(now, Occupation::Waiting);
   }
 
-  void end_exchange(Time now, Duration took) {
-    if (exchange_->is_merge) {
+  void end_exchange(Time now, const protocol::Report& report) {
+    const Duration took = reported(report.exchange_nanoseconds);
+    std::optional<std::uint64_t> pushed;  // The worker pushes this round now.
+    if (exchange_->id.round != report.finished || !exchange_->committed) {
+      guess(now);
       since_ = now;
-      return show_merge(now, std::min(exchange_->first, now - took));
+    } else if (exchange_->is_merge) {
+      pushed = show_merge(now, std::min(exchange_->first, now - took));
+      since_ = now;
+    } else {
+      split_exchange(now, took);
     }
+    begin(Occupation::Computing, since_);
+    exchange_.reset();
+    if (pushed && *pushed > report.released) exchange_ = {{*pushed}, true, now};
+    earlier_waits_ = {};
+    earlier_exchanges_ = 0;
+  }
+
+  void split_exchange(Time now, Duration took) {
     // Nobody measures the two directions apart. The mean cannot have arrived after the Report.
     const Time committed = *exchange_->committed;
-    const Duration sending = std::max(took - waited() - earlier_waits_, Duration{});
+    const Duration sending =
+        std::max(took - waited() - earlier_waits_, Duration{}) / (earlier_exchanges_ + 1);
     download_ = std::min(sending / 2, now - committed);
     upload_ = sending - download_;
     const Time arrived = std::min(exchange_->arrived.value_or(committed), committed);
+    begin(Occupation::Computing, since_);  // A guess may have begun the upload too early.
     show(std::max(arrived - upload_, since_), committed + download_, now);
     since_ = committed + download_;
   }
@@ -158,6 +183,7 @@ class LockstepLane final : public Lane {
     state_ = idle();
     since_ = now;
     earlier_waits_ = {};
+    earlier_exchanges_ = 0;
     has_trained_ = false;
   }
 
@@ -165,7 +191,8 @@ class LockstepLane final : public Lane {
   std::optional<Exchange> exchange_;
   Occupation state_ = Occupation::Away;  // The worker does this outside an exchange.
   Time since_{};                         // Its step began then.
-  Duration earlier_waits_{};             // It has waited so long in other exchanges of the step.
+  std::int64_t earlier_exchanges_ = 0;   // The step had so many other exchanges,
+  Duration earlier_waits_{};             // and waited so long in them.
   bool has_trained_ = false;             // It has had a round in this epoch.
   // The last step and its exchange took so long.
   Duration step_{};

@@ -23,6 +23,8 @@ class PolicyLane final : public Lane {
 
   void on_sent(Time now, const protocol::Message& message) override {
     if (const auto* lease = std::get_if<protocol::Lease>(&message)) {
+      supplied_ = lease->samples.first;
+      for (const protocol::Range& range : lease->samples.ranges) supplied_ += range.count;
       if (lease->round.step > leased_.step) leased_before_ = leased_;
       if (lease->round.step >= leased_.step) leased_ = lease->round;
     } else if (const auto* flush = std::get_if<protocol::Flush>(&message)) {
@@ -52,10 +54,11 @@ class PolicyLane final : public Lane {
     const bool is_held = held_ && released_ && held_->step == released_->step;
     const bool has_begun = !released_ || (stepped_ && stepped_->step >= released_->step);
     const Time usual_end = stepped_ ? stepped_->at + computed_ + computed_ / 2 : Time{};
-    if (stepped_ && goes_on_ && (now < usual_end || (has_begun && !is_ahead() && !is_held))) {
+    if (stepped_ && goes_on_ && !needs_merge_ && used_ < supplied_ &&
+        (now < usual_end || (has_begun && !is_ahead() && !is_held))) {
       return begin(Occupation::Computing, stepped_->at);
     }
-    if (has_begun && !is_in_new_round()) return show(now, now, now);
+    if (has_begun && !is_resumed()) return show(now, now, now);
     const Time end = is_held ? held_->at : now;
     show(std::min(released_->at + pull_, end), end, now);
   }
@@ -73,8 +76,9 @@ class PolicyLane final : public Lane {
 
   // The worker is in a round that it has begun before its release.
   bool is_ahead() const { return released_ && stepped_->step > released_->step; }
-  bool is_in_new_round() const {
-    return released_ && stepped_ && goes_on_ && released_->at > stepped_->at &&
+  // The worker stood still in a round until its release.
+  bool is_resumed() const {
+    return released_ && stepped_ && goes_on_ && released_->at > stepped_->at && !is_ahead() &&
            !(held_ && held_->step == released_->step);
   }
 
@@ -95,13 +99,15 @@ class PolicyLane final : public Lane {
   void take(Time now, const protocol::Progress& progress) {
     // A push may be complete before its Progress comes, by another link.
     const Time end = held_ && held_->step == progress.step ? held_->at : now;
-    computed_ = reported(progress.compute_nanoseconds);
-    Time from = end - computed_;
+    Time from = end - reported(progress.compute_nanoseconds);
+    const bool has_computed = from < end;  // A flushed worker may only push.
+    if (has_computed) computed_ = end - from;
     // What lies between two local steps belongs to them, unless the worker says that it has waited.
     if (stepped_ && goes_on_) {
       from = std::min(from, stepped_->at + reported(progress.waited_nanoseconds));
     }
-    if (released_ && released_->step == progress.step && progress.local_steps == 1) {
+    if (released_ && released_->step == progress.step && has_computed &&
+        (!stepped_ || stepped_->at <= released_->at)) {
       pull_ = std::max(from - released_->at, Duration{});
     }
     // Before its release a worker has no parameters, however late its Progress is.
@@ -115,13 +121,16 @@ class PolicyLane final : public Lane {
     }
     begin(Occupation::Computing, std::max(from, changes_.empty() ? from : changes_.front().at));
     std::erase_if(changes_, [&](const Change& change) { return change.at <= end; });
-    if (!released_ && end == now) after = Occupation::Sending;
+    if (!released_ && end == now)
+      after = Occupation::Sending;  // It began under another coordinator.
     changes_.insert(changes_.begin(), {after, end});
     stepped_ = {progress.step, end};
+    used_ = progress.samples;
     const protocol::Round& round = leased_.step == progress.step ? leased_ : leased_before_;
     const bool is_last = round.length == 0 ? flushed_ && *flushed_ >= progress.step
                                            : progress.local_steps >= round.length;
     goes_on_ = !is_last || (leased_.step > progress.step && leased_.merge_after > 0);
+    needs_merge_ = is_ahead() && round.length > 0 && progress.local_steps >= round.merge_after;
   }
 
   void forget(Time now) override {
@@ -130,7 +139,7 @@ class PolicyLane final : public Lane {
     leased_ = leased_before_ = {};
     flushed_.reset();
     holders_ = 0;
-    goes_on_ = false;
+    goes_on_ = needs_merge_ = false;
   }
 
   std::vector<Change> changes_;  // They are in order, from the end of the last computation on.
@@ -141,9 +150,12 @@ class PolicyLane final : public Lane {
   protocol::Round leased_;
   protocol::Round leased_before_;
   std::optional<Step> flushed_;
-  bool goes_on_ = false;  // Another local step follows the last one without a release.
-  Duration pull_{};       // The last parameters took so long to arrive,
-  Duration computed_{};   // and the last step took so long.
+  std::uint64_t supplied_ = 0;  // The worker has got so many samples,
+  std::uint64_t used_ = 0;      // and has used so many.
+  bool goes_on_ = false;        // Another local step follows the last one without a release.
+  bool needs_merge_ = false;    // That step must first wait for the merged model.
+  Duration pull_{};             // The last parameters took so long to arrive,
+  Duration computed_{};         // and the last step took so long.
 };
 
 }  // namespace

@@ -3,35 +3,15 @@
 #include <algorithm>
 #include <set>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
-#include "paceline/report/chart.h"
+#include "paceline/report/history.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 
 namespace paceline::report {
 namespace {
-
-constexpr std::string_view kStyle = R"(
-:root { --page: #ffffff; }
-@media screen and (prefers-color-scheme: dark) { :root { --page: #14171a; } }
-body { margin: 0 auto; padding: 1.5rem; max-width: 78rem; background: var(--page);
-  color: var(--ink); font: 15px/1.5 system-ui, sans-serif; }
-h1 { font-size: 1.5rem; margin: 0 0 .2rem; } h2 { font-size: 1.1rem; margin: 2rem 0 .6rem; }
-p { margin: .2rem 0; color: var(--dim); }
-.scroll { overflow-x: auto; } table { border-collapse: collapse; font-variant-numeric: tabular-nums; }
-th, td { padding: .35rem .8rem .35rem 0; text-align: left; border-bottom: 1px solid var(--line);
-  white-space: nowrap; } th { color: var(--dim); font-weight: 500; }
-.legend { display: flex; flex-wrap: wrap; gap: .3rem 1.2rem; margin: .8rem 0 0; }
-.legend i { display: inline-block; width: .8rem; height: .8rem; border-radius: 2px;
-  margin-right: .4rem; vertical-align: -1px; background: var(--c); }
-.charts { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(100%, 30rem), 1fr));
-  gap: 1rem; margin-top: 1rem; }
-svg { width: 100%; height: auto; border-radius: 8px; }
-h1, h2 { overflow-wrap: anywhere; }
-pre { background: var(--card); padding: 1rem; border-radius: 8px; overflow-x: auto; }
-summary { cursor: pointer; }
-)";
 
 // ---- what each run is called: its policy, and what tells it from the others ----
 
@@ -40,22 +20,24 @@ std::string policy_of(const Json& summary) {
   return policy.empty() ? "split batches" : policy;
 }
 
-std::vector<std::string> names_of(std::span<const ReportRun> runs) {
-  const auto named = [&](auto name) {
-    std::vector<std::string> names;
-    for (const ReportRun& run : runs) names.push_back(name(run.summary));
-    return names;
-  };
-  const auto differ = [](const std::vector<std::string>& names) {
-    return std::set(names.begin(), names.end()).size() == names.size();
-  };
-  const auto policy = named(policy_of);
-  if (differ(policy)) return policy;
-  const auto seeded = named([](const Json& s) {
-    return cat(policy_of(s), ", seed ", fixed(number(s, "seed").value_or(0), 0));
-  });
-  if (differ(seeded)) return seeded;
-  return named([](const Json& s) { return text(s, "run"); });
+std::string name_of(const ReportRun& run) {
+  return run.name.empty() ? text(run.summary, "run") : run.name;
+}
+
+std::vector<std::string> labels_of(std::span<const ReportRun> runs) {
+  std::vector<std::string> labels;
+  for (const bool with_seed : {false, true}) {
+    labels.clear();
+    for (const ReportRun& run : runs) {
+      const std::string seed = fixed(number(run.summary, "seed").value_or(0), 0);
+      labels.push_back(!run.summary.is_object() ? name_of(run)
+                       : with_seed              ? cat(policy_of(run.summary), ", seed ", seed)
+                                                : policy_of(run.summary));
+    }
+    if (std::set(labels.begin(), labels.end()).size() == labels.size()) return labels;
+  }
+  std::ranges::transform(runs, labels.begin(), name_of);
+  return labels;
 }
 
 // ---- the table ----
@@ -249,125 +231,26 @@ std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> run
   return rows;
 }
 
-std::string table_of(std::span<const ReportRun> runs, std::span<const std::string> names) {
-  std::string out = "<div class=\"scroll\"><table><tr><th></th>";
-  for (const std::string& name : names) out += cat("<th>", escape_html(name), "</th>");
-  for (const auto& cells : metric_rows(runs)) {
-    out += cat("</tr>\n<tr><th>", cells.front(), "</th>");
-    for (std::size_t i = 1; i < cells.size(); ++i) {
-      out += cat("<td>", escape_html(cells[i]), "</td>");
-    }
-  }
-  return out + "</tr>\n</table></div>\n";
-}
-
-// ---- the drawings ----
-
-std::vector<Series> curves(std::span<const ReportRun> runs, std::span<const std::string> names,
-                           const char* x, const char* y) {
-  std::vector<Series> out;
-  for (std::size_t i = 0; i < runs.size(); ++i) {
-    Series series{.name = names[i], .points = {}};
-    for (const Json& point : list(runs[i].summary, "accuracy")) {
-      const auto at = number(point, x);
-      const auto value = number(point, y);
-      if (at && value) series.points.emplace_back(*at, *value);
-    }
-    std::ranges::stable_sort(series.points, {}, [](const auto& point) { return point.first; });
-    out.push_back(std::move(series));
-  }
-  return out;
-}
-
-std::vector<Bars> by_worker(std::span<const ReportRun> runs, std::span<const std::string> names,
-                            const char* what) {
-  std::vector<Bars> out;
-  for (std::size_t i = 0; i < runs.size(); ++i) {
-    Bars bars{.name = names[i], .values = {}};
-    for (const Json& value : list(runs[i].summary, what)) {
-      if (bars.values.size() < kWorkersShown) bars.values.push_back(as_number(value));
-    }
-    out.push_back(std::move(bars));
-  }
-  return out;
-}
-
-std::vector<std::string> worker_names(std::span<const Bars> bars) {
-  std::size_t count = 0;
-  for (const Bars& one : bars) count = std::max(count, one.values.size());
-  std::vector<std::string> out;
-  for (std::size_t i = 0; i < count; ++i) out.push_back(cat("worker ", i));
-  return out;
-}
-
-// The chart shows shares of the pushes, so that runs of different length compare. Its last bar
-// holds all larger values.
-constexpr std::size_t kStalenessShown = 40;
-
-std::string staleness_chart(std::span<const ReportRun> runs, std::span<const std::string> names) {
-  std::vector<Bars> all;
-  std::size_t groups = 0;
-  for (std::size_t i = 0; i < runs.size(); ++i) {
-    std::vector<std::optional<double>> counts(kStalenessShown + 1);
-    double total = 0;
-    for (const Json& row : list(runs[i].summary, "staleness_histogram")) {
-      if (!row.is_array() || row.size() != 2) continue;
-      const double versions = as_number(row[0]).value_or(-1);
-      const double pushes = as_number(row[1]).value_or(0);
-      if (versions < 0 || pushes < 0) continue;
-      const auto at =
-          static_cast<std::size_t>(std::min(versions, static_cast<double>(kStalenessShown)));
-      counts[at] = counts[at].value_or(0) + pushes;
-      total += pushes;
-      groups = std::max(groups, at + 1);
-    }
-    for (auto& count : counts) {
-      if (count) count = *count / total;
-    }
-    all.push_back({.name = names[i], .values = std::move(counts)});
-  }
-  std::vector<std::string> labels;
-  for (std::size_t g = 0; g < groups; ++g) {
-    labels.push_back(g == kStalenessShown ? cat(g, "+") : cat(g));
-  }
-  return bar_chart({.title = "Staleness of the pushes that were applied",
-                    .x = "versions",
-                    .y = "share",
-                    .y_percent = true},
-                   labels, all);
-}
-
-std::optional<double> common_target(std::span<const ReportRun> runs) {
-  const auto target = number(runs.front().summary, "target_accuracy");
-  const bool common = std::ranges::all_of(
-      runs, [&](const ReportRun& run) { return number(run.summary, "target_accuracy") == target; });
-  return common ? target : std::nullopt;
-}
-
-std::string charts(std::span<const ReportRun> runs, std::span<const std::string> names) {
-  const auto target = common_target(runs);
-  const auto shares = by_worker(runs, names, "wait_share");
-  const auto steps = by_worker(runs, names, "steps");
-  std::string out = "<div class=\"legend\">";
-  for (std::size_t i = 0; i < names.size(); ++i) {
-    out +=
-        cat("<span class=\"s", i % kChartColours, "\"><i></i>", escape_html(names[i]), "</span>");
-  }
-  out += "</div>\n<div class=\"charts\">\n";
-  out += line_chart({.title = "Test accuracy over time", .x = "seconds", .y_percent = true},
-                    curves(runs, names, "seconds", "accuracy"), target);
-  out += line_chart({.title = "Test accuracy over samples", .x = "samples", .y_percent = true},
-                    curves(runs, names, "samples", "accuracy"), target);
-  out += line_chart({.title = "Test loss over time", .x = "seconds"},
-                    curves(runs, names, "seconds", "loss"));
-  out += bar_chart({.title = "Share of the time spent waiting", .x = "", .y_percent = true},
-                   worker_names(shares), shares);
-  out += bar_chart({.title = "Steps made", .x = ""}, worker_names(steps), steps);
-  out += staleness_chart(runs, names);
-  return out + "</div>\n";
-}
-
 // ---- the rest ----
+
+// A run without a history still has its evaluations in its summary.
+Json history_of_evaluations(const Json& summary) {
+  Frame frame{.seconds = std::clamp(number(summary, "seconds").value_or(0), 0.0, kMaxSeconds)};
+  for (const Json& each : list(summary, "accuracy")) {
+    const auto at = number(each, "seconds");
+    const double version = number(each, "version").value_or(0);
+    if (!at || *at < 0 || *at > kMaxSeconds || version < 0 || version > 1e18) continue;
+    for (const char* metric : {"accuracy", "loss"}) {
+      if (const auto value = number(each, metric)) {
+        frame.points.push_back(
+            {cat("test_", metric), static_cast<std::uint64_t>(version), *at, *value});
+      }
+    }
+  }
+  History history;
+  history.add(frame);
+  return history.to_json();
+}
 
 // Returns a sentence for the run's error, and for each alert, lost process and skipped batch.
 std::vector<std::string> troubles(const Json& summary) {
@@ -395,40 +278,6 @@ std::vector<std::string> troubles(const Json& summary) {
   return out;
 }
 
-std::string troubles(std::span<const ReportRun> runs, std::span<const std::string> names) {
-  std::string items;
-  for (std::size_t i = 0; i < runs.size(); ++i) {
-    for (const std::string& trouble : troubles(runs[i].summary)) {
-      items += cat("<li>", escape_html(names[i]), ": ", escape_html(trouble), "</li>\n");
-    }
-  }
-  return items.empty() ? "" : cat("<h2>What went wrong</h2>\n<ul>\n", items, "</ul>\n");
-}
-
-std::string configurations(std::span<const ReportRun> runs, std::span<const std::string> names) {
-  std::string out = "<h2>Configuration</h2>\n";
-  for (std::size_t i = 0; i < runs.size(); ++i) {
-    if (runs[i].config_toml.empty()) continue;
-    out += cat("<details><summary>", escape_html(names[i]), "</summary><pre>",
-               escape_html(runs[i].config_toml), "</pre></details>\n");
-  }
-  return out;
-}
-
-std::string subtitle(const Json& summary) {
-  const std::string data = text(summary, "data");
-  return cat(text(summary, "model"), data.empty() ? "" : " on ", data, ", ",
-             whole(number(summary, "workers")), " workers, ", whole(number(summary, "servers")),
-             " servers, seed ", whole(number(summary, "seed")));
-}
-
-std::string page(std::string_view title, std::string_view body) {
-  return cat("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n",
-             "<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n",
-             "<title>Paceline: ", title, "</title>\n<style>", chart_style(), kStyle,
-             "</style></head>\n<body>\n", body, "</body></html>\n");
-}
-
 }  // namespace
 
 std::string report_text(std::span<const ReportRun> runs) {
@@ -442,14 +291,41 @@ std::string report_text(std::span<const ReportRun> runs) {
   return out;
 }
 
-std::string report_html(std::span<const ReportRun> runs, std::string_view more) {
-  if (runs.empty()) return {};
-  const std::vector<std::string> names = names_of(runs);
-  const std::string title = escape_html(join(names, " against "));
-  return page(
-      title, cat("<h1>", title, "</h1>\n<p>", escape_html(subtitle(runs.front().summary)), "</p>\n",
-                 charts(runs, names), more, "<h2>Metrics</h2>\n", table_of(runs, names),
-                 troubles(runs, names), configurations(runs, names)));
+ReportRun read_run(const store::RunFolder& folder) {
+  ReportRun run{.summary = read_summary(folder).value_or(Json()),
+                .config_toml = store::read_file(folder.config()).value_or(""),
+                .name = folder.name()};
+  const std::string saved = store::read_file(folder.history()).value_or("");
+  if (const auto history = History::from_json(parse_json_or_null(saved, kLocalJson))) {
+    run.history = history->to_json();
+  }
+  return run;
+}
+
+Json page_data(std::span<const ReportRun> runs) {
+  const std::vector<std::string> labels = labels_of(runs);
+  const auto rows = metric_rows(runs);
+  Json entries = Json::array();
+  for (std::size_t i = 0; i < runs.size(); ++i) {
+    const ReportRun& run = runs[i];
+    Json evaluated = history_of_evaluations(run.summary);
+    Json entry = run.history.is_object() ? run.history : evaluated;
+    for (const auto& [name, curve] : evaluated["curves"].items()) entry["curves"][name] = curve;
+    entry["name"] = name_of(run);
+    entry["label"] = labels[i];
+    entry["stale_seconds"] = nullptr;
+    entry["summary"] = run.summary;
+    entry["config"] = run.config_toml.empty() ? Json() : Json(run.config_toml);
+    Json& table = entry["table"] = Json::array();
+    for (const auto& cells : rows) {
+      if (run.summary.is_object()) table.push_back(Json::array({cells.front(), cells[i + 1]}));
+    }
+    entries.push_back(std::move(entry));
+  }
+  return {{"live", false},
+          {"actions", Json::array()},
+          {"problems", Json::array()},
+          {"runs", std::move(entries)}};
 }
 
 }  // namespace paceline::report

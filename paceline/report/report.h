@@ -2,24 +2,28 @@
 
 #include <span>
 #include <string>
-#include <string_view>
 
-#include <nlohmann/json.hpp>
-
+#include "paceline/report/json_field.h"
 #include "paceline/report/summary.h"
+#include "paceline/store/run_folder.h"
 
 namespace paceline::report {
 
+// A report shows this of one run. Any part may be missing.
 struct ReportRun {
   Json summary;             // This comes from summary_json().
   std::string config_toml;  // This is empty if the configuration is unknown.
+  Json history = {};        // This comes from History::to_json().
+  std::string name = {};    // Without it, the summary names the run.
 };
 
-// Returns a self-contained HTML page with the charts, metrics, failures and configurations of one
-// or more runs. `more` is HTML that goes below the charts.
-std::string report_html(std::span<const ReportRun> runs, std::string_view more = {});
+// Reads what the folder has. A file that is missing or damaged counts as empty.
+ReportRun read_run(const store::RunFolder& folder);
 
-// Returns the same metrics as text for a terminal, with a column for each run.
+// Returns the page's data for runs that have ended (docs/reference/json.md).
+Json page_data(std::span<const ReportRun> runs);
+
+// Returns the summaries as text for a terminal, with a column for each run.
 std::string report_text(std::span<const ReportRun> runs);
 
 }  // namespace paceline::report

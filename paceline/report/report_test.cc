@@ -1,6 +1,5 @@
 #include "paceline/report/report.h"
 
-#include <cmath>
 #include <string>
 #include <vector>
 
@@ -8,14 +7,12 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
-#include "paceline/report/chart.h"
 #include "paceline/report/table.h"
 
 namespace paceline::report {
 namespace report_test {
 
-using testing::DoubleNear;
-using testing::ElementsAre;
+using testing::Contains;
 using testing::HasSubstr;
 using testing::Not;
 
@@ -43,104 +40,28 @@ std::size_t count(const std::string& text, std::string_view what) {
   return found;
 }
 
-// Every tag that is opened is closed, in order: enough of a parser for what we write.
-std::string unbalanced(const std::string& html) {
-  std::vector<std::string> open;
-  for (std::size_t at = html.find('<'); at != std::string::npos; at = html.find('<', at + 1)) {
-    const std::string tag = html.substr(at + 1, html.find('>', at) - at - 1);
-    const std::string name = tag.substr(0, tag.find_first_of(" /", 1));
-    if (tag.starts_with('!') || name == "meta" || tag.ends_with('/')) continue;
-    if (!tag.starts_with('/')) {
-      open.push_back(name);
-    } else if (open.empty() || "/" + open.back() != name) {
-      return cat("<", tag, "> at ", at);
-    } else {
-      open.pop_back();
-    }
-  }
-  return open.empty() ? "" : open.back();
-}
-
-TEST(ReportTest, IsOneFileThatNeedsNothingElse) {
-  const std::vector<ReportRun> runs{{summary("bsp"), "[run]\nseed = 1\n"},
-                                    {summary("elastic_bsp:15"), ""}};
-  const std::string html = report_html(runs);
-  EXPECT_EQ(unbalanced(html), "");
-  for (const char* outside : {"<script", "<link", "http:", "https:", "src=", "url(", "@import"}) {
-    EXPECT_THAT(html, Not(HasSubstr(outside)));
-  }
-  EXPECT_THAT(html, HasSubstr("bsp against elastic_bsp:15"));
-  EXPECT_THAT(html, HasSubstr("prefers-color-scheme: dark"));
-  EXPECT_EQ(count(html, "<svg"), 6U);
-  EXPECT_EQ(count(html, "<path"), 6U) << "three curves of each run";
-  EXPECT_EQ(count(html, "class=\"level\""), 2U) << "the target, where accuracy is drawn";
-  EXPECT_THAT(html, HasSubstr("60.3 s"));
-  EXPECT_THAT(html, HasSubstr("88.90 %"));
-  EXPECT_THAT(html, HasSubstr("1406 · 469"));
-  EXPECT_THAT(html, HasSubstr("seed = 1"));
-}
-
-TEST(ReportTest, NamesAndWordsCannotBreakThePage) {
-  Json evil = summary("bsp");
-  evil["policy"] = "</title><script>alert(1)</script>";
-  evil["run"] = "\"><img>";
-  const std::vector<ReportRun> runs{{evil, "# </pre><b>"}};
-  const std::string html = report_html(runs);
-  EXPECT_EQ(unbalanced(html), "");
-  EXPECT_THAT(html, Not(HasSubstr("<script")));
-  EXPECT_THAT(html, Not(HasSubstr("<img")));
-  EXPECT_THAT(html, HasSubstr("killed &lt;by&gt; somebody"));
-}
-
-TEST(ReportTest, ASummaryWithLittleInItIsDrawnToo) {
-  for (const char* text :
-       {"{}", R"({"policy": 3, "accuracy": 7, "steps": [null, "x"]})",
-        R"({"accuracy": [{"seconds": 1, "accuracy": 0.5}, null, 3]})",
-        R"({"staleness_histogram": [[-1, 2], [1], "x", [1e300, 1]]})",
-        R"({"accuracy": [{"seconds": 0, "samples": 0, "accuracy": 1, "loss": 0}]})",
-        R"({"wait_share": [0, 0], "steps": [0, 0]})"}) {
-    const std::vector<ReportRun> runs{{Json::parse(text), ""}};
-    const std::string html = report_html(runs);
-    EXPECT_EQ(unbalanced(html), "") << text;
-    EXPECT_THAT(html, Not(HasSubstr("nan"))) << text;
-    EXPECT_THAT(html, Not(HasSubstr("\"inf"))) << text;
-    EXPECT_FALSE(report_text(runs).empty());
-  }
-}
-
-TEST(ReportTest, RunsOfOnePolicyAreToldApartBySeed) {
+TEST(PageDataTest, ARunWithoutHistoryHasItsResultsAndEvaluations) {
   Json second = summary("bsp");
   second["seed"] = 2;
-  const std::vector<ReportRun> runs{{summary("bsp"), ""}, {second, ""}};
-  EXPECT_THAT(report_html(runs), HasSubstr("bsp, seed 1 against bsp, seed 2"));
+  const std::vector<ReportRun> runs{{summary("bsp"), "[run]\n"}, {second, ""}};
+  const Json data = page_data(runs);
+  const Json& first = data.at("runs").at(0);
+  EXPECT_EQ(first.at("name"), "r-bsp");
+  EXPECT_EQ(first.at("label"), "bsp, seed 1");
+  EXPECT_EQ(data.at("runs").at(1).at("label"), "bsp, seed 2");
+  EXPECT_EQ(first.at("config"), "[run]\n");
+  EXPECT_EQ(first.at("curves").at("test_accuracy").at("values").back(), 0.889);
+  EXPECT_THAT(first.at("table"), Contains(Json::array({"test accuracy", "88.90 %"})));
 }
 
-// A value is where the axis says it is: the lowest point below the highest, ticks between.
-TEST(ChartTest, PointsStandWhereTheyBelong) {
-  const std::vector<Series> series{{.name = "a", .points = {{0, 0}, {10, 100}}}};
-  const std::string svg = line_chart({.title = "t", .x = "s"}, series);
-  // Drawing 640 x 340 with margins 62, 22, 34, 46; y has 6 % of air on either side.
-  EXPECT_THAT(svg, HasSubstr("M62.0 280.1 L618.0 47.9"));
-  EXPECT_THAT(svg, HasSubstr("a: 100 at 10 s"));
-}
-
-TEST(ChartTest, BarsStandOnTheAxisInTheirGroup) {
-  const std::vector<std::string> groups{"w0", "w1"};
-  const std::vector<Bars> bars{{.name = "a", .values = {1.0, std::nullopt}},
-                               {.name = "b", .values = {0.5, 0.25}}};
-  const std::string svg = bar_chart({.title = "t", .y_percent = true}, groups, bars);
-  EXPECT_EQ(count(svg, "<rect"), 3U);
-  EXPECT_THAT(svg, HasSubstr("<title>b, w1: 25 %</title>"));
-  EXPECT_THAT(svg, HasSubstr("height=\"245.3\"")) << "260 high, 6 % of air above the highest";
-}
-
-TEST(ChartTest, TicksAreRoundAndWithin) {
-  EXPECT_FALSE(std::signbit(ticks(0, 10, 5).front()));
-  EXPECT_THAT(ticks(0, 10, 5), ElementsAre(0, 2, 4, 6, 8, 10));
-  EXPECT_THAT(ticks(0.81, 0.9, 4), ElementsAre(DoubleNear(0.825, 1e-9), DoubleNear(0.85, 1e-9),
-                                               DoubleNear(0.875, 1e-9), DoubleNear(0.9, 1e-9)));
-  EXPECT_THAT(ticks(3, 3, 5), ElementsAre(3));
-  EXPECT_LE(ticks(-1e300, 1e300, 5).size(), 12U);
+TEST(PageDataTest, ToleratesADamagedSummary) {
+  for (const char* text : {"null", "{}", R"({"policy": 3, "accuracy": 7, "steps": [null, "x"]})",
+                           R"({"accuracy": [{"seconds": 1e300, "accuracy": 0.5}, null, 3]})",
+                           R"({"accuracy": [{"seconds": 1, "version": -1, "loss": 0}]})"}) {
+    const std::vector<ReportRun> runs{{Json::parse(text), ""}};
+    EXPECT_TRUE(page_data(runs).at("runs").at(0).at("curves").empty()) << text;
+    EXPECT_FALSE(report_text(runs).empty());
+  }
 }
 
 TEST(TableTest, ColumnsAreAsWideAsTheirWidestCell) {

@@ -24,13 +24,13 @@ void Timeline::advance(Lane& lane, double to) {
 
 void Timeline::close(Lane& lane) {
   if (lane.open->end > lane.open->begin) spans_.push_back(*lane.open);
-  if (spans_.size() > kMaxSpans) spans_.pop_front();
+  if (spans_.size() > kMaxFrameSpans) spans_.pop_front();
   lane.open->begin = lane.open->end;
 }
 
 void Timeline::add_barrier(double at) {
   barriers_.push_back(at);
-  if (barriers_.size() > kMaxSpans) barriers_.pop_front();
+  if (barriers_.size() > kMaxFrameSpans) barriers_.pop_front();
 }
 
 void Timeline::drain_into(Frame& frame) {

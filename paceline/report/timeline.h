@@ -16,9 +16,6 @@ class Timeline {
  public:
   using Totals = std::array<double, kOccupations>;  // seconds
 
-  static constexpr std::size_t kMaxSpans =
-      4096;  // A frame gets at most so many, and as many barriers.
-
   // The worker does this from `at` on. A time before its last change, or before the last
   // drain_into(), counts as that time. The first change of a worker may have any time.
   void begin(std::uint32_t worker, Occupation occupation, double at);

@@ -121,9 +121,7 @@ void Driver::note_end_of_run(const core::Input& input) {
 void Driver::take(const core::Input& input) {
   note_end_of_run(input);
   const Time now = loop_.now();
-  if (effects_.recorder != nullptr) effects_.recorder->on_input(now, input);
   for (core::Output& output : step_(now, input)) {
-    if (effects_.recorder != nullptr) effects_.recorder->on_output(now, output);
     std::visit([this](auto& what) { carry_out(std::move(what)); }, output);
   }
 }
@@ -190,9 +188,9 @@ void Driver::carry_out(core::MakeInitial&& initial) {
 
 void Driver::carry_out(core::Log&& log) { effects_.log(log.level, log.text); }
 
-// This writes only the journal; the recorder writes the other files. A journal's line is on disk
-// before any message reports what it says.
+// A journal's line is on disk before any message reports what it says.
 void Driver::carry_out(core::Record&& record) {
+  if (effects_.recorder != nullptr) return effects_.recorder->add(record);
   if (effects_.journal == nullptr) return;
   effects_.journal->append(record.line);
   effects_.journal->flush();

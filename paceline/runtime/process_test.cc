@@ -306,25 +306,19 @@ TEST(Job, MetricsArriveWhole) {
   EXPECT_TRUE(std::isnan(parse_event(to_line(Event{.metrics = stats}))->metrics->train_loss));
 }
 
-TEST(Trace, HasStepsAndWaitsAndIsWholeJson) {
+TEST(Trace, JoinsTheSpansOfFramesAndIsWholeJson) {
+  using enum report::Occupation;
   const std::string path = cat(::testing::TempDir(), "paceline-trace-", getpid(), ".json");
   report::Trace trace(store::LineFile(path, 1'000'000, store::LineFile::Full::KeepFirst));
-  const NodeId worker = worker_node({0});
-  for (std::uint64_t step = 0; step < 3; ++step) {
-    const Time now{static_cast<std::int64_t>(step) * 10'000};
-    protocol::Decide decide{.number = step + 1, .recipients = {{worker, 1, step}}};
-    trace.on_output(now, core::Send{server_node(0), decide, nullptr});
-    trace.on_output(now, core::Send{server_node(1), decide, nullptr});
-    const protocol::Progress progress{.incarnation = 1, .step = step, .loss = 1};
-    trace.on_input(now + Time{6'000}, core::Received{worker, progress, nullptr});
-  }
+  trace.add({.spans = {{0, Computing, 0, 6e-6}, {0, Waiting, 6e-6, 7e-6}}});
+  trace.add({.spans = {{0, Waiting, 7e-6, 10e-6}, {0, Sending, 10e-6, 11e-6}}, .barriers = {1e-5}});
   trace.finish();
   std::vector<std::string> spans;
   for (const auto& event : nlohmann::json::parse(*store::read_file(path))) {
     if (event.at("ph") != "X") continue;
     spans.push_back(cat(event.at("name").get<std::string>(), " ", event.at("dur").get<double>()));
   }
-  EXPECT_THAT(spans, ElementsAre("step 0 6", "wait 4", "step 1 6", "wait 4", "step 2 6"));
+  EXPECT_THAT(spans, ElementsAre("computing 6", "waiting 4", "sending 1"));
   unlink(path.c_str());
 }
 

@@ -21,11 +21,8 @@ Recorder::Recorder(const std::string& decisions, const std::string& metrics,
       metrics_(metrics, kMaxMetrics, store::LineFile::Full::ThinOut, goes_on),
       trace_(store::LineFile(trace, kMaxTrace, store::LineFile::Full::KeepFirst)) {}
 
-void Recorder::on_output(Time now, const core::Output& output) {
-  const auto* record = std::get_if<core::Record>(&output);
-  if (record == nullptr) return trace_.on_output(now, output);
-  const bool is_decision = record->file == core::Record::File::Decisions;
-  (is_decision ? decisions_ : metrics_).append(record->line);
+void Recorder::add(const core::Record& record) {
+  (record.file == core::Record::File::Decisions ? decisions_ : metrics_).append(record.line);
 }
 
 std::string Recorder::flush() {

@@ -18,8 +18,8 @@ class Recorder {
   Recorder(const std::string& decisions, const std::string& metrics, const std::string& trace,
            bool goes_on = false);
 
-  void on_input(Time now, const core::Input& input) { trace_.on_input(now, input); }
-  void on_output(Time now, const core::Output& output);
+  void add(const core::Record& record);
+  void add(const report::Frame& frame) { trace_.add(frame); }
   // Returns a warning, once for each file that can no longer be written.
   std::string flush();
   // Closes the trace, and returns a warning as flush() does. Only metrics may follow.

@@ -112,10 +112,13 @@ struct Reporting {
   core::Outputs step(Time now, const core::Input& input) {
     if (!observer.on_input(now, input, coordinator.stats())) return {};
     const bool has_trained = coordinator.stats().training;
+    const bool was_finishing = coordinator.stats().phase >= core::Phase::Finishing;
     core::Outputs outputs = coordinator.step(now, input);
     for (const core::Output& output : outputs) observer.on_output(now, output);
     const core::RunStats& stats = coordinator.stats();
     if (stats.training && !has_trained) make_frame();  // A script may ask in its first step.
+    if (stats.phase >= core::Phase::Finishing && !was_finishing)
+      make_frame();  // The lanes end here.
     if (backend != coordinator.backend())
       process.send({.backend = backend = coordinator.backend()});
     const auto reached = milestones(stats);
@@ -227,9 +230,10 @@ Result<int> coordinate(RunProcess& process) {
     report::Frame frame = observer.frame(process.now(), coordinator.stats(),
                                          control ? control->hosts() : std::vector<std::string>());
     if (control) control->update(frame);
+    recorder.add(frame);
     frames.add(std::move(frame));
     for (std::string& line : observer.take_lines()) {
-      recorder.on_output(process.now(), core::Record{core::Record::File::Metrics, std::move(line)});
+      recorder.add(core::Record{core::Record::File::Metrics, std::move(line)});
     }
   };
   const auto news = [&] { return Event{.metrics = coordinator.stats(), .frame = frames.take()}; };

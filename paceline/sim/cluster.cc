@@ -228,6 +228,9 @@ void Cluster::perform(Pid pid, const core::Input& input) {
       },
       process.role);
   if (is_watched) watch_->after(input, coordinator().stats(), since_release());
+  if (options_.tap && pid == coordinator_pid_) {
+    options_.tap(world_.now(), input, outputs_, coordinator().stats());
+  }
   const bool is_tick = std::holds_alternative<core::TimerFired>(input);
   if (is_tick && pid == coordinator_pid_ && !launcher_.replicated.empty()) end_frozen_servers();
   if (audit_ && process.node.role == Role::Server) {
@@ -316,8 +319,6 @@ void Cluster::carry_out(Pid pid, core::Compute& compute) {
   if (thread.job) return fail("a worker computes two gradients at once");
   ++activity_.computing;
   if (audit_) fail(audit_->see_compute(pid, compute, network_.lost() + network_.breaks() > 0));
-  if (options_.observer != nullptr)
-    options_.observer->computing({node_of(pid).index}, since_release());
   thread.job = std::move(compute);
   thread.is_cancelled = false;
   ++thread.serial;
@@ -404,8 +405,6 @@ void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
   thread.job.reset();
   if (const auto write = std::exchange(thread.then_write, std::nullopt))
     core::carry_out(*write, *thread.trainer);
-  if (options_.observer != nullptr)
-    options_.observer->computed({process.node.index}, since_release());
   const std::string& problem = computed.error.empty() ? computed.problem : computed.error;
   if (!problem.empty() && !thread.is_cancelled) {
     source_failed(pid, cat("no gradient: ", problem));

@@ -44,8 +44,6 @@ SimResult run_unchecked(const Scenario& scenario, SimOptions options = {}) {
 class Recorder final : public Observer {
  public:
   void released(const PushId& push, Time at) override { note("released", push.worker, at); }
-  void computing(WorkerId worker, Time at) override { note("computing", worker, at); }
-  void computed(WorkerId worker, Time at) override { note("computed", worker, at); }
   void pushed(const PushId& push, Time at) override { note("pushed", push.worker, at); }
   void updated(std::span<const PushId> pushes, Time at) override {
     lines.push_back(cat("updated ", pushes.size(), " at ", to_seconds(at)));
@@ -118,9 +116,8 @@ TEST(Engine, TheObserverSeesEachStep) {
   Recorder recorder;
   Scenario scenario = ideal("bsp", {seconds(1), seconds(2)}, 2);
   run(scenario, {.observer = &recorder});
-  EXPECT_THAT(recorder.lines, ElementsAre("released 0 at 0", "released 1 at 0", "computing 0 at 0",
-                                          "computing 1 at 0", "computed 0 at 1", "pushed 0 at 1",
-                                          "computed 1 at 2", "pushed 1 at 2", "updated 2 at 2"));
+  EXPECT_THAT(recorder.lines, ElementsAre("released 0 at 0", "released 1 at 0", "pushed 0 at 1",
+                                          "pushed 1 at 2", "updated 2 at 2"));
 }
 
 // Repetitions of a lost message are no second release, push or update.

@@ -47,11 +47,12 @@ std::string text_of(const protocol::Message& message) {
 // A Run plays the launcher and the drivers of all processes.
 class Run final : Host, Script::Listener {
  public:
-  Run(const Setup& setup, bool keeps_log)
+  Run(const Setup& setup, bool keeps_log, const Tap& tap)
       : setup_(setup),
         cluster_(setup.cluster),
         options_(setup.run),
         keeps_log_(keeps_log),
+        tap_(tap),
         network_(world_, *this, cluster_, true),
         judge_(setup.program, may_drop_pushes() || has_faults()) {
     for (const Speed& speed : cluster_.speeds) {
@@ -247,7 +248,11 @@ class Run final : Host, Script::Listener {
   void perform(Pid pid, const core::Input& input) {
     ++outcome_.events;
     Process& process = processes_[pid];
-    if (!process.script) return carry_out(pid, coordinator_->step(world_.now(), input));
+    if (!process.script) {
+      core::Outputs outputs = coordinator_->step(world_.now(), input);
+      if (tap_) tap_(world_.now(), input, outputs, coordinator_->stats());
+      return carry_out(pid, std::move(outputs));
+    }
     if (const auto* received = std::get_if<core::Received>(&input)) {
       const auto* order = std::get_if<protocol::Interrupt>(&received->message);
       if (order != nullptr) interrupt(pid, *order);
@@ -424,6 +429,7 @@ class Run final : Host, Script::Listener {
   const Scenario& cluster_;
   core::lockstep::Options options_;
   bool keeps_log_;
+  const Tap& tap_;
   World world_;
   HeapPool pool_;
   Network network_;
@@ -452,6 +458,8 @@ class Run final : Host, Script::Listener {
 
 }  // namespace
 
-Outcome run(const Setup& setup, bool keeps_log) { return Run(setup, keeps_log).run(); }
+Outcome run(const Setup& setup, bool keeps_log, const Tap& tap) {
+  return Run(setup, keeps_log, tap).run();
+}
 
 }  // namespace paceline::sim::lockstep

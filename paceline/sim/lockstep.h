@@ -8,6 +8,7 @@
 
 #include "paceline/core/lockstep/coordinator.h"
 #include "paceline/sim/scenario.h"
+#include "paceline/sim/simulate.h"
 
 // This file runs the roles of core/lockstep on virtual time, with simulated scripts and faults.
 namespace paceline::sim::lockstep {
@@ -93,6 +94,6 @@ std::string describe(const Setup& setup);
 //   (6) a complete run saves every step, and a stopped one saves all that was trained;
 //   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
 //   (8) the run restarts a script that hangs, and suspects no other one.
-Outcome run(const Setup& setup, bool keeps_log = false);
+Outcome run(const Setup& setup, bool keeps_log = false, const Tap& tap = {});
 
 }  // namespace paceline::sim::lockstep

@@ -58,14 +58,15 @@ struct SimResult {
 class Observer {
  public:
   virtual ~Observer() = default;
-  virtual void came_back(WorkerId, Time) {}      // The worker has joined again. released() follows.
   virtual void released(const PushId&, Time) {}  // The worker may make this push.
-  virtual void computing(WorkerId, Time) {}      // The worker has its parameters.
-  virtual void computed(WorkerId, Time) {}
   // The coordinator knows that every server has the push.
   virtual void pushed(const PushId&, Time) {}
   virtual void updated(std::span<const PushId>, Time) {}  // These pushes make the next version.
 };
+
+// A Tap is called after each step of the coordinator, with the step's input and outputs.
+using Tap =
+    std::function<void(Time now, const core::Input&, const core::Outputs&, const core::RunStats&)>;
 
 // Pointers outlive the run.
 struct SimOptions {
@@ -79,6 +80,7 @@ struct SimOptions {
   std::function<std::unique_ptr<sync::SyncPolicy>()> policy;
   std::function<void(std::string_view)> decisions;  // It gets each line of decisions.jsonl.
   Observer* observer = nullptr;
+  Tap tap;
   std::function<void(const core::Save&)> saved;  // It gets each checkpoint.
   std::function<void(double share)> progress;    // It hears how much of the run is done.
 };

@@ -36,10 +36,7 @@ class StepWatch {
       for (const protocol::Update& update : decide->updates) observer_.updated(update.pushes, at);
     } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
       const PushId push{{send.to.index}, lease->incarnation, lease->round.step};
-      const PushId last = std::exchange(released_[send.to.index], push);
-      if (last == push) return;
-      if (last.incarnation != push.incarnation) observer_.came_back(push.worker, at);
-      observer_.released(push, at);
+      if (std::exchange(released_[send.to.index], push) != push) observer_.released(push, at);
     }
   }
 

@@ -85,7 +85,7 @@ def test_report_compares_in_one_file(paceline, refused, runs, tmp_path):
     done = paceline("report", *names, "-o", "out.html")
     assert done.code == 0 and "60.3 s" in done.out
     html = (tmp_path / "out.html").read_text()
-    assert "bsp against asp" in html and "<script" not in html and "http" not in html
+    assert '"label":"bsp"' in html and '"label":"asp"' in html
     assert paceline("report", *names, "--json").json["report"] == "report.html"
     refused(5, "report", *names, "-o", "no/such/folder.html")
     refused(3, "report", "nope")

@@ -1,10 +1,9 @@
 """sim and advise: the interface's fields, bytes that repeat, and every wrong word refused by name."""
 
-import collections
 import hashlib
-import html.parser
 import json
 import os
+import re
 import pty
 import select
 import subprocess
@@ -76,45 +75,28 @@ def test_a_table_for_people(paceline):
     assert "uneven4: 4 workers" in out and "elastic_bsp:15,predictor=last" in out
 
 
-class Page(html.parser.HTMLParser):
-    """Each element closed, in order; what is fetched from elsewhere."""
-
-    def __init__(self, text):
-        super().__init__()
-        self.open, self.elements, self.words = [], collections.Counter(), []
-        self.feed(text)
-        assert self.open == []
-
-    def handle_starttag(self, tag, attrs):
-        assert tag not in {"script", "img", "link", "iframe"}, "the page needs nothing else"
-        self.elements[tag] += 1
-        if tag != "meta":
-            self.open.append(tag)
-
-    def handle_startendtag(self, tag, attrs):
-        self.elements[tag] += 1
-
-    def handle_endtag(self, tag):
-        assert self.open.pop() == tag
-
-    def handle_data(self, data):
-        self.words.append(data.strip())
+def data_of(report):
+    """Returns the data inside a report."""
+    return json.loads(re.search(r'<script id="data" type="application/json">(.*?)</script>', report.read_text(), re.S)[1])
 
 
 def test_a_report(paceline, tmp_path):
     words = ["sim", "--cluster", "uneven4", "--steps", 40, "--seeds", 2, "--report", "r.html"]
-    done = paceline(*words, "--compare", "bsp,ssp:3,elastic_bsp")
+    done = paceline(*words, "--compare", "bsp,ssp:3,asp")
     assert done.code == 0 and "report: r.html" in done.out
-    page = Page((tmp_path / "r.html").read_text())
-    assert page.elements["svg"] == 6 + 3, "those of a run, and a timeline for each policy"
-    assert {"compute", "wait", "worker 3", "ssp:3"} <= set(page.words)
+    bsp, ssp, asp = data_of(tmp_path / "r.html")["runs"]
+    assert ssp["label"] == "ssp:3" and not ssp["curves"], "nothing was trained"
+    assert {span[0] for span in bsp["timeline"]["spans"]} == {0, 1, 2, 3}
+    assert len(bsp["timeline"]["barriers"]) == 40 and not asp["timeline"]["barriers"]
+    assert bsp["status"]["time"]["waiting"] > 0.1 > asp["status"]["time"]["waiting"]
 
 
 def test_the_report_of_a_training_has_its_curves(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     paceline("sim", "--train", "c.toml", "--compare", "bsp,asp", "--seeds", 2, "--report", "r.html")
-    page = Page((tmp_path / "r.html").read_text())
-    assert "target 50 %" in page.words and page.elements["path"] == 6
+    for run in data_of(tmp_path / "r.html")["runs"]:
+        assert set(run["curves"]) == {"loss", "test_accuracy", "test_loss"}
+        assert run["summary"]["target_accuracy"] == 0.5
 
 
 @pytest.mark.parametrize("words", [
@@ -131,8 +113,8 @@ def test_a_report_of_anything_is_whole_and_small(paceline, tmp_path, words):
                      "elastic_bsp:30,predictor=last", "ssp:30"])
     assert paceline("sim", *words, "--compare", many, "--report", "r.html").code == 0
     page = (tmp_path / "r.html").read_text()
-    Page(page)
-    assert len(page) < 2_000_000 and "<b>" not in page and "\x01" not in page
+    assert len(data_of(tmp_path / "r.html")["runs"]) == 9
+    assert len(page) < 6_000_000 and "<b>\\u0001" not in page and "\x01" not in page
 
 
 def test_seconds_cut_the_run(paceline):
@@ -449,11 +431,9 @@ def test_advice_has_a_report(paceline, refused, tmp_path):
     words = ["advise", "--train", "c.toml", "--seeds", 4, "--compare", "bsp,asp,ssp:3,ssp:9"]
     out = paceline(*words, "--report", "r.html", "--json").json
     assert out["report"] == "r.html"
-    page = Page((tmp_path / "r.html").read_text())
-    assert page.elements["svg"] == 6 + 4, "those of a run, and a timeline for each policy"
-    order = [p["policy"] for p in out["ranking"]]
-    # As the page has them first: in the table, best first.
-    assert sorted(order, key=page.words.index) == order
+    runs = data_of(tmp_path / "r.html")["runs"]
+    assert [run["label"] for run in runs] == [p["policy"] for p in out["ranking"]]
+    assert all(run["timeline"]["spans"] for run in runs)
     refused(5, *words, "--report", "no/such/folder/r.html")
 
 
@@ -499,7 +479,7 @@ def test_a_report_replaces_neither_links_nor_devices(paceline, refused, tmp_path
     (tmp_path / "old.html").write_text("old")
     (tmp_path / "link.html").symlink_to("old.html")
     paceline("sim", "--workers", 2, "--steps", 5, "--report", "link.html")
-    assert (tmp_path / "link.html").is_symlink() and "<svg" in (tmp_path / "old.html").read_text()
+    assert (tmp_path / "link.html").is_symlink() and "<html" in (tmp_path / "old.html").read_text()
     os.mkfifo(tmp_path / "pipe")
     refused(5, "sim", "--workers", 2, "--steps", 5, "--report", "pipe")
     assert (tmp_path / "pipe").is_fifo()
