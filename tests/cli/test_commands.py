@@ -11,7 +11,7 @@ import pytest
 from conftest import PACELINE, commands_in
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMANDS = ["run", "join", "status", "stop", "doctor", "completion", "runs", "show", "report", "train", "scale", "check",
+COMMANDS = ["run", "join", "watch", "status", "stop", "doctor", "completion", "runs", "show", "report", "train", "scale", "check",
             "models", "datasets", "policies", "sim", "advise", "replay", "zipline", "codes", "code"]
 
 
