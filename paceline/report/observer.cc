@@ -46,6 +46,15 @@ double steps_of_all(const core::RunStats& stats) {
   return steps;
 }
 
+// A C++ model names its loss only in words if its gradient is not finite (core/push/model_trainer).
+std::optional<double> diverged_loss(const protocol::Message& message) {
+  const auto* progress = std::get_if<protocol::Progress>(&message);
+  if (progress == nullptr || progress->problem.find("(loss ") == std::string::npos) return {};
+  if (progress->problem.find("nan)") != std::string::npos) return std::nan("");
+  if (progress->problem.find("inf)") != std::string::npos) return HUGE_VAL;
+  return std::nullopt;
+}
+
 Json finite_or_null(double value) { return std::isfinite(value) ? Json(value) : Json(); }
 
 // Returns a line for each step.
@@ -92,6 +101,7 @@ bool Observer::on_input(Time now, const core::Input& input, const core::RunStats
     const std::uint32_t rank = received->from.index;
     WorkerWatch& worker = workers_[rank];
     worker.on_received(to_seconds(now), received->message);
+    if (const auto loss = diverged_loss(received->message)) diverged_loss_ = loss;
     if (telemetry && (worker.is_admitted() || stats.workers[rank].state != WorkerState::Out)) {
       take(now, rank, *telemetry);
     }
@@ -244,8 +254,10 @@ void Observer::add_points(Frame& frame, const core::RunStats& stats, std::uint64
 
 void Observer::add_model_points(Frame& frame, const core::RunStats& stats, std::uint64_t step) {
   const std::uint64_t plotted = std::exchange(plotted_samples_, stats.samples.applied);
-  if (stats.training && stats.pushes.applied > 0 && stats.samples.applied > plotted &&
-      stats.samples.applied > stats.samples.before) {
+  if (const std::optional<double> loss = std::exchange(diverged_loss_, std::nullopt)) {
+    frame.points.push_back({"loss", step, frame.seconds, *loss});
+  } else if (stats.training && stats.pushes.applied > 0 && stats.samples.applied > plotted &&
+             stats.samples.applied > stats.samples.before) {
     const double seconds = to_seconds(stats.last_applied - stats.started);
     frame.points.push_back({"loss", step, seconds, stats.train_loss});
     frame.points.push_back({"lr", step, seconds, stats.lr});
@@ -468,9 +480,11 @@ void Observer::watch_checkpoints(double seconds, const core::RunStats& stats) {
     saved_ = seconds;
     alerts_.clear("checkpoint");
   }
-  if (stats.checkpoints.problem.empty()) return;
+  std::string_view problem = stats.checkpoints.problem;
+  if (problem.empty()) return;
+  if (problem.ends_with('?')) problem = problem.substr(0, problem.rfind("; "));  // The fix says it.
   alerts_.raise({.kind = "checkpoint",
-                 .text = cat("the last checkpoint was not written: ", stats.checkpoints.problem),
+                 .text = cat("the last checkpoint was not written: ", problem),
                  .fix = "Make room on the disk of the run's folder, and check that you may write "
                         "there. The run tries again",
                  .at = seconds});

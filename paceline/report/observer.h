@@ -101,7 +101,8 @@ class Observer {
   std::vector<std::string> lines_;
   std::optional<std::size_t> evaluations_;  // So many have become points.
   std::uint64_t plotted_samples_ = 0;
-  double speed_plotted_ = 0;  // These times are those of frames.
+  std::optional<double> diverged_loss_;  // A C++ model has had it since the last frame.
+  double speed_plotted_ = 0;             // These times are those of frames.
   double diverged_ = 0;
   std::optional<double> saved_;
   std::uint64_t checkpoints_;

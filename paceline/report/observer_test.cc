@@ -327,6 +327,9 @@ TEST_F(ObserverTest, AModelInCxxHasCurvesAndProgressWithoutTelemetry) {
   EXPECT_EQ(std::ranges::count(points_, "loss", &Point::name), 20);
   EXPECT_EQ(std::ranges::count(points_, Point{"test_accuracy", 2, 1, 0.9}), 1);
   EXPECT_EQ(std::ranges::count(points_, "samples_per_second", &Point::name), 5);
+  hear(1, protocol::Progress{.problem = "the gradient is not finite (loss -nan); try this"});
+  look();
+  EXPECT_THAT(active(), ElementsAre("loss"));
 }
 
 TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
