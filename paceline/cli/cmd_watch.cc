@@ -1,5 +1,6 @@
 // `paceline watch` serves the page of a live or past run, until the user stops it.
 
+#include <atomic>
 #include <chrono>
 #include <csignal>
 #include <filesystem>
@@ -18,8 +19,10 @@
 namespace paceline::cli {
 namespace {
 
-// A new coordinator or leader listens within this time.
-constexpr auto kLongestAbsence = std::chrono::seconds(15);
+// A run that is away for longer than this has ended.
+constexpr Duration kRestartTime = std::chrono::seconds(15);
+// Followers wait longer before they choose a new leader.
+constexpr Duration kElectionTime = std::chrono::minutes(2);
 
 // Returns false if the user has stopped the command.
 bool await_next_look() {
@@ -54,16 +57,17 @@ class WatchedRun {
       // A machine that has joined writes no summary.
       if (!look_for_key() && is_there(folder_->history())) return show_end(monitor);
     }
+    std::atomic<bool> was_heard = false;
     std::optional<monitor::Poller> poller;
     std::string address;
     auto seen = std::chrono::steady_clock::now();
     while (!folder_ || !is_there(folder_->summary())) {
       const bool has_key = look_for_key();
       if (has_key && std::exchange(address, key_->address) != key_->address)
-        poller.emplace(monitor, *key_);
+        poller.emplace(monitor, *key_, [&](const report::Frame&) { was_heard = true; });
       const auto now = std::chrono::steady_clock::now();
       if (has_key && !poller->is_refused()) seen = now;
-      if (now - seen > kLongestAbsence) break;
+      if (now - seen > (folder_ && has_key && was_heard ? kElectionTime : kRestartTime)) break;
       if (!await_next_look()) return false;
     }
     poller.reset();

@@ -12,7 +12,7 @@ namespace {
 constexpr std::size_t kMaxQueuedFrames = 256;
 // A machine that begins to watch reads history.json, and runtime::FrameLog must have the rest.
 constexpr int kHistorySeconds = 30;
-constexpr int kFirstHistorySeconds = 5;
+constexpr int kEarlyHistorySeconds = 5;  // This holds until then, while the file is small.
 // A checkpoint has the parameters and two moments of each, as float32, and the old one stays.
 constexpr double kReservedBytesPerParameter = 2 * 3 * sizeof(float);
 constexpr double kReservedBytes = 16e6;
@@ -26,31 +26,33 @@ Archive::Archive(const store::RunFolder& folder, std::function<std::string()> hi
 
 Archive::~Archive() {
   thread_ = {};
+  if (!has_room(0)) return;  // The model is saved by now, and the summary is not.
   write_frames();
   write_history();
 }
 
 void Archive::add(const report::Frame& frame) {
-  const MutexLock lock(mutex_);
   parameter_count_ = report::number(frame.status, "parameter_count").value_or(0);
+  const MutexLock lock(mutex_);
   if (queue_.size() < kMaxQueuedFrames)
     queue_.push_back({frame.began, frame.seconds, frame.status, frame.points});
 }
 
 void Archive::keep_writing(const std::stop_token& stop) {
   for (std::int64_t second = 1; pause_for(std::chrono::seconds(1), stop); ++second) {
-    if (!has_room()) continue;
+    if (!has_room(kReservedBytesPerParameter * parameter_count_)) continue;
     write_frames();
-    if (second % kHistorySeconds == kFirstHistorySeconds) write_history();
+    const int every = second < kHistorySeconds ? kEarlyHistorySeconds : kHistorySeconds;
+    if (second % every == 0) write_history();
   }
 }
 
-bool Archive::has_room() {
+// Some file systems do not tell their size.
+bool Archive::has_room(double model_bytes) const {
   std::error_code error;
   const auto space = std::filesystem::space(keeper_.folder().path, error);
-  const MutexLock lock(mutex_);
-  return !error && static_cast<double>(space.available) >
-                       kReservedBytes + kReservedBytesPerParameter * parameter_count_;
+  return error || space.capacity == 0 ||
+         static_cast<double>(space.available) > kReservedBytes + model_bytes;
 }
 
 void Archive::write_frames() {

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <functional>
 #include <optional>
 #include <string>
@@ -27,7 +28,7 @@ class Archive {
 
  private:
   void keep_writing(const std::stop_token& stop) PACELINE_EXCLUDES(mutex_);
-  bool has_room() PACELINE_EXCLUDES(mutex_);
+  bool has_room(double model_bytes) const;
   void write_frames() PACELINE_EXCLUDES(mutex_);
   void write_history();
 
@@ -37,7 +38,7 @@ class Archive {
   std::optional<report::TensorBoardWriter> tensorboard_;
   Mutex mutex_;
   std::vector<report::Frame> queue_ PACELINE_GUARDED_BY(mutex_);
-  double parameter_count_ PACELINE_GUARDED_BY(mutex_) = 0;
+  std::atomic<double> parameter_count_ = 0;
   std::jthread thread_;
 };
 

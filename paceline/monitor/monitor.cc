@@ -72,8 +72,8 @@ void Monitor::close_folder() {
 }
 
 void Monitor::read_folder(const store::RunFolder& folder) {
-  About run{parse_json_or_null(store::read_file(folder.summary()).value_or(""), kLocalJson),
-            store::read_file(folder.config()).value_or(""), folder.name()};
+  report::ReportRun run = report::read_run(folder);
+  run.history = nullptr;
   restore(parse_json_or_null(store::read_file(folder.history()).value_or(""), kLocalJson));
   const MutexLock lock(mutex_);
   about_ = std::move(run);
@@ -190,12 +190,20 @@ Json Monitor::saved() {
 }
 
 Json Monitor::run(std::optional<double> since) const {
-  Json json = history_.to_json(since);
-  if (!about_.name.empty()) json["name"] = about_.name;
-  json["label"] = report::text(json, "name");
-  json["config"] = about_.config_toml.empty() ? Json() : Json(about_.config_toml);
-  json["summary"] = about_.summary;
-  json["table"] = Json::array();
+  report::ReportRun shown = about_;
+  shown.history = history_.to_json(since);
+  if (shown.name.empty()) shown.name = report::text(history_.status(), "run");
+  Json json;
+  if (shown.summary.is_object()) {
+    json = std::move(report::page_data({&shown, 1})["runs"][0]);
+  } else {  // A live run needs no copy of its history.
+    json = std::move(shown.history);
+    json["name"] = shown.name;
+    json["label"] = shown.name;
+    json["config"] = shown.config_toml.empty() ? Json() : Json(shown.config_toml);
+    json["summary"] = nullptr;
+    json["table"] = Json::array();
+  }
   json.erase("stale_seconds");
   return json;
 }

@@ -81,12 +81,7 @@ class Monitor {
   report::History history_ PACELINE_GUARDED_BY(mutex_);
   report::Frame newest_ PACELINE_GUARDED_BY(mutex_);  // It has only the times.
   std::optional<Steady::time_point> silent_since_ PACELINE_GUARDED_BY(mutex_);
-  struct About {
-    report::Json summary;
-    std::string config_toml;
-    std::string name;
-  };
-  About about_ PACELINE_GUARDED_BY(mutex_);
+  report::ReportRun about_ PACELINE_GUARDED_BY(mutex_);  // It has all but the history.
   report::Json problems_ PACELINE_GUARDED_BY(mutex_) = report::Json::array();
   bool has_ended_ PACELINE_GUARDED_BY(mutex_) = false;
   // This is the run as text, for the same `since`. It is empty after each change.

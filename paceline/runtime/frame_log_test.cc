@@ -1,0 +1,61 @@
+#include "paceline/runtime/frame_log.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "paceline/base/json.h"
+
+namespace paceline::runtime {
+namespace frame_log_test {
+
+using ::testing::ElementsAre;
+
+report::Frame frame_at(double seconds, std::size_t spans = 0) {
+  return {.began = 1e9,
+          .seconds = seconds,
+          .status = {{"seconds", seconds}},
+          .points = {{"loss", 1, seconds, 2}},
+          .spans = std::vector(spans, report::Span{.begin = seconds, .end = seconds})};
+}
+
+FrameReader::News news_from(FrameLog& log, FrameReader& reader) {
+  return reader.read(parse_json_or_null(log.answer(reader.question(), {}).dump(), kPeerJson));
+}
+
+std::vector<double> losses_in(const FrameReader::News& news) {
+  std::vector<double> seconds;
+  for (const report::Frame& frame : news.frames) seconds.push_back(frame.points.at(0).seconds);
+  return seconds;
+}
+
+TEST(FrameLog, AReaderGetsEachFrameAfterItsHistoryOnce) {
+  FrameLog log(7);
+  for (const double seconds : {1, 2, 3, 4}) log.add(frame_at(seconds));
+  FrameReader reader(frame_at(2));
+  const FrameReader::News first = news_from(log, reader);
+  ASSERT_THAT(losses_in(first), ElementsAre(3, 4));
+  EXPECT_EQ(first.frames[0].status["seconds"], 2) << "only the last status travels";
+  EXPECT_EQ(first.frames[1].status["seconds"], 4);
+  EXPECT_THAT(losses_in(news_from(log, reader)), ElementsAre());
+  EXPECT_THAT(losses_in(reader.read({{"waits", true}})), ElementsAre());
+  log.add(frame_at(5));
+  EXPECT_THAT(losses_in(news_from(log, reader)), ElementsAre(5));
+  FrameLog of_next_coordinator(8);
+  of_next_coordinator.add(frame_at(6));
+  EXPECT_THAT(losses_in(news_from(of_next_coordinator, reader)), ElementsAre(6));
+}
+
+TEST(FrameLog, AnAnswerIsBoundedAndManyReadersPauseLonger) {
+  FrameLog log(7);
+  for (int second = 1; second <= 200; ++second) log.add(frame_at(second, 1000));
+  FrameReader one;
+  const FrameReader::News news = news_from(log, one);
+  ASSERT_EQ(news.frames.size(), 128U);
+  EXPECT_EQ(news.frames.front().spans.size(), 0U);
+  EXPECT_EQ(news.frames.back().spans.size(), 1000U);
+  FrameReader two;
+  EXPECT_GT(news_from(log, two).pause, news.pause);
+}
+
+}  // namespace frame_log_test
+}  // namespace paceline::runtime
