@@ -100,10 +100,7 @@ void Relay::start() {
   thread_ = std::thread([this] { run(); });
 }
 
-net::Fd Relay::leave_to_guard() {
-  terminal_.reset();
-  return std::move(blocks_out_);
-}
+Relay::ChildEnds Relay::leave_to_guard() { return {std::move(blocks_out_), std::move(terminal_)}; }
 
 void Relay::run() {
   Clock::time_point next_flush;

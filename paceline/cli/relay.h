@@ -25,9 +25,12 @@ class Relay {
 
   // The guard calls this after the fork.
   void start();
-  // The child calls this after the fork, and its streams then keep the pseudo-terminal. It returns
-  // the socket for blocks. A block is one message, and each of its lines ends with a newline.
-  net::Fd leave_to_guard();
+  struct ChildEnds {
+    net::Fd blocks;    // A block is one message, and each of its lines ends with a newline.
+    net::Fd terminal;  // The child may write here only after the guard has died.
+  };
+  // The child calls this after the fork, and its streams then keep the pseudo-terminal.
+  ChildEnds leave_to_guard();
 
  private:
   using Clock = std::chrono::steady_clock;

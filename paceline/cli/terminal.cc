@@ -129,9 +129,17 @@ int guarded_with_terminal(const std::function<int(pid_t guard)>& run) {
   if (!relay) return runtime::guarded(run);
   return runtime::guarded(
       [&](pid_t guard) {
-        if (guard != 0) Display::instance().draw_through(relay->leave_to_guard());
+        if (guard == 0) {  // Nobody would relay the output.
+          relay.reset();
+          return run(guard);
+        }
+        Relay::ChildEnds ends = relay->leave_to_guard();
         relay.reset();
-        return run(guard);
+        Display::instance().draw_through(std::move(ends.blocks));
+        const int exit_code = run(guard);
+        // A guard that was killed has left the block below the shell's prompt.
+        if (getppid() != guard) (void)!write(ends.terminal.get(), "\033[J", 3);
+        return exit_code;
       },
       [&] { relay->start(); });
 }

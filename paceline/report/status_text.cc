@@ -140,6 +140,7 @@ struct WorkerGroup {
   std::string name;
   std::size_t workers = 0;
   std::size_t gone = 0;
+  std::size_t unready = 0;  // They are absent, and have never made a step.
   std::size_t sitting_out = 0;
   std::optional<double> share = {};  // of all samples so far
   std::optional<double> samples_per_second = {};
@@ -173,7 +174,8 @@ std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
     group.waiting_seconds += spent("waiting");
     group.present_seconds += spent("computing") + spent("sending") + spent("waiting");
     ++group.workers;
-    if (field(worker, "present") == false) ++group.gone;
+    if (field(worker, "present") == false)
+      ++(field(worker, "steps") == 0 ? group.unready : group.gone);
     if (field(worker, "sits_out") == true) ++group.sitting_out;
     group.has_alert |= alerted.contains(rank);
   }
@@ -186,7 +188,9 @@ std::string absence_words(const WorkerGroup& group) {
     return count == group.workers ? one : cat(count, " ", count == 1 ? one : many);
   };
   return joined_words(
-      {some(group.gone, "away", "away"), some(group.sitting_out, "sits out", "sit out")}, ", ");
+      {some(group.unready, "not ready", "not ready"), some(group.gone, "away", "away"),
+       some(group.sitting_out, "sits out", "sit out")},
+      ", ");
 }
 
 // ---- the block ----
@@ -265,6 +269,7 @@ std::string block_metrics(const Json& status, const Window& window) {
                   kSgrBold);
   }
   line.add_cell(accuracy_words(status)).add_cell(speed_words(status, "/s"));
+  if (step_words(status).empty()) return line.str();  // The run has not chosen yet.
   const std::string mode = text(status, "mode");
   return line.add_cell(mode.empty() ? text(status, "policy") : cat("mode ", mode), kSgrDim).str();
 }

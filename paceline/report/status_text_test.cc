@@ -53,9 +53,10 @@ TEST(StatusTextTest, ShowsEachMachine) {
 
 TEST(StatusTextTest, ShowsNothingThatIsUnknown) {
   const Json status = Json::parse(
-      R"({"phase": "starting", "progress": null, "metrics": 3, "workers": [{"host": "a"}]})");
+      R"({"phase": "starting", "mode": "alone", "progress": null, "metrics": 3,
+          "workers": [{"host": "a", "present": false, "steps": 0}]})");
   EXPECT_THAT(status_block(status, "", kPlainWindow),
-              ElementsAre("paceline starting", "  worker 0"));
+              ElementsAre("paceline starting", "  worker 0  not ready"));
   EXPECT_EQ(progress_line(status), "");
 }
 
