@@ -28,7 +28,10 @@ void SimObserver::see(Time now, const core::Input& input, const core::Outputs& o
   if (!stats.training) return;
   const double seconds = to_seconds(now - stats.started);
   if (stats.phase >= core::Phase::Finishing) ended_ = seconds;
-  if (now < next_ && !ended_ && stats.failures.size() == failures_) return;
+  // A frame costs time for each worker, so at least as many inputs come between two frames.
+  const bool is_due = ++inputs_ >= stats.workers.size() && now >= next_;
+  if (!is_due && !ended_ && stats.failures.size() == failures_) return;
+  inputs_ = 0;
   add_frame(seconds, stats);
   const double done = progress(seconds, stats);
   const double pause = seconds / std::max(kFramesOfPast, kFramesOfRun * done);

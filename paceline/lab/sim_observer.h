@@ -41,6 +41,7 @@ class SimObserver {
   report::Lanes lanes_;
   report::History history_;
   Time next_{};                  // The next frame is due then.
+  std::size_t inputs_ = 0;       // So many have come since the last frame.
   std::optional<double> ended_;  // The training took so many seconds.
   double seconds_ = 0;           // The last frame described this moment.
   std::size_t spans_ = 0;        // So many have begun.

@@ -40,6 +40,8 @@ class PolicyLane final : public Lane {
     if (!is_present()) return;
     if (const auto* progress = std::get_if<protocol::Progress>(&message)) {
       take(now, *progress);
+    } else if (std::holds_alternative<protocol::Goodbye>(message)) {
+      set_present(now, false);
     } else if (const auto* held = std::get_if<protocol::Held>(&message)) {
       const Step step = held->push.step;
       if ((released_ && released_->step != step) || (held_ && held_->step >= step)) return;
