@@ -118,6 +118,15 @@ def test_only_a_job_in_the_foreground_has_a_block(tmp_path, puppet):
         assert HEADLINE not in shell.wait_for_prompt("the launcher was killed")
 
 
+def test_the_block_disappears_if_the_command_is_killed(tmp_path, puppet):
+    with Shell(tmp_path) as shell:
+        shell.type("paceline run puppet.py\n")
+        puppet("print('begin')")
+        above_block(shell, "begin")
+        os.kill(os.tcgetpgrp(shell.master), signal.SIGKILL)
+        shell.wait_for("a clean screen", lambda lines: lines[-1] == PROMPT)
+
+
 TRAIN = """
 import torch, paceline
 model = torch.nn.Linear(4, 1)
