@@ -31,7 +31,7 @@ bool await_next_look() {
   return sigtimedwait(&stops, nullptr, &pause) <= 0;
 }
 
-bool is_there(const std::filesystem::path& file) {
+bool file_exists(const std::filesystem::path& file) {
   std::error_code error;
   return std::filesystem::exists(file, error);
 }
@@ -55,13 +55,13 @@ class WatchedRun {
     if (folder_) {
       monitor.read_folder(*folder_);
       // A machine that has joined writes no summary.
-      if (!look_for_key() && is_there(folder_->history())) return show_end(monitor);
+      if (!look_for_key() && file_exists(folder_->history())) return show_end(monitor);
     }
     std::atomic<bool> was_heard = false;
     std::optional<monitor::Poller> poller;
     std::string address;
     auto seen = std::chrono::steady_clock::now();
-    while (!folder_ || !is_there(folder_->summary())) {
+    while (!folder_ || !file_exists(folder_->summary())) {
       const bool has_key = look_for_key();
       if (has_key && std::exchange(address, key_->address) != key_->address)
         poller.emplace(monitor, *key_, [&](const report::Frame&) { was_heard = true; });
@@ -98,11 +98,13 @@ class WatchedRun {
   bool show_end(monitor::Monitor& monitor) const {
     if (!folder_) {
       monitor.end(cat("The run has ended, or another machine than ", key_->address, " leads it."));
-    } else if (is_there(folder_->summary())) {
+    } else if (file_exists(folder_->summary())) {
       monitor.read_folder(*folder_);
       monitor.end();
+    } else if (file_exists(folder_->join_token())) {
+      monitor.end("The run does not answer, and has left no summary. It was probably killed.");
     } else {
-      monitor.end("This folder has no summary. The run was killed, or another machine led it.");
+      monitor.end();
     }
     return true;
   }

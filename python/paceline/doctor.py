@@ -52,7 +52,7 @@ def examine(program: str) -> dict[str, object]:
     with tempfile.TemporaryDirectory(prefix="paceline-doctor-") as folder:
         pathlib.Path(folder, "train.py").write_text("import paceline.doctor\n\npaceline.doctor.train()\n")
         environment = os.environ | {"PACELINE_PYTHON": sys.executable}
-        command = [program, "run", "-n", "2", "train.py"]
+        command = [program, "run", "-n", "2", "--page", "off", "train.py"]
         with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as run:
             try:
                 alone = train()

@@ -15,7 +15,7 @@ function stateOf(run, page) {
   if (exit === "interrupted" || exit === "terminated") return ["Stopped", "quiet"];
   if (exit && exit !== "ok") return ["Failed", "bad"];
   if (run.summary || run.status.phase === "done") return ["Finished", "good"];
-  if (!page.live) return ["Unfinished", "quiet"];
+  if (!page.live) return ["Ended", "quiet"];  // A machine that has joined gets no summary.
   if (page.trouble) return ["No connection", "warn"];
   if (isSilent(run)) return ["Silent", "warn"];
   const phase = String(run.status.phase ?? "starting");
