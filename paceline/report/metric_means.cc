@@ -57,12 +57,13 @@ std::vector<Point> MetricMeans::take_all() {
 
 bool MetricMeans::is_ready(Series& series, double seconds) const {
   const std::uint64_t step = series.pending.begin()->first;
-  const double waited = seconds - series.pending.begin()->second.arrived;
+  const double arrived = series.pending.begin()->second.arrived;
+  const double waited = seconds - arrived;
   const auto is_behind = [&](const auto& each) { return each.second < step; };
   if (waited >= kLongWait) std::erase_if(series.reached, is_behind);
   if (std::ranges::any_of(series.reached, is_behind)) return false;
-  return waited >= kShortWait || std::ranges::all_of(heard_, [&](const auto& each) {
-           return series.reached.contains(each.first);
+  return waited >= kLongWait || std::ranges::all_of(heard_, [&](const auto& each) {
+           return series.reached.contains(each.first) || each.second >= arrived + kShortWait;
          });
 }
 

@@ -18,12 +18,13 @@ namespace paceline::report {
 //
 // A point is ready as soon as every worker has logged its name for that step or a later one. So the
 // rule holds for split batches, where all workers log each step, and for whole batches, where each
-// step belongs to one worker. A point waits kShortWait for workers that do not usually log its
-// name: they sit out, or leave validation to the main worker. It waits kLongWait for the others. A
-// value that comes after its point, or after a later one, is dropped.
+// step belongs to one worker. A worker may not log the name at all, because it sits out or leaves
+// validation to the main worker. A report without the name shows that, if it comes kShortWait after
+// the first value. No point waits longer than kLongWait. A value that comes after its point, or
+// after a later one, is dropped.
 class MetricMeans {
  public:
-  static constexpr double kShortWait = 2.5;
+  static constexpr double kShortWait = 1.5;
   static constexpr double kLongWait = 10;
   static constexpr std::size_t kMaxNames = 256;      // Further names are dropped.
   static constexpr std::size_t kMaxPending = 65536;  // With so many steps, nothing waits.

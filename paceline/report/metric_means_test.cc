@@ -52,8 +52,10 @@ TEST_F(MetricMeansTest, OrdersWholeBatchesByTheirSteps) {
 
 TEST_F(MetricMeansTest, WaitsBrieflyForAWorkerThatDoesNotLogTheName) {
   log(0, 1, {{"accuracy", 7, 0.5, 1}});
-  EXPECT_EQ(take(1), StepsAndMeans{});
-  EXPECT_EQ(take(1 + MetricMeans::kShortWait), (StepsAndMeans{{7, 0.5}}));
+  log(1, 1.5, {});
+  EXPECT_EQ(take(5), StepsAndMeans{}) << "worker 1 may be stalled";
+  log(1, 5, {});
+  EXPECT_EQ(take(5), (StepsAndMeans{{7, 0.5}}));
 }
 
 TEST_F(MetricMeansTest, WaitsLongOnlyOnceForAWorkerThatBeginsToSitOut) {
@@ -62,6 +64,7 @@ TEST_F(MetricMeansTest, WaitsLongOnlyOnceForAWorkerThatBeginsToSitOut) {
   log(1, 9, {});
   EXPECT_EQ(take(MetricMeans::kLongWait), (StepsAndMeans{{1, 1}, {2, 2}}));
   log(0, 11, {{"loss", 3, 3, 16}});
+  log(1, 11 + MetricMeans::kShortWait, {});
   EXPECT_EQ(take(11 + MetricMeans::kShortWait), (StepsAndMeans{{3, 3}}));
 }
 

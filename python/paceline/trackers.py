@@ -103,7 +103,7 @@ def _after_import(name: str, adapt: Callable[[ModuleType], None]) -> None:
     class Finder(importlib.abc.MetaPathFinder):
         is_looking = False
 
-        def find_spec(self, fullname: str, *_: object) -> importlib.machinery.ModuleSpec | None:  # type: ignore[override]
+        def find_spec(self, fullname: str, *_: object) -> importlib.machinery.ModuleSpec | None:
             if fullname != name or self.is_looking:
                 return None
             self.is_looking = True
