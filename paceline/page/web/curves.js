@@ -2,7 +2,6 @@
 
 const FIRST_METRICS = ["loss", "test_accuracy", "test_loss"];
 const SPEED_METRICS = ["speedup", "samples_per_second", "steps_per_second"]; // The run measures these itself.
-const LARGE_CHARTS = 3;
 const CHARTS_SHOWN = 7;
 
 // Returns [xs, values] with rising xs. If a run went back to an earlier step, the later values count.
@@ -118,7 +117,8 @@ class Chart {
     const yRange = (plot, low, high) => {
       if (low === null) return this.isLog ? [1, 10] : [0, 1];
       if (this.isLog) return [low / 1.1, high * 1.1];
-      return uPlot.rangeNum(SPEED_METRICS.includes(this.name) ? 0 : low, Math.max(high, this.target ?? high), 0.08, true);
+      const [bottom, top] = uPlot.rangeNum(SPEED_METRICS.includes(this.name) ? 0 : low, Math.max(high, this.target ?? high), 0.08, true);
+      return [bottom, this.isShare ? Math.min(top, 1.02) : top];
     };
     return {
       ...this.size(),
@@ -280,8 +280,10 @@ class Curves {
     for (const [name, chart] of this.charts) if (!names.includes(name)) chart.plot?.destroy();
     this.charts = new Map(names.map((name) => [name, this.charts.get(name) ?? new Chart(name)]));
     const elements = [...this.charts.values()].map((chart) => chart.element);
-    byId("first-charts").dataset.count = Math.min(names.length, LARGE_CHARTS);
-    byId("first-charts").replaceChildren(...elements.slice(0, LARGE_CHARTS));
-    byId("other-charts").replaceChildren(...elements.slice(LARGE_CHARTS));
+    // The first chart is large, and two or three stand beside it. No chart stays alone in the rows below.
+    const count = names.length <= 4 ? names.length : 3;
+    byId("first-charts").dataset.count = count;
+    byId("first-charts").replaceChildren(...elements.slice(0, count));
+    byId("other-charts").replaceChildren(...elements.slice(count));
   }
 }

@@ -1,23 +1,25 @@
 // This file shows the end of the page: where the time goes, the events, the results and the configuration.
 
 const EVENTS_SHOWN = 200;
-const STALENESS_BARS = 40; // The last bar holds all larger values.
+const STALENESS_BARS = 40;
 const EVENT_TONES = new Map([["joined", "good"], ["left", "bad"], ["alert", "warn"], ["coordinator", "warn"], ["choice", "accent"]]);
 
-// Returns the share of the pushes for each staleness. It is empty if the run has no such histogram.
-function stalenessOf(run) {
+// Returns the share of the pushes in each bar, which covers `width` values. It is empty if the run has no such histogram.
+function stalenessOf(run, width) {
   const counts = [];
   for (const [versions, pushes] of listOf(run.summary?.staleness_histogram)) {
-    const bar = clamp(versions, 0, STALENESS_BARS);
+    const bar = Math.floor(versions / width);
     counts[bar] = (counts[bar] ?? 0) + pushes;
   }
   return Array.from(counts, (count = 0) => count / sum(counts));
 }
 
 function stalenessCharts(runs) {
-  const all = runs.map(stalenessOf);
+  const most = largest(runs.flatMap((run) => listOf(run.summary?.staleness_histogram).map(([versions]) => versions)));
+  const width = Math.ceil((most + 1) / STALENESS_BARS);
+  const all = runs.map((run) => stalenessOf(run, width));
   const bars = largest(all.map((shares) => shares.length));
-  const name = (bar) => (bar === STALENESS_BARS ? `${bar}+` : String(bar));
+  const name = (bar) => (width > 1 ? `${bar * width} to ${(bar + 1) * width - 1}` : String(bar));
   const chart = (run, shares) => el("div",
     runs.length > 1 && runName(run),
     el("div.histogram", { role: "img", "aria-label": `Most pushes were ${name(shares.indexOf(largest(shares)))} updates old` },
@@ -25,7 +27,7 @@ function stalenessCharts(runs) {
         title: `${name(bar)}: ${percentText(shares[bar] ?? 0, 1)} of the pushes`,
         style: `height: ${((100 * (shares[bar] ?? 0)) / largest(shares)).toFixed(1)}%; background: var(--${run.colour})`,
       }))),
-    el("div.ends.note", el("span", "0"), el("span", `${name(bars - 1)} updates`)));
+    el("div.ends.note", el("span", "0"), el("span", `${bars * width - 1} updates`)));
   return bars > 1 && [el("h3", "Staleness of the pushes"), el("div.histograms", runs.map((run, i) => all[i].length > 0 && chart(run, all[i])))];
 }
 
@@ -72,7 +74,7 @@ function lossesOf({ summary }) {
 function showResults({ runs }) {
   const tables = runs.map((run) => new Map(run.table));
   const names = [...new Set(tables.flatMap((table) => [...table.keys()]))];
-  const cell = (table, name) => String(table.get(name) || MISSING);
+  const cell = (table, name) => String(table.get(name) || MISSING).replaceAll(" %", "\u00a0%");
   const losses = runs.flatMap((run) => lossesOf(run).map((text) => el("li", runs.length > 1 && `${run.label}: `, sentence(text))));
   section("results", names.length || losses.length ? "Results" : "Configuration", null,
     names.length > 0 && (runs.length === 1

@@ -55,7 +55,7 @@ class LaneView {
     this.width = all - this.left - (isNarrow ? 40 : 56);
     if (this.width <= 0) return;
     this.pitch = clamp(Math.floor((isCompared ? 150 : 230) / count), count <= 24 ? 16 : clamp(Math.floor((isCompared ? 300 : 400) / count), 1, 16), isCompared ? 28 : 40);
-    this.gap = this.pitch >= 24 ? 6 : this.pitch >= 12 ? 3 : this.pitch >= 8 ? 1 : 0;
+    this.gap = this.pitch >= 24 ? 6 : this.pitch >= 12 ? 3 : this.pitch >= 8 ? 1 : this.pitch * devicePixelRatio >= 8 ? 0.5 : 0;
     this.orderRows();
     this.bottom = LANES_TOP + count * this.pitch - this.gap;
     this.colours = OCCUPATIONS.map(cssValue);
@@ -102,7 +102,7 @@ class LaneView {
     if (isThin) {
       ctx.textAlign = "left";
       ctx.fillText("busiest", 0, LANES_TOP + 6);
-      ctx.fillText(`${this.rows.length} lanes`, 0, (LANES_TOP + this.bottom) / 2);
+      ctx.fillText(`${this.rows.length} workers`, 0, (LANES_TOP + this.bottom) / 2);
       ctx.fillText("least busy", 0, this.bottom - 6);
     }
     ctx.font = `500 ${this.left < 100 ? 11 : 12}px ${this.font}`;
@@ -115,7 +115,7 @@ class LaneView {
         const width = (waits ?? 0) * (all - this.left - this.width - 8);
         ctx.fillRect(all - width, toPixel(top), width, toPixel(top + height) - toPixel(top));
       } else {
-        Object.assign(ctx, { textAlign: "left", fillStyle: worker && hasLeft(run, worker) ? faint : ink });
+        Object.assign(ctx, { textAlign: "left", fillStyle: worker && isAbsent(run, worker) ? faint : ink });
         ctx.fillText(fitText(ctx, run.workerName(rank), this.left - 8), 0, top + height / 2 + 0.5);
         Object.assign(ctx, { textAlign: "right", fillStyle: waits >= 0.25 ? warn : dim });
         ctx.fillText(percentText(waits), all, top + height / 2 + 0.5);
@@ -182,7 +182,7 @@ class LaneView {
         ctx.roundRect(x, y, width - 1, height, Math.min(3, width / 4));
         ctx.fill();
       } else {
-        ctx.fillRect(x, y, width, height);
+        ctx.fillRect(x, y, width >= 8 && occupation === COMPUTING ? width - 1 / devicePixelRatio : width, height);
       }
     }
   }

@@ -4,10 +4,11 @@ const ROWS_SHOWN = 8;
 
 function machineCell(run, worker) {
   const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
-  const tone = hasLeft(run, worker) ? "quiet" : hasAlert ? "warn" : "good";
-  const state = hasLeft(run, worker) ? "left" : worker.sits_out ? "sits out" : hasAlert && "see the alert";
+  const tone = isAbsent(run, worker) ? "quiet" : hasAlert ? "warn" : isOver(run) ? "quiet" : "good";
+  const absence = isNumber(worker.heard_seconds) || worker.steps > 0 ? "left" : "not ready yet";
+  const state = isAbsent(run, worker) ? absence : worker.sits_out ? "sits out" : hasAlert && "see the alert";
   const name = run.workerName(worker.rank);
-  const notes = [name !== `worker ${worker.rank}` && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];
+  const notes = [!new RegExp(`(#|^worker )${worker.rank}$`).test(name) && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];
   return [el(`span.state.${tone}`, name), el("div.note", notes.filter(Boolean).join(" · "))];
 }
 
@@ -66,7 +67,7 @@ class Machines {
     const heading = ({ name, kind = "number" }) => el(`th.${kind}`,
       { scope: "col", "aria-sort": name === order.name && (order.sign > 0 ? "ascending" : "descending") },
       el("button", { onclick: () => this.change({ order: { name, sign: name === order.name ? -order.sign : 1 } }) }, name));
-    const row = (worker) => el(hasLeft(run, worker) ? "tr.left" : "tr", columns.map(({ name, kind = "number", value, cell }) =>
+    const row = (worker) => el(isAbsent(run, worker) ? "tr.absent" : "tr", columns.map(({ name, kind = "number", value, cell }) =>
       el(`td.${kind}`, { "data-name": name }, isShown(value(worker)) ? cell(value(worker), worker) : MISSING)));
     return [
       el("div.scroll", el("table.machines",

@@ -93,7 +93,8 @@ class Run {
   }
 }
 
-const hasLeft = (run, worker) => worker.present === false && !run.summary;
+const isOver = (run) => Boolean(run.summary) || run.status.phase === "done";
+const isAbsent = (run, worker) => worker.present === false && !isOver(run);
 const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
 
 // Returns a bar that shows the shares of the four occupations.

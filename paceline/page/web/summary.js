@@ -14,7 +14,7 @@ function stateOf(run, page) {
   const exit = run.summary?.exit;
   if (exit === "interrupted" || exit === "terminated") return ["Stopped", "quiet"];
   if (exit && exit !== "ok") return ["Failed", "bad"];
-  if (run.summary || run.status.phase === "done") return ["Finished", "good"];
+  if (isOver(run)) return ["Finished", "good"];
   if (!page.live) return ["Ended", "quiet"];  // A machine that has joined gets no summary.
   if (page.trouble) return ["No connection", "warn"];
   if (isSilent(run)) return ["Silent", "warn"];
@@ -28,14 +28,14 @@ function subtitle(run) {
   const all = run.workers.length || run.summary?.workers;
   return [
     model && (data ? `${model} on ${data}` : model),
-    all > 0 && (run.summary || present === all ? plural(all, "worker") : `${present} of ${plural(all, "worker")}`),
+    all > 0 && (isOver(run) || present === all ? plural(all, "worker") : `${present} of ${plural(all, "worker")}`),
     servers > 0 && plural(servers, "server"),
     isNumber(seed) && `seed ${seed}`,
   ].filter(Boolean).join(" · ");
 }
 
 // Shows the units of a text such as "5 min 3 s" smaller than its numbers.
-const bigValue = (text) => el("div.value", text.split(/( [a-z%/]+|×)/).map((part, i) => (i % 2 ? el("small", part) : part)));
+const bigValue = (text) => el(text === MISSING ? "div.value.missing" : "div.value", text.split(/( [a-z%/]+|×)/).map((part, i) => (i % 2 ? el("small", part) : part)));
 const figure = (name, value, note) => el("div.figure", el("div.label", name), bigValue(value), el("div.note", note));
 
 function speedFigure(run) {
@@ -48,30 +48,30 @@ function speedFigure(run) {
 function runSummary(run, page) {
   const { step, total_steps: total, progress, seconds_left: left } = run.status;
   const [state, tone] = stateOf(run, page);
-  const isOver = run.summary || !page.live;
-  const isCurrent = !isOver && tone !== "warn";
+  const hasEnded = isOver(run) || !page.live;
+  const isCurrent = !hasEnded && tone !== "warn";
   const speedup = run.field("speedup");
   const seconds = run.summary?.seconds ?? run.seconds;
-  const policy = run.field("policy") ?? MODE_NAMES.get(run.field("mode"));
-  const code = run.field("code");
+  const reason = run.field("reason");
+  const chips = [run.field("policy") ?? (reason && MODE_NAMES.get(run.field("mode"))), run.field("code")]
+    .filter((name) => name && name !== "none").map((name) => el("span.chip", String(name)));
   const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
   const waiting = run.timeShares()?.[WAITING];
   const isCalm = tone === "good.live" && !listOf(run.status.alerts).some((alert) => alert.active !== false);
   return el("div.card.hero",
-    el("div.head", el(`h1.state.${tone}`, state), el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
+    el("div.head", el(`h1.state.${tone}`, state), !reason && chips, el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
     el("div.figures",
-      isNumber(speedup) || !isOver
+      isNumber(speedup) || !hasEnded
         ? figure(run.field("exact") === false && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
           isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "over the fastest machine alone")
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
-        : figure("Steps", countText(step), !isOver && "the total is not known"),
-      isOver ? figure("Training time", durationText(seconds), isNumber(run.summary?.seconds_to_target) && `target after ${durationText(run.summary.seconds_to_target)}`)
+        : figure("Steps", countText(step), !hasEnded && step > 0 && sentence("`paceline.epochs(n)` tells the total")),
+      hasEnded ? figure("Training time", durationText(seconds), isNumber(run.summary?.seconds_to_target) && `target after ${durationText(run.summary.seconds_to_target)}`)
         : figure("Time left", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
-      isOver || isCurrent ? speedFigure(run) : figure("Speed", MISSING)),
+      hasEnded || isCurrent ? speedFigure(run) : figure("Speed", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
-    (policy || run.field("reason")) && el("p.choice",
-      policy && el("span.chip", String(policy)), code && code !== "none" && el("span.chip", String(code)), el("span", sentence(run.field("reason")))));
+    reason && el("p.choice", chips, el("span", sentence(reason))));
 }
 
 // Returns the best measure that the runs have in common.

@@ -46,7 +46,8 @@ class Lanes {
   }
 
   placeDetail() {
-    const wanted = largest(this.runs.map(naturalWidth)) * clamp(byId("lane-views").clientWidth / 1000, 0.45, 1);
+    const widths = this.runs.map(naturalWidth);
+    const wanted = Math.min(largest(widths), 1.6 * smallest(widths)) * clamp(byId("lane-views").clientWidth / 1000, 0.45, 1);
     // The scale of a live page stays calm while the length of a step wavers.
     if (!(wanted < 1.4 * this.natural && wanted > this.natural / 1.4)) this.natural = wanted;
     const details = this.runs.map((run) => run.detail ?? [0, run.end]);
