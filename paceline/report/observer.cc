@@ -194,7 +194,7 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
       forecast_.restart();
       if (!worker.is_present()) means_.remove(rank);
     }
-    if (stats.training) worker.measure(seconds, stats.workers[rank]);
+    if (stats.training && worker.is_present()) worker.measure(seconds, stats.workers[rank]);
   }
   if (!stats.training) return;
   applied_.update(seconds, real(stats.samples.applied));

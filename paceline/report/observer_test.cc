@@ -209,7 +209,10 @@ TEST_F(ObserverTest, TheLossAndTheCheckpointsRaiseOneAlertEach) {
   EXPECT_THAT(observer_->take_lines(),
               ElementsAre(R"({"seconds":0.0,"step":0,"metrics":{"loss":0.5}})"));
   stats_.checkpoints.problem = "the disk is full";
-  for (const double loss : {std::nan(""), 0.4, HUGE_VAL}) log_loss(loss);
+  for (const double loss : {std::nan(""), 0.4, HUGE_VAL}) {
+    log_loss(loss);
+    EXPECT_THAT(active(), testing::Contains("loss"));
+  }
   stats_.checkpoints.problem = "";  // The next one is on its way.
   pass(11s);
   EXPECT_THAT(active(), testing::UnorderedElementsAre("loss", "checkpoint"));
