@@ -24,10 +24,15 @@ std::optional<double> times(std::optional<double> value, double factor) {
   return value && factor > 0 ? std::optional(*value * factor) : std::nullopt;
 }
 
-// Returns the samples of a batch, or 0 if a script does not state them.
+// Returns the samples of a full batch, or 0 if a script does not state them.
 double samples_in_batch(const store::RunSpec& config, const core::RunStats& stats,
                         const Json& start) {
-  if (stats.split) return real(stats.split->samples);
+  if (stats.split && stats.split->samples > 0) return real(stats.split->samples);
+  if (stats.split) {  // The last batch of an epoch is shorter.
+    const Json& batching = field(start, "batching");
+    return std::max(0.0, number(batching, "batch_size").value_or(0) *
+                             number(batching, "accumulation").value_or(1));
+  }
   if (!config.is_script()) return real(config.train.batch_size);
   return std::max(0.0, number(start, "batch_size").value_or(0));
 }

@@ -140,6 +140,26 @@ TEST_F(ObserverTest, AHealthyRunHasSpeedsAndNoAlerts) {
   EXPECT_DOUBLE_EQ(status("steps_per_second"), 400.0 / 120);
 }
 
+TEST_F(ObserverTest, KnowsTheSpeedAlthoughTheLastBatchIsShort) {
+  stats_.split->samples = 0;
+  stats_.start = R"({"batching": {"batch_size": 4, "accumulation": 2}})";
+  begin_training();
+  pass(5s);
+  EXPECT_EQ(status("samples_per_second"), 80);
+}
+
+TEST_F(ObserverTest, TwoWorkersAreAtMostTwiceAsFast) {
+  stats_.split.reset();
+  begin_training();
+  pass(2s);
+  for (core::WorkerStats& each : stats_.workers) {
+    each.steps = 10;
+    each.busy = 3s;  // This includes the calibration.
+  }
+  look();
+  EXPECT_EQ(status("speedup"), 2);
+}
+
 TEST_F(ObserverTest, StepsOfHalfAMinuteHaveASteadySpeed) {
   begin_training();
   for (int step = 0; step < 3; ++step) {

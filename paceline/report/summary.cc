@@ -98,15 +98,17 @@ std::uint64_t saved_bytes(const core::RunStats& stats) {
 std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (stats.split) return stats.split->speedup;
   const std::vector<std::uint64_t>& sizes = config.cluster.batch_sizes;
+  const double seconds = seconds_of(stats).value_or(0);
   double fastest = 0;
   for (std::size_t w = 0; w < stats.workers.size(); ++w) {
     const core::WorkerStats& worker = stats.workers[w];
     const std::uint64_t samples =
         worker.steps * (w < sizes.size() ? sizes[w] : config.train.batch_size);
-    if (worker.busy <= Duration{}) continue;
-    fastest = std::max(fastest, static_cast<double>(samples) / to_seconds(worker.busy));
+    // `busy` also counts the calibration, and local steps that the worker has not pushed yet.
+    const double busy = std::min(to_seconds(worker.busy), seconds);
+    if (busy > 0) fastest = std::max(fastest, static_cast<double>(samples) / busy);
   }
-  const double alone = fastest * seconds_of(stats).value_or(0);
+  const double alone = fastest * seconds;
   // Under a code a step has several batches, so a worker's steps do not show its speed.
   if (alone <= 0 || config.code.scheme != "none") return std::nullopt;
   return static_cast<double>(stats.samples.applied - stats.samples.before) / alone;
