@@ -8,6 +8,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
+#include "paceline/core/lockstep/choice.h"
 #include "paceline/report/summary.h"
 
 namespace paceline::report {
@@ -508,7 +509,7 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   }
   last.is_cut_off = !last.workers.empty() && stats.split &&
                     stats.split->mode == protocol::Mode::Alone &&
-                    stats.split->reason.find("faster network") != std::string::npos;
+                    stats.split->reason.find(core::lockstep::kNetworkObstacle) != std::string::npos;
   if (spent_.size() > kPeriods + 1) spent_.pop_front();
   if (spent_.size() <= kPeriods) return;
 

@@ -319,9 +319,8 @@ std::string obstacle(const Situation& situation, const Estimator& estimator) {
   if (estimator.compute(*plan) * kNewWorkers > estimator.alone()) {
     return "a part of a batch is hardly faster than the whole; a larger batch would help";
   }
-  // report::Observer raises an alert for the words "faster network".
   return cat("an exchange takes ", time_text(network), " and a whole step ",
-             time_text(estimator.alone()), "; a larger batch or a faster network would help");
+             time_text(estimator.alone()), "; ", kNetworkObstacle);
 }
 
 }  // namespace

@@ -5,6 +5,7 @@
 #include <optional>
 #include <span>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "paceline/algo/sync/shares.h"
@@ -83,6 +84,10 @@ struct Situation {
 // returns null if the workers together cannot compute a batch.
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current);
+
+// explain() says this if one worker trains alone because of the network.
+inline constexpr std::string_view kNetworkObstacle =
+    "a larger batch or a faster network would help";
 
 // Says in one sentence what the plan is, and why. `candidates` include those that sit out.
 std::string explain(const Situation& situation, std::span<const Candidate> candidates,
