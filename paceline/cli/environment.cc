@@ -2,6 +2,8 @@
 
 #include <algorithm>
 #include <array>
+#include <cstdlib>
+#include <string_view>
 
 #include "paceline/base/text.h"
 
@@ -25,6 +27,11 @@ Status check_environment(const char* const* environment) {
                 cat("unset ", name, "; use the configuration or --set"), std::string(name));
   }
   return {};
+}
+
+std::string variable(const char* name) {
+  const char* const value = std::getenv(name);
+  return value == nullptr ? "" : value;
 }
 
 }  // namespace paceline::cli

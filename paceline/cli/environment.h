@@ -1,6 +1,6 @@
 #pragma once
 
-#include <string_view>
+#include <string>
 
 #include "paceline/base/result.h"
 
@@ -9,5 +9,8 @@ namespace paceline::cli {
 // Refuses unknown variables that begin with PACELINE_, because they would be ignored without a
 // word. `environment` is a null-terminated list of "NAME=value".
 Status check_environment(const char* const* environment);
+
+// Returns an empty text if the variable is not set.
+std::string variable(const char* name);
 
 }  // namespace paceline::cli

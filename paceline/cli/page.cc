@@ -4,17 +4,13 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cli/environment.h"
 #include "paceline/cli/terminal.h"
 
 namespace paceline::cli {
 namespace {
 
 constexpr const char* kTokenVariable = "PACELINE_PAGE_TOKEN";
-
-std::string variable_or_empty(const char* name) {
-  const char* const value = std::getenv(name);
-  return std::string(value == nullptr ? "" : trim(value));
-}
 
 Status check_page_token(const std::string& token) {
   constexpr std::size_t kShortest = 16;
@@ -26,7 +22,7 @@ Status check_page_token(const std::string& token) {
                 cat("the page's token needs ", kShortest, " or more letters and digits"), kFix,
                 kTokenVariable);
   }
-  if (variable_or_empty("PACELINE_JOIN").ends_with("/" + token)) {
+  if (trim(variable("PACELINE_JOIN")).ends_with("/" + token)) {
     return fail(Code::InvalidArgument,
                 "the page's token travels in plain text, so it must not be the join token", kFix,
                 kTokenVariable);
@@ -46,8 +42,9 @@ int monitored(const std::function<int(pid_t, monitor::Monitor&)>& command) {
 }
 
 Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page) {
+  monitor::PageOptions options{.token = std::string(trim(variable(kTokenVariable)))};
+  unsetenv(kTokenVariable);  // A script, or its tracker, may log its environment.
   if (page == "off") return "";
-  monitor::PageOptions options{.token = variable_or_empty(kTokenVariable)};
   if (page) {
     const auto address = net::parse_address(*page);
     if (!address || address->kind != net::Address::Kind::Tcp) {
@@ -60,7 +57,7 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
   if (is_token_given) {
     if (auto ok = check_page_token(options.token); !ok) return fail(ok.error());
   }
-  const std::string hosts = variable_or_empty("PACELINE_PAGE_HOSTS");
+  const std::string hosts = variable("PACELINE_PAGE_HOSTS");
   for (const std::string_view host : split(hosts, ',')) options.hosts.emplace_back(trim(host));
   auto url = monitor.serve(std::move(options));
   if (!url && page) return fail(url.error().code, url.error().what, url.error().fix, "--page");

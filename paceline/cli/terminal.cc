@@ -2,11 +2,9 @@
 
 #include <chrono>
 #include <cstdio>
-#include <cstdlib>
 #include <memory>
 #include <mutex>
 #include <optional>
-#include <string_view>
 #include <utility>
 
 #include <sys/ioctl.h>
@@ -15,6 +13,7 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
+#include "paceline/cli/environment.h"
 #include "paceline/cli/relay.h"
 #include "paceline/report/status_text.h"
 #include "paceline/runtime/process.h"
@@ -22,14 +21,9 @@
 namespace paceline::cli {
 namespace {
 
-std::string_view variable(const char* name) {
-  const char* const value = std::getenv(name);
-  return value == nullptr ? "" : value;
-}
-
 bool has_utf8_locale() {
   for (const char* const name : {"LC_ALL", "LC_CTYPE", "LANG"}) {
-    const std::string_view locale = variable(name);
+    const std::string locale = variable(name);
     if (locale.empty()) continue;
     return locale.find("UTF") != locale.npos || locale.find("utf") != locale.npos;
   }
@@ -37,7 +31,7 @@ bool has_utf8_locale() {
 }
 
 bool can_draw_block() {
-  const std::string_view term = variable("TERM");
+  const std::string term = variable("TERM");
   // Jupyter runs `!paceline` on a pseudo-terminal, but cannot move a cursor.
   if (term.empty() || term == "dumb" || !variable("JPY_PARENT_PID").empty()) return false;
   // A program behind a pipe, such as `tee`, would write into the block.
