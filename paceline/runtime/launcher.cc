@@ -138,7 +138,7 @@ Status Launcher::prepare() {
 
 // The launcher has two pipes to each process. The coordinator and the servers have a link to each.
 Status Launcher::raise_file_limit() const {
-  constexpr rlim_t kOthers = 16;  // Libraries, data and logs need these.
+  constexpr rlim_t kOthers = 64;  // Libraries, data, logs and the page's clients need these.
   const store::RunSpec::Cluster& cluster = options_.config.cluster;
   const rlim_t servers = rlim_t{cluster.servers} * (1 + cluster.replicas.count);
   const rlim_t needed = kOthers + 2 * (2 + servers + cluster.workers);

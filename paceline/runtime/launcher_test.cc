@@ -243,7 +243,7 @@ TEST_F(LauncherTest, TooFewOpenFilesAreNamedWithTheNumberNeeded) {
     setrlimit(RLIMIT_NOFILE, &low);
     const LaunchResult result = launch(options_);
     const std::string text = result.error ? to_string(*result.error) : "";
-    _exit(text.find("needs 54 open files") != text.npos && text.find("limit is 32") != text.npos
+    _exit(text.find("needs 102 open files") != text.npos && text.find("limit is 32") != text.npos
               ? to_int(result.exit_code)
               : 99);
   }
