@@ -53,7 +53,7 @@ using namespace std::chrono_literals;
   sigemptyset(&none);
   sigprocmask(SIG_SETMASK, &none, nullptr);
   execve(command.program.c_str(), arguments, environment);
-  const char* why = std::strerror(errno);
+  const char* why = strerrordesc_np(errno);  // strerror() takes a lock to translate.
   (void)!write(STDERR_FILENO, why, std::strlen(why));
   _exit(127);
 }
