@@ -15,7 +15,8 @@ void MetricMeans::add(std::uint32_t worker, std::span<const protocol::Metric> me
   for (const protocol::Metric& metric : metrics) {
     // The values are spread over the time since the worker's last report.
     const double logged = std::lerp(before, seconds, ++count / static_cast<double>(metrics.size()));
-    if (series_.size() == kMaxNames && !series_.contains(metric.name)) continue;
+    if (series_.size() >= kMaxNames && !series_.contains(metric.name) && metric.name != "loss")
+      continue;
     Series& series = series_[metric.name];
     series.reached[worker] = metric.step;
     if (series.last_step && metric.step <= *series.last_step) continue;

@@ -26,7 +26,7 @@ class MetricMeans {
  public:
   static constexpr double kShortWait = 1.5;
   static constexpr double kLongWait = 10;
-  static constexpr std::size_t kMaxNames = 256;      // Further names are dropped.
+  static constexpr std::size_t kMaxNames = 256;      // Further names are dropped, except "loss".
   static constexpr std::size_t kMaxPending = 65536;  // With so many steps, nothing waits.
 
   // Call this for every Telemetry, also for one without metrics.

@@ -81,7 +81,8 @@ TEST_F(MetricMeansTest, KeepsWhatIsNotFinite) {
 TEST_F(MetricMeansTest, IsBounded) {
   for (std::size_t i = 0; i <= MetricMeans::kMaxNames; ++i)
     log(0, 1, {{std::to_string(i), 0, 1, 1}});
-  EXPECT_EQ(means_.take_all().size(), MetricMeans::kMaxNames);
+  log(0, 1, {{"loss", 0, 1, 1}, {"late", 0, 1, 1}});
+  EXPECT_EQ(means_.take_all().size(), MetricMeans::kMaxNames + 1) << "the loss always has room";
   for (std::size_t i = 0; i <= MetricMeans::kMaxPending; ++i) log(0, 1, {{"0", 1 + i, 1, 1}});
   EXPECT_EQ(take(1).size(), MetricMeans::kMaxPending);
 }
