@@ -341,7 +341,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["batching"] = field(start, "batching");
   status["workers"] = workers_json(now, stats, batch_samples, hosts);
   add_speed(status, stats, batch_samples);
-  status["time"] = time_json();
+  status["time"] = time_json(stats);
   status["advice"] = or_null(advice(status, settings_of(stats)));
   return status;
 }
@@ -397,7 +397,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     worker["samples_per_second"] = or_null(times(trained, position_samples));
     worker["samples_share"] = positions > 0 ? Json(real(its.applied.samples) / positions) : Json();
     worker.update(watch.to_json(to_seconds(now)));
-    worker["seconds"] = occupations_json(watch.with_earlier(lanes_.totals(rank)));
+    worker["seconds"] = occupations_json(totals_of(rank));
     all.push_back(std::move(worker));
   }
   return all;
@@ -423,14 +423,31 @@ void Observer::add_speed(Json& status, const core::RunStats& stats, double batch
       parts > 0 && worker_steps ? Json(std::min(1.0, *worker_steps / parts)) : Json();
 }
 
-Json Observer::time_json() const {
+Timeline::Totals Observer::totals_of(std::uint32_t rank) const {
+  return workers_[rank].with_earlier(lanes_.totals(rank));
+}
+
+// A machine that joins again gets new ranks. Its old ranks count as away only until then.
+Json Observer::time_json(const core::RunStats& stats) const {
+  const auto sum_of = [](const Timeline::Totals& totals) {
+    return std::accumulate(totals.begin(), totals.end(), 0.0);
+  };
   Timeline::Totals all{};
-  for (std::uint32_t rank = 0; rank < workers_.size(); ++rank) {
-    std::ranges::transform(all, workers_[rank].with_earlier(lanes_.totals(rank)), all.begin(),
-                           std::plus());
+  for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
+    Timeline::Totals totals = totals_of(rank);
+    double& away = totals[static_cast<std::size_t>(Occupation::Away)];
+    const std::string& machine = stats.workers[rank].machine;
+    const bool has_left = !workers_[rank].is_present() && !machine.empty();
+    for (std::uint32_t later = rank + 1; has_left && later < stats.workers.size(); ++later) {
+      const double since_joining = sum_of(totals_of(later));
+      if (stats.workers[later].machine != machine || since_joining == 0 || since_joining > away)
+        continue;
+      away -= since_joining;
+      break;
+    }
+    std::ranges::transform(all, totals, all.begin(), std::plus());
   }
-  const double sum = std::accumulate(all.begin(), all.end(), 0.0);
-  return sum > 0 ? occupations_json(all, 1 / sum) : Json();
+  return sum_of(all) > 0 ? occupations_json(all, 1 / sum_of(all)) : Json();
 }
 
 AdviceSettings Observer::settings_of(const core::RunStats& stats) const {

@@ -74,7 +74,8 @@ class Observer {
   Json workers_json(Time now, const core::RunStats& stats, double batch_samples,
                     const std::vector<std::string>& hosts) const;
   void add_speed(Json& status, const core::RunStats& stats, double batch_samples) const;
-  Json time_json() const;
+  Timeline::Totals totals_of(std::uint32_t rank) const;
+  Json time_json(const core::RunStats& stats) const;
   AdviceSettings settings_of(const core::RunStats& stats) const;
 
   void watch_silence(Time now, double seconds, const core::RunStats& stats);

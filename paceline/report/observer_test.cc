@@ -222,6 +222,18 @@ TEST_F(ObserverTest, AWorkerIsSilentThenLostThenBack) {
   EXPECT_EQ(status("alerts").size(), 2U);
 }
 
+TEST_F(ObserverTest, AMachineThatHasJoinedAgainIsNoLongerAway) {
+  stats_.workers[1].machine = "laptop";
+  begin_training();
+  pass(10s);
+  stats_.workers[1].state = State::Out;
+  pass(20s);
+  EXPECT_NEAR(status("time")["away"], 20.0 / 60, 0.02);
+  stats_.workers.push_back({.state = State::Computing, .machine = "laptop"});
+  pass(70s);
+  EXPECT_NEAR(status("time")["away"], 20.0 / 200, 0.02);
+}
+
 TEST_F(ObserverTest, TheLossAndTheCheckpointsRaiseOneAlertEach) {
   begin_training();
   log_loss(0.5);
