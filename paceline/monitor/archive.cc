@@ -34,8 +34,8 @@ Archive::~Archive() {
 void Archive::add(const report::Frame& frame) {
   parameter_count_ = report::number(frame.status, "parameter_count").value_or(0);
   const MutexLock lock(mutex_);
-  if (queue_.size() < kMaxQueuedFrames)
-    queue_.push_back({frame.began, frame.seconds, frame.status, frame.points});
+  if (frame.points.empty() || queue_.size() == kMaxQueuedFrames) return;
+  queue_.push_back({.began = frame.began, .seconds = frame.seconds, .points = frame.points});
 }
 
 void Archive::keep_writing(const std::stop_token& stop) {
