@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <numeric>
 
+#include "paceline/report/worker_watch.h"
+
 namespace paceline::lab {
 namespace {
 
@@ -10,13 +12,6 @@ constexpr double kFramesOfRun = 512;  // Each bucket of the overview gets two.
 constexpr double kFramesOfPast = 64;  // A run may end long before its budget does.
 constexpr std::size_t kComparedSpans = 15'000;
 constexpr Duration kLeastPause = std::chrono::milliseconds(10);
-
-report::Json by_occupation(const report::Timeline::Totals& totals, double unit) {
-  return {{"computing", totals[0] / unit},
-          {"sending", totals[1] / unit},
-          {"waiting", totals[2] / unit},
-          {"away", totals[3] / unit}};
-}
 
 }  // namespace
 
@@ -91,7 +86,7 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
     Json& each = workers.emplace_back();
     each["rank"] = w;
     each["present"] = worker.state != core::WorkerStats::State::Out;
-    each["seconds"] = by_occupation(totals, 1);
+    each["seconds"] = report::occupations_json(totals);
     if (!ended_) continue;  // The page shows only the last status.
     each["steps"] = worker.steps;
     each["steps_per_second"] = per_second(worker.steps);
@@ -108,7 +103,7 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
           {"progress", progress(seconds, stats)},
           {"steps_per_second", per_second(steps)},
           {"samples_per_second", options_.is_trained ? per_second(stats.samples.applied) : Json()},
-          {"time", all > 0 ? by_occupation(time, all) : Json()},
+          {"time", all > 0 ? report::occupations_json(time, 1 / all) : Json()},
           {"workers", std::move(workers)}};
 }
 

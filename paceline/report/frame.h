@@ -17,6 +17,8 @@ namespace paceline::report {
 // At each moment a worker does one of these. A worker that sits out waits.
 enum class Occupation : std::uint8_t { Computing, Sending, Waiting, Away };
 inline constexpr std::size_t kOccupations = 4;
+inline constexpr const char* kOccupationNames[kOccupations] = {"computing", "sending", "waiting",
+                                                               "away"};
 
 struct Span {
   std::uint32_t worker = 0;

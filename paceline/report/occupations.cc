@@ -19,11 +19,10 @@ std::optional<double> number_up_to(const Json& json, double most) {
 }
 
 std::optional<ByOccupation> occupation_totals(const Json& worker) {
-  constexpr std::array kNames = {"computing", "sending", "waiting", "away"};
   const Json& seconds = field(worker, "seconds");
   ByOccupation totals;
   for (std::size_t i = 0; i < kOccupations; ++i) {
-    const auto total = number_up_to(field(seconds, kNames[i]), kMaxSeconds);
+    const auto total = number_up_to(field(seconds, kOccupationNames[i]), kMaxSeconds);
     if (!total) return {};
     totals[i] = *total;
   }

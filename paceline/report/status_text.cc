@@ -9,6 +9,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/report/frame.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 
@@ -412,7 +413,7 @@ std::string status_report(const Json& status) {
     metrics.push_back(metric_words(status, name.c_str()));
   }
   std::vector<std::string> shares;
-  for (const char* name : {"computing", "sending", "waiting", "away"}) {
+  for (const char* name : kOccupationNames) {
     const std::optional<double> share = number(field(status, "time"), name);
     if (share) shares.push_back(cat(name, " ", whole_percent(*share)));
   }

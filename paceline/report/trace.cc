@@ -1,15 +1,12 @@
 #include "paceline/report/trace.h"
 
 #include <cmath>
-#include <string_view>
 #include <utility>
 
 #include "paceline/base/text.h"
 
 namespace paceline::report {
 namespace {
-
-constexpr std::string_view kSpanNames[kOccupations] = {"computing", "sending", "waiting", "away"};
 
 std::int64_t microseconds(double seconds) { return std::llround(seconds * 1e6); }
 
@@ -42,7 +39,7 @@ void Trace::add(const Frame& frame) {
 
 void Trace::write(const Span& span) {
   file_.append(cat(R"({"ph":"X","pid":1,"tid":)", span.worker + 1, R"(,"name":")",
-                   kSpanNames[static_cast<std::size_t>(span.occupation)], R"(","ts":)",
+                   kOccupationNames[static_cast<std::size_t>(span.occupation)], R"(","ts":)",
                    microseconds(span.begin), R"(,"dur":)",
                    microseconds(span.end) - microseconds(span.begin), "},"));
 }

@@ -8,7 +8,6 @@
 namespace paceline::report {
 namespace {
 
-constexpr const char* kOccupationFields[] = {"computing", "sending", "waiting", "away"};
 constexpr std::uint64_t kMaxByteCount = 1ULL << 62U;
 
 std::uint64_t bytes_in(const Json& worker, const char* name) {
@@ -22,7 +21,7 @@ Json null_if_zero(std::uint64_t count) { return count > 0 ? Json(count) : Json()
 
 Json occupations_json(const Timeline::Totals& totals, double factor) {
   Json json;
-  for (std::size_t i = 0; i < kOccupations; ++i) json[kOccupationFields[i]] = factor * totals[i];
+  for (std::size_t i = 0; i < kOccupations; ++i) json[kOccupationNames[i]] = factor * totals[i];
   return json;
 }
 
@@ -35,7 +34,7 @@ WorkerWatch::WorkerWatch(double seconds, const Json& before)
       sent_{bytes_in(before, "sent_bytes"), {}},
       received_{bytes_in(before, "received_bytes"), {}} {
   for (std::size_t i = 0; i < kOccupations; ++i) {
-    earlier_[i] = number(field(before, "seconds"), kOccupationFields[i]).value_or(0);
+    earlier_[i] = number(field(before, "seconds"), kOccupationNames[i]).value_or(0);
   }
 }
 
