@@ -87,8 +87,9 @@ def fit(module, loader=None, checkpoint=None, **options):
 
 
 @pytest.fixture
-def fit_in(monkeypatch):
+def fit_in(monkeypatch, tmp_path):
     """Returns `fit` for a thread with its own session."""
+    monkeypatch.chdir(tmp_path)  # These sessions have no folder, so they write here.
     local = threading.local()
     monkeypatch.setattr(paceline.lightning, "current", lambda: local.session)
 
