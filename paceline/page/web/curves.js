@@ -118,7 +118,7 @@ class Chart {
       if (low === null) return this.isLog ? [1, 10] : [0, 1];
       if (this.isLog) return [low / 1.1, high * 1.1];
       const [bottom, top] = uPlot.rangeNum(SPEED_METRICS.includes(this.name) ? 0 : low, Math.max(high, this.target ?? high), 0.08, true);
-      return [bottom, this.isShare ? Math.min(top, 1.02) : top];
+      return [bottom, this.isShare && high > 0.9 && top - bottom > 0.2 ? 1.02 : top];
     };
     return {
       ...this.size(),
@@ -130,7 +130,7 @@ class Chart {
         y: { distr: this.isLog ? 3 : 1, range: yRange },
       },
       axes: [
-        { ...axis, size: 26, space: 80, grid: { show: false },
+        { ...axis, size: 26, space: (plot, i, low, high, width) => (width > 400 ? 80 : 52), grid: { show: false },
           incrs: isTime ? TIME_STEPS : Array.from({ length: 36 }, (_, i) => [1, 2, 5][i % 3] * 10 ** Math.floor(i / 3)),
           values: (plot, ticks, i, space, step) => ticks.map((tick) => (isTime ? timeTickText(tick, step, plot.scales.x.max) : tickText(tick, plot.scales.x.max))) },
         { ...axis, size: 48, space: (plot, i, low, high, height) => (height > 150 ? 40 : 22), grid: { stroke: cssValue("line"), width: 1 },

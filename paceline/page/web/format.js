@@ -58,7 +58,7 @@ const clockText = orMissing((seconds, step = 1) => {
 const TIME_STEPS = [
   0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 15, 30,
   ...[1, 2, 5, 10, 15, 30].map((minutes) => minutes * 60),
-  ...[1, 2, 3, 6, 12, 24, 48, 168, 720, 8760].map((hours) => hours * 3600),
+  ...[1, 2, 3, 6, 12, 24, 48, 72, 168, 720, 8760].map((hours) => hours * 3600),
 ];
 
 // Returns the label of a tick on a time axis that ends at `end`.
