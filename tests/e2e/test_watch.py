@@ -172,6 +172,8 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     for host, status in [("10.1.2.3:9090", 200), ("trainer.svc", 200), ("evil.example", 403)]:
         assert run.ask("/metrics", Host=host, Authorization=f"Bearer {token}").status == status
     wait_for("a loss", run.losses)
+    for each in json.loads((run.folder / "runs/latest/processes.json").read_text())["processes"]:
+        assert token.encode() not in pathlib.Path(f"/proc/{each['pid']}/environ").read_bytes()
     key = run.said(r"paceline join (\S+)")
     follower = start("join", key, *SLOWLY, "train.py", machine="second")
     assert wait_for("a loss on the follower", follower.losses)[0] <= run.losses()[0]
