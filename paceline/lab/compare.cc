@@ -149,6 +149,7 @@ class Job {
     Sha256 hash;
     sim::SimOptions options = options_with(sources, observer ? &*observer : nullptr, hash);
     SimObserver frames({.policy = experiment_.candidates[candidate_].policy,
+                        .batch_size = scenario.run.batch_size,
                         .seconds = experiment_.seconds,
                         .is_trained = experiment_.training.has_value(),
                         .is_compared = experiment_.candidates.size() > 1});

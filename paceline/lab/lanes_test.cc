@@ -1,4 +1,4 @@
-#include "paceline/report/lanes.h"
+#include "paceline/report/observer/lanes.h"
 
 #include <gtest/gtest.h>
 

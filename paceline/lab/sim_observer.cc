@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <numeric>
 
-#include "paceline/report/worker_watch.h"
+#include "paceline/report/observer/worker_watch.h"
 
 namespace paceline::lab {
 namespace {
@@ -58,12 +58,13 @@ void SimObserver::add_frame(double seconds, const core::RunStats& stats) {
   frame.status = status(seconds, stats);
   failures_ = stats.failures.size();
   if (options_.is_trained && std::exchange(version_, stats.version) != stats.version) {
-    frame.points.push_back({"loss", stats.version, seconds, stats.train_loss});
+    frame.points.push_back({"loss", step_at(stats.samples.applied), seconds, stats.train_loss});
   }
   for (; options_.is_trained && evaluations_ < stats.evaluations.size(); ++evaluations_) {
     const core::EvaluationStats& each = stats.evaluations[evaluations_];
-    frame.points.push_back({"test_accuracy", each.version, to_seconds(each.at), each.accuracy});
-    frame.points.push_back({"test_loss", each.version, to_seconds(each.at), each.loss});
+    const std::uint64_t step = step_at(each.samples);
+    frame.points.push_back({"test_accuracy", step, to_seconds(each.at), each.accuracy});
+    frame.points.push_back({"test_loss", step, to_seconds(each.at), each.loss});
   }
   history_.add(frame);
 }
@@ -99,7 +100,7 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
   return {{"phase", ended_ ? "done" : "training"},
           {"policy", options_.policy},
           {"seconds", seconds},
-          {"step", stats.version},
+          {"step", step_at(stats.samples.applied)},
           {"progress", progress(seconds, stats)},
           {"steps_per_second", per_second(steps)},
           {"samples_per_second", options_.is_trained ? per_second(stats.samples.applied) : Json()},

@@ -4,8 +4,8 @@
 #include <optional>
 #include <string>
 
-#include "paceline/report/history.h"
-#include "paceline/report/lanes.h"
+#include "paceline/report/history/history.h"
+#include "paceline/report/observer/lanes.h"
 
 namespace paceline::lab {
 
@@ -18,6 +18,7 @@ class SimObserver {
  public:
   struct Options {
     std::string policy;
+    std::uint64_t batch_size = 1;   // A step counts so many samples, whatever an update has.
     std::optional<double> seconds;  // The run is cut then.
     bool is_trained = false;        // It has samples and a loss.
     // The history keeps the first spans and not the last, so that the lanes of several runs show
@@ -33,6 +34,7 @@ class SimObserver {
   report::Json finish(Time now, const core::RunStats& stats);
 
  private:
+  std::uint64_t step_at(std::uint64_t samples) const { return samples / options_.batch_size; }
   double progress(double seconds, const core::RunStats& stats) const;
   void add_frame(double seconds, const core::RunStats& stats);
   report::Json status(double seconds, const core::RunStats& stats) const;

@@ -13,7 +13,7 @@
 #include "paceline/monitor/access.h"
 #include "paceline/monitor/archive.h"
 #include "paceline/monitor/http.h"
-#include "paceline/report/history.h"
+#include "paceline/report/history/history.h"
 #include "paceline/report/report.h"
 #include "paceline/store/run_folder.h"
 

@@ -5,7 +5,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
-#include "paceline/report/history.h"
+#include "paceline/report/history/history.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"

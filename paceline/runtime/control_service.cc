@@ -14,7 +14,7 @@
 #include "paceline/base/text.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/report/observer.h"
+#include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/process.h"
 

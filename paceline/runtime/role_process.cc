@@ -16,7 +16,7 @@
 #include "paceline/core/worker/cached_model.h"
 #include "paceline/core/worker/evaluator.h"
 #include "paceline/core/worker/worker.h"
-#include "paceline/report/observer.h"
+#include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/backend.h"
 #include "paceline/runtime/control_service.h"

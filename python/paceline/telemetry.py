@@ -1,6 +1,6 @@
 """Gives each value that a script logs its step and its weight, and tells the run about this worker.
 
-paceline/runtime/telemetry.h sends the values, and paceline/report/metric_means.h averages them over the workers.
+paceline/runtime/telemetry.h sends the values, and paceline/report/observer/metric_means.h averages them over the workers.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Recorder:
         self._process = os.getpid()  # A loader's forked processes must not send.
         self._weight = _Weight()
         self._samples = 0.0  # This worker has trained so many.
-        self._samples_at: dict[bytes, float] = {}
+        self._logged_outside: dict[bytes, tuple[float, float]] = {}  # Each name has `_samples` then, and its weight.
         self._open: list[tuple[bytes, float | torch.Tensor, _Weight]] = []  # Their step is not made yet.
         self._ready: list[tuple[bytes, int, float | torch.Tensor, float]] = []
         self._before: tuple[_Weight, int | None] | None = None  # The turn before had this weight, and has made this step.
@@ -191,9 +191,11 @@ class Recorder:
 
     def _log_outside(self, values: Values) -> None:
         for each in values:
-            self._hold([each], _Weight(self._samples - self._samples_at.get(each[0], 0.0)), self._session.progress.updates)
-            if len(self._samples_at) < _MAX_HELD:
-                self._samples_at[each[0]] = self._samples
+            before, weight = self._logged_outside.get(each[0], (0.0, 0.0))
+            weight = self._samples - before or weight  # The batches of one validation weigh the same.
+            self._hold([each], _Weight(weight), self._session.progress.updates)
+            if len(self._logged_outside) < _MAX_HELD:
+                self._logged_outside[each[0]] = self._samples, weight
         self._send(waits=True)
 
     def _hold(self, values: Values, weight: _Weight, step: int | None) -> None:

@@ -35,6 +35,8 @@ def script(session, heard, accumulation=1, is_told=True, epochs=2):
                 optimizer.step()
             session.recorder.log(telemetry.checked({"after": batch.mean()}))
         session.recorder.log(telemetry.checked({"rank": session.settings.rank}))
+        for batch in (1, 2, 6):
+            session.recorder.log(telemetry.checked({"validation": batch}))
     session.recorder.finish()
 
 
@@ -55,6 +57,7 @@ def test_a_value_after_the_loop_weighs_the_samples_of_the_epoch():
     heard = Heard()
     FakeRun(lambda step: [8, 0] if step % 6 else [2, 6]).train(lambda session: script(session, heard), 2)
     assert heard.means("rank") == pytest.approx({6: 6 / 45, 12: 6 / 45})
+    assert heard.means("validation") == pytest.approx({6: 3, 12: 3})
 
 
 def test_a_void_step_gives_no_value():

@@ -1,7 +1,7 @@
 #include <algorithm>
 #include <vector>
 
-#include "paceline/report/lane.h"
+#include "paceline/report/observer/lane.h"
 
 namespace paceline::report {
 namespace {

@@ -4,7 +4,7 @@
 
 #include "paceline/core/lockstep/coded.h"
 #include "paceline/core/lockstep/stepper.h"
-#include "paceline/report/lane.h"
+#include "paceline/report/observer/lane.h"
 
 namespace paceline::report {
 namespace {

@@ -10,13 +10,13 @@
 
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/report/advice.h"
-#include "paceline/report/alert_log.h"
 #include "paceline/report/frame.h"
-#include "paceline/report/lanes.h"
-#include "paceline/report/metric_means.h"
-#include "paceline/report/pace.h"
-#include "paceline/report/worker_watch.h"
+#include "paceline/report/observer/advice.h"
+#include "paceline/report/observer/alert_log.h"
+#include "paceline/report/observer/lanes.h"
+#include "paceline/report/observer/metric_means.h"
+#include "paceline/report/observer/pace.h"
+#include "paceline/report/observer/worker_watch.h"
 #include "paceline/store/run_spec.h"
 
 namespace paceline::report {

@@ -22,9 +22,13 @@ namespace paceline::report {
 // validation to the main worker. A report without the name shows that, if it comes kShortWait after
 // the first value. No point waits longer than kLongWait. A value that comes after its point, or
 // after a later one, is dropped.
+//
+// A validation may log each of its batches for one step. So the newest step of each name but "loss"
+// also waits until no value has come for kQuiet.
 class MetricMeans {
  public:
   static constexpr double kShortWait = 1.5;
+  static constexpr double kQuiet = 5;
   static constexpr double kLongWait = 10;
   static constexpr std::size_t kMaxNames = 256;      // Further names are dropped, except "loss".
   static constexpr std::size_t kMaxPending = 65536;  // With so many steps, nothing waits.
@@ -45,6 +49,7 @@ class MetricMeans {
     double weight = 0;
     double logged = 0;   // This is an estimate, because a Telemetry has no times.
     double arrived = 0;  // The first value came then.
+    double open_until = 0;
   };
   struct Series {
     std::map<std::uint64_t, Sum> pending;

@@ -1,9 +1,9 @@
-#include "paceline/report/lanes.h"
+#include "paceline/report/observer/lanes.h"
 
 #include <algorithm>
 #include <utility>
 
-#include "paceline/report/lane.h"
+#include "paceline/report/observer/lane.h"
 
 namespace paceline::report {
 

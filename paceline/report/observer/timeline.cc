@@ -1,4 +1,4 @@
-#include "paceline/report/timeline.h"
+#include "paceline/report/observer/timeline.h"
 
 #include <algorithm>
 

@@ -1,4 +1,4 @@
-#include "paceline/report/history.h"
+#include "paceline/report/history/history.h"
 
 #include <algorithm>
 #include <cmath>

@@ -1,4 +1,4 @@
-#include "paceline/report/occupations.h"
+#include "paceline/report/history/occupations.h"
 
 #include <algorithm>
 #include <cmath>

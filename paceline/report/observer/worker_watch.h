@@ -7,8 +7,8 @@
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/report/json_field.h"
-#include "paceline/report/pace.h"
-#include "paceline/report/timeline.h"
+#include "paceline/report/observer/pace.h"
+#include "paceline/report/observer/timeline.h"
 
 namespace paceline::report {
 

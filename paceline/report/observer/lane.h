@@ -6,7 +6,7 @@
 
 #include "paceline/base/time.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/report/timeline.h"
+#include "paceline/report/observer/timeline.h"
 
 namespace paceline::report {
 

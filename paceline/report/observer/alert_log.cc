@@ -1,4 +1,4 @@
-#include "paceline/report/alert_log.h"
+#include "paceline/report/observer/alert_log.h"
 
 #include <algorithm>
 #include <utility>

@@ -1,4 +1,4 @@
-#include "paceline/report/metric_means.h"
+#include "paceline/report/observer/metric_means.h"
 
 #include <algorithm>
 #include <cmath>
@@ -25,6 +25,7 @@ void MetricMeans::add(std::uint32_t worker, std::span<const protocol::Metric> me
         series.pending.try_emplace(metric.step, Sum{.logged = logged, .arrived = seconds});
     if (is_new) ++pending_;
     Sum& sum = at->second;
+    if (metric.name != "loss") sum.open_until = seconds + kQuiet;
     sum.weight += metric.weight;
     // Equal values, such as a learning rate, keep all their digits.
     const double share = metric.weight / sum.weight;
@@ -58,7 +59,9 @@ std::vector<Point> MetricMeans::take_all() {
 
 bool MetricMeans::is_ready(Series& series, double seconds) const {
   const std::uint64_t step = series.pending.begin()->first;
-  const double arrived = series.pending.begin()->second.arrived;
+  const Sum& sum = series.pending.begin()->second;
+  if (series.pending.size() == 1 && seconds < sum.open_until) return false;
+  const double arrived = sum.arrived;
   const double waited = seconds - arrived;
   const auto is_behind = [&](const auto& each) { return each.second < step; };
   if (waited >= kLongWait) std::erase_if(series.reached, is_behind);

@@ -1,4 +1,4 @@
-#include "paceline/report/worker_watch.h"
+#include "paceline/report/observer/worker_watch.h"
 
 #include <algorithm>
 #include <utility>

@@ -1,4 +1,4 @@
-#include "paceline/report/observer.h"
+#include "paceline/report/observer/observer.h"
 
 #include <algorithm>
 #include <cmath>

@@ -5,10 +5,10 @@
 #include <string>
 
 #include "paceline/base/result.h"
-#include "paceline/report/curve.h"
-#include "paceline/report/events.h"
 #include "paceline/report/frame.h"
-#include "paceline/report/occupations.h"
+#include "paceline/report/history/curve.h"
+#include "paceline/report/history/events.h"
+#include "paceline/report/history/occupations.h"
 
 namespace paceline::report {
 

@@ -1,4 +1,4 @@
-#include "paceline/report/pace.h"
+#include "paceline/report/observer/pace.h"
 
 #include <algorithm>
 #include <cmath>

@@ -1,4 +1,4 @@
-#include "paceline/report/advice.h"
+#include "paceline/report/observer/advice.h"
 
 #include <algorithm>
 #include <tuple>

@@ -7,7 +7,7 @@
 
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/report/timeline.h"
+#include "paceline/report/observer/timeline.h"
 
 namespace paceline::report {
 

@@ -1,11 +1,11 @@
-#include "paceline/report/events.h"
+#include "paceline/report/history/events.h"
 
 #include <algorithm>
 #include <array>
 #include <map>
 
 #include "paceline/base/text.h"
-#include "paceline/report/occupations.h"
+#include "paceline/report/history/occupations.h"
 
 namespace paceline::report {
 namespace {

@@ -1,4 +1,4 @@
-#include "paceline/report/metric_means.h"
+#include "paceline/report/observer/metric_means.h"
 
 #include <cmath>
 #include <limits>
@@ -53,9 +53,18 @@ TEST_F(MetricMeansTest, OrdersWholeBatchesByTheirSteps) {
 TEST_F(MetricMeansTest, WaitsBrieflyForAWorkerThatDoesNotLogTheName) {
   log(0, 1, {{"accuracy", 7, 0.5, 1}});
   log(1, 1.5, {});
-  EXPECT_EQ(take(5), StepsAndMeans{}) << "worker 1 may be stalled";
-  log(1, 5, {});
-  EXPECT_EQ(take(5), (StepsAndMeans{{7, 0.5}}));
+  EXPECT_EQ(take(7), StepsAndMeans{}) << "worker 1 may be stalled";
+  log(1, 7, {});
+  EXPECT_EQ(take(7), (StepsAndMeans{{7, 0.5}}));
+}
+
+TEST_F(MetricMeansTest, AveragesAllBatchesOfALongValidation) {
+  means_.remove(1);
+  for (const double second : {4, 8, 12, 16}) {
+    log(0, second, {{"accuracy", 7, second, 1}});
+    EXPECT_EQ(take(second + 3), StepsAndMeans{});
+  }
+  EXPECT_EQ(take(16 + MetricMeans::kQuiet), (StepsAndMeans{{7, 10}}));
 }
 
 TEST_F(MetricMeansTest, WaitsLongOnlyOnceForAWorkerThatBeginsToSitOut) {

@@ -1,4 +1,4 @@
-#include "paceline/report/curve.h"
+#include "paceline/report/history/curve.h"
 
 #include <algorithm>
 #include <charconv>
