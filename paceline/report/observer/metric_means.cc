@@ -38,11 +38,14 @@ void MetricMeans::remove(std::uint32_t worker) {
   for (auto& [name, series] : series_) series.reached.erase(worker);
 }
 
-std::vector<Point> MetricMeans::take(double seconds) {
+std::vector<Point> MetricMeans::take(double seconds, std::uint64_t steps) {
   if (pending_ == kMaxPending) return take_all();
   std::erase_if(heard_, [&](const auto& each) { return seconds - each.second > kLongWait; });
   std::vector<Point> points;
   for (auto& [name, series] : series_) {
+    for (auto ahead = series.pending.upper_bound(steps); ahead != series.pending.end(); ++ahead) {
+      ahead->second.arrived = std::min(seconds, ahead->second.logged + kMergeWait);
+    }
     while (!series.pending.empty() && is_ready(series, seconds))
       points.push_back(pop(name, series));
   }

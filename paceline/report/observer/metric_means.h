@@ -23,6 +23,9 @@ namespace paceline::report {
 // the first value. No point waits longer than kLongWait. A value that comes after its point, or
 // after a later one, is dropped.
 //
+// With local steps a worker may be far ahead. So both waits begin only when the run has made the
+// step, or after kMergeWait.
+//
 // A validation may log each of its batches for one step. So the newest step of each name but "loss"
 // also waits until no value has come for kQuiet.
 class MetricMeans {
@@ -30,6 +33,7 @@ class MetricMeans {
   static constexpr double kShortWait = 1.5;
   static constexpr double kQuiet = 5;
   static constexpr double kLongWait = 10;
+  static constexpr double kMergeWait = 600;
   static constexpr std::size_t kMaxNames = 256;      // Further names are dropped, except "loss".
   static constexpr std::size_t kMaxPending = 65536;  // With so many steps, nothing waits.
 
@@ -38,8 +42,8 @@ class MetricMeans {
   // No point waits for this worker until it reports again.
   void remove(std::uint32_t worker);
 
-  // Returns the points that have become ready.
-  std::vector<Point> take(double seconds);
+  // Returns the points that have become ready. The run has made `steps` steps.
+  std::vector<Point> take(double seconds, std::uint64_t steps);
   // Returns all points that still wait. Call it at the end of the run.
   std::vector<Point> take_all();
 
@@ -48,7 +52,7 @@ class MetricMeans {
     double mean = 0;
     double weight = 0;
     double logged = 0;   // This is an estimate, because a Telemetry has no times.
-    double arrived = 0;  // The first value came then.
+    double arrived = 0;  // The waits begin then.
     double open_until = 0;
   };
   struct Series {

@@ -22,9 +22,10 @@ class MetricMeansTest : public testing::Test {
   void log(std::uint32_t worker, double seconds, const std::vector<protocol::Metric>& metrics) {
     means_.add(worker, metrics, seconds);
   }
-  StepsAndMeans take(double seconds) {
+  StepsAndMeans take(double seconds, std::uint64_t steps = 1000) {
     StepsAndMeans found;
-    for (const Point& point : means_.take(seconds)) found.emplace_back(point.step, point.value);
+    for (const Point& point : means_.take(seconds, steps))
+      found.emplace_back(point.step, point.value);
     return found;
   }
 
@@ -35,7 +36,7 @@ TEST_F(MetricMeansTest, WeightsThePartsOfAStepAndGivesItOnce) {
   log(0, 1, {{"loss", 1, 2, 24}, {"loss", 2, 4, 24}});
   EXPECT_EQ(take(1), StepsAndMeans{});
   log(1, 1.5, {{"loss", 1, 6, 8}});
-  EXPECT_EQ(means_.take(1.5), (std::vector<Point>{{"loss", 1, 0.5, 3, 32}}));
+  EXPECT_EQ(means_.take(1.5, 2), (std::vector<Point>{{"loss", 1, 0.5, 3, 32}}));
   EXPECT_EQ(take(9), StepsAndMeans{}) << "worker 1 usually logs the loss";
   log(1, 9, {{"loss", 1, 100, 8}, {"loss", 2, 8, 8}});
   EXPECT_EQ(take(9), (StepsAndMeans{{2, 5}}));
@@ -56,6 +57,17 @@ TEST_F(MetricMeansTest, WaitsBrieflyForAWorkerThatDoesNotLogTheName) {
   EXPECT_EQ(take(7), StepsAndMeans{}) << "worker 1 may be stalled";
   log(1, 7, {});
   EXPECT_EQ(take(7), (StepsAndMeans{{7, 0.5}}));
+}
+
+TEST_F(MetricMeansTest, WaitsForTheMergeIfAWorkerIsFarAhead) {
+  log(1, 1, {{"loss", 1, 16, 1}});
+  for (const double second : {5, 15, 25}) {
+    log(0, second, {});
+    EXPECT_EQ(take(second, 0), StepsAndMeans{});
+  }
+  EXPECT_EQ(take(25.5, 1), StepsAndMeans{});
+  log(0, 26, {{"loss", 1, 0, 15}});
+  EXPECT_EQ(take(26, 1), (StepsAndMeans{{1, 1}}));
 }
 
 TEST_F(MetricMeansTest, AveragesAllBatchesOfALongValidation) {

@@ -245,8 +245,8 @@ Frame Observer::frame(Time now, const core::RunStats& stats,
 
 void Observer::add_points(Frame& frame, const core::RunStats& stats, std::uint64_t step) {
   const double started = to_seconds(stats.started);
-  frame.points =
-      stats.phase == core::Phase::Done ? means_.take_all() : means_.take(started + frame.seconds);
+  frame.points = stats.phase == core::Phase::Done ? means_.take_all()
+                                                  : means_.take(started + frame.seconds, step);
   for (Point& point : frame.points) point.seconds = std::max(0.0, point.seconds - started);
   for (std::string& line : lines_of(frame.points)) lines_.push_back(std::move(line));
   if (!options_.config.is_script()) add_model_points(frame, stats, step);
