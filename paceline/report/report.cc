@@ -318,6 +318,8 @@ Json page_data(std::span<const ReportRun> runs) {
     entry["config"] = run.config_toml.empty() ? Json() : Json(run.config_toml);
     Json& table = entry["table"] = Json::array();
     for (const auto& cells : rows) {
+      // The page has a table of the machines.
+      if (run.history.is_object() && cells.front().ends_with(", by worker")) continue;
       if (run.summary.is_object()) table.push_back(Json::array({cells.front(), cells[i + 1]}));
     }
     entries.push_back(std::move(entry));
