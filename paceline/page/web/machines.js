@@ -2,9 +2,9 @@
 
 const ROWS_SHOWN = 8;
 
-function machineCell(run, worker) {
+function machineCell(run, worker, isLive) {
   const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
-  const tone = isAbsent(run, worker) ? "quiet" : hasAlert ? "warn" : isOver(run) ? "quiet" : "good";
+  const tone = isAbsent(run, worker) ? "quiet" : hasAlert ? "warn" : isLive && !isOver(run) ? "good" : "quiet";
   const absence = isNumber(worker.heard_seconds) || worker.steps > 0 ? "left" : "not ready yet";
   const state = isAbsent(run, worker) ? absence : worker.sits_out ? "sits out" : hasAlert && "see the alert";
   const name = run.workerName(worker.rank);
@@ -22,7 +22,7 @@ function machineColumns(run, isLive) {
   const withUnit = (unit) => (value) => [numberText(value, 3), el("span.note", ` ${unit}`)];
   const speed = run.workers.some((worker) => isNumber(worker.samples_per_second)) ? "samples" : "steps";
   return [
-    { name: "Machine", kind: "machine", value: (worker) => worker.rank, cell: (_, worker) => machineCell(run, worker) },
+    { name: "Machine", kind: "machine", value: (worker) => worker.rank, cell: (_, worker) => machineCell(run, worker, isLive) },
     { name: "Device", kind: "text", value: (worker) => worker.device || null, cell: String },
     isLive && { name: "Speed", value: (worker) => worker[`${speed}_per_second`], cell: withUnit(`${speed}/s`) },
     !isLive && { name: "Steps", value: (worker) => worker.steps, cell: countText },

@@ -23,7 +23,7 @@ function stateOf(run, page) {
 }
 
 function subtitle(run) {
-  const { model, data, servers, seed } = run.summary ?? {};
+  const { model, data, servers, seed, resumed } = run.summary ?? {};
   const present = run.workers.filter((worker) => worker.present !== false).length;
   const all = run.workers.length || run.summary?.workers;
   return [
@@ -31,6 +31,7 @@ function subtitle(run) {
     all > 0 && (isOver(run) || present === all ? plural(all, "worker") : `${present} of ${plural(all, "worker")}`),
     servers > 0 && plural(servers, "server"),
     isNumber(seed) && `seed ${seed}`,
+    resumed && "resumed",
   ].filter(Boolean).join(" · ");
 }
 
@@ -38,10 +39,16 @@ function subtitle(run) {
 const bigValue = (text) => el(text === MISSING ? "div.value.missing" : "div.value", text.split(/( [a-z%/]+|×)/).map((part, i) => (i % 2 ? el("small", part) : part)));
 const figure = (name, value, note) => el("div.figure", el("div.label", name), bigValue(value), el("div.note", note));
 
+// Returns the mean samples or batches per second, or NaN. A resumed run's counts include the earlier runs, and its time does not.
+function meanRate(summary, unit) {
+  const own = summary?.ledger?.before ? 1 - summary.ledger.before / summary.ledger.trained : 1;
+  return summary?.[`${unit}_per_second`] ?? (own * (summary?.[unit] ?? NaN)) / summary?.seconds;
+}
+
 function speedFigure(run) {
-  const samples = run.summary ? run.summary.samples_per_second ?? (run.summary.samples ?? NaN) / run.summary.seconds : run.status.samples_per_second;
+  const samples = run.summary ? meanRate(run.summary, "samples") : run.status.samples_per_second;
   if (isNumber(samples)) return figure("Speed", numberText(samples, 3), "samples per second");
-  const batches = run.summary ? run.summary.batches_per_second ?? (run.summary.batches ?? NaN) / run.summary.seconds : run.status.steps_per_second;
+  const batches = run.summary ? meanRate(run.summary, "batches") : run.status.steps_per_second;
   return figure("Speed", numberText(batches, 3), "batches per second");
 }
 
@@ -83,7 +90,7 @@ function measureOf(runs) {
     return { value: of("seconds_to_target"), text, note: `to ${percentText(runs[0].summary.target_accuracy, 1)} accuracy`, sign: -1 };
   }
   for (const unit of ["samples", "batches"]) {
-    const value = (run) => run.summary?.[`${unit}_per_second`] ?? (run.summary?.[unit] ?? NaN) / run.summary?.seconds;
+    const value = (run) => meanRate(run.summary, unit);
     if (runs.every((run) => isNumber(value(run)))) return { value, text: rate, note: `${unit} per second`, sign: 1 };
   }
   return { value: (run) => run.seconds, text: durationText, note: "training time", sign: 0 };
