@@ -54,10 +54,10 @@ std::string advice_on_waiting(const Json& status, const AdviceSettings& settings
     return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
   }
   if (settings.local_steps > 1) {
-    return cat(whom, ": with `--set sync.local_steps=", 2 * settings.local_steps,
+    return cat(whom, ": with `--local-steps ", 2 * settings.local_steps,
                "` they meet less often, but the model may learn less from each step");
   }
-  return cat(whom, ": they meet less often with a larger batch, or with `--set sync.local_steps=8`",
+  return cat(whom, ": they meet less often with a larger batch, or with `--local-steps 8`",
              field(status, "exact") == true ? ", whose steps are not exact" : "");
 }
 
@@ -87,8 +87,8 @@ std::string how_to_send_less(const Json& status, const AdviceSettings& settings)
   const std::string otherwise =
       settings.has_network ? "a larger batch or a faster network" : "a larger batch";
   if (text(status, "code") != "none") return otherwise;
-  if (settings.local_steps == 1) return cat("`--set sync.local_steps=8`, or ", otherwise);
-  return cat("`--set sync.local_steps=", 2 * settings.local_steps, "`, ",
+  if (settings.local_steps == 1) return cat("`--local-steps 8`, or ", otherwise);
+  return cat("`--local-steps ", 2 * settings.local_steps, "`, ",
              settings.may_compress && settings.has_network ? "`--set sync.compression=int8`, " : "",
              "or ", otherwise);
 }

@@ -318,7 +318,10 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
     status["reason"] = policy_reason(policy, stats.local_steps, stats.local_steps_reason,
                                      config.code.scheme != "none");
   }
-  status["step"] = progress.step;
+  // A run that resumes knows only its batches, until a script says how many make a step.
+  const bool is_unknown =
+      config.is_script() && !has_trained_ && script_.step_batches == 0 && progress.step > 0;
+  status["step"] = is_unknown ? Json() : Json(progress.step);
   status["total_steps"] = or_null(progress.total);
   status["progress"] = progress.end ? Json(std::min(1.0, progress.done / *progress.end)) : Json();
   const std::optional<double> pace = forecast_.seconds_per_step();

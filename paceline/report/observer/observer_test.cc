@@ -198,6 +198,15 @@ TEST_F(ObserverTest, CountsStepsAsTheScriptDoes) {
   EXPECT_TRUE(status("progress").is_null()) << "the script has passed that end";
 }
 
+TEST_F(ObserverTest, AResumedRunDoesNotTakeItsBatchesForSteps) {
+  stats_.samples.applied = stats_.samples.before = 200;
+  look();
+  EXPECT_TRUE(status("step").is_null());
+  hear(0, protocol::Telemetry{.step_batches = 2});
+  look();
+  EXPECT_EQ(status("step"), 100);
+}
+
 TEST_F(ObserverTest, AWorkerIsSilentThenLostThenBack) {
   begin_training();
   pass(5s);
@@ -377,9 +386,9 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   status["workers"][0]["sits_out"] = true;
   EXPECT_THAT(advice(status, {}), HasSubstr("sit out"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
-  EXPECT_THAT(advice(status, {.local_steps = 5}), HasSubstr("sync.local_steps=10"));
+  EXPECT_THAT(advice(status, {.local_steps = 5}), HasSubstr("--local-steps 10"));
   status["code"] = "cyclic:s=1";
-  EXPECT_THAT(advice(status, {}), testing::Not(HasSubstr("local_steps")));
+  EXPECT_THAT(advice(status, {}), testing::Not(HasSubstr("local-steps")));
   status["time"] = {{"computing", 0.9}, {"sending", 0.1}};
   EXPECT_THAT(advice(status, {}), HasSubstr("gain little"));
 }
