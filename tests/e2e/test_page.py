@@ -1,6 +1,7 @@
 """The page of a run, in a real browser."""
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -128,3 +129,10 @@ def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browse
     lanes.press("+")
     wait_for("the zoom", lambda: lanes.get_attribute("aria-label") != window)
     assert errors == []
+
+    summary = tmp_path / "runs/latest/summary.json"
+    resumed = {"samples": 1200, "seconds": 2, "ledger": {"unit": "batches", "trained": 40, "before": 30}}
+    summary.write_text(json.dumps(json.loads(summary.read_text()) | resumed))
+    subprocess.run([PACELINE, "report", "latest"], cwd=tmp_path, check=True, timeout=DEADLINE)
+    page, _ = open_page(browser, (tmp_path / "report.html").as_uri())
+    assert page.inner_text(".figure:has-text('samples per second') .value") == "150", "the earlier run's samples do not count"
