@@ -1,6 +1,7 @@
 #include "paceline/monitor/monitor.h"
 
 #include <algorithm>
+#include <filesystem>
 #include <utility>
 
 #include <sys/random.h>
@@ -75,7 +76,11 @@ void Monitor::read_folder(const store::RunFolder& folder) {
   report::ReportRun run = report::read_run(folder);
   run.history = nullptr;
   restore(parse_json_or_null(store::read_file(folder.history()).value_or(""), kLocalJson));
+  std::error_code error;
+  const auto written = std::filesystem::last_write_time(folder.history(), error);
   const MutexLock lock(mutex_);
+  // The run may have been killed long ago, so the history counts as old as its file.
+  if (!error) silent_since_ = Steady::now() - (std::chrono::file_clock::now() - written);
   about_ = std::move(run);
   cached_.clear();
 }
