@@ -162,6 +162,14 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
         page.process.send_signal(signal.SIGINT)
         assert page.process.wait(DEADLINE) == 0
 
+    (folder / "summary.json").unlink()  # The folder now looks as if the machine had crashed long ago.
+    (folder / "join-token").write_text(key + "\n")
+    os.utime(history, (1e9, 1e9))
+    watch = start("watch", folder.rename(folder.with_name("crashed")).name)
+    wait_for("the run's folder", lambda: watch.data()["runs"][0]["name"] == "crashed")
+    crashed = watch.data()
+    assert not crashed["live"] or crashed["runs"][0]["stale_seconds"] > 1e6, "a dead run never looks healthy"
+
 
 @pytest.mark.full
 def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):

@@ -22,7 +22,7 @@ struct AdviceSettings {
 // Returns a sentence that says where the workers lose most of their time, and what helps. It is
 // empty while the run is too young to tell.
 std::string advice(const Json& status, const AdviceSettings& settings);
-// Returns what makes the workers send less, such as "try --set sync.local_steps=auto".
+// Returns what makes the workers send less, such as "`--local-steps 8`, or a larger batch".
 std::string how_to_send_less(const Json& status, const AdviceSettings& settings);
 
 }  // namespace paceline::report
