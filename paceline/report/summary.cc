@@ -339,7 +339,7 @@ Result<Json> read_summary(const store::RunFolder& run) {
     Error error = text.error();
     if (error.code == Code::NotFound) {
       error.what = cat("run ", run.name(), " has no summary");
-      error.fix = "it goes on, or was killed; its logs are in its folder";
+      error.fix = "it goes on, or was killed; `paceline watch` shows its page";
     }
     return fail(std::move(error));
   }
