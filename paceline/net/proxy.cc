@@ -5,6 +5,7 @@
 #include <chrono>
 #include <deque>
 #include <future>
+#include <map>
 #include <thread>
 #include <utility>
 #include <vector>
@@ -101,16 +102,33 @@ class TlsSocket {
   asio::const_buffer writing_;
 };
 
+// A port at "::" also accepts IPv4.
+asio::ip::address unmapped(const asio::ip::address& host) {
+  if (!host.is_v6() || !host.to_v6().is_v4_mapped()) return host;
+  return asio::ip::make_address_v4(asio::ip::v4_mapped, host.to_v6());
+}
+
+// One machine has a whole /64 of IPv6.
+asio::ip::address source_of(const asio::ip::address& host) {
+  if (host.is_v4()) return host;
+  auto bytes = host.to_v6().to_bytes();
+  std::fill(bytes.begin() + 8, bytes.end(), 0);
+  return asio::ip::address_v6(bytes);
+}
+
 // A client has its connection from outside, and the connection to which the proxy relays it.
 class Client {
  public:
-  Client(Socket socket, std::shared_ptr<TlsContext> tls)
-      : outside(std::move(socket), std::move(tls)),
+  Client(Socket socket, asio::ip::address from, std::shared_ptr<TlsContext> tls)
+      : host(std::move(from)),
+        outside(std::move(socket), std::move(tls)),
         inside(outside.get_executor()),
         timer_(outside.get_executor()) {}
 
+  const asio::ip::address host;
   TlsSocket outside;
   Socket inside;
+  bool has_token = false;
 
   void close() {
     std::error_code ignored;
@@ -194,7 +212,8 @@ class Proxy::Impl {
   asio::awaitable<void> serve(std::shared_ptr<Client> client);
   asio::awaitable<void> answer(std::shared_ptr<Client> client);
   asio::awaitable<void> relay_to_process(std::shared_ptr<Client> client);
-  void add(Socket socket);
+  void add(Socket socket, const asio::ip::address& host);
+  void evict();
 
   ProxyOptions options_;
   std::shared_ptr<TlsContext> tls_;
@@ -238,9 +257,10 @@ asio::awaitable<void> Proxy::Impl::accept() {
   asio::steady_timer pause(io_);
   while (acceptor_.is_open()) {
     std::error_code error;
-    asio::ip::tcp::socket socket = co_await acceptor_.async_accept(into(error));
+    asio::ip::tcp::endpoint peer;
+    asio::ip::tcp::socket socket = co_await acceptor_.async_accept(peer, into(error));
     if (!error) {
-      add(Socket(std::move(socket)));
+      add(Socket(std::move(socket)), unmapped(peer.address()));
       continue;
     }
     if (!acceptor_.is_open()) break;
@@ -249,17 +269,29 @@ asio::awaitable<void> Proxy::Impl::accept() {
   }
 }
 
-void Proxy::Impl::add(Socket socket) {
+void Proxy::Impl::add(Socket socket, const asio::ip::address& host) {
   close_on_exec(socket.native_handle());
   tune_tcp(socket, kLinkTimeout);
   std::erase_if(pending_, [](const auto& client) { return client.expired(); });
-  if (pending_.size() >= kMaxPending) {
-    if (const auto oldest = pending_.front().lock()) oldest->close();
-    pending_.pop_front();
-  }
-  const auto client = std::make_shared<Client>(std::move(socket), tls_);
+  if (pending_.size() >= kMaxPending) evict();
+  const auto client = std::make_shared<Client>(std::move(socket), host, tls_);
   pending_.push_back(client);
   asio::co_spawn(io_, serve(client), asio::detached);
+}
+
+// Closes the oldest client of the source that has the most clients without the token. So a flood
+// evicts only itself.
+void Proxy::Impl::evict() {
+  std::map<asio::ip::address, std::size_t> strangers;
+  for (const auto& each : pending_) {
+    if (const auto client = each.lock(); !client->has_token) ++strangers[source_of(client->host)];
+  }
+  const auto evicted = std::ranges::max_element(pending_, {}, [&](const auto& each) {
+    const auto client = each.lock();
+    return client->has_token ? 0 : strangers[source_of(client->host)];
+  });
+  evicted->lock()->close();
+  pending_.erase(evicted);
 }
 
 asio::awaitable<void> Proxy::Impl::serve(std::shared_ptr<Client> client) {
@@ -267,6 +299,7 @@ asio::awaitable<void> Proxy::Impl::serve(std::shared_ptr<Client> client) {
   std::error_code error;
   co_await client->outside.async_handshake(/*as_client=*/false, into(error));
   if (error) co_return;
+  client->has_token = true;
   char first = 0;
   co_await asio::async_read(client->outside, asio::buffer(&first, 1), into(error));
   if (error) co_return;
@@ -284,18 +317,7 @@ asio::awaitable<void> Proxy::Impl::answer(std::shared_ptr<Client> client) {
       client->outside, asio::dynamic_buffer(question, kMaxLine), '\n', into(error));
   if (error) co_return;
   question.resize(size - 1);
-  const auto from = client->outside.next_layer().remote_endpoint(error);
-  asio::ip::tcp::endpoint peer;
-  if (!error && from.size() <= peer.capacity()) {
-    peer.resize(from.size());
-    std::copy_n(reinterpret_cast<const char*>(from.data()), from.size(),
-                reinterpret_cast<char*>(peer.data()));
-  }
-  asio::ip::address host = peer.address();
-  if (host.is_v6() && host.to_v6().is_v4_mapped()) {  // A port at "::" also accepts IPv4.
-    host = asio::ip::make_address_v4(asio::ip::v4_mapped, host.to_v6());
-  }
-  const std::string line = cat(options_.answer(question, host.to_string()), "\n");
+  const std::string line = cat(options_.answer(question, client->host.to_string()), "\n");
   co_await asio::async_write(client->outside, asio::buffer(line), into(error));
   client->outside.next_layer().shutdown(Socket::shutdown_send, error);
   // Wait until the client has read the response and closes.

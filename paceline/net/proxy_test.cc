@@ -97,11 +97,15 @@ TEST_F(ProxyTest, ASecretThatIsWrongInsideIsNamed) {
 }
 
 // They keep nobody out, and take no memory.
-TEST_F(ProxyTest, ManyWhoSayNothingAreClosed) {
-  std::vector<RawSocket> silent;
-  for (int i = 0; i < 100; ++i) silent.push_back(RawSocket::connected(proxy_->address()));
+TEST_F(ProxyTest, AFloodFromOneAddressEvictsOnlyItself) {
+  const RawSocket slow = RawSocket::connected(proxy_->address());
+  std::vector<RawSocket> flood;
+  for (int i = 0; i < 100; ++i)
+    flood.push_back(RawSocket::connected(proxy_->address(), "127.0.0.2"));
   EXPECT_TRUE(request({proxy_->address(), "token"}, "{}", testing::kDeadline));
-  EXPECT_EQ(silent.front().rest(), "") << "the oldest had to go";
+  EXPECT_EQ(flood.front().rest(), "");
+  // On a busy machine, all may have missed their deadline by now. The oldest one missed it first.
+  EXPECT_TRUE(!slow.has_ended() || flood.back().has_ended());
 }
 
 }  // namespace proxy_test

@@ -26,8 +26,8 @@ class RawSocket {
   RawSocket(const RawSocket&) = delete;
   RawSocket& operator=(const RawSocket&) = delete;
 
-  // Connects to an address that listen() returned.
-  static RawSocket connected(const std::string& text) {
+  // Connects to an address that listen() returned. With TCP, this side has the address `from`.
+  static RawSocket connected(const std::string& text, const char* from = "0.0.0.0") {
     const Address address = parse_address(text).value();
     RawSocket socket(::socket(address.kind == Address::Kind::Tcp ? AF_INET : AF_UNIX,
                               SOCK_STREAM | SOCK_CLOEXEC, 0));
@@ -35,11 +35,13 @@ class RawSocket {
     if (address.kind == Address::Kind::Tcp) {
       sockaddr_in there{};
       there.sin_family = AF_INET;
+      inet_pton(AF_INET, from, &there.sin_addr);
+      failed = ::bind(socket.file_, reinterpret_cast<sockaddr*>(&there), sizeof there);
       there.sin_port = htons(address.port);
       inet_pton(AF_INET, address.host.c_str(), &there.sin_addr);
       const int on = 1;
       setsockopt(socket.file_, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-      failed = ::connect(socket.file_, reinterpret_cast<sockaddr*>(&there), sizeof there);
+      failed |= ::connect(socket.file_, reinterpret_cast<sockaddr*>(&there), sizeof there);
     } else {
       sockaddr_un there{};
       there.sun_family = AF_UNIX;
@@ -77,6 +79,10 @@ class RawSocket {
     }
     bytes.resize(done);
     return bytes;
+  }
+  bool has_ended() const {
+    char byte = 0;
+    return ::recv(file_, &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
   }
   // Returns everything that arrives until the end of the stream.
   std::string rest() {
