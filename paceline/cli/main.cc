@@ -76,11 +76,12 @@ int start_laboratory(char** argv) {
                       json);
 }
 
-// Others on this machine see the command line.
-void hide_token(char** argv, const std::string& key) {
-  const std::size_t slash = key.find('/');
-  for (; *argv != nullptr && slash != key.npos; ++argv) {
-    if (*argv == key) std::memset(*argv + slash + 1, '*', key.size() - slash - 1);
+// Others on this machine see the command line. The commands have their own copies of the words.
+void hide_tokens(char** argv) {
+  for (; *argv != nullptr; ++argv) {
+    if (const auto key = net::parse_join_token(*argv)) {
+      std::memset(*argv + key->address.size() + 1, '*', key->token.size());
+    }
   }
 }
 
@@ -145,22 +146,14 @@ int main(int argc, char** argv) {
        run_options, [&] { return cmd_run(run); }, Group::Train},
       {"join", "paceline join 192.168.1.20:7077/TOKEN train.py",
        "Adds this machine to a run on another one. It waits if that run has not begun yet.",
-       join_options,
-       [&] {
-         hide_token(argv, join.key);
-         return cmd_join(join);
-       },
-       Group::Train},
+       join_options, [&] { return cmd_join(join); }, Group::Train},
       {"watch",
        "paceline watch",
        "Serves the page of a live or past run, on any of its machines.",
        {{"RUN", paceline::cat(kRun, "; or ADDRESS:PORT/TOKEN"), &watch.run},
         {"--dir DIR", kRuns, &watch.dir},
         {"--page HOST:PORT", "Where the page listens (127.0.0.1, a free port)", &watch.page}},
-       [&] {
-         if (paceline::net::parse_join_token(watch.run)) hide_token(argv, watch.run);
-         return cmd_watch(watch);
-       }},
+       [&] { return cmd_watch(watch); }},
       {"status",
        "paceline status",
        "Prints how fast a run is, and how much each machine does.",
@@ -186,10 +179,7 @@ int main(int argc, char** argv) {
        "with and without Paceline.",
        {{"ADDRESS:PORT/TOKEN", "A run, as its first machine prints it", &doctor.key},
         json_option(doctor.json)},
-       [&] {
-         hide_token(argv, doctor.key);
-         return cmd_doctor(doctor);
-       },
+       [&] { return cmd_doctor(doctor); },
        Group::Setup},
       {"completion",
        "source <(paceline completion bash)",
@@ -260,6 +250,12 @@ int main(int argc, char** argv) {
        .run = [&] { return paceline::runtime::run_replica(role.folder, role.index); },
        .group = Group::Internal},
   };
+  for (Command& command : commands) {
+    command.run = [argv, body = std::move(command.run)] {
+      hide_tokens(argv);
+      return body();
+    };
+  }
   for (const LabCommand& command : kLabCommands) {
     commands.push_back({.name = std::string(command.name),
                         .doc = std::string(command.doc),
