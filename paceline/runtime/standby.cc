@@ -218,7 +218,9 @@ void Standby::ask_leader(Clock::time_point now) {
     ends_ = answer.value("ends", false);
     failure_ = answer.value("failure", "");
     const std::string newest = answer.at("checkpoint");
-    if (!wanted_.empty() || newest == have_ || newest.find('/') != newest.npos) return;
+    const bool is_name =
+        newest.find_first_not_of("abcdefghijklmnopqrstuvwxyz0123456789-") == newest.npos;
+    if (!wanted_.empty() || newest == have_ || !is_name) return;
     wanted_ = newest;
     part_ = offset_ = 0;
     piece_ = kMinPiece;
