@@ -17,6 +17,7 @@
 #include "paceline/runtime/control_service.h"
 #include "paceline/runtime/process.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/store/secret_file.h"
 
 namespace paceline::cli {
 namespace {
@@ -189,19 +190,15 @@ Status publish(const JobScheduler& scheduler, const std::string& folder, const s
   }
   std::error_code error;
   fs::create_directories(folder, error);
-  const fs::path place = rendezvous_file(scheduler, folder);
-  const auto old = umask(0077);
-  Status written = store::write_file(place, text);
-  umask(old);
-  return written;
+  return store::write_secret(rendezvous_file(scheduler, folder), text);
 }
 
 Result<std::vector<net::JoinToken>> find_run(const JobScheduler& scheduler,
                                              const std::string& folder, const std::string& python) {
   const fs::path place = rendezvous_file(scheduler, folder);
   const bool has_store = scheduler.name == "torchrun";
-  const auto text = has_store ? ask_store(scheduler, python, "") : store::read_file(place);
-  if (!text && has_store) return fail(text.error());
+  const auto text = has_store ? ask_store(scheduler, python, "") : store::read_secret(place);
+  if (!text && (has_store || text.error().code != Code::NotFound)) return fail(text.error());
   if (!text) {
     return fail(
         Code::NotFound,

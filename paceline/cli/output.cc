@@ -7,6 +7,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
@@ -55,7 +56,9 @@ int print_list(const char* what, const std::vector<Listed>& list, bool json) {
   return 0;
 }
 
-int report_error(const Error& error, bool json) {
+int report_error(const Error& raw, bool json) {
+  const Error error{raw.code, printable_lines(raw.what), printable_lines(raw.fix),
+                    printable(raw.where)};
   std::fflush(stdout);
   const std::string line = cat("paceline: ", to_string(error), "\n");
   std::fwrite(line.data(), 1, line.size(), stderr);

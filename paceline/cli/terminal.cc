@@ -12,6 +12,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/environment.h"
 #include "paceline/cli/relay.h"
@@ -75,7 +76,7 @@ class Display {
   using Clock = std::chrono::steady_clock;
 
   void print_line(const std::string& text) const {
-    const std::string line = cat("paceline: ", text);
+    const std::string line = cat("paceline: ", printable_lines(text));
     std::fputs((blocks_.is_open() ? as_notice(line) : line + "\n").c_str(), stderr);
   }
 

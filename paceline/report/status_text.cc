@@ -8,6 +8,7 @@
 #include <optional>
 #include <utility>
 
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/report/frame.h"
 #include "paceline/report/summary.h"
@@ -31,20 +32,11 @@ std::string first_columns(std::string_view words, std::size_t columns) {
   return std::string(words.substr(0, end));
 }
 
-// Replaces the control characters, C0 and C1, with spaces. The JSON parser has checked the UTF-8.
-std::string printable(std::string_view words, bool has_unicode = true) {
-  std::string out;
-  for (std::size_t i = 0; i < words.size();) {
-    const std::size_t begin = i++;
-    while (i < words.size() && continues_character(words[i])) ++i;
-    const std::string_view letter = words.substr(begin, i - begin);
-    if (letter < " " || (letter >= "\x7F" && letter < "\xC2\xA0")) {
-      out += ' ';
-    } else {
-      out += has_unicode || letter.size() == 1 ? letter : "?";
-    }
-  }
-  return out;
+std::string in_ascii(std::string words) {
+  std::erase_if(words, continues_character);
+  std::ranges::replace_if(
+      words, [](unsigned char c) { return c >= 0x80; }, '?');
+  return words;
 }
 
 std::string whole_percent(double share) {
@@ -211,7 +203,7 @@ class BlockLine {
 
   // Cuts the words if they do not fit.
   BlockLine& add(std::string_view words, std::string_view style = {}) {
-    std::string shown = printable(words, window_.has_unicode);
+    std::string shown = window_.has_unicode ? printable(words) : in_ascii(printable(words));
     if (columns_of(shown) > room_) {
       shown = room_ > 3 ? first_columns(shown, room_ - 3) + "..." : "";
     }

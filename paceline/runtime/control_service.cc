@@ -11,12 +11,14 @@
 #include <unistd.h>
 
 #include "paceline/base/json.h"
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/process.h"
+#include "paceline/store/secret_file.h"
 
 namespace paceline::runtime {
 
@@ -50,13 +52,8 @@ T get(const Json& object, const char* name, T otherwise) {
   }
 }
 
-// Whatever a peer calls itself must not move the cursor of a terminal.
-std::string printable(std::string text) {
-  text.resize(std::min<std::size_t>(text.size(), 64));
-  std::ranges::replace_if(
-      text, [](unsigned char c) { return c < 0x20 || c >= 0x7f; }, '?');
-  return text;
-}
+// Names are short, whatever a peer calls itself.
+std::string machine_name(std::string_view text) { return report::valid_text(printable(text), 64); }
 
 std::string dump(const Json& json) {
   return json.dump(-1, ' ', false, Json::error_handler_t::replace);
@@ -66,16 +63,9 @@ std::string dump(const Json& json) {
 
 Status write_join_token(const store::RunFolder& folder, const net::JoinToken& key,
                         const std::string& outside) {
-  const std::string path = folder.join_token().string();
-  // A new coordinator writes the file again, and `paceline status` must never find it empty.
-  const std::string fresh = path + ".new";
-  Fd file(open(fresh.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600));
   const std::string others = outside.empty() ? "" : cat("\n", host_name(), " ", outside);
-  if (file.is_open() && write_line(file.get(), cat(net::to_string(key), others), 0) &&
-      std::rename(fresh.c_str(), path.c_str()) == 0) {
-    return {};
-  }
-  return fail(Code::Refused, cat("cannot write ", path,
+  if (store::write_secret(folder.join_token(), cat(net::to_string(key), others, "\n"))) return {};
+  return fail(Code::Refused, cat("cannot write ", folder.join_token().string(),
                                  ", so `paceline status` and `paceline stop` "
                                  "do not find this run"));
 }
@@ -154,7 +144,7 @@ void ControlService::update(const core::RunStats& stats) {
   stats_ = stats;
   for (std::size_t w = 0; w < std::min(hosts_.size(), stats.workers.size()); ++w) {
     const std::string& machine = stats.workers[w].machine;
-    if (hosts_[w] == kUnknownHost && !machine.empty()) hosts_[w] = printable(machine);
+    if (hosts_[w] == kUnknownHost && !machine.empty()) hosts_[w] = machine_name(machine);
   }
   if (!is_stopping_ && stats.phase == core::Phase::Training) watch_the_hosts();
 }
@@ -205,7 +195,7 @@ std::string ControlService::answer(const std::string& question, const std::strin
     return "{}";
   }
   if (asked.contains("stop")) {
-    const std::string who = printable(get<std::string>(asked, "stop", from));
+    const std::string who = machine_name(get<std::string>(asked, "stop", from));
     if (!is_stopping_.exchange(true))
       options_.post(core::StopRequested{ExitCode::Terminated, cat("`paceline stop` on ", who)});
     return "{}";
@@ -312,7 +302,7 @@ Json ControlService::reconcile(const Json& other, const std::string& from) {
 }
 
 Result<Json> ControlService::admit(const Json& request, const std::string& from) {
-  const std::string name = printable(get<std::string>(request, "host", "a machine"));
+  const std::string name = machine_name(get<std::string>(request, "host", "a machine"));
   const auto refuse = [&](std::string why, std::string fix) {
     options_.on_notice(cat(name, " (", from, ") may not join: ", why));
     return fail(Code::InvalidArgument, cat("the run does not take this machine: ", why),

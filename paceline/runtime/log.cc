@@ -4,6 +4,7 @@
 
 #include <unistd.h>
 
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 
 namespace paceline::runtime {
@@ -20,8 +21,9 @@ void log_line(int log, NodeId self, core::Level level, const std::string& text) 
   char host[256] = {};
   gethostname(host, sizeof host - 1);
   const std::string milliseconds = std::to_string(1000 + now.tv_nsec / 1'000'000).substr(1);
-  const std::string line = cat(time, ".", milliseconds, "Z ", kLevels[static_cast<int>(level)], " ",
-                               host, " ", to_string(self.role), " ", self.index, ": ", text, "\n");
+  const std::string line =
+      cat(time, ".", milliseconds, "Z ", kLevels[static_cast<int>(level)], " ", host, " ",
+          to_string(self.role), " ", self.index, ": ", printable_lines(text), "\n");
   (void)!write(log, line.data(), line.size());  // in one piece, whoever else writes
 }
 

@@ -6,6 +6,7 @@ import atexit
 import ctypes
 import logging
 import os
+import re
 import signal
 import sys
 import threading
@@ -28,7 +29,7 @@ def ending(rank: int, ask: Callable[..., int]) -> BaseException:
     why, run_code = ctypes.create_string_buffer(1000), ctypes.c_int()
     if code := ask(why, len(why), run_code):
         what = "this worker ends" if code == _TERMINATED or run_code.value < 0 else "the run has ended"
-        logger.warning("paceline: %s: %s", what, why.value.decode(errors="replace"))
+        logger.warning("paceline: %s: %s", what, re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", why.value.decode(errors="replace")))
     return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and rank == 0 else SystemExit(code)
 
 

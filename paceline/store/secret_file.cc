@@ -1,0 +1,48 @@
+#include "paceline/store/secret_file.h"
+
+#include <cerrno>
+#include <cstdio>
+#include <cstdlib>
+#include <cstring>
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "paceline/base/text.h"
+#include "paceline/net/fd.h"
+
+namespace paceline::store {
+
+Status write_secret(const std::filesystem::path& path, std::string_view secret) {
+  std::string fresh = path.string() + ".XXXXXX";
+  const net::Fd file(mkostemp(fresh.data(), O_CLOEXEC));
+  if (file.is_open() && ::write(file.get(), secret.data(), secret.size()) == std::ssize(secret) &&
+      std::rename(fresh.c_str(), path.c_str()) == 0) {
+    return {};
+  }
+  const std::string why = std::strerror(errno);
+  if (file.is_open()) unlink(fresh.c_str());
+  return fail(Code::Refused, cat("the file cannot be written: ", why),
+              "is there space, and may you write there?", path.string());
+}
+
+Result<std::string> read_secret(const std::filesystem::path& path) {
+  constexpr std::size_t kMaxSecret = 1U << 16U;
+  const net::Fd file(open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
+  if (!file.is_open() && errno == ENOENT) {
+    return fail(Code::NotFound, "there is no such file", "check the path", path.string());
+  }
+  struct stat about {};
+  std::string secret(kMaxSecret, '\0');
+  const bool is_own = file.is_open() && fstat(file.get(), &about) == 0 && about.st_uid == geteuid();
+  const ssize_t size = is_own ? ::read(file.get(), secret.data(), secret.size()) : -1;
+  if (size < 0) {
+    return fail(Code::Refused, "this is no file of yours",
+                "remove it, or set run.dir to a folder of your own", path.string());
+  }
+  secret.resize(static_cast<std::size_t>(size));
+  return secret;
+}
+
+}  // namespace paceline::store
