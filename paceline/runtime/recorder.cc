@@ -30,14 +30,14 @@ std::string Recorder::flush() {
   std::string why;
   const auto flush_one = [&](store::LineFile& file, const char* name) {
     file.flush();
-    if (file.problem().empty()) return;
+    if (file.problem().empty() || !given_up_.insert(name).second) return;
     given_up.emplace_back(name);
     why = file.problem();
   };
   flush_one(decisions_, "decisions.jsonl");
   flush_one(metrics_, "metrics.jsonl");
   flush_one(trace_.file(), "trace.json");
-  if (std::exchange(given_up_, given_up.size()) == given_up.size()) return {};
+  if (given_up.empty()) return {};
   return cat("cannot write ", paceline::join(given_up), " any more: ", why,
              "; the run goes on without");
 }

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <map>
+#include <set>
 #include <string>
 
 #include "paceline/core/io.h"
@@ -38,7 +39,7 @@ class Recorder {
   store::LineFile decisions_;
   store::LineFile metrics_;
   report::Trace trace_;
-  std::size_t given_up_ = 0;  // The user was warned about this many files.
+  std::set<std::string> given_up_;  // The user was warned about these files.
 };
 
 }  // namespace paceline::runtime
