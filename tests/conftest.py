@@ -53,6 +53,26 @@ servers = 2
 """
 
 
+def endless_script(metrics=""):
+    """Returns a script that trains until it is stopped. It logs its loss, and `metrics`, which are entries of a dictionary."""
+    return f"""
+import os, pathlib, torch, paceline
+
+model = torch.nn.Linear(4, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
+loader = torch.utils.data.DataLoader(torch.ones(4000, 4), batch_size=8)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+pathlib.Path(f"pid-{{paceline.rank()}}").write_text(str(os.getpid()))
+for epoch in paceline.epochs(10_000):
+    for batch in loader:
+        optimizer.zero_grad()
+        loss = model(batch).square().mean()
+        loss.backward()
+        optimizer.step()
+        paceline.log({{"loss": loss, {metrics}}})
+"""
+
+
 def start_script(script, *words, options=(), cwd=None, command="run", **environment):
     """`paceline run` or `join` of a PyTorch script, with one thread a worker."""
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"

@@ -13,24 +13,9 @@ import sys
 import urllib.parse
 
 import pytest
-from conftest import DEADLINE, PACELINE, hear_ctrl_c, wait_for
+from conftest import DEADLINE, PACELINE, endless_script, hear_ctrl_c, wait_for
 
-SCRIPT = """
-import torch
-import paceline
-
-model = torch.nn.Linear(4, 1)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-loader = torch.utils.data.DataLoader(torch.ones(4000, 4), batch_size=8)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
-for epoch in paceline.epochs(10_000):
-    for batch in loader:
-        optimizer.zero_grad()
-        loss = model(batch).square().mean()
-        loss.backward()
-        optimizer.step()
-        paceline.log({"loss": loss})
-"""
+SCRIPT = endless_script()
 SLOWLY = ["-n", "1", "--step-floor-ms", "100"]
 
 

@@ -11,29 +11,14 @@ import urllib.parse
 import urllib.request
 
 import pytest
-from conftest import DEADLINE, ROOT, start_script, wait_for
+from conftest import DEADLINE, ROOT, endless_script, start_script, wait_for
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 pytestmark = pytest.mark.full
 
 TOKEN = "a-token-for-prometheus"
 ODD_NAME = 'a "quoted" \\ größe'
-SCRIPT = f"""
-import os, pathlib, torch, paceline
-
-model = torch.nn.Linear(4, 1)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
-loader = torch.utils.data.DataLoader(torch.ones(4000, 4), batch_size=8)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
-pathlib.Path(f"pid-{{paceline.rank()}}").write_text(str(os.getpid()))
-for epoch in paceline.epochs(10_000):
-    for batch in loader:
-        optimizer.zero_grad()
-        loss = model(batch).square().mean()
-        loss.backward()
-        optimizer.step()
-        paceline.log({{"loss": loss, {ODD_NAME!r}: 0.25, "broken": float("nan")}})
-"""
+SCRIPT = endless_script(f'{ODD_NAME!r}: 0.25, "broken": float("nan")')
 
 
 @contextlib.contextmanager
