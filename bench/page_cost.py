@@ -67,7 +67,7 @@ def measure(groups: list[list[int]], seconds: int, url: str | None) -> list[floa
     for _ in range(seconds):
         if url:
             since = fetch(url, since)["seconds"]
-        time.sleep(1)
+        time.sleep(1)  # A page asks once a second.
     took = time.monotonic() - began
     return [100 * (cpu_seconds(group) - first) / took for group, first in zip(groups, before, strict=True)]
 
@@ -80,7 +80,7 @@ def await_training(run: subprocess.Popen, log: pathlib.Path) -> str:
             break
         if found and (fetch(found[1])["seconds"] or 0) > 10:
             return found[1]
-        time.sleep(1)
+        time.sleep(1)  # Only the log and the page show that the run trains.
     sys.exit(f"the run does not train:\n{log.read_text()}")
 
 
