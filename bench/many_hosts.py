@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Trains a C++ model on several hosts, which are network namespaces of this machine. It needs root.
+"""Trains on several hosts, which are network namespaces of this machine. It needs root.
 
     bench/many_hosts.py theses    compares policies and codes on six hosts: one is slow, and one is killed
+    bench/many_hosts.py failover  switches off the first of three hosts, and measures how long the other scripts stand still
     bench/many_hosts.py flood     measures how long a machine needs to join while another one floods the run's port
     bench/many_hosts.py soak      kills processes and hosts of a run of five, and cuts its network, for 30 minutes
 
-`theses` takes about five minutes, and `flood` one.
+`theses` and `failover` take about five minutes, and `flood` one. All but `failover` train a C++ model.
 """
 
 import argparse
@@ -43,6 +44,19 @@ train = { samples = 7200, batch_size = 8, target_accuracy = 0.78, stop_at_target
 optimizer = { lr = 0.15, schedule = { name = "cosine" } }
 cluster = { workers = 1, step_floor_ms = [100], replicas = 0, lost_after = 5 }
 """
+FAILOVERS = {"split batches": [], "`--sync bsp`": ["--sync", "bsp", "--local-steps", 1]}
+FAILOVER_SCRIPT = """
+import os, time, torch, paceline
+model = torch.nn.Linear(500, 500)
+loader = torch.utils.data.DataLoader(torch.randn(48_000, 500), batch_size=24)
+model, optimizer, loader = paceline.prepare(model, torch.optim.AdamW(model.parameters()), loader)
+with open("steps", "a", buffering=1) as steps:
+    for inputs in loader:
+        optimizer.zero_grad()
+        model(inputs).square().mean().backward()
+        optimizer.step()
+        print(os.getpid(), time.monotonic(), file=steps)
+"""
 FLOODS = {"none": None, "1,000 idle connections, renewed every 3 s": 3, "1,000 idle connections, renewed without a pause": 0}
 SOAK_RUN = """
 model.name = "softmax"
@@ -57,14 +71,15 @@ ROLES = {"train": "host", "join": "host", "coordinator": "coordinator", "server"
 
 
 class Run:
-    """Host 0 starts the run, and all others join it."""
+    """Host 0 starts the run, and all others join it. `text` is the run's configuration, or its script."""
 
-    def __init__(self, hosts, base, config, options, floors):
+    def __init__(self, hosts, base, text, options, floors, command="train"):
         self.hosts, self.base, self.floors = hosts, base, floors
         self.folders, self.agents = {}, {}
         self._numbers = itertools.count()
-        (base / "run.toml").write_text(config)
-        self._start(0, "train", base / "run.toml", "--open", "--min-machines", len(floors), *options)
+        (path := base / ("train.py" if command == "run" else "run.toml")).write_text(text)
+        self._script = [path] if command == "run" else []
+        self._start(0, command, "--open", "--min-machines", len(floors), *options, path)
         live.wait_until(lambda: self._invitation() or self.agents[0].poll() is not None, "the invitation")
         if not self._invitation():
             sys.exit((self.folders[0] / "err").read_text())
@@ -80,12 +95,12 @@ class Run:
     def _invitation(self):
         return re.search(r"paceline join \S+/(\w+)", (self.folders[0] / "err").read_text())
 
-    def _start(self, i, *words):
+    def _start(self, i, command, *words):
         self.folders[i] = self.base / f"{next(self._numbers)}-host-{i}"
-        self.agents[i] = self.hosts.start(i, self.folders[i], live.PACELINE, *words, "--page", "off")
+        self.agents[i] = self.hosts.start(i, self.folders[i], live.PACELINE, command, "--page", "off", *words)
 
     def join(self, i, at):
-        self._start(i, "join", f"{self.hosts.address(at)}:7077/{self.token}", "-np", 1, "--step-floor-ms", self.floors[i])
+        self._start(i, "join", f"{self.hosts.address(at)}:7077/{self.token}", "-np", 1, "--step-floor-ms", self.floors[i], *self._script)
 
     def status(self, i):
         done = self.hosts.run(i, live.PACELINE, "status", "--json", cwd=self.folders[i], check=False)
@@ -131,6 +146,32 @@ def theses(base, args):
                      sum(sent), max(sent)])
         print(rows[-1], summary["exit"], file=sys.stderr, flush=True)
     print(live.table(["", "seconds to the target", "samples", "samples a second", "MB sent", "MB of the busiest host"], rows))
+
+
+def pause_after_power_off(base, options):
+    """Returns the seconds until both other scripts have made three steps, because a script may finish an open step by itself."""
+    with Hosts(3) as hosts:
+        run = Run(hosts, base, FAILOVER_SCRIPT, ["--step-floor-ms", 150, *options], floors=[150] * 3, command="run")
+
+        def steps(i, since=0.0):
+            path = run.folders[i] / "steps"
+            lines = map(str.split, path.read_text().split("\n")[:-1] if path.exists() else [])
+            return [(pid, float(at) - since) for pid, at in lines if float(at) > since]
+
+        run.await_status(lambda _: all(len(steps(i)) > 100 for i in range(3)), "the first steps")
+        hosts.plug(0, "down")
+        since = time.monotonic()
+        hosts.kill(0)
+        live.wait_until(lambda: all(len(steps(i, since)) >= 3 for i in (1, 2)), "the next steps")
+        if any(len({pid for pid, _ in steps(i)}) > 1 for i in (1, 2)):
+            sys.exit("A script has started again.")
+        return max(steps(i, since)[2][1] for i in (1, 2))
+
+
+def failover(base, _):
+    rows = [[name, *(pause_after_power_off(pathlib.Path(tempfile.mkdtemp(dir=base)), options) for _ in range(3))]
+            for name, options in FAILOVERS.items()]
+    print(live.table(["seconds to the next steps", "run 1", "run 2", "run 3"], rows))
 
 
 def flood(base, _):
@@ -228,7 +269,8 @@ def soak(base, args):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("what", choices=["theses", "flood", "soak"])
+    benchmarks = {each.__name__: each for each in (theses, failover, flood, soak)}
+    parser.add_argument("what", choices=benchmarks)
     parser.add_argument("--megabits", type=float, default=100, help="theses: of each link, in a second (default: 100)")
     parser.add_argument("--minutes", type=float, default=30, help="soak: (default: 30)")
     parser.add_argument("--every", type=float, default=60, help="soak: seconds of training between two faults (default: 60)")
@@ -239,7 +281,7 @@ def main():
     if args.keep:
         args.keep.mkdir(parents=True)
     with contextlib.nullcontext(args.keep.resolve()) if args.keep else tempfile.TemporaryDirectory() as base:
-        {"theses": theses, "flood": flood, "soak": soak}[args.what](pathlib.Path(base), args)
+        benchmarks[args.what](pathlib.Path(base), args)
 
 
 if __name__ == "__main__":
