@@ -540,7 +540,8 @@ struct Failed {
   std::string why;
   bool operator==(const Failed&) const = default;
 };
-// A worker tells the coordinator that it leaves on purpose.
+// A worker tells the coordinator that it leaves on purpose. With split batches the coordinator also
+// sends this, to let one worker go while the run goes on.
 struct Goodbye {
   bool has_pushed = false;  // Every server holds the worker's last push, which still counts.
   bool operator==(const Goodbye&) const = default;

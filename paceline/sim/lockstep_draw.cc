@@ -165,6 +165,7 @@ class SetupDrawer {
     if (one_in(8)) {
       const auto worker = static_cast<std::uint32_t>(rng_.below(cluster.speeds.size()));
       setup_.program.fails = {worker, rng_.below(setup_.program.steps)};
+      troubled.insert(worker);
     }
     cluster.may_fail = true;
     for (std::uint32_t w = 0; w < setup_.run.workers; ++w) {

@@ -278,6 +278,17 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
   return plan;
 }
 
+// The partitions of a code are equal, so they may be too large for workers that cover a batch.
+std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate> workers,
+                                 const Plan& current) {
+  situation.code.clear();
+  situation.local_steps = 1;
+  std::optional<Plan> plan = choose(situation, workers, current);
+  if (!plan) return std::nullopt;
+  plan->code.reason = "the run has no code now, because its partitions exceed the workers' memory";
+  return plan;
+}
+
 // A trial keeps its shares until the largest one is measured, because a very slow worker is
 // measured first. But that share goes at once to a worker whose small part proves it far faster.
 std::optional<Plan> continue_trial(const Situation& situation, const Candidates& members,
@@ -388,8 +399,10 @@ double exchange_seconds(const Situation& situation, std::span<const Candidate> w
 
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current) {
-  if (!situation.code.empty())
-    return coded_plan(situation, {candidates.begin(), candidates.end()}, current);
+  if (!situation.code.empty()) {
+    auto plan = coded_plan(situation, {candidates.begin(), candidates.end()}, current);
+    return plan ? plan : uncoded_plan(situation, candidates, current);
+  }
   const Estimator estimator(situation, candidates);
   const auto has_newcomer = [&](const Plan& plan) {
     return plan.mode != Mode::Alone &&

@@ -21,6 +21,8 @@ constexpr Duration kLastRounds = std::chrono::seconds(5);
 constexpr Duration kLastReplica = std::chrono::seconds(60);
 // The workers of other hosts find a new coordinator within this time, if they are running.
 constexpr Duration kRegather = std::chrono::seconds(2);
+constexpr const char* kResultLost =
+    "the workers that had the last model were lost before they gave it";
 
 RunStats first_stats(const RunHistory& history) {
   RunStats stats = history.before.value_or(RunStats{});
@@ -364,7 +366,8 @@ void Coordinator::advance() {
             : cat("; ", to_string(stats_.failures.back().node), ": ", stats_.failures.back().text);
     end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"}
                     : Stop{ExitCode::Failed, cat("no worker is left", last)});
-    if (!training_) return finish(ending_->reason);
+    if (!training_)
+      return finish(lacks_the_result() ? Stop{ExitCode::Failed, kResultLost} : ending_->reason);
   }
   if (ending_ && has_started_ && !is_finished_) advance_ending();
 }
@@ -383,9 +386,26 @@ void Coordinator::on(const StopRequested& request) {
 void Coordinator::end(Stop reason) {
   if (ending_) return;
   out_.log(Level::Info, cat("training ends: ", reason.why));
-  ending_ = {std::move(reason), out_.now()};
+  ending_ = {std::move(reason), out_.now(), stats_.samples.applied};
   stats_.phase = Phase::Finishing;
   if (training_) training_->wind_down(Training::Haste::None);
+}
+
+// The agent's news that the script has ended may overtake the worker's own report.
+bool Coordinator::awaits_main_worker() {
+  if (members_.is_deserted() || training_->is_complete()) return false;
+  const Presence* const main = members_.find(members_.main());
+  return main == nullptr || !main->report || (!stats_.training && !main->report->has_ended);
+}
+
+// A coordinator that takes over after the last step cannot know how far the scripts have come,
+// unless one of them is still there.
+bool Coordinator::lacks_the_result() const {
+  const bool is_complete = ending_->reason.exit_code == ExitCode::Ok;
+  const bool is_late = is_complete && options_.history.term > 0 && !stats_.training;
+  if (!training_) return is_late;
+  return (is_late && !training_->has_seen_an_end()) ||
+         training_->has_lost_the_result(is_complete ? ending_->batches : 0);
 }
 
 void Coordinator::advance_ending() {
@@ -397,12 +417,13 @@ void Coordinator::advance_ending() {
     const Duration patience = ending_->reason.exit_code == ExitCode::Ok ? kLastRounds : Duration{};
     if (patience == Duration{} || waited > patience) training_->wind_down(Training::Haste::Flush);
     if (waited > patience + kLastRounds) training_->wind_down(Training::Haste::Cancel);
+    if (out_.now() - ending_->since < patience && awaits_main_worker()) return;
     const bool is_secure = training_->secure();
     if (!is_secure && waited <= std::min(kLastReplica, options_.timeouts.save)) return;
     Stop& reason = ending_->reason;
-    if (!is_secure || training_->has_lost_the_result()) {
+    if (!is_secure || lacks_the_result()) {
       const std::string problem =
-          is_secure ? "the workers that had the last model were lost before they gave it"
+          is_secure ? kResultLost
                     : cat("no worker gave its model within ", seconds_text(waited));
       out_.log(Level::Warning, cat(problem, backup.replica() ? cat("; the run saves that of step ",
                                                                    backup.replica()->position.step)

@@ -24,6 +24,7 @@ class Coordinator {
   struct Ending {
     Stop reason;
     Time since{};
+    std::uint64_t batches = 0;  // The run had trained so many then, under whichever coordinator.
     bool is_saved = false;  // The last checkpoint is being written.
   };
 
@@ -54,6 +55,8 @@ class Coordinator {
   bool has_quorum();
   void advance();
   void end(Stop reason);
+  bool awaits_main_worker();
+  bool lacks_the_result() const;
   void advance_ending();
   void finish(const Stop& stop);
   void record();

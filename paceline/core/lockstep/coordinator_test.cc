@@ -18,7 +18,10 @@ class TakeoverTest : public ::testing::Test {
     step(Started{});
   }
   void step(const Input& input) {
-    for (const Send& send : all_of<Send>(coordinator_->step(now_, input))) {
+    const Outputs outputs = coordinator_->step(now_, input);
+    if (const auto stop = stop_of(outputs)) exit_code_ = stop->exit_code;
+    for (const Send& send : all_of<Send>(outputs)) {
+      if (std::holds_alternative<protocol::Finish>(send.message)) ++finished_;
       if (std::holds_alternative<protocol::Probe>(send.message)) step(from(send.to, send.message));
       if (std::holds_alternative<protocol::Expelled>(send.message))
         refused_.push_back(send.to.index);
@@ -43,6 +46,8 @@ class TakeoverTest : public ::testing::Test {
   std::optional<Coordinator> coordinator_;
   Time now_{};
   std::vector<std::uint32_t> refused_;
+  int finished_ = 0;
+  std::optional<ExitCode> exit_code_;
 };
 
 TEST_F(TakeoverTest, WaitsForNoAbsentMachineAndLetsNoStrangerDefineTheRun) {
@@ -60,6 +65,24 @@ TEST_F(TakeoverTest, WaitsOnlyBrieflyForAMachineThatStillCountsAsPresent) {
   enroll(1);
   enroll(2);
   EXPECT_EQ(first_step(), seconds(2));
+}
+
+TEST_F(TakeoverTest, FailsIfTheScriptsHaveEndedAndNobodyHasTheirModel) {
+  take_over(false);
+  step(StopRequested{ExitCode::Ok, "the script has ended"});
+  for (const std::uint32_t rank : {1U, 2U}) step(ProcessDied{.node = worker_node({rank})});
+  EXPECT_EQ(exit_code_, ExitCode::Failed);
+}
+
+// Its host would believe that, and exit at the next election.
+TEST_F(TakeoverTest, DoesNotTellAWorkerThatLeavesThatTheRunIsOver) {
+  take_over(false);
+  enroll(2);
+  step(from(worker_node({2}), protocol::Goodbye{}));
+  enroll(1);
+  first_step();
+  EXPECT_EQ(coordinator_->stats().workers[2].state, WorkerStats::State::Out);
+  EXPECT_EQ(finished_, 0);
 }
 
 TEST(Members, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {

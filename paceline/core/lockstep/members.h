@@ -13,6 +13,9 @@
 
 namespace paceline::core::lockstep {
 
+// EpochOver has this epoch when the scripts that trained have ended.
+inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
+
 // The coordinator knows this about a worker on its present link. A broken link clears it.
 struct Presence {
   protocol::Enroll script;
@@ -27,9 +30,13 @@ struct Presence {
   bool is_benched = false;   // The run does not trust its gradients now.
 
   // The report describes its replica, which does not change until the coordinator says so.
-  bool is_idle() const { return report && report->released >= assigned; }
-  // A script that has passed an epoch without training it has no replica of the run.
-  bool has_replica() const { return is_idle() && report->position.epoch == report->epoch; }
+  bool is_idle() const { return report && (report->released >= assigned || report->has_ended); }
+  // A script that passes an epoch without training it has no replica of the run.
+  bool has_replica() const {
+    if (!is_idle() || report->position.epoch != report->epoch) return false;
+    const bool is_answer = told && told->epoch == report->epoch && told->until == report->until;
+    return !is_answer || told->run_epoch <= told->epoch || told->run_epoch == kAfterTraining;
+  }
   bool is_willing() const { return report && !report->has_ended && !is_leaving; }
 };
 

@@ -91,13 +91,11 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   Presence& presence = *members_.find(worker);
   presence.report = report;
   const bool is_in_plan = plan_.shares.contains(worker);
-  if (report.has_ended) {
-    wants_barrier_ = true;
-    if (report.is_sound) ended_after_ = std::max(ended_after_, count_of(report.position.trained));
-    // The run ends with the main script, so the others must not make a step without it.
-    if (report.is_sound && worker == members_.main()) {
-      wind_down(exchanges_gradients(plan_.mode) ? Haste::Cancel : Haste::None);
-    }
+  wants_barrier_ = wants_barrier_ || report.has_ended || presence.is_leaving;
+  if (report.has_ended && !ended_after_) ended_after_ = 0;
+  if (report.has_ended && report.is_sound) {
+    ended_after_ = std::max(*ended_after_, count_of(report.position.trained));
+    if (worker == members_.main() && exchanges_gradients(plan_.mode)) rounds_.cancel();
   }
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
@@ -138,10 +136,16 @@ void Training::advance() {
     wants_barrier_ = plan_.shares.erase(worker) > 0 || wants_barrier_;
     stats_.workers[worker.value].share = 0;
   }
-  if (haste_) return;
+  if (haste_ || has_main_ended()) return;
   if (is_settled()) hold_barrier();
   if (!rounds_.is_empty()) continue_rounds();
   checkpoint_if_due();
+}
+
+// The run ends with the main script, so the others must not make a step without it.
+bool Training::has_main_ended() {
+  const Presence* const main = members_.find(members_.main());
+  return main != nullptr && main->report && main->report->has_ended && main->report->is_sound;
 }
 
 // ---- round after round ----
@@ -422,9 +426,10 @@ void Training::expel(WorkerId worker, FailureCause cause, const std::string& why
 bool Training::release_departing(const Lead& lead, bool has_holders) {
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
-    const bool has_ended = presence.report && presence.report->has_ended;
     // A worker that comes back may have the last model, so its report comes first.
-    const bool is_late = is_complete_ && worker != members_.main() && presence.report;
+    if (!presence.report) continue;
+    const bool has_ended = presence.report->has_ended;
+    const bool is_late = is_complete_ && worker != members_.main();
     if (!presence.is_leaving && !is_late && (!has_ended || worker == members_.main())) continue;
     const bool may_be_last = holds(worker, lead.position, false) && (!has_holders || has_ended);
     if (may_be_last && !backup_.covers(lead.position)) {
@@ -432,8 +437,7 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
       if (has_holders) continue;
       return false;
     }
-    out_.send(worker_node(worker),
-              protocol::Finish{ExitCode::Ok, "the run needs this worker no more"});
+    out_.send(worker_node(worker), protocol::Goodbye{});
     members_.remove(worker, std::nullopt);
     plan_.shares.erase(worker);
     backup_.forget(worker);
@@ -547,8 +551,9 @@ void Training::tell_those_behind() {
 
 // ---- the end ----
 
+// A worker that hangs never settles, so the run fetches the best of the others meanwhile.
 bool Training::secure() {
-  if (!is_settled()) return false;
+  if (!is_settled() && (haste_ < Haste::Cancel || backup_.is_fetching())) return false;
   guard_.abandon_doubt();
   const std::optional<Lead> lead = find_lead();
   if (recovers_spare(lead)) return false;
@@ -557,12 +562,13 @@ bool Training::secure() {
     return false;
   }
   if (backup_.replica()) note_progress(backup_.replica()->position);
-  return true;
+  return is_settled() || has_main_ended();
 }
 
-bool Training::has_lost_the_result() const {
+bool Training::has_lost_the_result(std::uint64_t batches) const {
   const std::optional<Replica>& copy = backup_.replica();
-  return (copy ? count_of(copy->position.trained) : 0) < ended_after_;
+  const std::uint64_t expected = std::max(ended_after_.value_or(0), batches * script_.units);
+  return copy ? count_of(copy->position.trained) < expected : expected > 0 || stats_.training;
 }
 
 }  // namespace paceline::core::lockstep

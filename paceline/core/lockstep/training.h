@@ -26,9 +26,6 @@ struct Options {
   RunHistory history = {};
 };
 
-// EpochOver has this epoch when the scripts that trained have ended.
-inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
-
 // Compares the time of the run's steps with that of the fastest worker alone.
 class Speedometer {
  public:
@@ -86,7 +83,9 @@ class Training {
   // Fetches the best replica after wind_down(). True: the backup has it, or there is none.
   bool secure();
   bool is_complete() const { return is_complete_; }  // The scripts that trained have ended.
-  bool has_lost_the_result() const;  // The backup lacks steps of a script that has ended.
+  // The backup lacks steps of a script that has ended, or has fewer than so many batches.
+  bool has_lost_the_result(std::uint64_t batches) const;
+  bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
   double step_seconds() const { return plan_.step_seconds; }
   Backup& backup() { return backup_; }
 
@@ -101,6 +100,7 @@ class Training {
   bool recovers_spare(const std::optional<Lead>& lead);
   bool holds(WorkerId worker, const protocol::Position& position, bool with_optimizer);
   std::vector<Candidate> candidates(const Lead* lead);
+  bool has_main_ended();
   bool is_settled();
   void hold_barrier();
   void expel_those_without_replica();
@@ -142,7 +142,8 @@ class Training {
   bool wants_barrier_ = false;
   std::optional<Haste> haste_;  // It is set when the run winds down.
   bool is_complete_ = false;
-  std::uint64_t ended_after_ = 0;  // A script has ended in order after so many positions.
+  std::optional<std::uint64_t>
+      ended_after_;  // A script has ended in order after so many positions.
 };
 
 }  // namespace paceline::core::lockstep

@@ -124,9 +124,8 @@ void Worker::take(const protocol::Expelled& expelled, const Payload&) {
   stop(ExitCode::Failed, expelled.why);
 }
 
-void Worker::take(const protocol::Finish& finish, const Payload&) {
-  leaving_ ? stop(leaving_->request.exit_code, leaving_->request.why)
-           : stop(ExitCode::Ok, finish.why);
+void Worker::leave(const std::string& why) {
+  leaving_ ? stop(leaving_->request.exit_code, leaving_->request.why) : stop(ExitCode::Ok, why);
 }
 
 // The first report on a link must not come before an old merge that is still to be applied.
@@ -177,11 +176,11 @@ std::optional<Action> Worker::wind_down() {
 }
 
 Action Worker::answer(Action action) {
+  if (action == Action::Restore) loop_.reset();  // The old loop does not fit the new position.
   report();
   const bool needs_done = action == Action::ReadModel || action == Action::WriteModel ||
                           action == Action::Snapshot || action == Action::Restore;
   if (needs_done) doing_ = action;
-  if (action == Action::Restore) loop_.reset();
   is_behind_ = action == Action::Behind || (is_behind_ && action != Action::Restore);
   return action;
 }
@@ -196,6 +195,7 @@ Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
   if (over_ && over_->epoch == epoch && over_->until == until) {
     return answer(over_->run_epoch > epoch ? Action::Behind : Action::Return);
   }
+  if (is_behind_) stepper_.abandon(0);  // A round may have crossed the report that says so.
   return answer(stepper_.begin_step(until));
 }
 

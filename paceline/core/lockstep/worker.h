@@ -114,7 +114,8 @@ class Worker {
   void take(const protocol::Probe& probe, const Payload& payload);
   void take(const protocol::Interrupt& interrupt, const Payload&);
   void take(const protocol::Expelled& expelled, const Payload&);
-  void take(const protocol::Finish& finish, const Payload&);
+  void take(const protocol::Finish& finish, const Payload&) { leave(finish.why); }
+  void take(const protocol::Goodbye&, const Payload&) { leave("the run goes on without it"); }
   template <typename Other>
   void take(const Other&, const Payload&) {}
 
@@ -123,6 +124,7 @@ class Worker {
   Action answer(Action action);
   void give_replica(const Replica& replica);
   void report();
+  void leave(const std::string& why);
   void stop(ExitCode exit_code, std::string why);
 
   WorkerOptions options_;
