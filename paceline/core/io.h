@@ -68,7 +68,6 @@ struct GradientComputed {
   Step step = 0;
   std::optional<float> loss;    // This is the samples' mean, or null without a gradient.
   std::uint64_t samples = 0;    // The push covers so many. If 0, `problem` says why.
-  std::uint64_t weight = 0;     // The push weighs so much in a mean. With 0 its samples count.
   std::vector<PushPart> parts;  // [shards] It is empty if more local steps follow.
   std::string problem;
   std::string error;  // If set, it says why the worker cannot go on.

@@ -171,7 +171,7 @@ class SmallRun {
     if (options_.code.empty()) {  // what failed weighs nothing
       update.weight = update.largest = 0;
       for (const PushId& push : update.pushes) {
-        update.weight += samples[push];
+        update.weight += update.weights.emplace_back(samples[push]);
         update.largest = std::max(update.largest, samples[push]);
       }
     }

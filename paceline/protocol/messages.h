@@ -18,7 +18,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 19;
+inline constexpr std::uint32_t kProtocolVersion = 20;
 
 // ---- joining a run ----
 
@@ -330,8 +330,6 @@ struct Push {
   std::uint64_t samples = 0;
   std::uint64_t mixing =
       0;  // A sketch carries the hash of its coding::Sketcher. Other pushes have 0.
-  // The push has this weight in the mean of an update. With 0 it weighs as much as its samples.
-  std::uint64_t weight = 0;
   // The update's learning rate is multiplied by one of these for each group of parameters, if any.
   std::vector<float> rates;
   std::uint64_t failed = 0;  // So many further samples were used and gave no result.
@@ -401,7 +399,8 @@ struct Update {
   std::uint64_t largest = 0;  // This is the largest weight of one push.
   float lr = 0;               // This is the learning rate of a whole superstep, times `share`.
   float share = 0;            // The update has this share of its superstep's planned samples.
-  std::optional<Momentum> momentum;  // Without it, the configured momentum applies.
+  std::optional<Momentum> momentum;         // Without it, the configured momentum applies.
+  std::vector<std::uint64_t> weights = {};  // [pushes] It is empty under a code.
   bool operator==(const Update&) const = default;
 };
 // The coordinator sends each decision to all servers, numbered from 1. Servers carry decisions out

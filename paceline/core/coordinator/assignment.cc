@@ -44,8 +44,7 @@ class DisjointBatches final : public Assignment {
     for (const PendingPush& push : pushes) {
       const bool is_change = plan_.has_local_steps() && !push.trained.empty();
       const std::uint64_t weight = is_change ? step_size(push.id.worker) : count_of(push.trained);
-      weights.total += weight;
-      weights.largest = std::max(weights.largest, weight);
+      weights.add(weight);
       weights.share += ratio(weight, push.first.planned);
       is_one_superstep = is_one_superstep && push.first.planned == planned;
     }

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <memory>
 #include <optional>
@@ -17,6 +18,13 @@ struct Weights {
   std::uint64_t total = 0;
   std::uint64_t largest = 0;
   double share = 0;  // of a whole superstep; it may be above 1
+  std::vector<std::uint64_t> each = {};
+
+  void add(std::uint64_t weight) {
+    each.push_back(weight);
+    total += weight;
+    largest = std::max(largest, weight);
+  }
 };
 
 // What an update has done to the ledger.

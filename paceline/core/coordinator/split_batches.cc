@@ -81,8 +81,7 @@ class SplitBatches final : public Assignment {
     for (const PendingPush& push : pushes) {
       const bool is_change = plan_.has_local_steps() && !push.trained.empty();
       const std::uint64_t weight = is_change ? push.batch : count_of(push.trained);
-      weights.total += weight;
-      weights.largest = std::max(weights.largest, weight);
+      weights.add(weight);
     }
     if (!plan_.has_local_steps()) {
       weights.share = static_cast<double>(weights.total) / static_cast<double>(next_batch());

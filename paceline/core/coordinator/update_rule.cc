@@ -28,7 +28,8 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
       .weight = weights.total,
       .largest = weights.largest,
       .lr = static_cast<float>((run.is_outer ? options_.outer.lr : run.lr) * rate),
-      .share = static_cast<float>(share)};
+      .share = static_cast<float>(share),
+      .weights = weights.each};
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
     staleness_.note(static_cast<double>(run.version - push.version));

@@ -423,8 +423,7 @@ void Coordinator::advance_ending() {
     Stop& reason = ending_->reason;
     if (!is_secure || lacks_the_result()) {
       const std::string problem =
-          is_secure ? kResultLost
-                    : cat("no worker gave its model within ", seconds_text(waited));
+          is_secure ? kResultLost : cat("no worker gave its model within ", seconds_text(waited));
       out_.log(Level::Warning, cat(problem, backup.replica() ? cat("; the run saves that of step ",
                                                                    backup.replica()->position.step)
                                                              : ""));

@@ -25,7 +25,7 @@ class Coordinator {
     Stop reason;
     Time since{};
     std::uint64_t batches = 0;  // The run had trained so many then, under whichever coordinator.
-    bool is_saved = false;  // The last checkpoint is being written.
+    bool is_saved = false;      // The last checkpoint is being written.
   };
 
   void on(const Started&);

@@ -39,7 +39,7 @@ class LocalMaker final : public PushMaker {
       }
     }
     computed.loss = loss_;
-    if (compute.is_last) push(trainer, compute, computed);
+    if (compute.is_last) push(trainer, computed);
     return computed;
   }
 
@@ -91,7 +91,7 @@ class LocalMaker final : public PushMaker {
     trainer.load_model(model_);
   }
 
-  void push(Trainer& trainer, const Compute& compute, GradientComputed& computed) {
+  void push(Trainer& trainer, GradientComputed& computed) {
     trainer.read_model(model_);
     bool finite = true;
     for (Shard& shard : shards_) {
@@ -104,7 +104,6 @@ class LocalMaker final : public PushMaker {
     }
     if (!finite) discard_steps(computed);
     computed.samples = std::exchange(samples_, 0);
-    computed.weight = compute.batch;
     computed.norm = norm(&Shard::pushed) / (1 + norm(&Shard::merged));
     if (computed.samples > 0) return;
     for (PushPart& part : computed.parts) part = {};

@@ -85,7 +85,6 @@ TEST_F(LocalPushTest, PushesWhatItsStepsHaveChanged) {
       }
     }
     EXPECT_EQ(pushed.samples, 20U);
-    EXPECT_EQ(pushed.weight, 8U);
     std::vector<float> expected;
     for (std::size_t p = 0; p < kFloats; ++p) expected.push_back(before[p] - model[p]);
     EXPECT_THAT(change(pushed), Pointwise(FloatNear(1e-5F), expected));

@@ -67,22 +67,22 @@ class PlainMerger final : public PushMerger {
     constexpr std::size_t kBlock = 4096;
     std::vector<optim::Weighted> all;
     std::vector<const Payload*> compressed;
-    std::uint64_t weight = 0;
-    for (const HeldPush* push : pushes) {
-      if (push->weight == 0) continue;
-      all.push_back({floats(push->payload), optim::weight_of(push->weight, update.largest)});
-      weight += push->weight;
-      compressed.push_back(&push->payload);
+    if (update.weights.size() != pushes.size()) {
+      return fail(Code::InvalidArgument, "told to apply a push without a weight");
+    }
+    for (std::size_t i = 0; i < pushes.size(); ++i) {
+      const Payload& payload = pushes[i]->payload;
+      // A worker that lies may send its samples to some servers only. The others add zeros.
+      if (update.weights[i] == 0 || !payload) continue;
+      all.push_back({floats(payload), optim::weight_of(update.weights[i], update.largest)});
+      compressed.push_back(&payload);
     }
     if (is_compressed_) decompressed_.resize(all.size() * kBlock);
-    if (weight != update.weight) {
-      return fail(Code::InvalidArgument,
-                  cat("told to apply a weight of ", update.weight, ", the pushes have ", weight));
-    }
-    const bool is_mean = all.size() == 1 && all[0].weight == 1;
-    const float divisor = optim::weight_of(weight, update.largest);
+    const float divisor = optim::weight_of(update.weight, update.largest);
+    const bool is_mean = all.size() == 1 && all[0].weight == 1 && divisor == 1;
     std::vector<optim::Weighted> some = all;
     float block[kBlock];
+    if (all.empty()) std::ranges::fill(block, 0.0F);
     for (std::size_t first = 0; first < size_; first += kBlock) {
       const std::size_t count = std::min(kBlock, size_ - first);
       for (std::size_t i = 0; i < all.size(); ++i) {
@@ -95,7 +95,7 @@ class PlainMerger final : public PushMerger {
         }
       }
       const std::span<float> mean(block, count);
-      if (!is_mean) optim::mean_into(mean, some, divisor);
+      if (!is_mean && !all.empty()) optim::mean_into(mean, some, divisor);
       take(first, is_mean ? some[0].gradient : mean);
     }
     return {};

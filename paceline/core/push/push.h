@@ -94,8 +94,7 @@ Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
 struct HeldPush {
   PushId push;
   std::uint64_t samples = 0;
-  std::uint64_t weight = 0;  // With 0, the push has no payload.
-  Payload payload;
+  Payload payload;  // Without a code, it is null if the push has no samples.
   std::vector<float> rates;
   std::uint64_t failed = 0;
   double norm = 0;

@@ -196,9 +196,8 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   if (const Status fits = merger_->check(message, size_of(payload), version_); !fits) {
     return send(from, protocol::PushRefused{push, to_string(fits.error())});
   }
-  const std::uint64_t weight = message.weight > 0 ? message.weight : message.samples;
-  worker->held.push_back({push, message.samples, message.samples > 0 ? weight : 0, payload,
-                          message.rates, message.failed, message.norm, worker->version});
+  worker->held.push_back({push, message.samples, payload, message.rates, message.failed,
+                          message.norm, worker->version});
   ++held_count_;
   if (options_.keeps_journal) note("held", {push});
   unreported_.push_back(push);
@@ -406,7 +405,6 @@ std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
   for (const HeldPush* held : held_in_order()) {
     all.push_back({{.push = held->push,
                     .samples = held->samples,
-                    .weight = held->weight,
                     .rates = held->rates,
                     .failed = held->failed,
                     .norm = held->norm},

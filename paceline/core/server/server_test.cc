@@ -19,8 +19,8 @@ protocol::Recipient recipient(const PushId& push) {
 }
 // Of so many batches of 8 samples.
 protocol::Update update(std::vector<PushId> pushes, float lr) {
-  const std::uint64_t samples = 8 * pushes.size();
-  return {std::move(pushes), samples, 8, lr, 1, std::nullopt};
+  const std::vector<std::uint64_t> weights(pushes.size(), 8);
+  return {std::move(pushes), 8 * weights.size(), 8, lr, 1, std::nullopt, weights};
 }
 
 // A server of two floats, {1, 2}, with plain SGD, at second 0.
@@ -102,16 +102,14 @@ TEST_F(ServerTest, SaysWhatIsDecidedOnlyWhenNoPushDoes) {
 
 // One worker may compute a whole superstep, and push, die and come back as often as it likes.
 TEST_F(ServerTest, HoldsEveryPushOfAStepThatBegan) {
-  protocol::Update all = update({}, 1);
+  std::vector<PushId> all;
   for (Incarnation incarnation = 1; incarnation <= 9; ++incarnation) {
     begin({id(0, 0, incarnation)});
     EXPECT_THAT(sent<protocol::Held>(give(id(0, 0, incarnation), {9, 0})), SizeIs(1));
-    all.pushes.push_back(id(0, 0, incarnation));
+    all.push_back(id(0, 0, incarnation));
   }
   EXPECT_EQ(server_.held(), 9U);
-  all.weight = 9 * 8;
-  all.largest = 8;
-  decide({.updates = {all}});
+  decide({.updates = {update(all, 1)}});
   EXPECT_THAT(parameters(), ElementsAre(-8, 2));
 }
 
@@ -247,13 +245,14 @@ TEST_F(ServerTest, AnUpdateThatCannotBeMadeEndsIt) {
   EXPECT_EQ(stop_of(decide({.updates = {update({id(0, 0)}, 1)}}))->exit_code, ExitCode::Bug);
 }
 
-TEST_F(ServerTest, AnUpdateOfOtherSamplesEndsIt) {
-  begin({id(0, 0)});
-  give(id(0, 0), {1, 1});
-  protocol::Update other = update({id(0, 0)}, 1);
-  other.weight = 9;
-  EXPECT_THAT(stop_of(decide({.updates = {other}}))->why,
-              HasSubstr("a weight of 9, the pushes have 8"));
+TEST_F(ServerTest, AWorkerThatLiesAboutItsSamplesNeitherEndsItNorGainsWeight) {
+  begin({id(0, 0), id(1, 0), id(2, 0)});
+  step(from(worker_node({0}), protocol::Push{id(0, 0), 12345}, payload_of({2, 4})));
+  step(from(worker_node({1}), protocol::Push{id(1, 0), 0}));
+  step(from(worker_node({2}), protocol::Push{id(2, 0), 0}));
+  EXPECT_FALSE(
+      stop_of(decide({.updates = {update({id(0, 0), id(1, 0)}, 1), update({id(2, 0)}, 1)}})));
+  EXPECT_THAT(parameters(), ElementsAre(0, 0));
 }
 
 TEST_F(ServerTest, HoldsOnePushOfEachWorkerHoweverManyCome) {

@@ -264,7 +264,6 @@ void Worker::finish_batch() {
     has_pushed_ = true;
     stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
                         .samples = computed.samples,
-                        .weight = computed.weight,
                         .rates = std::move(computed.rates),
                         .failed = used - std::min(used, computed.samples),
                         .norm = computed.norm},
