@@ -41,5 +41,14 @@ TEST(BackendSwitchTest, TheFirstWorkerDecidesAndTheOtherKindIsRefused) {
   }
 }
 
+TEST(BackendSwitchTest, APolicyInheritsNoClaimOfExactStepsFromAnUndecidedCoordinator) {
+  HeapPool pool;
+  const BackendSwitch undecided({}, pool);
+  BackendSwitch::Options options{.backend = Backend::Policy,
+                                 .policy = std::move(*sync::make_policy("asp"))};
+  options.with_policy.history = {.term = 1, .before = undecided.stats()};
+  EXPECT_FALSE(BackendSwitch(std::move(options), pool).stats().split);
+}
+
 }  // namespace backend_test
 }  // namespace paceline::runtime

@@ -24,6 +24,8 @@ Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
   stats_.training = false;
   stats_.server_silence.clear();
   stats_.model.saved.reset();
+  // The former coordinator may have reported before a script asked it for a policy.
+  if (!options.split_batches) stats_.split.reset();
   for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
   resize(options.machines.empty() ? options.workers : 0);
   const Checkpoint* const checkpoint = options.history.resume.get();
