@@ -1,5 +1,7 @@
 #include "paceline/runtime/backend.h"
 
+#include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -46,11 +48,27 @@ core::Outputs BackendSwitch::step(Time now, const core::Input& input) {
   if (wanted && backend_ && wanted != backend_) {
     return refuse(std::get<core::Received>(input).from, *backend_);
   }
-  if (!backend_) backend_ = wanted;
+  if (!backend_ && wanted && may_decide(std::get<core::Received>(input).from))
+    return decide(now, *wanted, input);
   if (!backend_) remember(input);
-  if (backend_ != Backend::Policy) return step_lockstep(now, input);
-  core::Outputs outputs = policy_ ? core::Outputs{} : switch_to_policy(now);
-  policy_->step(now, input, outputs);
+  return policy_ ? policy_->step(now, input) : step_lockstep(now, input);
+}
+
+// Otherwise a machine that joins early could make the run refuse its owner's script.
+bool BackendSwitch::may_decide(NodeId worker) const {
+  const core::Machines machines(policy_options_.machines, policy_options_.workers);
+  return machines.is_local({worker.index}) || policy_options_.history.term > 0;
+}
+
+core::Outputs BackendSwitch::decide(Time now, Backend backend, const core::Input& input) {
+  backend_ = backend;
+  core::Outputs outputs = backend == Backend::Policy ? switch_to_policy(now) : core::Outputs{};
+  std::ranges::move(step(now, input), std::back_inserter(outputs));
+  for (const auto& [node, introduction] : std::exchange(linked_, {})) {
+    // The lockstep coordinator has kept the workers of its own kind.
+    if (!introduction || (lockstep_ && wanted_backend(*introduction) == backend)) continue;
+    std::ranges::move(step(now, *introduction), std::back_inserter(outputs));
+  }
   return outputs;
 }
 
@@ -68,7 +86,8 @@ void BackendSwitch::remember(const core::Input& input) {
   if (const auto* changed = std::get_if<core::MachinesChanged>(&input)) {
     policy_options_.machines = changed->machines;
   }
-  if (const auto* up = std::get_if<core::PeerUp>(&input)) linked_.insert(up->node);
+  if (const auto* up = std::get_if<core::PeerUp>(&input)) linked_[up->node].reset();
+  if (wanted_backend(input)) linked_[std::get<core::Received>(input).from] = input;
   if (const auto* down = std::get_if<core::PeerDown>(&input)) linked_.erase(down->node);
   const auto* died = std::get_if<core::ProcessDied>(&input);
   if (died) deaths_[died->node] = *died;
@@ -80,7 +99,7 @@ core::Outputs BackendSwitch::switch_to_policy(Time now) {
   core::Outputs outputs;
   policy_->step(now, core::Started{}, outputs);
   for (const auto& [node, died] : deaths_) policy_->step(now, died, outputs);
-  for (const NodeId node : linked_) policy_->step(now, core::PeerUp{node}, outputs);
+  for (const auto& [node, introduction] : linked_) policy_->step(now, core::PeerUp{node}, outputs);
   return outputs;
 }
 

@@ -4,7 +4,6 @@
 #include <map>
 #include <memory>
 #include <optional>
-#include <set>
 #include <vector>
 
 #include "paceline/core/coordinator/coordinator.h"
@@ -21,7 +20,7 @@ namespace paceline::runtime {
 class BackendSwitch {
  public:
   struct Options {
-    std::optional<Backend> backend;  // If this is null, the first worker decides.
+    std::optional<Backend> backend;  // If this is null, a worker of this host decides.
     core::lockstep::Options lockstep;
     core::CoordinatorOptions with_policy;
     std::unique_ptr<sync::SyncPolicy> policy;
@@ -33,6 +32,8 @@ class BackendSwitch {
   std::optional<Backend> backend() const { return backend_; }
 
  private:
+  bool may_decide(NodeId worker) const;
+  core::Outputs decide(Time now, Backend backend, const core::Input& input);
   core::Outputs step_lockstep(Time now, const core::Input& input);
   void remember(const core::Input& input);
   core::Outputs switch_to_policy(Time now);
@@ -45,7 +46,7 @@ class BackendSwitch {
   // The switch keeps these only until the back end is known.
   core::CoordinatorOptions policy_options_;
   std::unique_ptr<sync::SyncPolicy> sync_policy_;
-  std::set<NodeId> linked_;
+  std::map<NodeId, std::optional<core::Input>> linked_;  // A worker has introduced itself so.
   std::map<NodeId, core::ProcessDied> deaths_;
 };
 

@@ -1,7 +1,5 @@
 #include "paceline/runtime/backend.h"
 
-#include <algorithm>
-
 #include <gtest/gtest.h>
 
 #include "paceline/algo/sync/registry.h"
@@ -14,17 +12,21 @@ const protocol::Enroll kEnroll{.process_id = 1, .tensors = kModel};
 const protocol::Join kJoin{
     .process_id = 1, .parameter_count = 4, .dataset_size = 8, .tensors = kModel};
 
-// Returns true if the coordinator refuses the worker for good.
-bool refuses(BackendSwitch& coordinator, std::uint32_t rank, const protocol::Message& message) {
-  const core::Outputs outputs =
-      coordinator.step({}, core::Received{worker_node({rank}), message, nullptr});
-  return std::ranges::any_of(outputs, [](const core::Output& output) {
+using Ranks = std::vector<std::uint32_t>;
+
+// Returns the workers that the coordinator refuses after this message.
+Ranks refused(BackendSwitch& coordinator, std::uint32_t rank, const protocol::Message& message) {
+  Ranks ranks;
+  for (const auto& output :
+       coordinator.step({}, core::Received{worker_node({rank}), message, {}})) {
     const auto* send = std::get_if<core::Send>(&output);
-    return send != nullptr && std::holds_alternative<protocol::Expelled>(send->message);
-  });
+    if (send != nullptr && std::holds_alternative<protocol::Expelled>(send->message))
+      ranks.push_back(send->to.index);
+  }
+  return ranks;
 }
 
-TEST(BackendSwitchTest, TheFirstWorkerDecidesAndTheOtherKindIsRefused) {
+TEST(BackendSwitchTest, TheOwnersWorkerDecidesAndTheOtherKindIsRefused) {
   for (const Backend first : {Backend::Policy, Backend::Lockstep}) {
     const bool splits = first == Backend::Lockstep;
     HeapPool pool;
@@ -32,9 +34,11 @@ TEST(BackendSwitchTest, TheFirstWorkerDecidesAndTheOtherKindIsRefused) {
     coordinator.step({}, core::Started{});
     coordinator.step({}, core::MachinesChanged{{{.workers = 1, .is_local = true},
                                                 {.first_worker = 1, .workers = 2, .id = 1}}});
+    const protocol::Message other = splits ? protocol::Message(kJoin) : kEnroll;
+    EXPECT_EQ(refused(coordinator, 2, other), Ranks{});
     EXPECT_EQ(coordinator.backend(), std::nullopt);
-    EXPECT_FALSE(refuses(coordinator, 0, splits ? protocol::Message(kEnroll) : kJoin));
-    EXPECT_TRUE(refuses(coordinator, 1, splits ? protocol::Message(kJoin) : kEnroll));
+    EXPECT_EQ(refused(coordinator, 0, splits ? protocol::Message(kEnroll) : kJoin), Ranks{2});
+    EXPECT_EQ(refused(coordinator, 1, other), Ranks{1});
     EXPECT_EQ(coordinator.backend(), first);
     EXPECT_EQ(coordinator.stats().split.has_value(), splits);
     EXPECT_EQ(coordinator.stats().workers.size(), 3U) << "the slots that came before count";
