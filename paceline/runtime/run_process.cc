@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/aggregator.h"
 #include "paceline/net/address.h"
 #include "paceline/net/gateway.h"
 #include "paceline/os/events.h"
@@ -15,6 +16,7 @@
 #include "paceline/os/machine.h"
 #include "paceline/os/output.h"
 #include "paceline/os/self.h"
+#include "paceline/protocol/validate.h"
 #include "paceline/runtime/log.h"
 #include "paceline/runtime/telemetry.h"
 #include "paceline/runtime/watchdog.h"
@@ -177,7 +179,8 @@ void RunProcess::make_driver(Effects effects) {
   options.link_timeout = from_seconds(config_.cluster.lost_after);
   // An aggregator never learns the model's size, and gets only small pieces.
   if (self_.role == Role::Server && job_.backend == core::agent::Backend::Lockstep) {
-    options.limits.payload_bytes = 64U << 20U;
+    options.limits.payload_bytes = protocol::kMaxPieceFloats * sizeof(float);
+    options.max_queued_bytes = core::lockstep::kMaxWindow * options.limits.payload_bytes;
   }
   effects.log = [this](core::Level level, const std::string& text) { log(level, text); };
   driver_.emplace(*loop_, std::move(options), pool_, std::move(effects));

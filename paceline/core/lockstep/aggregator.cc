@@ -8,11 +8,6 @@
 #include "paceline/core/lockstep/exchange.h"
 
 namespace paceline::core::lockstep {
-namespace {
-
-constexpr std::size_t kMaxKeptPieces = 1U << 14U;  // of one worker
-
-}  // namespace
 
 Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
                                const Payload& payload) {
@@ -23,7 +18,6 @@ Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
   if (senders_[worker].attempt != attempt) forget(worker);
   Sender& sender = senders_[worker];
   sender.attempt = attempt;
-  if (sender.kept >= kMaxKeptPieces) return Taken::Broken;
 
   const Key key{attempt, piece.index, piece.workers, piece.floats, piece.compression};
   Terms& terms = open_[key];
@@ -78,7 +72,8 @@ Outputs Aggregator::step(Time now, const Input& input) {
     const auto* piece = std::get_if<protocol::Piece>(&received->message);
     if (piece == nullptr || received->from.role != Role::Worker) return outputs;
     const WorkerId worker{received->from.index};
-    if (averager_.take(worker, *piece, received->payload) == Averager::Taken::Broken) {
+    if (averager_.take(worker, *piece, received->payload) == Averager::Taken::Broken ||
+        averager_.kept(worker) > kMaxWindow) {
       out_.log(Level::Warning, cat("worker ", worker, " has sent a piece that does not fit"));
       out_.emit(Disconnect{received->from});
       averager_.forget(worker);

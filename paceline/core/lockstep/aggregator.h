@@ -9,6 +9,10 @@
 
 namespace paceline::core::lockstep {
 
+// A worker has at most so many pieces under way to one aggregator. That bounds the aggregator's
+// memory, although it never learns the model's size.
+inline constexpr std::size_t kMaxWindow = 32;
+
 // Averages pieces (exchange.h). When all workers of an attempt have sent a piece, it sends them the
 // mean and forgets the piece. It needs no orders, because each piece describes itself.
 //
@@ -22,6 +26,7 @@ class Averager {
   enum class Taken : std::uint8_t { Kept, Averaged, Broken };  // Broken: the piece does not fit.
   Taken take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
   void forget(WorkerId worker);
+  std::size_t kept(WorkerId worker) { return senders_[worker].kept; }  // pieces
 
  private:
   using Attempt = std::tuple<protocol::ExchangeId, std::uint32_t>;

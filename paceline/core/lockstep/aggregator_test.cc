@@ -52,6 +52,14 @@ TEST_F(Averaging, APieceThatIsShorterThanItSaysCostsItsSenderTheLink) {
   EXPECT_TRUE(has_disconnected);
 }
 
+TEST_F(Averaging, APieceBeyondTheWindowCostsItsSenderTheLink) {
+  for (std::uint32_t index = 0; index <= kMaxWindow; ++index) {
+    EXPECT_FALSE(has_disconnected);
+    send(0, {.index = index, .weight = 1, .workers = 2}, 1);
+  }
+  EXPECT_TRUE(has_disconnected && last.expired());
+}
+
 // The model has 100 MB.
 struct Spreading : ::testing::Test {
   void add(double megabits, bool has_aggregator = true) {
@@ -85,6 +93,12 @@ TEST_F(Spreading, TheCoordinatorKeepsATinyModel) {
   for (int i = 0; i < 8; ++i) add(100);
   situation.float32_bytes = 1000;
   EXPECT_FALSE(spread(situation, workers, Compression::Float32));
+}
+
+TEST_F(Spreading, TheWindowOfAHugeModelFitsAnAggregator) {
+  for (int i = 0; i < 4; ++i) add(100);
+  situation.float32_bytes = 3e10;
+  EXPECT_EQ(chosen().slicing.window, kMaxWindow);
 }
 
 // The window is what bounds an aggregator's memory.

@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/coordinator/failure_detector.h"
+#include "paceline/core/lockstep/aggregator.h"
 #include "paceline/protocol/validate.h"
 
 namespace paceline::core::lockstep {
@@ -152,7 +153,8 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   // The window must keep the links busy while the first means are on their way.
   const double window = std::clamp(kWindowRoundTrips * round_trip / transfer, kWindowShare, 1.0);
   result.slicing.stripes = static_cast<std::uint32_t>(stripes);
-  result.slicing.window = static_cast<std::uint32_t>(std::max(2.0, std::ceil(window * stripes)));
+  result.slicing.window =
+      static_cast<std::uint32_t>(std::clamp<double>(std::ceil(window * stripes), 2, kMaxWindow));
   return result;
 }
 
