@@ -50,6 +50,8 @@ std::unique_ptr<Draft> BufferPool::draft(std::size_t size) {
   return std::make_unique<MemoryDraft>(take(size));
 }
 
+std::unique_ptr<Draft> make_memory_draft(std::size_t size) { return HeapPool().draft(size); }
+
 Payload copy_of(std::span<const std::byte> bytes, BufferPool& pool) {
   const std::unique_ptr<Draft> draft = pool.draft(bytes.size());
   draft->append(bytes);

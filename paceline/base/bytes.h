@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstddef>
+#include <functional>
 #include <memory>
 #include <span>
 
@@ -36,6 +37,9 @@ class Draft {
   virtual void append(std::span<const std::byte> bytes) = 0;
   virtual Payload finish() = 0;  // Call it once, when the draft has its size.
 };
+
+using MakeDraft = std::function<std::unique_ptr<Draft>(std::size_t size)>;
+std::unique_ptr<Draft> make_memory_draft(std::size_t size);
 
 // A pool provides buffers. It is thread-safe.
 class BufferPool {

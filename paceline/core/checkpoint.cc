@@ -24,23 +24,56 @@ std::map<std::string_view, Location> locations_in(const Checkpoint& checkpoint) 
   return locations;
 }
 
-// Copies `to.size()` values of a vector, from `begin` on.
-void copy(const Checkpoint& checkpoint, std::size_t vector, std::uint64_t begin,
-          std::span<float> to) {
-  for (const Checkpoint::Shard& shard : checkpoint.shards) {
-    if (begin >= shard.count) {
-      begin -= shard.count;
-      continue;
-    }
-    const std::size_t some = std::min<std::size_t>(to.size(), shard.count - begin);
-    std::ranges::copy(shard.vector(vector).subspan(begin, some), to.begin());
-    to = to.subspan(some);
-    begin = 0;
-    if (to.empty()) return;
+// Appends `count` values of a vector, from `begin` on.
+void append_values(const Checkpoint& checkpoint, std::size_t vector, std::uint64_t begin,
+                   std::uint64_t count, Draft& to) {
+  checkpoint.read(vector, begin, count,
+                  [&](std::span<const float> values) { to.append(std::as_bytes(values)); });
+}
+
+// Does the same for a vector in the order of `tensors`, which must fit the checkpoint.
+void append_in_order(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
+                     std::size_t vector, protocol::Range range, Draft& draft) {
+  const auto locations = locations_in(checkpoint);
+  std::uint64_t at = 0;
+  for (const Tensor& tensor : tensors) {
+    const std::uint64_t from = std::max(at, range.begin);
+    const std::uint64_t to = std::min(at + tensor.size(), range.begin + range.count);
+    const std::uint64_t begin = locations.at(tensor.name).begin + (from - at);
+    if (from < to) append_values(checkpoint, vector, begin, to - from, draft);
+    at += tensor.size();
   }
 }
 
+// The optimizer's vectors are of use only if the same optimizers move each tensor.
+std::size_t usable_vectors(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
+                           const std::vector<protocol::OptimizerConfig>& optimizer_configs) {
+  const auto locations = locations_in(checkpoint);
+  const auto is_moved_as_before = [&](const Tensor& tensor) {
+    const Tensor& then = *locations.at(tensor.name).tensor;
+    return then.group == tensor.group && then.kind == tensor.kind;
+  };
+  const bool has_state = optimizer_configs == checkpoint.optimizer_configs &&
+                         std::ranges::all_of(tensors, is_moved_as_before);
+  return has_state ? checkpoint.shards.front().vectors() : 1;
+}
+
 }  // namespace
+
+void Checkpoint::read(std::size_t vector, std::uint64_t begin, std::uint64_t count,
+                      const std::function<void(std::span<const float>)>& take) const {
+  for (const Shard& shard : shards) {
+    const std::uint64_t from = std::min(begin, shard.count);
+    const std::uint64_t some = std::min(count, shard.count - from);
+    const Payload part =
+        slice(shard.values, (vector * shard.count + from) * sizeof(float), some * sizeof(float));
+    read_in_slices(part, [&](std::span<const std::byte> bytes) {
+      take({reinterpret_cast<const float*>(bytes.data()), bytes.size() / sizeof(float)});
+    });
+    begin -= from;
+    count -= some;
+  }
+}
 
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
             std::uint64_t dataset_size) {
@@ -67,43 +100,29 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
                    locations.size()));
 }
 
-MutablePayload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
-                       std::uint64_t begin, std::uint64_t count,
-                       const std::vector<protocol::OptimizerConfig>& optimizer_configs) {
-  const auto locations = locations_in(checkpoint);
-  const auto is_moved_as_before = [&](const Tensor& tensor) {
-    const Tensor& then = *locations.at(tensor.name).tensor;
-    return then.group == tensor.group && then.kind == tensor.kind;
-  };
-  const bool has_state = optimizer_configs == checkpoint.optimizer_configs &&
-                         std::ranges::all_of(tensors, is_moved_as_before);
-  const std::size_t vectors = has_state ? checkpoint.shards.front().vectors() : 1;
-  const MutablePayload part = HeapPool().take(vectors * count * sizeof(float));
-  std::uint64_t at = 0;
-  for (const Tensor& tensor : tensors) {
-    const std::uint64_t from = std::max(at, begin);
-    const std::uint64_t to = std::min(at + tensor.size(), begin + count);
-    for (std::size_t v = 0; v < vectors && from < to; ++v) {
-      copy(checkpoint, v, locations.at(tensor.name).begin + (from - at),
-           floats(part).subspan(v * count + (from - begin), to - from));
-    }
-    at += tensor.size();
-  }
-  return part;
+Payload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors, std::uint64_t begin,
+                std::uint64_t count,
+                const std::vector<protocol::OptimizerConfig>& optimizer_configs,
+                const MakeDraft& make_draft) {
+  const std::size_t vectors = usable_vectors(checkpoint, tensors, optimizer_configs);
+  const std::unique_ptr<Draft> part = make_draft(vectors * count * sizeof(float));
+  for (std::size_t v = 0; v < vectors; ++v)
+    append_in_order(checkpoint, tensors, v, {begin, count}, *part);
+  return part->finish();
 }
 
-void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier) {
+void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier,
+                     const MakeDraft& make_draft) {
   if (!fits(earlier, checkpoint.tensors, checkpoint.dataset_size)) return;
   std::uint64_t size = 0;
   for (const Checkpoint::Shard& shard : checkpoint.shards) size += shard.count;
-  const MutablePayload values =
-      part_of(earlier, checkpoint.tensors, 0, size, earlier.optimizer_configs);
-  std::uint64_t at = 0;
-  for (const Checkpoint::Shard& shard : checkpoint.shards) {
-    std::ranges::copy(shard.parameters(), floats(values).subspan(at).begin());
-    at += shard.count;
-  }
-  checkpoint.shards = {{size, values}};
+  const std::size_t vectors =
+      usable_vectors(earlier, checkpoint.tensors, earlier.optimizer_configs);
+  const std::unique_ptr<Draft> values = make_draft(vectors * size * sizeof(float));
+  append_values(checkpoint, 0, 0, size, *values);
+  for (std::size_t v = 1; v < vectors; ++v)
+    append_in_order(earlier, checkpoint.tensors, v, {0, size}, *values);
+  checkpoint.shards = {{size, values->finish()}};
   checkpoint.optimizer_configs = earlier.optimizer_configs;
   checkpoint.scalars = earlier.scalars;
   checkpoint.optimizer = earlier.optimizer;

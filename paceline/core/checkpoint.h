@@ -2,6 +2,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <span>
 #include <string>
 #include <vector>
@@ -47,6 +48,9 @@ struct Checkpoint {
   std::string policy;  // This is SyncPolicy::spec(), or empty if it is not known.
   protocol::PolicyState policy_state;
 
+  // Passes `count` values of a vector to `take`, in slices. So shards in files stay out of memory.
+  void read(std::size_t vector, std::uint64_t begin, std::uint64_t count,
+            const std::function<void(std::span<const float>)>& take) const;
   protocol::RunProgress progress() const {
     return {samples, samples_skipped, settled, policy_state};
   }
@@ -60,12 +64,14 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
 // Returns a server's part of the checkpoint: `count` parameters from `begin` on, followed by the
 // optimizer's vectors. The run's `tensors` must fit the checkpoint, but may have another order. If
 // `optimizer_configs` differ from the checkpoint's, the result has only the parameters.
-MutablePayload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
-                       std::uint64_t begin, std::uint64_t count,
-                       const std::vector<protocol::OptimizerConfig>& optimizer_configs);
+Payload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors, std::uint64_t begin,
+                std::uint64_t count,
+                const std::vector<protocol::OptimizerConfig>& optimizer_configs,
+                const MakeDraft& make_draft = make_memory_draft);
 
 // Copies the optimizers' state from an earlier checkpoint of the same run. Does nothing if that
 // checkpoint has another model.
-void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier);
+void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier,
+                     const MakeDraft& make_draft = make_memory_draft);
 
 }  // namespace paceline::core

@@ -163,6 +163,11 @@ void Connection::drop_written(std::size_t n) {
   while (!outbox_.empty()) {
     const Outgoing& front = outbox_.front();
     const std::size_t size = front.head.size() + size_of(front.payload);
+    if (front.payload && front_written_ > front.head.size()) {  // It may map a large file.
+      const auto sent =
+          front.payload->bytes().first(std::min(front_written_, size) - front.head.size());
+      front.payload->evict(sent.last(std::min(n, sent.size())));
+    }
     if (front_written_ < size) return;
     front_written_ -= size;
     outbox_.pop_front();

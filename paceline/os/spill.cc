@@ -90,7 +90,7 @@ class FileDraft final : public Draft {
   }
 
   void move_to_memory() {
-    memory_ = HeapPool().draft(size_);
+    memory_ = make_memory_draft(size_);
     read_in_slices(written(), [&](std::span<const std::byte> bytes) { memory_->append(bytes); });
     file_.reset();
   }
@@ -105,7 +105,7 @@ class FileDraft final : public Draft {
 
 std::unique_ptr<Draft> make_spilling_draft(const std::string& folder, std::size_t size) {
   Fd file = size < kLeastSpilled ? Fd() : open_unnamed(folder, size);
-  if (!file.is_open()) return HeapPool().draft(size);
+  if (!file.is_open()) return make_memory_draft(size);
   return std::make_unique<FileDraft>(std::move(file), size);
 }
 

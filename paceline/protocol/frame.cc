@@ -20,6 +20,11 @@ constexpr std::size_t kStagingBytes = 64U << 10U;
 // From this size on, a direct read into the target is worth its own system call.
 constexpr std::size_t kDirectBytes = kStagingBytes / 2;
 
+// The receiver keeps the parts of a checkpoint for long, and reads them seldom.
+bool is_drafted(std::uint32_t type) {
+  return type == type_of(ShardState{}) || type == type_of(OptimizerState{});
+}
+
 std::string frame_of(std::uint16_t type, std::string_view head, std::uint64_t payload_bytes,
                      bool is_shared) {
   const auto header =
@@ -121,15 +126,11 @@ Status FrameReader::begin_frame() {
       std::span<const std::byte>(staging_).subspan(staged_begin_).first<kFrameHeaderBytes>();
   const auto header = decode_header(bytes, limits_, model_floats_);
   if (!header) return fail(header.error());
-  try {
-    head_.reserve(header->head_bytes);
-    const bool follows = header->payload_bytes > 0 && !header->is_shared;
-    payload_ = follows ? pool_.take(header->payload_bytes) : nullptr;
-  } catch (const std::bad_alloc&) {
-    return fail(Code::Refused, cat("no memory for a payload of ",
-                                   bytes_text(static_cast<double>(header->payload_bytes))));
-  }
   header_ = *header;
+  head_.reserve(header_.head_bytes);
+  const bool follows = header_.payload_bytes > 0 && !header_.is_shared;
+  if (follows && is_drafted(header_.type)) draft_ = pool_.draft(header_.payload_bytes);
+  if (follows && !draft_) payload_ = pool_.take(header_.payload_bytes);
   staged_begin_ += kFrameHeaderBytes;
   filled_ = 0;
   state_ = State::Head;
@@ -146,31 +147,54 @@ bool FrameReader::fill_from_staging() {
   return filled_ == (state_ == State::Head ? header_.head_bytes : header_.payload_bytes);
 }
 
-Result<std::optional<Frame>> FrameReader::finish_frame() {
+// Returns true when the draft is complete.
+bool FrameReader::fill_draft() {
+  const std::size_t n =
+      std::min<std::size_t>(header_.payload_bytes - filled_, staged_end_ - staged_begin_);
+  draft_->append(std::span(staging_).subspan(staged_begin_, n));
+  staged_begin_ += n;
+  filled_ += n;
+  return filled_ == header_.payload_bytes;
+}
+
+Frame FrameReader::finish_frame(Payload payload) {
   state_ = State::Header;
   filled_ = 0;
-  return Frame{header_.type, std::exchange(head_, {}), std::exchange(payload_, nullptr),
+  return Frame{header_.type, std::exchange(head_, {}), std::move(payload),
                header_.is_shared ? header_.payload_bytes : 0};
+}
+
+Result<std::optional<Frame>> FrameReader::advance() {
+  if (state_ == State::Header) {
+    if (staged_end_ - staged_begin_ < kFrameHeaderBytes) return std::nullopt;
+    if (const Status begun = begin_frame(); !begun) return fail(begun.error());
+  }
+  if (state_ == State::Head) {
+    if (!fill_from_staging()) return std::nullopt;
+    if (!payload_ && !draft_) return finish_frame(nullptr);
+    state_ = draft_ ? State::Draft : State::Payload;
+    filled_ = 0;
+  }
+  if (state_ == State::Draft) {
+    if (!fill_draft()) return std::nullopt;
+    return finish_frame(std::exchange(draft_, nullptr)->finish());
+  }
+  if (!fill_from_staging()) return std::nullopt;
+  return finish_frame(std::exchange(payload_, nullptr));
 }
 
 Result<std::optional<Frame>> FrameReader::next() {
   if (state_ == State::Broken) return fail(error_);
-  if (state_ == State::Header) {
-    if (staged_end_ - staged_begin_ < kFrameHeaderBytes) return std::nullopt;
-    if (const auto begun = begin_frame(); !begun) {
-      state_ = State::Broken;
-      error_ = begun.error();
-      return fail(error_);
-    }
+  try {
+    auto frame = advance();
+    if (frame) return frame;
+    error_ = frame.error();
+  } catch (const std::bad_alloc&) {
+    error_ = {Code::Refused, cat("no memory for a payload of ",
+                                 bytes_text(static_cast<double>(header_.payload_bytes)))};
   }
-  if (state_ == State::Head) {
-    if (!fill_from_staging()) return std::nullopt;
-    if (!payload_) return finish_frame();
-    state_ = State::Payload;
-    filled_ = 0;
-  }
-  if (!fill_from_staging()) return std::nullopt;
-  return finish_frame();
+  state_ = State::Broken;
+  return fail(error_);
 }
 
 }  // namespace paceline::protocol

@@ -3,6 +3,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <span>
 #include <string>
@@ -85,13 +86,15 @@ class FrameReader {
   bool mid_frame() const { return state_ != State::Header || staged_begin_ != staged_end_; }
 
  private:
-  enum class State { Header, Head, Payload, Broken };
+  enum class State { Header, Head, Payload, Draft, Broken };
 
   // Returns the part of the head or payload that is still missing.
   std::span<std::byte> target();
   bool fill_from_staging();
+  bool fill_draft();
   Status begin_frame();
-  Result<std::optional<Frame>> finish_frame();
+  Frame finish_frame(Payload payload);
+  Result<std::optional<Frame>> advance();  // It may throw std::bad_alloc.
 
   Limits limits_;
   std::uint64_t model_floats_ = 0;
@@ -106,7 +109,8 @@ class FrameReader {
   FrameHeader header_;
   std::vector<std::byte> head_;
   MutablePayload payload_;
-  std::size_t filled_ = 0;  // This many bytes of the head or payload have arrived.
+  std::unique_ptr<Draft> draft_;  // A part of a checkpoint goes here instead, and so to a file.
+  std::size_t filled_ = 0;        // This many bytes of the head or payload have arrived.
 };
 
 }  // namespace paceline::protocol

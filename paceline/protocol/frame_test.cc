@@ -24,6 +24,7 @@ class CountingPool final : public BufferPool {
     taken += size;
     return heap_.take(size);
   }
+  std::unique_ptr<Draft> draft(std::size_t size) override { return heap_.draft(size); }
   std::size_t taken = 0;
 
  private:
@@ -216,6 +217,22 @@ TEST(Frame, APayloadAbove2GiBKeepsItsLength) {
   ASSERT_TRUE(header) << to_string(header.error());
   EXPECT_EQ(header->payload_bytes, large);
   EXPECT_FALSE(decode_header(encode_header({kPush, 0, Limits{}.payload_bytes + 1}), Limits{}));
+}
+
+TEST(FrameReader, TakesNoMemoryOfThePoolForThePartsOfACheckpoint) {
+  const std::vector<Sent> all{{ShardState{1, 2}, std::string(200'000, 's') + "end"},
+                              {OptimizerState{}, "state"},
+                              {Parameters{}, "four"}};
+  const std::string bytes = stream_of(all);
+  std::string_view stream = bytes;
+  CountingPool pool;
+  FrameReader reader({}, pool);
+  std::size_t count = 0;
+  while (read_some(stream, reader, 50'000) > 0) {
+    while (const auto frame = reader.next().value()) expect_frame(*frame, all.at(count++));
+  }
+  EXPECT_EQ(count, all.size());
+  EXPECT_EQ(pool.taken, 4U);
 }
 
 }  // namespace frame_test

@@ -304,15 +304,22 @@ struct Ready {
 // ---- training ----
 
 // A server sends its shard at `version` as the payload. A worker begins the step when it has all
-// shards. The coordinator also gets the optimizer's state, laid out as in Initialise.
+// shards.
 struct Parameters {
   Incarnation incarnation = 0;
   Step step = 0;
   Version version = 0;
   // Under a low-rank code, the worker pushes each tensor of the shard with these ranks.
   std::vector<Ranks> ranks;
-  std::vector<float> scalars;
   bool operator==(const Parameters&) const = default;
+};
+
+// A server sends the coordinator its part of a checkpoint, with a payload as in Initialise.
+struct ShardState {
+  std::uint64_t number = 0;  // This numbers the checkpoint.
+  Version version = 0;
+  std::vector<float> scalars = {};  // These are the optimizer's scalars.
+  bool operator==(const ShardState&) const = default;
 };
 
 // A worker or the evaluator asks a server to send the parameters of that step again.
@@ -863,7 +870,7 @@ using Message =
                  Failed, Goodbye, Finish, Extend, Extension, FetchOptimizer, OptimizerState, Copy,
                  CommitMarker, Flush, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report,
                  EpochOver, FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer,
-                 Gathered, Unreachable, Reroute, Lead, Spare, Chunk, ChunksTaken>;
+                 Gathered, Unreachable, Reroute, Lead, Spare, Chunk, ChunksTaken, ShardState>;
 
 // Returns the name of the struct, such as "Push".
 std::string_view name_of(const Message& message);

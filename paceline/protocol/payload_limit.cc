@@ -22,7 +22,8 @@ template <typename T>
 constexpr std::optional<std::uint64_t> bytes_per_float() {
   if (kIsOneOf<T, Probe, Chunk>) return 0;
   // These hold the parameters and up to seven vectors of an optimizer, or a code word.
-  if (kIsOneOf<T, Initialise, Parameters, Copy, Push, Extension, Piece, Mean>) return 32;
+  if (kIsOneOf<T, Initialise, Parameters, ShardState, Copy, Push, Extension, Piece, Mean>)
+    return 32;
   // A script's optimizer may keep much more, as L-BFGS and Shampoo do.
   if (kIsOneOf<T, OptimizerState>) return 1024;
   return std::nullopt;

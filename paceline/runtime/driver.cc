@@ -52,11 +52,6 @@ net::Handlers Driver::handlers() {
   return {
       .on_message =
           [this](NodeId from, protocol::Message message, Payload payload) {
-            // The coordinator keeps this state for long, and reads it seldom.
-            if (payload && from != kCoordinator &&
-                std::holds_alternative<protocol::OptimizerState>(message)) {
-              payload = copy_of(payload->bytes(), pool_);
-            }
             feed(core::Received{from, std::move(message), std::move(payload)});
           },
       .on_up = [this](NodeId peer) { feed(core::PeerUp{peer}); },

@@ -168,6 +168,7 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
   if (start.servers > 0) options.servers = start.servers;
   options.machines = start.machines;
   options.codes = &core::coded::library();
+  options.make_draft = [&process](std::size_t size) { return process.pool().draft(size); };
   options.history = {.resume = std::move(*checkpoint),
                      .term = start.term,
                      .before = process.job().before,

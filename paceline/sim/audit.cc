@@ -230,6 +230,8 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
     return updates_.pushed(send.to.index, *push, send.payload, process.made);
   } else if (const auto* head = std::get_if<protocol::Parameters>(&send.message)) {
     return updates_.served(node.index, *head, send.payload);
+  } else if (const auto* state = std::get_if<protocol::ShardState>(&send.message)) {
+    return updates_.served(node.index, {.version = state->version}, send.payload);
   }
   return {};
 }

@@ -172,21 +172,8 @@ void write_entry(Writer& file, const Entry& entry, const core::Checkpoint& check
   if (entry.bytes) {
     return read_in_slices(entry.bytes, [&](std::span<const std::byte> some) { file.write(some); });
   }
-  std::size_t begin = entry.begin;
-  std::size_t left = entry.size;
-  for (const core::Checkpoint::Shard& shard : checkpoint.shards) {
-    const std::span<const float> values = shard.vector(entry.vector);
-    const std::size_t from = std::min(begin, values.size());
-    const std::size_t count = std::min(left, values.size() - from);
-    const Payload part = slice(shard.values, (entry.vector * shard.count + from) * sizeof(float),
-                               count * sizeof(float));
-    read_in_slices(part, [&](std::span<const std::byte> some) {
-      write_numbers(file, *entry.type,
-                    {reinterpret_cast<const float*>(some.data()), some.size() / sizeof(float)});
-    });
-    begin -= from;
-    left -= count;
-  }
+  checkpoint.read(entry.vector, entry.begin, entry.size,
+                  [&](std::span<const float> values) { write_numbers(file, *entry.type, values); });
 }
 
 // Writes the file, and returns its size and checksum. Wide types come first, so that all tensors
@@ -549,7 +536,8 @@ Result<fs::path> adopt_cached_model(const fs::path& cached, const fs::path& to,
       fs::remove_all(cached, error);
       return fs::path();
     }
-    if (!save.checkpoint.optimizer) core::take_optimizers(save.checkpoint, **last);
+    const auto spill = [&](std::size_t size) { return os::make_spilling_draft(to.string(), size); };
+    if (!save.checkpoint.optimizer) core::take_optimizers(save.checkpoint, **last, spill);
   }
   auto written = write_checkpoint(to, save, unit);
   if (written) fs::remove_all(cached, error);

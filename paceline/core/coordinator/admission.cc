@@ -35,7 +35,7 @@ void Admission::restore(std::uint32_t server, const protocol::Configure& configu
   restored_at_[server] = detector_.last_ping();
   const Checkpoint& checkpoint = *options_.history.resume;
   const Payload part = part_of(checkpoint, roster_.tensors(), configure.begin, configure.count,
-                               configure.optimizer_configs);
+                               configure.optimizer_configs, options_.make_draft);
   const bool has_state = size_of(part) > configure.count * sizeof(float);
   const bool had_state = !checkpoint.optimizer_configs.empty();
   if (had_state && !has_state && configure.optimizer_configs != checkpoint.optimizer_configs &&
@@ -135,8 +135,7 @@ void Admission::welcome(NodeId node) {
   const Payload& optimizer = checkpointer_.worker_optimizer();
   if (node == kEvaluator || !plan_.has_local_steps() || !optimizer) return;
   if (std::exchange(has_optimizer_[{node.index}], incarnation) == incarnation) return;
-  out_.send(node, protocol::OptimizerState{incarnation, 0},
-            slice(optimizer, 0, size_of(optimizer)));
+  out_.send(node, protocol::OptimizerState{incarnation, 0}, optimizer);
 }
 
 void Admission::welcome_all() {

@@ -70,15 +70,15 @@ void Checkpointer::begin(protocol::Decide& decide, Version version, protocol::Ru
   out_.send(worker_node(worker), protocol::FetchOptimizer{roster_.incarnation(worker), number_});
 }
 
-bool Checkpointer::take(std::uint32_t server, const protocol::Parameters& parameters,
+bool Checkpointer::take(std::uint32_t server, const protocol::ShardState& state,
                         const Payload& payload) {
-  if (!collection_ || parameters.step != collection_->number) return false;
+  if (!collection_ || state.number != collection_->number) return false;
   Checkpoint& checkpoint = collection_->checkpoint;
   Checkpoint::Shard& shard = checkpoint.shards[server];
-  if (parameters.version != checkpoint.version) return false;
+  if (state.version != checkpoint.version) return false;
   if (size_of(payload) < shard.count * sizeof(float)) return false;
   shard.values = payload;
-  checkpoint.scalars = parameters.scalars;
+  checkpoint.scalars = state.scalars;
   return true;
 }
 

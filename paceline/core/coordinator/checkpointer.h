@@ -33,7 +33,7 @@ class Checkpointer {
   void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress,
              std::optional<WorkerId> except = {});
   // True: the message belongs to the checkpoint that is being collected.
-  bool take(std::uint32_t server, const protocol::Parameters& parameters, const Payload& payload);
+  bool take(std::uint32_t server, const protocol::ShardState& state, const Payload& payload);
   bool take(WorkerId worker, const protocol::OptimizerState& state, const Payload& payload);
   // The server has answered a ping. True: its shard was lost on the way, and the collection ends.
   bool abandon_if_lost(std::uint32_t server);

@@ -455,7 +455,7 @@ void Coordinator::advance_move(const Input& input) {
   };
   if (is_finished_) return;
   if (const auto* received = std::get_if<Received>(&input)) {
-    if (std::holds_alternative<protocol::Parameters>(received->message) ||
+    if (std::holds_alternative<protocol::ShardState>(received->message) ||
         std::holds_alternative<protocol::OptimizerState>(received->message))
       on(*received);
   } else if (const auto* saved = std::get_if<Saved>(&input)) {
@@ -538,7 +538,7 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Pong& pong) 
   if (checkpointer_.abandon_if_lost(server) && shutdown_) shutdown_->collect();
 }
 
-void Coordinator::from_server(std::uint32_t server, const protocol::Parameters& head,
+void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& head,
                               const Payload& payload) {
   if (checkpointer_.take(server, head, payload)) write_if_collected();
 }

@@ -60,7 +60,7 @@ class Coordinator {
   void from_server(std::uint32_t server, const protocol::Decide& decide);
   void from_server(std::uint32_t server, const protocol::Decided& decided);
   void from_server(std::uint32_t server, const protocol::Pong& pong);
-  void from_server(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
+  void from_server(std::uint32_t server, const protocol::ShardState& head, const Payload& payload);
   // These come from a worker that has a slot.
   void from_worker(WorkerId worker, const protocol::Join& join);
   void from_worker(WorkerId worker, const protocol::Ready& ready);

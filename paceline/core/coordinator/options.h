@@ -100,9 +100,10 @@ struct CoordinatorOptions {
   // This is the run's budget. With 0 the run trains epoch after epoch until it is stopped.
   std::uint64_t samples = 0;
   StreamUnit stream_unit = StreamUnit::Samples;
-  std::uint64_t batch_size = 1;            // per worker and step
-  std::vector<std::uint64_t> batch_sizes;  // These replace batch_size for the first ranks.
-  bool split_batches = false;              // Call use_split_batches() to set it.
+  std::uint64_t batch_size = 1;              // per worker and step
+  std::vector<std::uint64_t> batch_sizes;    // These replace batch_size for the first ranks.
+  bool split_batches = false;                // Call use_split_batches() to set it.
+  MakeDraft make_draft = make_memory_draft;  // It holds what the servers get of a checkpoint.
   optim::OptimizerConfig optimizer;
   double lr = 0.1;
   optim::LrScale lr_scale = optim::LrScale::PerSample;

@@ -40,8 +40,10 @@ void Shutdown::collect() {
 
 void Shutdown::save(Checkpoint model) {
   Sha256 hash;
-  for (const Checkpoint::Shard& shard : model.shards)
-    hash.update(std::as_bytes(shard.parameters()));
+  for (const Checkpoint::Shard& shard : model.shards) {
+    read_in_slices(slice(shard.values, 0, shard.count * sizeof(float)),
+                   [&](std::span<const std::byte> bytes) { hash.update(bytes); });
+  }
   stats_.model.sha256 = hash.hex();
   stats_.model.saved = model.version;
   has_model_ = true;

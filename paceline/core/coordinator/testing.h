@@ -85,7 +85,7 @@ class CoordinatorTest : public ::testing::Test {
   }
   // A server's part of a checkpoint.
   Outputs give(std::uint32_t server, Version version, Step number = 1) {
-    return step(from(server_node(server), protocol::Parameters{0, number, version},
+    return step(from(server_node(server), protocol::ShardState{number, version},
                      payload_of({1, 2, 3, 4, 5})));
   }
   // Both servers' parts, once the run is ending.

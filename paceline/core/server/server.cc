@@ -383,8 +383,7 @@ bool* Server::served_flag(NodeId node) {
 
 void Server::give_checkpoint(Step number) {
   if (!coordinator_.is_up) return;  // A replica would build the copy, and throw it away.
-  send(kCoordinator,
-       protocol::Parameters{.step = number, .version = version_, .scalars = shard_.scalars()},
+  send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
        shard_.parameters_and_state());
 }
 
