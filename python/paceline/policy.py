@@ -50,7 +50,7 @@ _Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE GRADIENT FETCH R
 
 
 class _Memory:
-    """Shows the worker's memory as one vector. If several servers share the model, that vector is a copy of their shards."""
+    """Shows the worker's memory as one vector. That vector is a copy, unless the shards lie side by side."""
 
     def __init__(self, worker: ctypes.CDLL, model: FlatModel) -> None:
         self._library = worker
@@ -62,8 +62,10 @@ class _Memory:
     def open(self, fills: bool) -> Iterator[FlatView]:
         """Gives the memory that the worker offers now. The caller either fills it or reads it."""
         count = self._library.paceline_policy_views(self._addresses, self._counts, _MAX_SHARDS)
-        offered = zip(self._addresses[:count], self._counts[:count])
-        memory = [(c_float * size).from_address(address) for address, size in offered if address and size]
+        offered = [(address, size) for address, size in zip(self._addresses[:count], self._counts[:count]) if address and size]
+        if all(address + size * ctypes.sizeof(c_float) == after for (address, size), (after, _) in zip(offered, offered[1:])):
+            offered = [(offered[0][0], sum(size for _, size in offered))]
+        memory = [(c_float * size).from_address(address) for address, size in offered]
         shards = [torch.frombuffer(each, dtype=torch.float32) for each in memory]
         key = shards[0].data_ptr() if len(shards) == 1 else 0
         if key not in self._views:

@@ -53,10 +53,22 @@ class LocalMaker final : public PushMaker {
 
  private:
   struct Shard {
-    Payload merged;        // The server sent these parameters last.
-    Payload pushed;        // The last push had this delta.
-    MutablePayload model;  // The local steps move these parameters.
+    Payload merged;  // The server sent these parameters last.
+    Payload pushed;  // The last push had this delta.
+    std::span<float> model;
   };
+
+  // The shards lie side by side, so a script sees them as one vector without a copy.
+  void allocate(const std::vector<Payload>& parameters) {
+    std::size_t bytes = 0;
+    for (const Payload& shard : parameters) bytes += size_of(shard);
+    memory_ = pool_.take(bytes);
+    std::span<float> rest = floats(memory_);
+    for (std::size_t s = 0; s < shards_.size(); ++s) {
+      shards_[s].model = model_.emplace_back(rest.first(floats(parameters[s]).size()));
+      rest = rest.subspan(model_.back().size());
+    }
+  }
 
   // The constructor cannot do this, because only the compute thread may call the trainer.
   bool prepare(Trainer& trainer) {
@@ -68,12 +80,11 @@ class LocalMaker final : public PushMaker {
   void load(Trainer& trainer, const std::vector<Payload>& parameters, bool rebases) {
     if (rebases) trainer.read_model(model_);
     if (!rebases) samples_ = 0;
-    model_.clear();
+    if (!memory_) allocate(parameters);
     for (std::size_t s = 0; s < shards_.size(); ++s) {
       Shard& shard = shards_[s];
       const Payload before = std::exchange(shard.merged, parameters[s]);
-      if (!shard.model) shard.model = pool_.take(size_of(shard.merged));
-      const std::span<float> model = floats(shard.model);
+      const std::span<float> model = shard.model;
       const std::span<const float> merged = floats(shard.merged);
       if (rebases) {
         const std::span<const float> old = floats(before);
@@ -86,7 +97,6 @@ class LocalMaker final : public PushMaker {
       } else {
         std::ranges::copy(merged, model.begin());
       }
-      model_.push_back(model);
     }
     trainer.load_model(model_);
   }
@@ -95,8 +105,9 @@ class LocalMaker final : public PushMaker {
     trainer.read_model(model_);
     bool finite = true;
     for (Shard& shard : shards_) {
+      shard.pushed = nullptr;  // The pool can give its memory again.
       const MutablePayload delta = pool_.take(size_of(shard.merged));
-      std::ranges::transform(floats(shard.merged), floats(shard.model), floats(delta).begin(),
+      std::ranges::transform(floats(shard.merged), shard.model, floats(delta).begin(),
                              [](float old, float now) { return old == now ? 0 : old - now; });
       finite = finite && is_finite(floats(delta));
       computed.parts.push_back({delta});
@@ -125,7 +136,7 @@ class LocalMaker final : public PushMaker {
     }
     samples_ = 0;
     for (Shard& shard : shards_) {
-      std::ranges::copy(floats(shard.merged), floats(shard.model).begin());
+      std::ranges::copy(floats(shard.merged), shard.model.begin());
       const MutablePayload zeros = pool_.take(size_of(shard.merged));
       std::ranges::fill(floats(zeros), 0.0F);
       shard.pushed = zeros;
@@ -139,7 +150,8 @@ class LocalMaker final : public PushMaker {
   BufferPool& pool_;
   std::optional<Status> prepared_;  // It is null until the trainer has a fresh optimizer.
   std::vector<Shard> shards_;
-  std::vector<std::span<float>> model_;  // Each span views one Shard::model.
+  MutablePayload memory_;                // The local steps move these parameters.
+  std::vector<std::span<float>> model_;  // Each span is one Shard::model.
   std::optional<float> loss_;            // The last batch had this loss.
   std::uint64_t samples_ = 0;            // The steps since the last push trained this many.
 };
