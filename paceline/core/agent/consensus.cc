@@ -25,9 +25,12 @@ bool is_trusted_in(const ClusterMap& map, HostId id) {
   return host != nullptr && host->is_trusted && !host->offer.is_secondary;
 }
 
-// Two hosts that both go on alone may give one id to different newcomers.
+// Two hosts that both go on alone may give one id to different newcomers. They may also both admit
+// one newcomer, with different ranks.
 bool is_same_host(const ClusterMap& one, const ClusterMap& other, HostId id) {
-  return one.find(id) && other.find(id) && one.find(id)->offer.key == other.find(id)->offer.key;
+  const Host* const a = one.find(id);
+  const Host* const b = other.find(id);
+  return a && b && a->offer.key == b->offer.key && a->first_worker == b->first_worker;
 }
 
 ClusterMap with_vote(ClusterMap map, HostId id, bool votes) {
@@ -308,10 +311,10 @@ void Consensus::on(HostId from, const Append& append) {
     accept(*map);
     committed_ = latest_;
     is_overruled_ = true;
+  } else if (is_bound_to_other_than(from)) {
+    return;  // With refusals, two grown halves of a pair would depose each other's leader for ever.
   } else if (append.term < term_) {
     return send(from, Accepted{.term = term_});
-  } else if (is_bound_to_other_than(from)) {
-    return;
   }
   follow(append.term);
   leader_ = from;

@@ -223,6 +223,28 @@ TEST(Consensus, OneMessageDeposesNoLeader) {
   }
 }
 
+// The victim hears no leader, so it would follow each of these messages from a trusted host.
+TEST(Consensus, AnUntrustedHostChangesNothing) {
+  ClusterMap forged = Hosts(4)[1].committed();
+  ClusterMap map = forged;
+  forged.stamp = {map.stamp.term + 5, map.stamp.version + 5};
+  const std::vector<ConsensusMessage> messages{RequestVote{forged.stamp.term, forged.stamp},
+                                               Append{forged.stamp.term, forged, forged.stamp},
+                                               Latest{forged}};
+  const Time now = kOptions.election_timeout;
+  for (const ConsensusMessage& message : messages) {
+    for (const bool is_trusted : {true, false}) {
+      SCOPED_TRACE(message.index());
+      map.find(3)->is_trusted = map.find(3)->votes = is_trusted;
+      Consensus victim(1, map, kOptions, {});
+      victim.receive(now, 3, message);
+      EXPECT_EQ(victim.take_messages().empty() && victim.latest() == map, !is_trusted);
+      victim.receive(now, 0, Append{map.stamp.term, map, map.stamp});
+      EXPECT_EQ(victim.leader(now) == 0U, !is_trusted) << "only a trusted host raises the term";
+    }
+  }
+}
+
 TEST(Consensus, ALeaderThatResignsIsReplacedBeforeItsLeaseWouldEnd) {
   Hosts hosts(3);
   hosts[0].resign(hosts.now());
@@ -244,6 +266,30 @@ TEST(Consensus, OfTwoHostsBothGoOnAndTheOneThatHasTrainedLessGivesWay) {
     EXPECT_EQ(hosts.overruled, Ids{1 - winner});
     EXPECT_EQ(hosts[1 - winner].leader(hosts.now()), winner);
   }
+}
+
+// Both halves of a cut pair have grown. A refusal would make the rival call an election, and with
+// its higher term the rival would then do the same to this half.
+TEST(Consensus, AHostThatHasALeaderDoesNotAnswerARival) {
+  Hosts hosts(3);
+  ClusterMap other = hosts[2].committed();
+  --other.stamp.term;
+  for (const HostId id : {0U, 1U}) {
+    hosts[id].receive(hosts.now(), 2, Append{other.stamp.term, other, other.stamp});
+    EXPECT_TRUE(hosts[id].take_messages().empty()) << id;
+  }
+}
+
+// Both halves of a cut pair have admitted host 2, but only one answer has reached it.
+TEST(Consensus, AHostTakesNoMapThatGivesItOtherRanks) {
+  const ClusterMap map = Hosts(3)[2].committed();
+  ClusterMap other = map;
+  ++other.stamp.term;
+  ++other.find(2)->first_worker;
+  Consensus host(2, map, kOptions, {});
+  host.receive(kOptions.election_timeout, 1, Latest{other});
+  host.receive(kOptions.election_timeout, 1, Append{other.stamp.term, other, other.stamp});
+  EXPECT_EQ(host.latest().stamp, map.stamp);
 }
 
 TEST(Consensus, RandomFaultsNeverGiveTwoHistoriesOrTwoLeases) {
