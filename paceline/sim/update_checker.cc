@@ -314,16 +314,25 @@ void UpdateChecker::go_back_to(std::uint64_t decisions) {
   go_back_to(moments_.back());
 }
 
+// A run that goes back to a cached model has the same parameters again, with another state of the
+// optimizer. So the state decides between such moments.
 const UpdateChecker::Moment* UpdateChecker::find(const core::Checkpoint* checkpoint) const {
   if (checkpoint == nullptr) return &former_.front();
   std::vector<float> parameters;
+  std::vector<float> state;  // The optimizer's first vector is enough.
   for (const core::Checkpoint::Shard& shard : checkpoint->shards) {
     parameters.insert(parameters.end(), shard.parameters().begin(), shard.parameters().end());
+    if (shard.vectors() > 1)
+      state.insert(state.end(), shard.vector(1).begin(), shard.vector(1).end());
   }
-  const auto found = std::find_if(former_.rbegin(), former_.rend(), [&](const Moment& moment) {
+  const auto has_model = [&](const Moment& moment) {
     return moment.version == checkpoint->version && moment.samples == checkpoint->samples &&
            same_bits(moment.parameters, parameters);
+  };
+  auto found = std::find_if(former_.rbegin(), former_.rend(), [&](const Moment& moment) {
+    return has_model(moment) && std::ranges::mismatch(state, moment.state).in1 == state.end();
   });
+  if (found == former_.rend()) found = std::find_if(former_.rbegin(), former_.rend(), has_model);
   return found == former_.rend() ? nullptr : &*found;
 }
 
