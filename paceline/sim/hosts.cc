@@ -278,7 +278,9 @@ void Hosts::carry_out(Site, const agent::Reply& reply) {
 }
 
 void Hosts::carry_out(Site site, const agent::Exit& exit) {
-  const std::string why = exit.error ? exit.error->what : "";
+  std::string why = exit.error ? exit.error->what : "";
+  // A signal is no error. A host that stops without a leader only says why it has no model.
+  if (!exit.error && !end_ && is_stop_request(exit.exit_code)) why = exit.why_no_model;
   children_.note(site, cat("exits with ", to_int(exit.exit_code), " ", why));
   see_exit(site);
   const bool has_ended_it = exit.has_led && sites_[site].agent->latest_map().ended;
