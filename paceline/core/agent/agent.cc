@@ -304,8 +304,9 @@ bool Agent::Impl::plan() {
   if (may_plan && turn_.has_come(lead_->plans_at)) {
     const Time wake = std::exchange(turn_.wake, Time::max());
     ClusterMap next = shown_;
+    planner.take_over(next, consensus_.silence(turn_.now, shown_.leader));
     requests_.apply(next);
-    planner.plan(next, consensus_.silence(turn_.now, shown_.leader));
+    planner.plan(next);
     lead_->plans_at = turn_.wake;
     turn_.wake = std::min(wake, turn_.wake);
     if (next != shown_) {

@@ -216,6 +216,25 @@ TEST(AgentTest, ARemovedHostNeverSeesTheNewTokenEvenIfItLeads) {
   EXPECT_EQ(exit_of(rig, leader), ExitCode::Failed);
 }
 
+TEST(AgentTest, ARequestThatWaitsForAnElectionCannotRemoveTheLastHost) {
+  Rig rig = training(2);
+  rig.hosts[0].is_off = true;
+  rig.run(12s);
+  EXPECT_THAT(rig.ask(1, Remove{"host1"}).error.value().what, HasSubstr("no other machine"));
+}
+
+TEST(AgentTest, ARemovedLeaderEndsEvenIfItsSuccessorIsLost) {
+  Rig rig = training(2);
+  rig.hosts[0].is_off = true;
+  rig.run(20s);
+  const HostId successor = rig.join(1, "2");
+  rig.run(2s);
+  rig.hosts[successor].is_off = true;
+  rig.give(1, Asked{100, Remove{"host1"}});
+  rig.run(60s);
+  EXPECT_EQ(exit_of(rig, 1), ExitCode::Failed);
+}
+
 TEST(AgentTest, ARemovedHostCannotComeBackWithTheOldToken) {
   Rig rig = training(4);
   rig.give(0, Asked{100, Remove{"host3"}});

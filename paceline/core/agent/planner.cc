@@ -52,9 +52,8 @@ void Planner::match(const ClusterMap& map, Time lease, bool is_current) {
   }
 }
 
-void Planner::plan(ClusterMap& map, Duration former_silence) {
+void Planner::plan(ClusterMap& map) {
   if (verdict_) return;
-  if (!std::exchange(has_taken_over_, true)) take_over(map, former_silence);
   learn(map);
   plan_stop(map);
   judge_hosts(map, reports_, parts_.options);
@@ -67,6 +66,7 @@ void Planner::plan(ClusterMap& map, Duration former_silence) {
 
 // The election has taken so long that the run need not wait for the former leader any longer.
 void Planner::take_over(ClusterMap& map, Duration former_silence) {
+  if (std::exchange(has_taken_over_, true)) return;
   if (begins_the_run_) return coordinator_.replace(map, parts_.turn.now);
   Host* const former = map.find(std::exchange(map.leader, parts_.self));
   if (former != nullptr && former->id != parts_.self && former->presence != Presence::Expelled &&
@@ -140,6 +140,9 @@ void Planner::finish_removals(ClusterMap& map) {
 void Planner::plan_shards(ClusterMap& map) {
   if (lost_server_) return;
   const std::optional<Loss> loss = shards_.repair(map, stats());
+  // An expelled leader leaves new servers to its successor. If no other host suits, it would place
+  // them on itself, and lose them again without end.
+  if (loss && !map.host_of(kCoordinator)) return;
   if (loss && !recover(map, *loss, true)) {
     lost_server_ = loss;
     parts_.children.tell(kCoordinator, process_died(loss->node, loss->death, false));

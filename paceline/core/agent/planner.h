@@ -24,15 +24,16 @@ class Planner {
   Planner(Parts parts, Workers& workers, bool begins_the_run);
 
   Reports& reports() { return reports_; }
-  // `map` is a copy of the committed map, and the caller proposes it if it has changed.
+  // The first call makes this host the map's leader. Call it before any other change of the map.
   // `former_silence` says how long ClusterMap::leader has been silent.
-  void plan(ClusterMap& map, Duration former_silence);
+  void take_over(ClusterMap& map, Duration former_silence);
+  // `map` is a copy of the committed map, and the caller proposes it if it has changed.
+  void plan(ClusterMap& map);
   // Supervises the coordinator. `is_current` says that no change of the map is under way.
   void match(const ClusterMap& map, Time lease, bool is_current);
   const std::optional<Verdict>& verdict() const { return verdict_; }
 
  private:
-  void take_over(ClusterMap& map, Duration former_silence);
   void learn(ClusterMap& map) const;
   void plan_stop(ClusterMap& map);
   void finish_removals(ClusterMap& map);
