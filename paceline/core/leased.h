@@ -74,11 +74,14 @@ class Leased {
     return outputs;
   }
 
-  // The driver has the new link already. It must not carry what was meant for the old one.
+  // The driver has the new link already. It must not carry what was meant for the old one. A
+  // decision has a number, so it is valid on any link. It stays ahead of the leases that follow
+  // from it.
   static void drop_sends(Outputs& outputs, NodeId to) {
     std::erase_if(outputs, [&](const Output& output) {
       const auto* send = std::get_if<Send>(&output);
-      return send != nullptr && send->to == to;
+      return send != nullptr && send->to == to &&
+             !std::holds_alternative<protocol::Decide>(send->message);
     });
   }
 
