@@ -335,13 +335,16 @@ std::string Audit::check_progress(const core::Coordinator& coordinator, Pid coor
   const Duration wait = (is_literal ? 10 : 1) * steps * kCalm;
 
   if (coordinator.stats().phase != core::Phase::Training) return {};
-  if (!coordinator.training()->ledger().has_free()) return {};
+  const bool has_free = coordinator.training()->ledger().has_free();
   for (Process& process : processes_) {
     if (!process.is_alive || process.node.role != Role::Worker) continue;
     const core::RunStats& stats = coordinator.stats();
     if (process.node.index >= stats.workers.size()) continue;
-    if (stats.split && stats.workers[process.node.index].share == 0) process.progressed = now;
-    if (now - std::max(process.progressed, calm) > wait) {
+    const core::WorkerStats& worker = stats.workers[process.node.index];
+    // A short epoch may have no samples left for the last workers.
+    const bool is_drained = !has_free && worker.state == core::WorkerStats::State::Done;
+    if (is_drained || (stats.split && worker.share == 0)) process.progressed = now;
+    if (has_free && now - std::max(process.progressed, calm) > wait) {
       return cat("promise 5: ", to_string(process.node), " computes nothing since ",
                  to_seconds(process.progressed), " s");
     }
