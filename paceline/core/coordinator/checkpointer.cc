@@ -76,7 +76,11 @@ bool Checkpointer::take(std::uint32_t server, const protocol::ShardState& state,
   Checkpoint& checkpoint = collection_->checkpoint;
   Checkpoint::Shard& shard = checkpoint.shards[server];
   if (state.version != checkpoint.version) return false;
-  if (size_of(payload) < shard.count * sizeof(float)) return false;
+  const std::size_t vectors = Checkpoint::Shard{shard.count, payload}.vectors();
+  const auto differs = [&](const auto& other) {
+    return other.values && other.vectors() != vectors;
+  };
+  if (vectors == 0 || std::ranges::any_of(checkpoint.shards, differs)) return false;
   shard.values = payload;
   checkpoint.scalars = state.scalars;
   return true;

@@ -29,6 +29,15 @@ TEST_F(CheckpointerTest, ACheckpointIsTakenWhileTrainingGoesOn) {
   EXPECT_THAT(sent<protocol::Decide>(held({{1}, 2, 2})).at(0).recipients, SizeIs(2));
 }
 
+// The writer would read behind the end of the shorter shard.
+TEST_F(CheckpointerTest, ShardsWithUnequalOptimizerStatesAreNoCheckpoint) {
+  make("asp", 1, 100);
+  start();
+  step(SaveNow{});
+  step(from(server_node(0), protocol::ShardState{1, 0}, payload_of(std::vector<float>(10))));
+  EXPECT_THAT(all_of<Save>(give(1, 0)), IsEmpty());
+}
+
 TEST_F(CheckpointerTest, TrainingGoesOnIfACheckpointCannotBeWritten) {
   options_.checkpoints.every_samples = 2;
   make("asp", 1, 100);
