@@ -302,7 +302,8 @@ class Run final : Children, Script::Listener {
     auto* const ping = std::get_if<protocol::Ping>(&send.message);
     if (ping != nullptr && processes_[pid].script)
       ping->activity = processes_[pid].script->activity(world_.now());
-    if (const auto* assign = std::get_if<protocol::Assign>(&send.message)) promises_.see(*assign);
+    if (const auto* assign = std::get_if<protocol::Assign>(&send.message))
+      fail(promises_.see(*assign));
     fail(hosts_.checker().see_send(pid, send.message));
     if (keeps_log_ && ping == nullptr && !std::holds_alternative<protocol::Pong>(send.message))
       log(pid, cat("-> ", to_string(send.to), " ", text_of(send.message)));

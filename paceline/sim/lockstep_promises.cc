@@ -21,9 +21,14 @@ bool Promises::loses_nobody() const {
          });
 }
 
-void Promises::see(const protocol::Assign& assign) {
+std::string Promises::see(const protocol::Assign& assign) {
   judge_.see(assign);
   has_whole_batches_ = has_whole_batches_ || assign.mode == protocol::Mode::Whole;
+  const std::uint64_t units = setup_.program.units;
+  core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
+  for (const protocol::Range& range : assign.covers) core::lockstep::remove(left_out, range);
+  if (assign.is_extra || left_out.empty()) return {};
+  return cat("promise 4: round ", assign.round, " leaves out a part of its batches");
 }
 
 void Promises::see_step(const protocol::Position& position) {

@@ -18,7 +18,7 @@ class Promises {
   explicit Promises(const Setup& setup);  // The setup outlives this object.
 
   Judge& judge() { return judge_; }
-  void see(const protocol::Assign& assign);
+  std::string see(const protocol::Assign& assign);
   void see_step(const protocol::Position& position);
   std::string see_epoch(std::uint64_t epoch, const Model& model);
   // It fills in the checkpoint's position. `id` stands for the id that a checkpoint does not keep.

@@ -289,14 +289,19 @@ std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate>
   return plan;
 }
 
+// A plan that has lost a worker has lost its share too.
+bool covers_its_steps(const Situation& situation, const Plan& plan) {
+  std::uint64_t covered = 0;
+  for (const auto& [worker, share] : plan.shares) covered += share;
+  return covered == (plan.mode == Mode::Whole ? plan.steps : situation.batch.samples);
+}
+
 // A trial keeps its shares until the largest one is measured, because a very slow worker is
 // measured first. But that share goes at once to a worker whose small part proves it far faster.
 std::optional<Plan> continue_trial(const Situation& situation, const Candidates& members,
                                    Plan plan) {
-  std::uint64_t covered = 0;
-  for (const Candidate& each : members) covered += plan.shares.at(each.id);
   const bool is_intact = members.size() > 1 && members.size() == plan.shares.size() &&
-                         plan.mode != Mode::Whole && covered == situation.batch.samples;
+                         plan.mode != Mode::Whole && covers_its_steps(situation, plan);
   if (!plan.is_trial || !is_intact) return std::nullopt;
   const auto share_of = [&](const Candidate& each) { return plan.shares.at(each.id); };
   const auto pace_of = [](const Candidate& each) {
@@ -429,7 +434,7 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
   const bool keeps_shares = best.continues(current) && !current.is_trial &&
-                            best.mode != Mode::Alone &&
+                            best.mode != Mode::Alone && covers_its_steps(situation, current) &&
                             estimator.score(best) < kNewShares * estimator.score(current);
   if (keeps_shares) best = current;
   best.is_trial = false;
