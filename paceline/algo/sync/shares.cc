@@ -4,7 +4,6 @@
 #include <cmath>
 #include <iterator>
 #include <numeric>
-#include <tuple>
 #include <utility>
 
 namespace paceline::sync {
@@ -137,15 +136,15 @@ std::optional<StepTime> StepTimer::model() const {
   if (times_.empty()) return std::nullopt;
   const auto size = static_cast<double>(trusted_size_);
   const double time = times_.at(trusted_size_);
-  const auto& [smallest, largest] = std::tie(*times_.begin(), *times_.rbegin());
-  const auto& far =
-      trusted_size_ * trusted_size_ > smallest.first * largest.first ? smallest : largest;
-  double slope = time / size;
-  if (!are_close(far.first, trusted_size_)) {  // Close sizes would turn noise into a slope.
+  // A small size is often known only from the slow first steps, so the steepest slope counts.
+  std::optional<double> steepest;
+  for (const auto& [other, seconds] : times_) {
+    if (are_close(other, trusted_size_)) continue;  // Close sizes would turn noise into a slope.
     // A fixed part counts only as far as the noise cannot explain it.
-    const double then = far.second * (far.first > trusted_size_ ? 1 + noise_ : 1 / (1 + noise_));
-    slope = std::clamp((then - time) / (static_cast<double>(far.first) - size), slope / 100, slope);
+    const double then = seconds * (other > trusted_size_ ? 1 + noise_ : 1 / (1 + noise_));
+    steepest = std::max(steepest.value_or(0), (then - time) / (static_cast<double>(other) - size));
   }
+  const double slope = std::clamp(steepest.value_or(HUGE_VAL), time / size / 100, time / size);
   return StepTime{time - slope * size, slope};
 }
 

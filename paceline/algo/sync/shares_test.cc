@@ -77,6 +77,14 @@ TEST(StepTimer, LearnsBothPartsAndFollowsTheSpeed) {
   EXPECT_NEAR(timer.model()->of(32), 3 * 0.18, 1e-9);
 }
 
+TEST(StepTimer, SlowFirstStepsDoNotHideWhatAWholeBatchHasTaken) {
+  StepTimer timer;
+  for (const auto& [samples, seconds] : {std::pair(1U, 0.02), {128U, 0.128}, {20U, 0.02}}) {
+    for (int i = 0; i < 3; ++i) timer.observe(samples, seconds);
+  }
+  EXPECT_NEAR(timer.model()->of(128), 0.128, 0.001);
+}
+
 TEST(StepTimer, DoesNotWanderWhenNoisyStepsChangeTheirSize) {
   Rng rng(1);
   StepTimer timer;

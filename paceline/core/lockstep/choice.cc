@@ -58,8 +58,15 @@ class Estimator {
 
   const Candidates& all() const { return all_; }  // Those with the best links come first.
   double alone() const { return alone_; }
+  // Slow first steps on small parts look like a fixed time, and so promise a fast whole batch. The
+  // estimate believes that only as far as the worker has shown it (seconds_alone).
   sync::StepTime time_of(const Candidate& worker) const {
-    return worker.time.value_or(sync::StepTime{0, alone_ / real(units_)});
+    if (!worker.time) return {0, alone_ / real(units_)};
+    const std::uint64_t part = worker.largest_part;
+    if (part == 0 || part >= units_ || worker.time->of(units_) >= alone_) return *worker.time;
+    const double known = worker.time->of(part);
+    const double slope = std::min((alone_ - known) / real(units_ - part), known / real(part));
+    return {known - slope * real(part), slope};
   }
   Candidates members(const Plan& plan) const {
     Candidates found = all_;

@@ -91,6 +91,16 @@ TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
   EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
 }
 
+TEST_F(Choice, SlowFirstStepsOnSmallPartsDoNotMakeAWorkerTrainAlone) {
+  add(1);
+  add(4, 0.99);  // Parts of one and two samples have both taken 40 ms.
+  workers[0].largest_part = 15;
+  workers[1].largest_part = 2;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(9, 7));
+  workers[1].largest_part = 16;
+  EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
+}
+
 TEST_F(Choice, NoiseDoesNotMoveTheShares) {
   situation.batch.samples = 160;
   add(10);
