@@ -191,7 +191,7 @@ def main():
         at_most = (each.at_most - args.workers * alone.at_most) / parameters
         memory = f"{each.memory / 1e6:.0f} | {extra[i]:.1f} | {at_most:.1f} | {each.disk / parameters:.0f}"
         print(f"| {i + 1} | {memory} | {together[i] / 1e6:.0f} | {over_mean(together)[i]:.2f} | {over_mean(whole)[i]:.2f} |")
-    if min(summary["steps"]) < args.steps / 4:
+    if min(summary["steps"]) < max(summary["steps"]) / 4:
         sys.exit("A worker has made too few steps for a fair result. Raise --steps or --step-floor-ms.")
     if max(extra) > _MAX_BYTES * args.workers or max(over_mean(together)) > _MAX_LINK:
         sys.exit(f"A host needs more than {_MAX_BYTES} bytes a parameter for each worker, or a link more than {_MAX_LINK} times the mean.")

@@ -31,17 +31,16 @@ Copies lockstep_copies(const HostLoad& load) {
 }
 
 // A worker may read the parameters in its server's memory, so they are not certain to count twice.
-// With local steps it has the working model, two merged models, its last change and a flat copy.
+// With local steps it has the working model, two merged models and two changes.
 Copies policy_copies(const HostLoad& load) {
   const double workers = load.workers;
   const bool has_local_steps = load.local_steps != 1;
-  const Copies worker = has_local_steps ? Copies{8, 24} : Copies{4, 12};
+  const Copies worker = has_local_steps ? Copies{8, 20} : Copies{4, 12};
   const double state = 4 + 4.0 * load.server_vectors;
   // The servers also hold a snapshot and a push of each worker, and their backups do the same.
   const double servers =
       (state + 4 + 4.0 * load.all_workers) * std::min(load.hosts, 2U) / load.hosts;
-  // For a checkpoint the servers copy their state, and any host may have to collect all of it.
-  const double checkpoint = state / load.hosts + state + (has_local_steps ? 8 : 0);
+  const double checkpoint = state / load.hosts;  // The leader collects these copies in files.
   return {workers * worker.least + (load.hosts == 1 ? state : 0),
           workers * worker.peak + servers + checkpoint};
 }
