@@ -104,6 +104,7 @@ def main() -> None:
     parser.add_argument("cases", nargs="*", metavar="CASE", help=", ".join(CASES))
     parser.add_argument("--hosts", type=int, default=8, help="(default: 8)")
     parser.add_argument("--megabits", type=float, default=100, help="of each link, in a second (default: 100)")
+    parser.add_argument("--congestion", default="cubic", help="TCP's congestion control, also for gloo (default: cubic, as in Linux)")
     parser.add_argument("--width", type=int, default=500, help=f"of the {LAYERS} square layers (default: 500)")
     parser.add_argument("--settle", type=int, default=1, help="so many steps of a run do not count (default: 1)")
     parser.add_argument("--steps", type=int, default=5, help="so many exchanges count in each turn (default: 5)")
@@ -118,6 +119,8 @@ def main() -> None:
         parser.error(f"there is no case {unknown.pop()}; use {', '.join(CASES)}")
     samples: dict[str, list[tuple[float, float]]] = {case: [] for case in ["gloo", *(args.cases or CASES)]}
     with live.hosts(args.hosts, args.megabits) as hosts:
+        for host in hosts:
+            live.call(*host, "ip", "route", "replace", "10.78.0.0/24", "dev", "eth0", "congctl", args.congestion)
         for _ in range(args.turns):
             for case, measured in samples.items():
                 measured += measure(args, hosts, case)
