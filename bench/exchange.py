@@ -93,8 +93,9 @@ def measure(args: argparse.Namespace, hosts: list[list[str]], case: str) -> list
         paths = [pathlib.Path(folder, f"{number}.json") for number in range(args.hosts)]
         results = [json.loads(path.read_text()) if path.exists() else [] for path in paths]
     print(case, *(f"{seconds:.2f}" for seconds, _ in results[0]), file=sys.stderr, flush=True)
-    if min(map(len, results)) < args.steps:
-        sys.exit(f"Not all hosts have taken part. They have timed {list(map(len, results))} exchanges.")
+    if min(map(len, results)) < args.steps:  # The hosts share the cores, so one may seem slow and sit out.
+        print(f"This turn does not count. The hosts have timed {list(map(len, results))} exchanges.", file=sys.stderr)
+        return []
     sent = [sum(count for _, count in result[-args.steps :]) for result in results]
     return [(seconds, max(sent) / statistics.mean(sent)) for seconds, _ in results[0][-args.steps :]]
 
@@ -124,12 +125,14 @@ def main() -> None:
         for _ in range(args.turns):
             for case, measured in samples.items():
                 measured += measure(args, hosts, case)
+    if not all(samples.values()):
+        sys.exit("In each turn of one case a host sat out. Raise --turns.")
     medians = {case: [statistics.median(column) for column in zip(*measured)] for case, measured in samples.items()}
     rows = [{"case": CASES[case][0] if case in CASES else "gloo's all_reduce", "an exchange, s": seconds,
              "over gloo": seconds / medians["gloo"][0], "busiest link over the mean": busiest}
             for case, (seconds, busiest) in medians.items()]
     text = (f"{live.table(list(rows[0]), [list(row.values()) for row in rows])}\n\n{args.hosts} hosts at {args.megabits:g} Mbit/s "
-            f"exchange {LAYERS * args.width**2:,} floats. Each time is the median of {args.turns * args.steps} exchanges.")
+            f"exchange {LAYERS * args.width**2:,} floats. Each time is the median of at least {min(map(len, samples.values()))} exchanges.")
     print(json.dumps({"cases": rows}) if args.json else text)
 
 
