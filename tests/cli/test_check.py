@@ -47,7 +47,7 @@ def test_json_has_the_plan(paceline, config):
     assert tomllib.loads(plan["toml"])["sync"] | {"compression": None} == plan["config"]["sync"]
     assert plan["processes"] == {"coordinator": 1, "servers": 2, "workers": 4, "evaluator": 1}
     assert plan["policy"]["file"] == "paceline/algo/sync/ssp.cc"
-    assert plan["memory_bytes"]["servers"] == 80e6 + 4 * plan["parameters"] * (2 + 4 + 2), "model, snapshot, pushes, checkpoint"
+    assert plan["memory_bytes"]["servers"] == 80e6 + 4 * plan["parameters"] * (2 + 4 + 1), "model, snapshot, pushes, checkpoint"
 
 
 @pytest.mark.parametrize("line, where, what", [
