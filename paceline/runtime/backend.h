@@ -20,7 +20,7 @@ namespace paceline::runtime {
 class BackendSwitch {
  public:
   struct Options {
-    std::optional<Backend> backend;  // If this is null, a worker of this host decides.
+    std::optional<Backend> backend;  // If this is null, a worker decides (may_decide).
     core::lockstep::Options lockstep;
     core::CoordinatorOptions with_policy;
     std::unique_ptr<sync::SyncPolicy> policy;
@@ -46,7 +46,8 @@ class BackendSwitch {
   // The switch keeps these only until the back end is known.
   core::CoordinatorOptions policy_options_;
   std::unique_ptr<sync::SyncPolicy> sync_policy_;
-  std::map<NodeId, std::optional<core::Input>> linked_;  // A worker has introduced itself so.
+  // Each linked worker has its Join or Enroll here, once it has sent one.
+  std::map<NodeId, std::optional<core::Input>> linked_;
   std::map<NodeId, core::ProcessDied> deaths_;
 };
 

@@ -74,7 +74,8 @@ Outputs Aggregator::step(Time now, const Input& input) {
     const WorkerId worker{received->from.index};
     if (averager_.take(worker, *piece, received->payload) == Averager::Taken::Broken ||
         averager_.kept(worker) > kMaxWindow) {
-      out_.log(Level::Warning, cat("worker ", worker, " has sent a piece that does not fit"));
+      out_.log(Level::Warning,
+               cat("worker ", worker, " has sent a piece that does not fit, or too many"));
       out_.emit(Disconnect{received->from});
       averager_.forget(worker);
     }

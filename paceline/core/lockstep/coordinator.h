@@ -24,7 +24,7 @@ class Coordinator {
   struct Ending {
     Stop reason;
     Time since{};
-    std::uint64_t batches = 0;  // The run had trained so many then, under whichever coordinator.
+    std::uint64_t batches = 0;  // The saved model of a complete run must have so many batches.
     bool is_saved = false;      // The last checkpoint is being written.
   };
 

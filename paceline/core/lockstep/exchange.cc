@@ -14,7 +14,7 @@ namespace {
 // An exchange takes one piece longer than its bytes need, and each piece costs two messages.
 constexpr std::size_t kWantedPieces = 16;
 constexpr std::size_t kMinPieceFloats = 32U << 10U;
-constexpr std::size_t kMaxPieceFloats = 1U << 20U;
+constexpr std::size_t kMaxWantedFloats = 1U << 20U;
 constexpr Duration kDialDeadline = std::chrono::seconds(5);
 
 // Returns null for float32.
@@ -32,7 +32,8 @@ Layout::Layout(std::span<const Tensor> tensors) : header_(tensors.size() + 1), s
     if (trained_ == size_ && tensor.kind != TensorKind::Trained) trained_ += tensor.size();
     size_ += tensor.size();
   }
-  const std::size_t piece = std::clamp(size_ / kWantedPieces + 1, kMinPieceFloats, kMaxPieceFloats);
+  const std::size_t piece =
+      std::clamp(size_ / kWantedPieces + 1, kMinPieceFloats, kMaxWantedFloats);
   stripes_ = static_cast<std::uint32_t>((size_ + piece - 1) / piece);
 }
 

@@ -142,8 +142,8 @@ class Training {
   bool wants_barrier_ = false;
   std::optional<Haste> haste_;  // It is set when the run winds down.
   bool is_complete_ = false;
-  std::optional<std::uint64_t>
-      ended_after_;  // A script has ended in order after so many positions.
+  // It is null until a script ends. Only scripts that end in order raise it, to their positions.
+  std::optional<std::uint64_t> ended_after_;
 };
 
 }  // namespace paceline::core::lockstep
