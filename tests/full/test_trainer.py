@@ -189,7 +189,9 @@ def test_a_trainer_saves_once_its_worker_has_become_the_main_one(tmp_path, monke
     assert {each.parent.name for each in tmp_path.glob("*/*.safetensors")} == {"checkpoint-10", "checkpoint-12", "result"}
 
 
-LIVE = dict(samples=598, logging_steps=50, save_steps=100, eval_steps=100)
+# The shares of a live run depend on timing, and so does its rounding. At this rate rounding moves the weights by 1e-7, and one lost
+# sample moves them by 1e-5 to 1e-3. At a rate of 1e-2 the training amplifies rounding to 1e-4.
+LIVE = dict(samples=598, learning_rate=2e-3, logging_steps=50, save_steps=100, eval_steps=100)
 
 
 def test_three_unequal_workers_end_with_the_weights_of_one_trainer(tmp_path):
@@ -202,7 +204,7 @@ def test_three_unequal_workers_end_with_the_weights_of_one_trainer(tmp_path):
     assert summary["batches"] == 150 and all(summary["steps"])
     alone = make_trainer(tmp_path / "alone", **LIVE)
     alone.train()
-    assert distance(safetensors.torch.load_file(tmp_path / "adapter_model.safetensors"), alone.model.state_dict()) < 1e-4
+    assert distance(safetensors.torch.load_file(tmp_path / "adapter_model.safetensors"), alone.model.state_dict()) < 3e-6
     history = json.loads((tmp_path / "out/checkpoint-150/trainer_state.json").read_text())["log_history"]
     assert column(history, "loss") == pytest.approx(column(alone.state.log_history, "loss"), rel=1e-4)
 
