@@ -30,6 +30,7 @@ void Poller::keep_polling(const std::stop_token& stop) {
         runtime::ask_for_history({addresses_.front(), token_}, kHistoryTimeout, stop);
     if (saved) monitor_.restore(*saved);
   }
+  learn_hosts(monitor_.newest().status);  // The first host may be gone before it sends a frame.
   reader_ = runtime::FrameReader(monitor_.newest());
   Result<Duration> pause = Duration{};
   while (pause_for(pause.value_or(kPollInterval), stop)) pause = fetch_frames(kPollTimeout, stop);

@@ -176,11 +176,16 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     watch = start("watch", key, machine="third")
     wait_for("both machines in `watch`", lambda: len((watch.data()["runs"][0]["status"] or {}).get("hosts", [])) == 2)
 
+    history = run.folder / "runs/latest/history.json"
+    wait_for("both machines in the history", lambda: len(json.loads(history.read_text())["status"]["hosts"]) == 2)
+
     before = follower.data()["runs"][0]
     os.kill(int(pathlib.Path(f"/proc/{run.process.pid}/task/{run.process.pid}/children").read_text()), signal.SIGKILL)
     wait_for("the follower to lead", lambda: follower.data()["runs"][0]["status"]["hosts"][1]["leader"])
     now = follower.data()["runs"][0]["seconds"]
-    for page in [follower, watch]:
+    late = start("watch")  # Only the history on the first machine tells it of the second one.
+    wait_for("the history's losses", late.losses)
+    for page in [follower, watch, late]:
         wait_for("the new leader's losses", lambda page=page: page.data()["runs"][0]["curves"]["loss"]["seconds"][-1] > now + 1)
         assert page.data()["runs"][0]["curves"]["loss"]["seconds"][0] < before["seconds"]
     assert follower.data()["actions"] == [], "it has no owner's key"
