@@ -223,8 +223,7 @@ void say_result_of_model(const HostResult& result, const report::Json& summary, 
 
 void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& monitor) {
   if (!result.has_led) {
-    if (result.error) return notify(to_string(*result.error));
-    if (result.exit_code == ExitCode::Ok) notify("the run has ended");
+    if (result.error) notify(to_string(*result.error));
     return;
   }
   const report::Json summary = summary_of(hosting.config, result);

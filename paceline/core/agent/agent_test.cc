@@ -170,11 +170,13 @@ TEST(AgentTest, AHostLeavesWhenItsWorkersAreLostButNotWhenTheyAreDismissed) {
   }
   rig.run(30s);
   EXPECT_EQ(exit_of(rig, 1), ExitCode::Failed);
+  EXPECT_THAT(rig.hosts[1].screen, HasSubstr("because its workers have failed"));
   EXPECT_EQ(exit_of(rig, 2), std::nullopt);
   EXPECT_FALSE(rig.map(0).stopping);
   rig.hosts[0].is_off = true;
   rig.run(5s);
   EXPECT_EQ(exit_of(rig, 2), ExitCode::Ok) << "nobody takes over a run that is finished";
+  EXPECT_THAT(rig.hosts[2].screen, HasSubstr("the run has ended"));
 }
 
 TEST(AgentTest, CtrlCWorksWithoutALeader) {

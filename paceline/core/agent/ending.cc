@@ -138,6 +138,9 @@ void Ending::consider_leaving() {
   const bool is_main = map.host_of(worker_node({map.main_worker})) == parts_.self;
   const bool waits = outcome == ExitCode::Ok || is_main;
   if (waits && !turn.has_come(*idle_since_ + kScriptGrace)) return;
+  turn.notify(outcome == ExitCode::Ok
+                  ? "this machine leaves the run, because its workers have finished"
+                  : "this machine leaves the run, because its workers have failed or were refused");
   begin_to_leave(*outcome, "this machine has no workers left", false);
 }
 
@@ -191,6 +194,8 @@ void Ending::follow_end(const RunEnd& end) {
   } else if (signal_ || (leave_ && leave_->exit_code != ExitCode::Ok)) {
     exit.exit_code = signal_ ? signal_->exit_code : leave_->exit_code;
     exit.error.reset();
+  } else if (!exit.error) {
+    parts_.turn.notify("the run has ended");
   }
   close({.exit = std::move(exit)}, end);
 }
