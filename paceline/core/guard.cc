@@ -69,8 +69,11 @@ void Guard::learn(Measure measure, std::span<const Push> pushes) {
     if (each.worker == suspect()) continue;
     if (std::isfinite(each.norm) && each.norm > 0) norms.push_back(each.norm);
     if (!doubt_) continue;
-    const double before = measure == doubt_->measure ? doubt_->usual : usual(measure);
-    if (std::isfinite(each.norm) && (before == 0 || each.norm <= kReproduced * before)) continue;
+    // A worker may have refused under an old limit, so the doubted norm may be usual by now.
+    const double bar = measure == doubt_->measure ? std::min(kReproduced * doubt_->usual,
+                                                             ordered(doubt_->norm) / kReproduced)
+                                                  : kReproduced * usual(measure);
+    if (std::isfinite(each.norm) && (bar == 0 || each.norm <= bar)) continue;
     doubt_->is_reproduced = true;
     has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(each.norm);
     if (std::isfinite(each.norm)) peak.add(each.norm);

@@ -72,9 +72,7 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
   if (is_coded) {
     deal_partitions(round, plan.code.coding);
   } else if (is_extra) {
-    for (const auto& [worker, share] : plan.shares) {
-      add_owed(round.shares[worker], step_, plan.mode == protocol::Mode::Whole ? units_ : share);
-    }
+    deal_owed(round, plan);
   } else if (plan.mode == protocol::Mode::Whole) {
     deal_steps(round, plan);
   } else {
@@ -114,8 +112,7 @@ void Rounds::deal_partitions(Round& round, const protocol::Coding& coding) {
   round.assign.ranks = code_->ranks();
   protocol::Range all{step_ * units_, round.assign.is_extra ? 0 : units_};
   if (round.assign.is_extra && !owed_.empty()) {
-    all = owed_.front();
-    all.count = std::min(all.count, units_ - all.begin % units_);
+    all = first_owed();
     remove(owed_, all);
   }
   const auto filled = std::clamp<std::uint64_t>(all.count / least_, 1, code_->partitions());
@@ -139,20 +136,36 @@ void Rounds::deal_steps(Round& round, const Plan& plan) {
   }
 }
 
+// An extra step must make progress. If the first owed range fits no share and cannot be cut, the
+// worker with the most memory takes it.
+void Rounds::deal_owed(Round& round, const Plan& plan) {
+  const std::uint64_t before = count_of(owed_);
+  for (const auto& [worker, share] : plan.shares) {
+    add_owed(round.shares[worker], step_, plan.mode == protocol::Mode::Whole ? units_ : share);
+  }
+  if (owed_.empty() || count_of(owed_) < before) return;
+  const auto largest = std::ranges::max_element(round.shares, {}, [&](const auto& each) {
+    return members_.find(each.first)->script.capacity;
+  });
+  add_owed(largest->second, step_, first_owed().count);
+}
+
+// Returns the first owed positions that lie in one window.
+protocol::Range Rounds::first_owed() const {
+  const protocol::Range first = owed_.front();
+  return {first.begin, std::min(first.count, units_ - first.begin % units_)};
+}
+
 // No part crosses the end of a window, and no rest is smaller than the least part.
 void Rounds::add_owed(Share& share, std::uint64_t step, std::uint64_t most) {
   while (!owed_.empty() && most > 0) {
-    const protocol::Range first = owed_.front();
-    const std::uint64_t in_window = std::min(first.count, units_ - first.begin % units_);
-    std::uint64_t count = std::min(in_window, most);
-    if (count < in_window) count = std::min(count, in_window - std::min(in_window, least_));
-    if (count < std::min(in_window, least_)) {
-      if (!share.parts.empty()) return;
-      count = in_window;  // It cannot be cut, and an extra step must make progress.
-    }
+    const protocol::Range first = first_owed();
+    std::uint64_t count = std::min(first.count, most);
+    if (count < first.count) count = std::min(count, first.count - std::min(first.count, least_));
+    if (count < std::min(first.count, least_)) return;
     share.parts.push_back({step, {first.begin, count}});
     remove(owed_, {first.begin, count});
-    most -= std::min(most, count);
+    most -= count;
   }
 }
 
@@ -248,8 +261,15 @@ void Rounds::doubt(WorkerId worker, const Round& round) {
   members_.find(worker)->is_benched = true;
 }
 
-void Rounds::review(const Ranges& trained) {
-  if (guard_.suspect() && gaps(trained, doubted_).empty()) guard_.close_doubt();
+// With local steps a worker may have trained a doubted position in a later round already. The guard
+// learns that norm only when the later round closes.
+void Rounds::review(const Round& closed) {
+  if (!guard_.suspect() || !gaps(closed.trained, doubted_).empty()) return;
+  const auto has_evidence = [&](const Round& round) {
+    const Ranges& covers = round.assign.covers;
+    return &round != &closed && !covers.empty() && covers.front().begin < doubted_;
+  };
+  if (std::ranges::none_of(open_, has_evidence)) guard_.close_doubt();
 }
 
 Rounds::Closed Rounds::close(const Round& round) {
@@ -270,7 +290,7 @@ Rounds::Closed Rounds::close(const Round& round) {
   } else {
     guard_.learn(Guard::Measure::Gradient, gradients);
   }
-  review(round.trained);
+  review(round);
   return closed;
 }
 

@@ -66,9 +66,6 @@ class Rounds {
   void flush();                // Rounds of several steps are to end now.
   void cancel();               // All workers abandon all rounds.
 
-  // Closes the guard's doubt if this replica has seen the samples in question.
-  void review(const Ranges& trained);
-
   // Sends the means that are complete, and returns the rounds that all workers have reported.
   std::vector<Closed> advance();
   // Returns the workers that have fallen out of step since the last call.
@@ -108,6 +105,8 @@ class Rounds {
   void split_step(Round& round, const Plan& plan, std::uint64_t step);
   void deal_partitions(Round& round, const protocol::Coding& coding);
   void deal_steps(Round& round, const Plan& plan);
+  void deal_owed(Round& round, const Plan& plan);
+  protocol::Range first_owed() const;
   void add_owed(Share& share, std::uint64_t step, std::uint64_t most);
   void drop(WorkerId worker, std::uint64_t from_round);
   void drop_skipper(WorkerId worker, Round& round);
@@ -123,6 +122,8 @@ class Rounds {
   void tell_working(const Round& round, const protocol::Message& message,
                     const Payload& payload = {});
   void commit(Round& round, double weight);
+  // Closes the guard's doubt once other workers have trained the samples in question.
+  void review(const Round& closed);
   Closed close(const Round& round);
 
   Members& members_;
