@@ -264,22 +264,28 @@ void Coordinator::on(const TimerFired& fired) {
   members_.start_probes();
   if (!has_started_ || !training_) return;
   training_->tick();
-  if (const Duration empty = out_.now() - members_.deserted_since();
-      empty > options_.timeouts.workers) {
-    const std::vector<WorkerId> left = members_.present();
-    const bool are_benched =
-        std::ranges::all_of(left, [&](WorkerId id) { return members_.find(id)->is_benched; });
-    const std::string problem =
-        left.empty()
-            ? "no worker is left since "
-            : cat(are_benched ? "the only worker that is left has computed garbage"
-                              : "the memory of the workers that are left is too small for a batch, "
-                                "and this script cannot compute a batch in several passes",
-                  ". Add a machine, and resume. The run has waited for ");
-    end(training_->is_complete() ? Stop{ExitCode::Ok, "the scripts have ended"}
-                                 : Stop{ExitCode::Failed, cat(problem, seconds_text(empty))});
-  }
+  end_if_stalled();
   if (stats_.training && out_.now() - recorded_ >= options_.recording.metrics_every) record();
+}
+
+// A main script that cannot train may still validate and save, long after the others have ended.
+void Coordinator::end_if_stalled() {
+  const Duration stalled = out_.now() - members_.deserted_since();
+  if (stalled <= options_.timeouts.workers) return;
+  if (training_->is_complete()) return end({ExitCode::Ok, "the scripts have ended"});
+  const Presence* const main = members_.find(members_.main());
+  if (main != nullptr && main->has_left_loop()) return;
+  const std::vector<WorkerId> left = members_.present();
+  const bool are_benched =
+      std::ranges::all_of(left, [&](WorkerId id) { return members_.find(id)->is_benched; });
+  const std::string problem =
+      left.empty()
+          ? "no worker is left since "
+          : cat(are_benched ? "the only worker that is left has computed garbage"
+                            : "the memory of the workers that are left is too small for a batch, "
+                              "and this script cannot compute a batch in several passes",
+                ". Add a machine, and resume. The run has waited for ");
+  end({ExitCode::Failed, cat(problem, seconds_text(stalled))});
 }
 
 void Coordinator::record() {
@@ -354,10 +360,18 @@ bool Coordinator::has_quorum() {
   return is_met;
 }
 
+// The agent of a machine that is back may report its script's end before the worker has a link.
+bool Coordinator::awaits_lost_machine() const {
+  if (!members_.may_regain_a_machine() || !members_.is_deserted()) return false;
+  if (training_ && training_->is_complete()) return false;
+  return !ending_ || (ending_->reason.exit_code == ExitCode::Ok && !ending_->is_saved);
+}
+
 void Coordinator::advance() {
   admit_early();
   has_started_ = has_started_ || may_start();
   if (has_started_) training_->advance();
+  if (awaits_lost_machine()) return;
   if (members_.is_deserted() && (has_started_ || members_.awaited().empty())) {
     const bool is_complete = training_ && training_->is_complete();
     const std::string last =
@@ -366,8 +380,11 @@ void Coordinator::advance() {
             : cat("; ", to_string(stats_.failures.back().node), ": ", stats_.failures.back().text);
     end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"}
                     : Stop{ExitCode::Failed, cat("no worker is left", last)});
-    if (!training_)
-      return finish(lacks_the_result() ? Stop{ExitCode::Failed, kResultLost} : ending_->reason);
+  }
+  // No agent starts a worker once the run ends, so a worker that is still missing has no model.
+  if (ending_ && !training_ &&
+      (members_.is_deserted() || out_.now() - ending_->since >= options_.timeouts.silence)) {
+    return finish(lacks_the_result() ? Stop{ExitCode::Failed, kResultLost} : ending_->reason);
   }
   if (ending_ && has_started_ && !is_finished_) advance_ending();
 }

@@ -53,12 +53,14 @@ class Coordinator {
   bool may_start();
   bool has_regathered();
   bool has_quorum();
+  bool awaits_lost_machine() const;
   void advance();
   void end(Stop reason);
   bool awaits_main_worker();
   bool lacks_the_result() const;
   void advance_ending();
   void finish(const Stop& stop);
+  void end_if_stalled();
   void record();
 
   Options options_;

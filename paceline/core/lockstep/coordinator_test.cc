@@ -34,8 +34,8 @@ class TakeoverTest : public ::testing::Test {
     step(from(worker_node({rank}),
               protocol::Report{.position = {.step = 5, .trained = {{0, 20}}}, .until = 100}));
   }
-  Time first_step() {
-    while (!coordinator_->stats().training && now_ < seconds(60)) {
+  Time first_step_or_end() {
+    while (!coordinator_->stats().training && !exit_code_ && now_ < seconds(60)) {
       now_ += milliseconds(250);
       step(TimerFired{TimerId::Tick});
     }
@@ -57,20 +57,36 @@ TEST_F(TakeoverTest, WaitsForNoAbsentMachineAndLetsNoStrangerDefineTheRun) {
   EXPECT_THAT(refused_, ::testing::ElementsAre(1));
   EXPECT_FALSE(coordinator_->stats().training);
   enroll(1);
-  EXPECT_EQ(first_step(), Time{});
+  EXPECT_EQ(first_step_or_end(), Time{});
 }
 
 TEST_F(TakeoverTest, WaitsOnlyBrieflyForAMachineThatStillCountsAsPresent) {
   take_over(true);
   enroll(1);
   enroll(2);
-  EXPECT_EQ(first_step(), seconds(2));
+  EXPECT_EQ(first_step_or_end(), seconds(2));
 }
 
 TEST_F(TakeoverTest, FailsIfTheScriptsHaveEndedAndNobodyHasTheirModel) {
   take_over(false);
   step(StopRequested{ExitCode::Ok, "the script has ended"});
   for (const std::uint32_t rank : {1U, 2U}) step(ProcessDied{.node = worker_node({rank})});
+  EXPECT_EQ(exit_code_, std::nullopt) << "the first machine may still bring it";
+  first_step_or_end();
+  EXPECT_EQ(exit_code_, ExitCode::Failed);
+}
+
+TEST_F(TakeoverTest, WithoutWorkersWaitsALimitedTimeForALostMachine) {
+  take_over(false);
+  for (const std::uint32_t rank : {1U, 2U}) step(ProcessDied{.node = worker_node({rank})});
+  EXPECT_NEAR(to_seconds(first_step_or_end()), to_seconds(Timeouts{}.workers), 1);
+  EXPECT_EQ(exit_code_, ExitCode::Failed);
+}
+
+TEST_F(TakeoverTest, DoesNotWaitForAWorkerToStartOnceTheRunEnds) {
+  take_over(true);
+  step(StopRequested{ExitCode::Ok, "the script has ended"});
+  EXPECT_EQ(first_step_or_end(), Timeouts{}.silence);
   EXPECT_EQ(exit_code_, ExitCode::Failed);
 }
 
@@ -80,7 +96,7 @@ TEST_F(TakeoverTest, DoesNotTellAWorkerThatLeavesThatTheRunIsOver) {
   enroll(2);
   step(from(worker_node({2}), protocol::Goodbye{}));
   enroll(1);
-  first_step();
+  first_step_or_end();
   EXPECT_EQ(coordinator_->stats().workers[2].state, WorkerStats::State::Out);
   EXPECT_EQ(finished_, 0);
 }

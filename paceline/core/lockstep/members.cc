@@ -33,6 +33,7 @@ Members::Members(Machines machines, bool is_takeover, const Timeouts& timeouts, 
     member.is_awaited = is_takeover || !is_remote(worker);
     member.is_gone = !member.is_awaited;
   }
+  if (machines_.has_absent_hosts()) grace_ = timeouts_.workers;
 }
 
 void Members::resize() {
@@ -48,9 +49,12 @@ Machines::Change Members::update(std::vector<Machine> machines) {
 
 void Members::settle(const Machines::Change& change) {
   for (const WorkerId worker : change.gone) {
+    if (!members_[worker.value].is_gone) grace_ = timeouts_.workers;
     members_[worker.value].is_awaited = false;
     members_[worker.value].is_gone = true;
   }
+  // The workers of a machine that is back need time to dial.
+  if (may_regain_a_machine() && !change.come.empty()) grace_ = timeouts_.workers;
   for (const WorkerId worker : change.fresh) {
     members_[worker.value] = {};
     stats_.workers[worker.value].limit = 0;
@@ -138,6 +142,7 @@ void Members::died(const ProcessDied& died) {
 std::vector<WorkerId> Members::silent(double bytes) {
   const Time now = out_.now();
   const bool was_frozen = !ticked_ || now - *ticked_ > kFrozen;
+  if (!was_frozen) grace_ -= std::min(grace_, now - *ticked_);
   ticked_ = now;
   if (was_frozen || can_train()) last_present_ = now;
   std::vector<WorkerId> found;

@@ -31,11 +31,14 @@ struct Presence {
 
   // The report describes its replica, which does not change until the coordinator says so.
   bool is_idle() const { return report && (report->released >= assigned || report->has_ended); }
+  // Its epoch is over, and it has not asked for the next one. It validates or saves, for example.
+  bool has_left_loop() const {
+    return report && told && told->epoch == report->epoch && told->until == report->until;
+  }
   // A script that passes an epoch without training it has no replica of the run.
   bool has_replica() const {
     if (!is_idle() || report->position.epoch != report->epoch) return false;
-    const bool is_answer = told && told->epoch == report->epoch && told->until == report->until;
-    return !is_answer || told->run_epoch <= told->epoch || told->run_epoch == kAfterTraining;
+    return !has_left_loop() || told->run_epoch <= told->epoch || told->run_epoch == kAfterTraining;
   }
   bool is_willing() const { return report && !report->has_ended && !is_leaving; }
 };
@@ -72,6 +75,8 @@ class Members {
   std::vector<WorkerId> awaited() const;
   bool is_deserted() const;  // Nobody is there, and no process comes back.
   bool can_train() const;    // The workers that are not benched can compute a batch together.
+  // A machine was lost less than Timeouts::workers ago. It may only be cut off, with the model.
+  bool may_regain_a_machine() const { return grace_ > Duration{}; }
   // Since then the workers that are there cannot compute a batch together.
   Time deserted_since() const { return last_present_; }
 
@@ -126,6 +131,7 @@ class Members {
   std::uint64_t probes_ = 0;
   std::optional<Time> ticked_;
   Time last_present_{};
+  Duration grace_{};  // The machine that was lost last has so much time left to come back.
 };
 
 }  // namespace paceline::core::lockstep
