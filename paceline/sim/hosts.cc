@@ -141,7 +141,7 @@ void Hosts::ended(Pid pid, int exit_code, const std::string& cause) {
   if (!child) return;
   Place& place = sites_[topology_.site_of(pid)];
   place.children.erase(child.mapped().id);
-  checker_.see_end(pid, exit_code < 0, cause);
+  checker_.see_end(pid, exit_code < 0 || exit_code == kExceptionExitCode, cause);
   const bool is_at_once = exit_code >= 0 && topology_.node_of(pid) == kCoordinator;
   place.posted = std::max(place.posted, world_.now() + (is_at_once ? Duration{} : kNotice));
   post(

@@ -17,6 +17,9 @@
 
 namespace paceline::sim {
 
+// Python exits with this code after an exception, however its worker has ended.
+inline constexpr int kExceptionExitCode = 1;
+
 // A host keeps this for its next coordinator.
 struct Disk {
   std::shared_ptr<const core::Checkpoint> checkpoint;  // This is the newest whole one.

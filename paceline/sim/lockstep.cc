@@ -113,6 +113,7 @@ class Run final : Children, Script::Listener {
     std::unique_ptr<Script> script = {};
     bool is_alive = true;
     bool is_main = false;
+    bool has_thrown = false;
     bool is_interrupted = false;
     Time frozen_until{};
     std::array<std::uint64_t, core::kTimers> timers{};  // Each counts how often it was set.
@@ -315,7 +316,8 @@ class Run final : Children, Script::Listener {
       fail(cat(to_string(topology_.node_of(pid)), " ends: ", stop.why));
     if (processes_[pid].is_interrupted) return kill(pid, "hung");
     hosts_.say(pid, stop);
-    end_process(pid, to_int(stop.exit_code), stop.why);
+    end_process(pid, processes_[pid].has_thrown ? kExceptionExitCode : to_int(stop.exit_code),
+                stop.why);
   }
 
   void write(Pid pid, const core::Save& save) {
@@ -370,6 +372,7 @@ class Run final : Children, Script::Listener {
   void ended(bool has_failed) override {
     log(running_, has_failed ? "the script has failed" : "the script has ended");
     if (has_failed) promises_.see_exception();
+    processes_[running_].has_thrown |= has_failed;
     if (!has_failed && !processes_[running_].is_main) return;
     const core::agent::ScriptEnded event{has_failed ? ExitCode::Failed : ExitCode::Ok};
     world_.plan(world_.now() + kNoticeEnd * static_cast<std::int64_t>(cluster_.seed % 2),
