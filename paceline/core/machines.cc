@@ -55,8 +55,6 @@ std::vector<WorkerId> Machines::present_workers() const {
   return found;
 }
 
-bool Machines::has_absent_hosts() const { return !std::ranges::all_of(all_, &Machine::is_present); }
-
 bool Machines::has_other_hosts() const {
   return std::ranges::any_of(all_, [](const Machine& m) { return m.is_present && !m.is_local; });
 }

@@ -32,7 +32,6 @@ class Machines {
   bool share_a_host(WorkerId one, WorkerId other) const;
   std::vector<WorkerId> present_workers() const;
   bool has_other_hosts() const;  // Another host is present.
-  bool has_absent_hosts() const;
   WorkerId main() const { return main_; }
 
  private:

@@ -177,7 +177,8 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     wait_for("both machines in `watch`", lambda: len((watch.data()["runs"][0]["status"] or {}).get("hosts", [])) == 2)
 
     history = run.folder / "runs/latest/history.json"
-    wait_for("both machines in the history", lambda: len(json.loads(history.read_text())["status"]["hosts"]) == 2)
+    wait_for("the history", history.exists)
+    wait_for("both machines in the history", lambda: len((json.loads(history.read_text()).get("status") or {}).get("hosts", [])) == 2)
 
     before = follower.data()["runs"][0]
     os.kill(int(pathlib.Path(f"/proc/{run.process.pid}/task/{run.process.pid}/children").read_text()), signal.SIGKILL)

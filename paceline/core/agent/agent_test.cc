@@ -170,7 +170,7 @@ TEST(AgentTest, AHostLeavesWhenItsWorkersAreLostButNotWhenTheyAreDismissed) {
   }
   rig.run(30s);
   EXPECT_EQ(exit_of(rig, 1), ExitCode::Failed);
-  EXPECT_THAT(rig.hosts[1].screen, HasSubstr("because its workers have failed"));
+  EXPECT_THAT(rig.hosts[1].screen, HasSubstr("because it has no workers left"));
   EXPECT_EQ(exit_of(rig, 2), std::nullopt);
   EXPECT_FALSE(rig.map(0).stopping);
   rig.hosts[0].is_off = true;

@@ -138,9 +138,10 @@ void Ending::consider_leaving() {
   const bool is_main = map.host_of(worker_node({map.main_worker})) == parts_.self;
   const bool waits = outcome == ExitCode::Ok || is_main;
   if (waits && !turn.has_come(*idle_since_ + kScriptGrace)) return;
-  turn.notify(outcome == ExitCode::Ok
-                  ? "this machine leaves the run, because its workers have finished"
-                  : "this machine leaves the run, because its workers have failed or were refused");
+  turn.notify(
+      outcome == ExitCode::Ok
+          ? "this machine leaves the run, because its workers have finished"
+          : "this machine leaves the run, because it has no workers left; their logs say why");
   begin_to_leave(*outcome, "this machine has no workers left", false);
 }
 

@@ -302,8 +302,6 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
   }
   try_start();
   if ((training_ && requested_) || !roster_.all_ended()) return;
-  // A lost machine may come back with its workers. Training has the deadline for that.
-  if (training_ && roster_.machines().has_absent_hosts()) return;
   const Failure* const known = failures_.last_of_a_worker();
   const Failure& named = known != nullptr ? *known : failure;
   end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});

@@ -53,6 +53,11 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
   return {};
 }
 
+std::string last_failure(const RunStats& stats) {
+  if (stats.failures.empty()) return {};
+  return cat("; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
+}
+
 bool is_on_purpose(const Stop& stop) {
   return stop.exit_code == ExitCode::Ok || stop.exit_code == ExitCode::Interrupted ||
          stop.exit_code == ExitCode::Terminated;
@@ -268,24 +273,21 @@ void Coordinator::on(const TimerFired& fired) {
   if (stats_.training && out_.now() - recorded_ >= options_.recording.metrics_every) record();
 }
 
-// A main script that cannot train may still validate and save, long after the others have ended.
 void Coordinator::end_if_stalled() {
   const Duration stalled = out_.now() - members_.deserted_since();
   if (stalled <= options_.timeouts.workers) return;
   if (training_->is_complete()) return end({ExitCode::Ok, "the scripts have ended"});
-  const Presence* const main = members_.find(members_.main());
-  if (main != nullptr && main->has_left_loop()) return;
   const std::vector<WorkerId> left = members_.present();
   const bool are_benched =
       std::ranges::all_of(left, [&](WorkerId id) { return members_.find(id)->is_benched; });
   const std::string problem =
       left.empty()
-          ? "no worker is left since "
+          ? cat("no worker is left", last_failure(stats_))
           : cat(are_benched ? "the only worker that is left has computed garbage"
                             : "the memory of the workers that are left is too small for a batch, "
                               "and this script cannot compute a batch in several passes",
-                ". Add a machine, and resume. The run has waited for ");
-  end({ExitCode::Failed, cat(problem, seconds_text(stalled))});
+                ". Add a machine, and resume");
+  end({ExitCode::Failed, cat(problem, ". The run has waited for ", seconds_text(stalled))});
 }
 
 void Coordinator::record() {
@@ -360,10 +362,9 @@ bool Coordinator::has_quorum() {
   return is_met;
 }
 
-// The agent of a machine that is back may report its script's end before the worker has a link.
-bool Coordinator::awaits_lost_machine() const {
-  if (!members_.may_regain_a_machine() || !members_.is_deserted()) return false;
-  if (training_ && training_->is_complete()) return false;
+bool Coordinator::needs_a_worker() const {
+  if (!members_.is_deserted() || (training_ && training_->is_complete())) return false;
+  // The agent of a machine that is back may report its script's end before the worker has a link.
   return !ending_ || (ending_->reason.exit_code == ExitCode::Ok && !ending_->is_saved);
 }
 
@@ -371,15 +372,14 @@ void Coordinator::advance() {
   admit_early();
   has_started_ = has_started_ || may_start();
   if (has_started_) training_->advance();
-  if (awaits_lost_machine()) return;
+  if (needs_a_worker() && members_.await_lost_machine()) {
+    if (ending_) ending_->since = out_.now();  // The deadlines of the ending begin after this wait.
+    return;
+  }
   if (members_.is_deserted() && (has_started_ || members_.awaited().empty())) {
     const bool is_complete = training_ && training_->is_complete();
-    const std::string last =
-        stats_.failures.empty()
-            ? ""
-            : cat("; ", to_string(stats_.failures.back().node), ": ", stats_.failures.back().text);
     end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"}
-                    : Stop{ExitCode::Failed, cat("no worker is left", last)});
+                    : Stop{ExitCode::Failed, cat("no worker is left", last_failure(stats_))});
   }
   // No agent starts a worker once the run ends, so a worker that is still missing has no model.
   if (ending_ && !training_ &&

@@ -53,7 +53,7 @@ class Coordinator {
   bool may_start();
   bool has_regathered();
   bool has_quorum();
-  bool awaits_lost_machine() const;
+  bool needs_a_worker() const;
   void advance();
   void end(Stop reason);
   bool awaits_main_worker();

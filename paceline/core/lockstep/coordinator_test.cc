@@ -9,11 +9,13 @@ using namespace testing;
 // The first machine is switched off, and the coordinator now runs beside worker 2.
 class TakeoverTest : public ::testing::Test {
  protected:
+  static std::vector<Machine> machines(bool is_first_present) {
+    return {{.workers = 1, .is_present = is_first_present},
+            {.first_worker = 1, .workers = 1, .id = 1},
+            {.first_worker = 2, .workers = 1, .is_local = true, .id = 2}};
+  }
   void take_over(bool is_first_present) {
-    Options options{.machines = {{.workers = 1, .is_present = is_first_present},
-                                 {.first_worker = 1, .workers = 1, .id = 1},
-                                 {.first_worker = 2, .workers = 1, .is_local = true, .id = 2}},
-                    .history = {.term = 1}};
+    Options options{.machines = machines(is_first_present), .history = {.term = 1}};
     coordinator_.emplace(std::move(options), pool_);
     step(Started{});
   }
@@ -22,6 +24,7 @@ class TakeoverTest : public ::testing::Test {
     if (const auto stop = stop_of(outputs)) exit_code_ = stop->exit_code;
     for (const Send& send : all_of<Send>(outputs)) {
       if (std::holds_alternative<protocol::Finish>(send.message)) ++finished_;
+      if (std::holds_alternative<protocol::FetchReplica>(send.message)) fetched_ = send.to;
       if (std::holds_alternative<protocol::Probe>(send.message)) step(from(send.to, send.message));
       if (std::holds_alternative<protocol::Expelled>(send.message))
         refused_.push_back(send.to.index);
@@ -34,8 +37,8 @@ class TakeoverTest : public ::testing::Test {
     step(from(worker_node({rank}),
               protocol::Report{.position = {.step = 5, .trained = {{0, 20}}}, .until = 100}));
   }
-  Time first_step_or_end() {
-    while (!coordinator_->stats().training && !exit_code_ && now_ < seconds(60)) {
+  Time first_step_or_end(Time until = seconds(60)) {
+    while (!coordinator_->stats().training && !exit_code_ && now_ < until) {
       now_ += milliseconds(250);
       step(TimerFired{TimerId::Tick});
     }
@@ -47,6 +50,7 @@ class TakeoverTest : public ::testing::Test {
   Time now_{};
   std::vector<std::uint32_t> refused_;
   int finished_ = 0;
+  std::optional<NodeId> fetched_;
   std::optional<ExitCode> exit_code_;
 };
 
@@ -74,6 +78,18 @@ TEST_F(TakeoverTest, FailsIfTheScriptsHaveEndedAndNobodyHasTheirModel) {
   EXPECT_EQ(exit_code_, std::nullopt) << "the first machine may still bring it";
   first_step_or_end();
   EXPECT_EQ(exit_code_, ExitCode::Failed);
+}
+
+TEST_F(TakeoverTest, FetchesTheModelOfAMachineThatIsBackLongAfterItsScriptHasEnded) {
+  take_over(false);
+  step(StopRequested{ExitCode::Ok, "the script has ended"});
+  for (const std::uint32_t rank : {1U, 2U}) step(ProcessDied{.node = worker_node({rank})});
+  first_step_or_end(seconds(10));
+  step(MachinesChanged{machines(true)});
+  enroll(0);
+  first_step_or_end(seconds(16));
+  EXPECT_EQ(exit_code_, std::nullopt);
+  EXPECT_EQ(fetched_, worker_node({0}));
 }
 
 TEST_F(TakeoverTest, WithoutWorkersWaitsALimitedTimeForALostMachine) {

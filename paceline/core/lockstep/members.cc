@@ -33,7 +33,7 @@ Members::Members(Machines machines, bool is_takeover, const Timeouts& timeouts, 
     member.is_awaited = is_takeover || !is_remote(worker);
     member.is_gone = !member.is_awaited;
   }
-  if (machines_.has_absent_hosts()) grace_ = timeouts_.workers;
+  if (!std::ranges::all_of(machines_.all(), &Machine::is_present)) grace_ = {timeouts_.workers};
 }
 
 void Members::resize() {
@@ -49,12 +49,10 @@ Machines::Change Members::update(std::vector<Machine> machines) {
 
 void Members::settle(const Machines::Change& change) {
   for (const WorkerId worker : change.gone) {
-    if (!members_[worker.value].is_gone) grace_ = timeouts_.workers;
+    if (!members_[worker.value].is_gone) grace_ = {timeouts_.workers};
     members_[worker.value].is_awaited = false;
     members_[worker.value].is_gone = true;
   }
-  // The workers of a machine that is back need time to dial.
-  if (may_regain_a_machine() && !change.come.empty()) grace_ = timeouts_.workers;
   for (const WorkerId worker : change.fresh) {
     members_[worker.value] = {};
     stats_.workers[worker.value].limit = 0;
@@ -142,9 +140,11 @@ void Members::died(const ProcessDied& died) {
 std::vector<WorkerId> Members::silent(double bytes) {
   const Time now = out_.now();
   const bool was_frozen = !ticked_ || now - *ticked_ > kFrozen;
-  if (!was_frozen) grace_ -= std::min(grace_, now - *ticked_);
+  if (!was_frozen) grace_.left -= std::min(grace_.left, now - *ticked_);
   ticked_ = now;
-  if (was_frozen || can_train()) last_present_ = now;
+  // A main script that cannot train may still validate and save, long after the others have ended.
+  const bool is_main_busy = find(main()) != nullptr && find(main())->has_left_loop();
+  if (was_frozen || can_train() || is_main_busy) last_present_ = now;
   std::vector<WorkerId> found;
   for (const WorkerId worker : present()) {
     Member& member = members_[worker.value];
@@ -190,6 +190,16 @@ std::vector<WorkerId> Members::awaited() const {
 
 bool Members::is_deserted() const {
   return std::ranges::all_of(members_, [](const Member& m) { return m.is_gone && !m.presence; });
+}
+
+bool Members::await_lost_machine() {
+  if (grace_.left == Duration{}) return false;
+  if (!std::exchange(grace_.is_announced, true)) {
+    out_.log(Level::Warning,
+             cat("the machines that are left cannot go on; waiting up to ",
+                 fixed(to_seconds(grace_.left), 0), " s for a lost one to come back"));
+  }
+  return true;
 }
 
 // ---- measurements ----

@@ -75,8 +75,9 @@ class Members {
   std::vector<WorkerId> awaited() const;
   bool is_deserted() const;  // Nobody is there, and no process comes back.
   bool can_train() const;    // The workers that are not benched can compute a batch together.
-  // A machine was lost less than Timeouts::workers ago. It may only be cut off, with the model.
-  bool may_regain_a_machine() const { return grace_ > Duration{}; }
+  // Call it when the run cannot go on. A lost machine may still be running, with the model. So this
+  // returns true for Timeouts::workers after this coordinator has learned of a loss.
+  bool await_lost_machine();
   // Since then the workers that are there cannot compute a batch together.
   Time deserted_since() const { return last_present_; }
 
@@ -131,7 +132,10 @@ class Members {
   std::uint64_t probes_ = 0;
   std::optional<Time> ticked_;
   Time last_present_{};
-  Duration grace_{};  // The machine that was lost last has so much time left to come back.
+  struct Grace {
+    Duration left{};  // The machine that was lost last has so long to come back.
+    bool is_announced = false;
+  } grace_;
 };
 
 }  // namespace paceline::core::lockstep

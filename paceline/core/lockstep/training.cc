@@ -406,10 +406,10 @@ void Training::hold_barrier() {
 
 // No replica is left, and these scripts cannot go back to their first epoch.
 void Training::expel_those_without_replica() {
-  if (members_.may_regain_a_machine()) return;
   const std::vector<WorkerId> present = members_.present();
   if (!std::ranges::all_of(present, [&](WorkerId id) { return members_.find(id)->is_idle(); }))
     return;
+  if (present.empty() || members_.await_lost_machine()) return;
   for (const WorkerId worker : present) {
     expel(worker, FailureCause::Error,
           "it sat out, and all workers that trained were lost before the first checkpoint");
