@@ -69,7 +69,7 @@ void Guard::learn(Measure measure, std::span<const Push> pushes) {
     if (each.worker == suspect()) continue;
     if (std::isfinite(each.norm) && each.norm > 0) norms.push_back(each.norm);
     if (!doubt_) continue;
-    // A worker may have refused under an old limit, so the doubted norm may be usual by now.
+    // The suspect's limit may have been out of date. So a norm near the doubted one confirms it.
     const double bar = measure == doubt_->measure ? std::min(kReproduced * doubt_->usual,
                                                              ordered(doubt_->norm) / kReproduced)
                                                   : kReproduced * usual(measure);

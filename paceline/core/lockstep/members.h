@@ -70,6 +70,7 @@ class Members {
   void died(const ProcessDied& died);
   void note(Failure failure);  // remove() and died() call this themselves.
   // Returns the workers that have said nothing for too long. They may be sending so many bytes.
+  // Call it on each tick, because it also advances deserted_since() and await_lost_machine().
   std::vector<WorkerId> silent(double bytes);
   // The first step waits for these workers, which have not reported yet.
   std::vector<WorkerId> awaited() const;
@@ -78,7 +79,7 @@ class Members {
   // Call it when the run cannot go on. A lost machine may still be running, with the model. So this
   // returns true for Timeouts::workers after this coordinator has learned of a loss.
   bool await_lost_machine();
-  // Since then the workers that are there cannot compute a batch together.
+  // Since then the workers cannot compute a batch together, and the main script has no other work.
   Time deserted_since() const { return last_present_; }
 
   // ---- measurements
