@@ -3,10 +3,11 @@
 set(package ${CMAKE_CURRENT_BINARY_DIR}/paceline)
 
 # Links, so that what is edited is what is imported.
-file(GLOB files RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paceline CONFIGURE_DEPENDS
+file(GLOB_RECURSE files RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paceline CONFIGURE_DEPENDS
      paceline/*.py paceline/*.pyi paceline/py.typed)
-file(MAKE_DIRECTORY ${package})
 foreach(name ${files})
+  get_filename_component(folder ${package}/${name} DIRECTORY)
+  file(MAKE_DIRECTORY ${folder})
   file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paceline/${name} ${package}/${name} SYMBOLIC)
 endforeach()
 

@@ -13,7 +13,7 @@ namespace paceline::runtime {
 
 // A TelemetrySender adds a protocol::Telemetry to a worker's outputs, about once a second and
 // before the worker leaves. The role knows nothing of it. A script fills it through
-// python/paceline/telemetry.py.
+// python/paceline/_step/telemetry.py.
 class TelemetrySender {
  public:
   static constexpr Duration kInterval = std::chrono::milliseconds(900);  // Ticks come each 0.5 s.

@@ -15,8 +15,8 @@ namespace paceline::runtime {
 // Watches the script of this process for core::HangDetector, and carries out its Interrupts.
 //
 // The script may be stuck where no signal reaches it. So a second Python thread, the rescuer, logs
-// the stacks and gives the replica (python/paceline/watchdog.py). If the script holds Python's
-// lock, the rescuer cannot run, and the process ends without it.
+// the stacks and gives the replica (python/paceline/_base/watchdog.py). If the script holds
+// Python's lock, the rescuer cannot run, and the process ends without it.
 //
 // Invariant: after an Interrupt that restarts, no thread but the rescuer returns from mark().
 class Watchdog {

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from paceline import codes, lightning, ray, sim, sync
+    from paceline._adapters.trainer import TrainerCallback
+    from paceline._step.session import Session
     from paceline.notebook import notebook_launcher
     from paceline.script import (
         Optimizer,
@@ -36,9 +38,7 @@ if TYPE_CHECKING:
         steps,
         weight,
     )
-    from paceline.session import Session
-    from paceline.trainer import TrainerCallback
-from paceline import environment
+from paceline._base import environment
 from paceline.errors import (
     Cancelled,
     ContractError,
@@ -86,8 +86,8 @@ __all__ = [
 ]
 
 if environment.settings:
-    importlib.import_module("paceline.generators").seed_alike(environment.settings.seed)
-    importlib.import_module("paceline.trackers").share_one_run(environment.settings)
+    importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
+    importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)
 
 
 def __getattr__(name: str) -> Any:
@@ -95,6 +95,6 @@ def __getattr__(name: str) -> Any:
     if name in ("codes", "lightning", "ray", "sim", "sync"):
         return importlib.import_module(f"paceline.{name}")
     if name in __all__:
-        module = {"Session": "session", "TrainerCallback": "trainer", "notebook_launcher": "notebook"}.get(name, "script")
+        module = {"Session": "_step.session", "TrainerCallback": "_adapters.trainer", "notebook_launcher": "notebook"}.get(name, "script")
         return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))
     raise AttributeError(f"module 'paceline' has no attribute {name!r}")

@@ -14,13 +14,15 @@ from lightning.pytorch.strategies import SingleDeviceStrategy
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat, environment, telemetry
-from paceline.feeder import Feeder, Work, start_lazily
-from paceline.backend import ENDLESS
+from paceline import _compat
+from paceline._adapters.feeder import Feeder, Work, start_lazily
+from paceline._base import environment
+from paceline._base.backend import ENDLESS
+from paceline._data.order import can_share
+from paceline._data.stream import is_stream
+from paceline._step import telemetry
+from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
-from paceline.order import can_share
-from paceline.session import Session, current
-from paceline.stream import is_stream
 
 __all__ = ["Strategy"]
 

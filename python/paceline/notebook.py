@@ -26,7 +26,7 @@ from typing import Any, TypeVar, cast
 import cloudpickle
 
 import paceline
-from paceline import environment
+from paceline._base import environment
 from paceline.errors import Cancelled, Corruption, Error, InvalidArgument, Refused, Unavailable
 
 __all__ = ["notebook_launcher"]

@@ -25,7 +25,8 @@ import ray.train
 from ray import cloudpickle
 
 import paceline
-from paceline import _compat, environment
+from paceline import _compat
+from paceline._base import environment
 from paceline.errors import InvalidArgument
 
 __all__ = ["Trainer", "report"]

@@ -27,13 +27,16 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 import torch
 from torch.utils.data import DataLoader, Dataset
 
-from paceline import environment, saving, telemetry, trackers
+from paceline._adapters import trackers
+from paceline._adapters.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
+from paceline._base import environment
+from paceline._data.generators import seed_apart
+from paceline._data.order import can_share
+from paceline._data.stream import is_reading, is_stream
+from paceline._run import saving
+from paceline._step import telemetry
+from paceline._step.session import Options, current
 from paceline.errors import InvalidArgument, Unavailable
-from paceline.generators import seed_apart
-from paceline.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
-from paceline.order import can_share
-from paceline.session import Options, current
-from paceline.stream import is_reading, is_stream
 
 if TYPE_CHECKING:
     from torch.utils.hooks import RemovableHandle
@@ -320,7 +323,7 @@ def prepare(
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
         session.options = Options(0 if local_steps == "auto" else local_steps, sync, split_batches, loss_reduction, after_refresh)
         if is_trainer:
-            from paceline.trainer import attach
+            from paceline._adapters.trainer import attach
 
             attach(objects[0], session)
         else:

@@ -10,7 +10,7 @@ import pytest
 import torch
 from lightning.pytorch import LightningModule, Trainer
 from lightning.pytorch.callbacks import ModelCheckpoint
-from paceline import environment
+from paceline._base import environment
 from paceline.errors import InvalidArgument
 from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, IterableDataset

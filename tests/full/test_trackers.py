@@ -12,7 +12,7 @@ pytestmark = pytest.mark.full
 
 SCRIPT = """
 import json, os, sys, types
-sys.modules["paceline.generators"] = types.SimpleNamespace(seed_alike=lambda _: None)  # This saves the time to import PyTorch.
+sys.modules["paceline._data.generators"] = types.SimpleNamespace(seed_alike=lambda _: None)  # This saves the time to import PyTorch.
 import paceline
 import mlflow
 

@@ -62,7 +62,7 @@ def fake_run(shares):
 
 
 def train(trainer, session, heard=None, **options):
-    from paceline.trainer import attach
+    from paceline._adapters.trainer import attach
 
     if heard:
         session.recorder.start(heard)
@@ -123,7 +123,7 @@ class Stream(torch.utils.data.IterableDataset):
 
 def test_accelerate_shares_a_stream_and_sets_its_epoch():
     from fake_run import sparse_session
-    from paceline.loops import LoaderLoop
+    from paceline._adapters.loops import LoaderLoop
 
     class Numbers(torch.utils.data.IterableDataset):
         def set_epoch(self, epoch):
@@ -180,7 +180,7 @@ def test_a_trainer_that_skips_steps_evaluates_and_saves_at_the_steps_of_the_run(
 
 def test_a_trainer_saves_once_its_worker_has_become_the_main_one(tmp_path, monkeypatch):
     from fake_run import sparse_session
-    from paceline.environment import Settings
+    from paceline._base.environment import Settings
 
     session = sparse_session(steps=range(12), extra_before=None)
     monkeypatch.setattr(Settings, "is_main_now", property(lambda _: session.progress.step > 7))

@@ -8,10 +8,10 @@ import threading
 
 import conftest
 import torch
-from paceline.backend import Assignment, Part, Pause, Reason
-from paceline.batching import Batching
-from paceline.environment import Settings
-from paceline.session import Session
+from paceline._base.backend import Assignment, Part, Pause, Reason
+from paceline._run.batching import Batching
+from paceline._base.environment import Settings
+from paceline._step.session import Session
 
 
 class FakeRun:
@@ -61,7 +61,7 @@ class FakeRun:
             return Batching.from_json(json.loads(published[0])), limit
 
         monkeypatch.setattr(Session, "_enrollment", publish)
-        monkeypatch.setattr("paceline.session.ask_run", ask_run)
+        monkeypatch.setattr("paceline._step.session.ask_run", ask_run)
 
     def wait(self, is_ready):
         own = torch.get_rng_state()

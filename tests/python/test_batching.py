@@ -8,10 +8,10 @@ import json
 import pytest
 import torch
 from fake_run import FakeRun
-from paceline import rates
+from paceline._run import rates
 from paceline.errors import InvalidArgument
-from paceline.loops import HiddenLoop
-from paceline.memory import is_out_of_memory
+from paceline._adapters.loops import HiddenLoop
+from paceline._step.memory import is_out_of_memory
 from test_session import Experts, Script
 from torch.optim import lr_scheduler
 

@@ -7,7 +7,7 @@ import pytest
 import torch
 from fake_run import Partitions
 from paceline.errors import InvalidArgument
-from paceline.loops import LoaderLoop, OwnDataLoop
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from torch.utils.data import DataLoader
 
 

@@ -9,8 +9,8 @@ import torch
 from torch.optim import lr_scheduler
 from torch.utils import data
 
-from paceline import facts
-from paceline.components import Components
+from paceline._run import facts
+from paceline._state.components import Components
 
 IMAGES = torch.rand(20, 3, 16, 16, generator=torch.Generator().manual_seed(0))
 

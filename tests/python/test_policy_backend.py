@@ -6,12 +6,12 @@ import types
 
 import pytest
 import torch
-from paceline import policy
-from paceline.environment import Settings
+from paceline._run import policy
+from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
-from paceline.server_optimizer import ServerOptimizer
-from paceline.session import Session
-from paceline.updates import warn_of_step_outside_loop
+from paceline._run.server_optimizer import ServerOptimizer
+from paceline._step.session import Session
+from paceline._step.updates import warn_of_step_outside_loop
 
 
 class Library:

@@ -8,11 +8,11 @@ import conftest  # noqa: F401, it finds the package
 import numpy
 import pytest
 import torch
-from paceline import state, tensors
+from paceline._state import state, tensors
 from paceline.errors import InvalidArgument
-from paceline.order import Order
-from paceline.schedules import Schedule
-from paceline.tensors import FlatModel
+from paceline._data.order import Order
+from paceline._state.schedules import Schedule
+from paceline._state.tensors import FlatModel
 from torch import nn
 from torch.optim import lr_scheduler
 

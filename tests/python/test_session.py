@@ -9,11 +9,11 @@ import random
 import pytest
 import torch
 from fake_run import FakeRun, sparse_session
-from paceline import tensors
-from paceline.backend import Assignment, Part
-from paceline.division import Division
+from paceline._state import tensors
+from paceline._base.backend import Assignment, Part
+from paceline._data.division import Division
 from paceline.errors import InvalidArgument
-from paceline.loops import HiddenLoop, LoaderLoop, OwnDataLoop
+from paceline._adapters.loops import HiddenLoop, LoaderLoop, OwnDataLoop
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils.checkpoint import checkpoint

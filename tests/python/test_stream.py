@@ -6,12 +6,14 @@ import random
 import pytest
 import torch
 from fake_run import FakeRun, sparse_session
-from paceline import environment, facts, stream
-from paceline.environment import Settings
+from paceline._base import environment
+from paceline._run import facts
+from paceline._data import stream
+from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
-from paceline.loops import LoaderLoop
+from paceline._adapters.loops import LoaderLoop
 from paceline.script import rank
-from paceline.stream import Stream
+from paceline._data.stream import Stream
 from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 
 

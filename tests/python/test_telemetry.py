@@ -8,8 +8,9 @@ import paceline
 import pytest
 import torch
 from fake_run import FakeRun, Heard, Partitions, sparse_session
-from paceline import telemetry, trackers
-from paceline.loops import LoaderLoop, OwnDataLoop
+from paceline._step import telemetry
+from paceline._adapters import trackers
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from torch.utils.data import DataLoader
 
 

@@ -3,9 +3,9 @@
 import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
-from paceline.components import Components
-from paceline.replica import Progress, Replica
-from paceline.tensors import FlatModel
+from paceline._state.components import Components
+from paceline._state.replica import Progress, Replica
+from paceline._state.tensors import FlatModel
 from torch import nn
 
 

@@ -1,4 +1,4 @@
-// python/paceline/telemetry.py reaches the runtime::TelemetrySender through these functions.
+// python/paceline/_step/telemetry.py reaches the runtime::TelemetrySender through these functions.
 
 #include "paceline/runtime/telemetry.h"
 

@@ -1,4 +1,4 @@
-// python/paceline/watchdog.py reaches the runtime::Watchdog through these functions.
+// python/paceline/_base/watchdog.py reaches the runtime::Watchdog through these functions.
 
 #include "paceline/runtime/watchdog.h"
 

@@ -1,0 +1,1 @@
+"""Connects a script's loop, or a framework's, to the session."""

@@ -1,0 +1,140 @@
+"""What the adapters for Transformers and Lightning share: it feeds a framework's loop from a `Session`."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+from collections.abc import Iterator
+from typing import Any
+
+from torch.utils.data import DataLoader
+
+from paceline import _compat
+from paceline._base import watchdog
+from paceline._base.backend import TRAINING_OVER
+from paceline._base.process import logger
+from paceline._data.division import Pass
+from paceline._data.generators import seed_apart
+from paceline._step.session import Session, Turn
+
+__all__ = ["Feeder", "Work", "start_lazily"]
+
+
+@dataclasses.dataclass
+class Work:
+    """This worker's micro-batches in one turn.
+
+    Attributes
+    ----------
+    window
+        Alone, the framework accumulates so many micro-batches in this step.
+    shares
+        For each micro-batch, the part of the script's micro-batch that it has.
+    """
+
+    turn: Turn
+    passes: list[Pass]
+    batches: list[Any]
+    window: int
+    shares: list[float]
+
+    def factor(self, number: int) -> float:
+        """Returns the factor for a micro-batch's loss that makes this worker's gradient as large as that of the whole window."""
+        total = sum(self.shares)
+        return self.window * self.shares[number] / total if total else 0.0
+
+
+class Feeder:
+    """Hands out a worker's work, epoch by epoch. It leaves out the epochs that the run has left.
+
+    Each epoch has at least one `Work`, which may be a dummy, because frameworks and their callbacks expect a batch.
+    Without a shared `loader`, each worker reads whole windows of its own data, and its epochs are its own.
+    With `is_manual`, the script calls its optimizer after each micro-batch. `accumulation` becomes that of the run.
+    """
+
+    def __init__(
+        self, session: Session, loader: DataLoader[Any] | None, accumulation: int, limit: int | None = None, is_manual: bool = False
+    ) -> None:
+        self.session = session
+        self.accumulation = accumulation
+        self.is_shared = loader is not None
+        if loader is not None:
+            session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
+            self.accumulation = session.division.accumulation
+        elif session.settings.rank:
+            seed_apart(session.settings.rank)
+        else:
+            logger.warning(
+                "paceline: the workers cannot share this data, so each one trains whole batches of what it reads. Give each worker "
+                "other data, for example by adding paceline.rank() to the seed of the samplers"
+            )
+
+    @property
+    def length(self) -> int:
+        """This is `Session.epoch_batches`."""
+        return self.session.epoch_batches
+
+    @property
+    def is_main(self) -> bool:
+        """This worker logs and saves now."""
+        return self.session.settings.is_main_now and not self.session.is_behind
+
+    def is_last(self, turn: Turn) -> bool:
+        """Says whether this is the last step of an epoch or of the training, or comes after it."""
+        session = self.session
+        return _is_added(turn) or turn.index + 1 == session.epoch_steps or turn.step + 1 == session.options.last_step
+
+    def expect(self, scheduler: object, interval: str) -> None:
+        """The framework steps this scheduler after each "step" or "epoch". This joins the run."""
+        for each in self.session.replica.schedules:
+            if each.scheduler is scheduler:
+                each.expect(interval)
+
+    def begin_epoch(self) -> None:
+        """Waits for the first turn of the next epoch. Afterwards `session.epoch` is the true one."""
+        session = self.session
+        if not self.is_shared:
+            if session.epoch < 0:
+                session.begin_epoch()
+            return
+        while True:
+            run_epoch = 0 if session.run_epoch == TRAINING_OVER else session.run_epoch
+            session.begin_epoch(max(session.epoch + 1, session.progress.epoch, run_epoch))
+            if session.await_turn() or not session.is_behind:
+                break
+
+    def next_work(self, own_data: Iterator[Any]) -> Work | None:
+        """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
+
+        It reads `own_data` only if no loader is shared.
+        """
+        session = self.session
+        if self.is_shared:
+            if (turn := session.next_turn(or_dummy=True)) is None:
+                return None
+            window = self.accumulation if _is_added(turn) else min(self.accumulation, self.length - turn.index * self.accumulation)
+            return Work(turn, turn.passes, [session.read(each) for each in turn.passes], window, [each.weight for each in turn.passes])
+        batches = list(itertools.islice(watchdog.watched(own_data), self.accumulation))
+        if not batches or not (turn := session.next_turn(or_dummy=True)):
+            return None
+        passes = [Pass(None, turn.weight, number == len(batches), turn.passes[-1].updates) for number in range(1, len(batches) + 1)]
+        return Work(turn, passes, batches, len(batches), [1.0] * len(batches))
+
+
+def _is_added(turn: Turn) -> bool:
+    """Says whether this is a dummy or an extra turn, which has no window of its own."""
+    return turn.assignment is None or turn.assignment.is_extra
+
+
+def start_lazily(loader: DataLoader[Any], skips_first: bool = False) -> None:
+    """Makes `iter(loader)` do nothing until the first batch is read.
+
+    A framework calls `iter` on a loader that the session reads instead. That must start no processes, and draw no random numbers.
+    With `skips_first` the first loop is empty, because Lightning reads a batch of a stream ahead.
+    """
+    start, loops = type(loader).__iter__, itertools.count(not skips_first)
+
+    def batches(self: DataLoader[Any]) -> Iterator[Any]:
+        yield from start(self)
+
+    _compat.override(loader, "__iter__", lambda self: batches(self) if next(loops) else iter(()))

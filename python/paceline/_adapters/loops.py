@@ -1,0 +1,307 @@
+"""The adapters for a script that has its own loop."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import dataclasses
+import threading
+from collections.abc import Callable, Generator, Iterator
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader
+
+from paceline import _compat
+from paceline._base import watchdog
+from paceline._base.process import logger
+from paceline._data import stream
+from paceline._data.generators import mix_seed, seed_all
+from paceline._data.reader import are_equal
+from paceline._step.session import Pass, Session, Turn
+from paceline.errors import InvalidArgument
+
+__all__ = ["EpochLoop", "HiddenLoop", "LoaderLoop", "OwnDataLoop"]
+
+_MAX_DUMMIES = 256  # The other workers wait while a worker that has joined counts up to them.
+
+
+class EpochLoop:
+    """What the loops over a shared loader have in common."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._loop: object = None  # This marks the newest loop. Python may close an older one late.
+        self._first_turn: Turn | None = None
+        self._next_epoch: int | None = None
+        self._skipped = 0  # `enter` has left out so many epochs since the last loop.
+        self._error: BaseException | None = None  # The next loop raises it.
+
+    def enter(self, epoch: int) -> int:
+        """Returns the first epoch from this one on that the run has not left. The next loop trains it."""
+        session = self._session
+        if not session.has_joined and not session.stream:  # Joining reads from a stream, which the script may have to set up first.
+            self._begin(epoch)
+        while session.is_behind and not session.is_done:
+            self._look_at(session.run_epoch)
+        self._next_epoch = max(epoch, session.progress.epoch)
+        self._skipped += self._next_epoch - epoch
+        return self._next_epoch
+
+    def _look_at(self, epoch: int) -> None:
+        if self._session.stream:  # The script has not called `set_epoch` yet.
+            self._session.begin_epoch(epoch)
+            self._session.await_turn()
+        else:
+            self._begin(epoch)
+
+    def _begin(self, epoch: int | None = None) -> Turn | None:
+        """Begins an epoch, and returns its first turn. If the script has only looked at that turn, it comes again."""
+        session = self._session
+        if error := self._error:
+            self._error = None
+            raise error
+        epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
+        if not self._is_looking() or epoch not in (None, session.epoch):
+            if not session.is_awaited or epoch != session.epoch:
+                session.begin_epoch(epoch)
+            self._first_turn = session.next_turn(or_dummy=True)
+        return self._first_turn
+
+    def _is_looking(self) -> bool:
+        """The script has an epoch's first turn and has not trained on it, as after `next(iter(loader))`."""
+        return self._first_turn is not None and self._first_turn is self._session.turn and not self._session.has_trained
+
+
+class LoaderLoop(EpochLoop):
+    """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
+
+    def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
+        super().__init__(session)
+        inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
+        session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation)
+        self._accumulation = accumulation
+        if (run := session.run_batching) and not session.stream:  # Scripts compute schedules and the end of an epoch from the length.
+            own, length = len(loader), run.length if run.accumulation == accumulation else session.epoch_steps * accumulation
+            _compat.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own)
+        whole = type(loader).__iter__
+        parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
+        # Without gradients the script evaluates on its training data, and needs all of it.
+        _compat.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
+
+    def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
+        """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
+        from accelerate.utils import send_to_device
+
+        session, last, passes_left = self._session, None, 0
+        device = loader.device if hasattr(loader, "device") else loader.state.device  # The loader of a stream has none.
+        loader.begin()
+        if session.stream:
+            loader.set_epoch(loader.iteration + self._skipped)
+            self._skipped = 0
+        try:
+            with contextlib.closing(self._batches()) as batches:
+                for batch in batches:
+                    turn = session.turn
+                    assert turn
+                    if turn is not last:
+                        last, passes_left = turn, len(turn.passes)
+                    passes_left -= 1
+                    ends_early = turn.index + 1 >= session.epoch_steps or len(turn.passes) != self._accumulation
+                    loader.end_of_dataloader = ends_early and passes_left == 0
+                    yield batch if device is None else send_to_device(batch, device)
+            loader.iteration += session.stream is not None
+        finally:
+            loader.end()
+
+    def _batches(self) -> Generator[Any, None, None]:
+        session = self._session
+        loop = self._loop = object()
+        try:
+            for turn in self._turns():
+                for each in turn.passes:
+                    batch = session.read(each)
+                    session.begin_pass(each)
+                    yield batch
+                    if self._loop is not loop:
+                        return
+        except GeneratorExit:
+            # An exception in the loop's body comes here too. So a turn that is half trained stays open.
+            is_whole = session.turn is not None and (session.turn.has_updated or not session.has_trained)
+            if self._loop is loop and is_whole and not self._is_looking():
+                try:
+                    session.leave_epoch()
+                except BaseException as error:  # Python would ignore it here.
+                    self._error = error
+            raise
+
+    def _turns(self) -> Iterator[Turn]:
+        count, turn = 0, self._begin()
+        while turn:
+            if missed := self._missed_batches(turn, count):
+                turn = self._session.dummy_turn(min(missed, self._accumulation))
+            yield turn
+            count, turn = count + len(turn.passes), self._session.next_turn()
+
+    def _missed_batches(self, turn: Turn, count: int) -> int:
+        """A script may count batches to accumulate their gradients. Returns how many dummies put its count right before this turn."""
+        progress, accumulation = self._session.progress, self._accumulation
+        window = progress.period * accumulation
+        if turn.assignment is None or turn.assignment.mode in ("whole", "coded"):
+            return 0
+        if turn.assignment.is_extra:  # The script must step after its last batch.
+            return -(count + len(turn.passes)) % (window or accumulation)
+        missed = turn.index * accumulation - count
+        if not window:
+            return max(0, min(missed, progress.open_steps * accumulation))
+        # A script finds the end of a short last window by comparing its count with len(loader).
+        return missed if self._session.epoch_batches % window and 0 < missed <= _MAX_DUMMIES else missed % window
+
+
+class HiddenLoop(EpochLoop):
+    """Serves as the sampler of a loader whose loop is out of sight. Something may read ahead of the training.
+
+    The oldest batch that was read is trained when the next one is asked for after a backward pass. Batches that are read ahead are
+    guesses. If one is wrong, the script gets it in a dummy turn, and the right one is read again.
+    """
+
+    def __init__(self, session: Session, loader: DataLoader[Any]) -> None:
+        self._whole: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
+        super().__init__(session)
+        session.use_loader(_compat.with_sampler(loader, self._whole), is_hidden=True)
+        self._given: collections.deque[Any] = collections.deque()  # These batches are read, and not trained.
+        self._is_read_out = False
+        self._thread = threading.current_thread()
+        session.on_update = self._on_update
+        _compat.set_sampler(loader, self)
+        start = type(loader).__iter__
+        _compat.override(loader, "__iter__", lambda own: watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own))
+
+    def __len__(self) -> int:
+        return len(self._whole)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._whole, name)  # Scripts ask for `batch_size` or call `set_epoch`.
+
+    def __iter__(self) -> Iterator[Any]:
+        session = self._session
+        if not session.components.models or not torch.is_grad_enabled():
+            yield from self._whole
+            return
+        if threading.current_thread() is not self._thread:
+            raise InvalidArgument("another thread reads the shared loader", "read it in the training loop, and raise its num_workers")
+        loop = self._loop = object()
+        given = self._given = collections.deque()
+        self._is_read_out = False
+        guesses: Iterator[Pass] = iter(())
+        for wanted in self._passes():
+            before = session.gradients.backward_passes
+            while not given or not (session.turn is None or session.turn.has_updated or session.gradients.backward_passes > before):
+                if any(are_equal(each, wanted.indices) for each in given):
+                    given.append(next(guesses, wanted).indices)
+                else:
+                    given.append(wanted.indices)
+                    guesses = session.passes_after(wanted)
+                yield given[-1]
+                if self._loop is not loop:
+                    return
+            given.popleft()
+        if given:
+            self._is_read_out = True
+            session.begin_pass(session.dummy_turn().passes[0])
+
+    def _passes(self) -> Iterator[Pass]:
+        """Begins a pass or a dummy for each batch that the script trains. Yields the pass that the run waits for."""
+        session = self._session
+        turn = self._begin()
+        while turn:
+            while self._given and not are_equal(self._given[0], turn.passes[0].indices):
+                session.begin_pass(session.dummy_turn().passes[0])
+                yield turn.passes[0]
+                session.next_turn()
+            for each in turn.passes:
+                if self._given and not are_equal(self._given[0], each.indices):
+                    raise InvalidArgument("the batches of a step were read in another order", "give the loader to paceline.prepare()")
+                session.begin_pass(each)
+                yield each
+            turn = session.next_turn()
+
+    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
+        """After the end of the epoch nothing is read, so only the optimizer shows when the last dummy is over."""
+        if is_after and self._is_read_out and optimizer is self._session.components.optimizers[-1]:
+            self._given.popleft()
+            if not self._given:
+                self._is_read_out = False
+                self._session.end_turn()
+        return True
+
+
+class OwnDataLoop:
+    """Follows a script that draws its own data. A turn ends with the step of its last optimizer."""
+
+    def __init__(self, session: Session, accumulation: int) -> None:
+        self._session = session
+        self._is_stale = False  # The gradient belongs to a model that the run has replaced.
+        self._draws = 0  # The script has drawn so many batches in this turn.
+        session.division = dataclasses.replace(session.division, accumulation=accumulation)
+        session.on_update = self._on_update
+
+    def batch_size(self, whole: int) -> int:
+        """Returns this worker's part of a batch."""
+        session = self._session
+        if torch.is_inference_mode_enabled():  # The script evaluates. The run could not write into tensors that are made now.
+            return whole
+        if not session.has_joined:
+            session.use_own_data(whole)
+            self._begin()
+        if torch.is_grad_enabled():
+            self._seed_draw()
+            session.recorder.follows_step = False
+        assert session.turn
+        division = session.division
+        if run := session.run_batching:
+            whole = max(1, whole * run.samples // session.own_batching.samples)
+        parts = session.turn.assignment.parts if session.turn.assignment else []
+        size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in parts)
+        return min(whole, max(size, division.least), session.cutter.limit or whole)
+
+    def _seed_draw(self) -> None:
+        """Under a gradient code, all workers of a partition must draw the same batch, whatever one of them has drawn since its step."""
+        session = self._session
+        if session.turn and session.turn.passes[0].seed is not None and session.gradients.backward_passes >= session.division.accumulation:
+            self._next_turn()  # A GradScaler has left out the optimizer's step.
+        if session.turn and (seed := session.turn.passes[0].seed) is not None:
+            self._draws += 1
+            seed_all(mix_seed(seed, self._draws))
+
+    def _begin(self) -> None:
+        session = self._session
+        if session.settings.rank == 0 and not session.division.batch_size:
+            logger.warning(
+                "paceline: no loader is shared, so each worker trains whole batches of its own. The global random generators differ "
+                "between the workers. Add paceline.rank() to the seed of others. To split batches, draw paceline.batch_size(n) samples"
+            )
+        session.begin_epoch()
+        self._next_turn()
+        for schedule in session.replica.schedules if session.division.batch_size else ():
+            schedule.complete_step()
+
+    def _next_turn(self) -> None:
+        session = self._session
+        turn = session.next_turn() or session.dummy_turn()
+        self._draws = 0
+        session.begin_pass(turn.passes[0])
+        session.gradients.deferred = session.division.accumulation - 1
+
+    def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
+        session = self._session
+        if not session.has_joined:
+            self._begin()
+            self._is_stale = session.restores > 0
+        if is_after and optimizer is session.components.optimizers[-1]:
+            if not self._is_stale:
+                self._next_turn()
+                session.recorder.follows_step = True
+            self._is_stale = False
+        return not self._is_stale

@@ -1,0 +1,357 @@
+"""Makes Hugging Face's `Trainer` a worker of a run."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import torch
+import transformers
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader
+from transformers import Trainer, TrainerControl, TrainerState, TrainingArguments
+from transformers.trainer_utils import TrainOutput
+
+from paceline import _compat
+from paceline._adapters.feeder import Feeder, Work, start_lazily
+from paceline._base import environment
+from paceline._base.environment import Settings
+from paceline._data.order import can_share
+from paceline._step import telemetry
+from paceline._step.session import Session, current
+from paceline.errors import InvalidArgument
+
+__all__ = ["TrainerCallback", "attach"]
+
+_Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]
+_TIMINGS = ("_runtime", "_per_second", "_time")  # The metrics of an evaluation that end like this say nothing about the model.
+
+
+class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unused-ignore]
+    """Makes a `transformers.Trainer` a worker of `paceline run`, as `paceline.prepare(trainer)` does. Without a run it does nothing.
+
+    The workers divide the micro-batches of each optimizer step, and weight their gradients by tokens. Only the parameters that train
+    travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log and the checkpoints are those of the run.
+    With exact steps the logged loss is that of the whole batch. Otherwise it is that of the main worker's parts. `total_flos`,
+    `num_input_tokens_seen` and the training metrics that a subclass adds count only the main worker's parts.
+
+    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics of each evaluation.
+
+    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, every
+    machine needs the checkpoint.
+
+    The main worker logs, evaluates and saves. On the other workers `train()` raises `SystemExit(0)` at its end, so a later
+    `save_pretrained()` or `push_to_hub()` runs once.
+
+    Raises
+    ------
+    InvalidArgument
+        The `Trainer` uses `auto_find_batch_size`, DeepSpeed or FSDP, or trains a second time.
+
+    Examples
+    --------
+    `trainer = Trainer(model, args, train_dataset=data, callbacks=[paceline.TrainerCallback()])`
+    """
+
+    def on_init_end(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
+        if environment.settings:  # A callback does not get its trainer.
+            attach(next(each for each in _compat.find_instances(Trainer) if getattr(each, "state", None) is state), current())
+
+    def on_train_begin(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
+        if environment.settings and not current().components.models:
+            raise InvalidArgument("paceline.TrainerCallback was added after the Trainer was made", "call paceline.prepare(trainer) instead")
+
+
+def attach(trainer: Trainer, session: Session) -> None:
+    """Overrides the trainer's methods, so that it trains what the session says. A second call does nothing."""
+    args = trainer.args
+    if args.auto_find_batch_size:
+        raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")
+    if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
+        raise InvalidArgument("each worker needs the whole model", "leave the options deepspeed and fsdp out")
+    if not isinstance(getattr(getattr(trainer.train, "func", None), "__self__", None), _Training):
+        _Training(trainer, session)
+
+
+class _OtherProcess:
+    """Tells the `Trainer` that it is not the main process. Then it starts no trackers, shows no progress bar and writes no files.
+
+    It writes files once this worker has become the main one. Trackers and progress bars cannot begin in the middle of the training.
+    """
+
+    def __init__(self, state: object, settings: Settings) -> None:
+        self._state, self._settings = state, settings
+
+    @property
+    def process_index(self) -> int:
+        return 0 if self._settings.is_main_now else max(1, self._settings.rank)
+
+    local_process_index = process_index
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):  # copy and pickle ask before `_state` exists.
+            raise AttributeError(name)
+        return getattr(self._state, name)
+
+
+@dataclasses.dataclass
+class _Mean:
+    total: float = 0.0
+    count: int = 0
+
+
+class _Loss:
+    """Scales the losses of a worker's micro-batches, and keeps the mean loss of the steps that this worker has made."""
+
+    def __init__(self, trainer: Trainer, session: Session) -> None:
+        self._trainer, self._session = trainer, session
+        self._means = {"loss": _Mean(), "train_loss": _Mean()}
+        self._factor = 1.0
+        self._sum = 0.0  # This is the loss of the open step, as far as it is known.
+        self._rate: object = None  # The open step has this learning rate.
+        self._shared: torch.Tensor | None = None  # This float travels with the gradient.
+
+    def train(self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]) -> torch.Tensor:
+        """Runs the forward and backward pass of one micro-batch. `items` counts the tokens of all that this worker has in the step.
+
+        The backward pass multiplies the loss by a factor, and the loss gets a count that has the same factor. So the gradient is right
+        whether the loss divides by that count, by the accumulation steps or by nothing.
+        """
+        trainer, session, assignment = self._trainer, self._session, work.turn.assignment
+        self._factor, self._shared = work.factor(number), None
+        self._sum = self._sum if number else 0.0
+        self._rate = session.components.optimizers[0].param_groups[0].get("lr")
+        session.begin_pass(work.passes[number])
+        if work.passes[number].exchanges:
+            is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
+            session.weigh(float(items.sum()) if is_token_mean and items is not None else sum(work.shares))
+            if assignment and assignment.exchange:
+                self._shared = assignment.exchange.vector[len(session.replica.model.names)]
+        trainer.current_gradient_accumulation_steps = work.window
+        return step(work.batches[number], None if items is None else items.clamp(min=1) * (self._factor or 1.0))
+
+    def backward(self, usual: Callable[..., None], loss: torch.Tensor, **options: Any) -> None:
+        if self._factor:
+            self._sum += loss.item() * self._factor
+        if self._shared is not None:
+            self._shared.fill_(self._sum)
+        usual(loss * self._factor, **options)
+        if self._shared is not None and not self._session.gradients.is_void:
+            self._sum = self._shared.item()
+
+    def end_step(self, work: Work) -> None:
+        """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""
+        if not work.turn.counts or (self._shared is None and not any(work.shares)):
+            return
+        recorder = self._session.recorder
+        recorder.log(telemetry.usable({"loss": self._sum, "learning_rate": self._rate}), sum(map(recorder.samples_of, work.passes)))
+        if self._session.gradients.is_void:
+            return
+        if abs(self._sum) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
+            for mean in self._means.values():
+                mean.total += self._sum
+                mean.count += 1
+
+    def log(self, usual: Callable[..., None], logs: dict[str, float], *args: Any, **kwargs: Any) -> None:
+        """The `Trainer` would divide this worker's losses by the steps of all workers."""
+        for name in self._means.keys() & logs.keys():
+            mean, self._means[name] = self._means[name], _Mean()
+            logs[name] = mean.total / mean.count if mean.count else float("nan")
+            if name == "loss" and not mean.count:  # This worker has sat out.
+                del logs[name]
+        evaluated = {name: value for name, value in logs.items() if name.startswith(("eval_", "test_")) and not name.endswith(_TIMINGS)}
+        self._session.recorder.log(telemetry.usable(evaluated))
+        usual(logs, *args, **kwargs)
+
+
+class _Training:
+    """Steers one `Trainer.train()` through the methods that a subclass would override. Each gets the usual method first."""
+
+    _feeder: Feeder
+    _loader: DataLoader[Any]
+
+    def __init__(self, trainer: Trainer, session: Session) -> None:
+        self._trainer, self._session = trainer, session
+        self._loss = _Loss(trainer, session)
+        self._work: Work | None = None
+        self._calls = 0  # The Trainer has called training_step so often for this work.
+        self._is_in_epoch = False
+        self._steps_in_epoch = 1
+        self._shown = 0  # The callbacks have seen this step.
+        self._deferred = TrainerControl()  # The callbacks have asked for this, and it waits for the end of the epoch.
+        overrides: list[tuple[object, Callable[..., Any]]] = [
+            *((trainer, each) for each in (self.train, self.set_initial_training_values, self.create_optimizer)),
+            *((trainer, each) for each in (self.get_batch_samples, self.training_step, self._loss.log)),
+            *((trainer.callback_handler, each) for each in (self.on_train_begin, self.on_step_end, self.on_epoch_end)),
+            (trainer.accelerator, self._loss.backward),
+        ]
+        for owner, method in overrides:
+            setattr(owner, method.__name__, functools.partial(method, getattr(owner, method.__name__)))
+        trainer.args.ignore_data_skip = True  # The session finds its place in a resumed epoch.
+        if not session.settings.is_main_now:
+            trainer.args.distributed_state = _OtherProcess(trainer.args.distributed_state, session.settings)
+            trainer.state.is_world_process_zero = trainer.state.is_local_process_zero = False
+
+    # ---- methods of the Trainer ----
+
+    def train(self, usual: Callable[..., TrainOutput], *args: Any, **kwargs: Any) -> TrainOutput:
+        if self._session.has_joined:
+            raise InvalidArgument("the script calls train() a second time", "start a run for each train()")
+        output = usual(*args, **kwargs)
+        if not self._session.settings.is_main_now:
+            raise SystemExit(0)
+        return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
+
+    def set_initial_training_values(self, usual: Callable[..., Any], args: TrainingArguments, loader: DataLoader[Any]) -> tuple[int, ...]:
+        """The Trainer's loop over an epoch gets no limit, because the run may add steps. `get_batch_samples` ends it."""
+        epochs, self._steps_in_epoch, examples, samples, batch_size, _, max_steps = usual(args, loader)
+        session, inner = self._session, getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
+        self._loader = loader
+        self._feeder = Feeder(session, inner if can_share(inner) else None, args.gradient_accumulation_steps)
+        if self._feeder.is_shared:
+            start_lazily(inner)
+            # Trainers that generate their samples count their micro-batches, and compare the samples of a step.
+            if hasattr(args, "num_generations") or session.own_batching.batch_size > args.train_batch_size:
+                session.division = dataclasses.replace(session.division, batch_size=0, keeps_passes=True)
+        if run := session.run_batching:
+            max_steps = run.last_step
+            if not session.stream:
+                self._steps_in_epoch, epochs = session.epoch_steps, -(-max_steps // session.epoch_steps)
+        session.options.last_step = max_steps
+        session.options.optimizer_settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
+        return epochs, sys.maxsize, examples, samples, batch_size, sys.maxsize, max_steps
+
+    def create_optimizer(self, usual: Callable[..., Optimizer], *args: Any, **kwargs: Any) -> Optimizer:
+        """The session must wrap `step` before Accelerate does. With float16, Accelerate puts back the `step` that it has found."""
+        result = usual(*args, **kwargs)
+        self._session.add(self._trainer.optimizer)
+        return result
+
+    def get_batch_samples(self, usual: Callable[..., Any], own_data: Iterator[Any], _: int, device: torch.device) -> tuple[list[Any], Any]:
+        trainer, feeder = self._trainer, self._feeder
+        if not self._is_in_epoch:
+            self._begin_epoch()
+        self._work = work = feeder.next_work(own_data)
+        self._calls = 0
+        if work is None:
+            trainer.control.should_epoch_stop = True
+            return [], None
+        trainer.state.global_step = self._session.progress.step
+        work.batches, items = usual(iter(work.batches), len(work.batches), device)
+        if items is None and type(trainer).compute_loss is Trainer.compute_loss:
+            self._share_by_tokens(work)
+        # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
+        empty = dict.fromkeys([getattr(trainer.model, "main_input_name", "input_ids"), "attention_mask"], torch.zeros(0))
+        calls = trainer.args.gradient_accumulation_steps
+        return (work.batches + [empty] * calls)[:calls], None if items is None else torch.as_tensor(items)
+
+    def training_step(
+        self, usual: Callable[..., torch.Tensor], model: torch.nn.Module, _: object, items: torch.Tensor | None
+    ) -> torch.Tensor:
+        """The last call also trains the micro-batches that have no call of their own."""
+        assert self._work
+        first, self._calls = self._calls, self._calls + 1
+        numbers = range(len(self._work.batches))[
+            first : None if self._calls == self._trainer.args.gradient_accumulation_steps else self._calls
+        ]
+        total = torch.zeros((), device=self._trainer.args.device)
+        for number in numbers:
+            total += self._loss.train(self._work, number, items, functools.partial(usual, model))
+        return total
+
+    # ---- events of the Trainer's callbacks ----
+
+    def on_train_begin(self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
+        trainer, session = self._trainer, self._session
+        session.add(trainer.model, trainer.optimizer, trainer.lr_scheduler, *filter(None, [trainer.accelerator.scaler]))
+        session.start_at(state.global_step)
+        self._shown = state.global_step
+        return usual(args, state, control)
+
+    def on_step_end(self, _: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
+        assert self._work
+        work = self._work
+        self._loss.end_step(work)
+        self._session.end_turn()
+        control = self._show_step(control)
+        if self._feeder.is_last(work.turn):  # The model gets the steps of all workers before the Trainer evaluates and saves it.
+            _add_requests(self._deferred, control)
+            control.should_log = control.should_evaluate = control.should_save = control.should_training_stop = False
+        return self._hold_back(control)
+
+    def on_epoch_end(self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
+        session = self._session
+        _add_requests(control, self._deferred)
+        self._deferred, self._is_in_epoch = TrainerControl(), False
+        if self._feeder.is_shared or control.should_training_stop:
+            session.leave_epoch()
+        control = usual(args, state, self._show_step(control))
+        control.should_training_stop |= session.is_done or (self._feeder.is_shared and session.epoch + 1 >= state.num_train_epochs)
+        return self._hold_back(control)
+
+    # ---- private ----
+
+    def _begin_epoch(self) -> None:
+        session, set_epoch = self._session, getattr(self._loader, "set_epoch", None) if self._feeder.is_shared else None
+        self._is_in_epoch = True
+        if is_first := not session.has_joined:
+            if set_epoch:  # The Trainer counts its epochs from 0, also after a checkpoint.
+                set_epoch(session.progress.epoch)
+            self._feeder.expect(self._trainer.lr_scheduler, "epoch" if self._follows_metric() else "step")
+        self._feeder.begin_epoch()
+        if is_first and session.restores:  # An earlier process has evaluated and saved up to here.
+            self._shown = session.progress.step - 1
+        if set_epoch:
+            set_epoch(session.epoch)
+
+    def _share_by_tokens(self, work: Work) -> None:
+        """The model takes the mean over the tokens of each micro-batch. So a part of a micro-batch counts by its share of these tokens."""
+        model = self._trainer.model
+        for number, (one, batch) in enumerate(zip(work.passes, work.batches)):
+            if one.weight and (work.window == 1 or one.whole) and (own := _count_tokens(model, batch)) is not None:
+                whole = 1 if work.window == 1 else _count_tokens(model, self._read(one.whole))
+                work.shares[number] = own / (whole or 1)
+
+    def _read(self, indices: Any) -> Any:
+        stream, loader = self._session.stream, self._loader
+        return stream.read(indices) if stream else loader.collate_fn([loader.dataset[each] for each in indices])
+
+    def _show_step(self, control: TrainerControl) -> TrainerControl:
+        """Puts the run's step into the state, and tells the callbacks if the step is new. What was due in skipped steps is due now."""
+        args, state, progress, feeder = self._trainer.args, self._trainer.state, self._session.progress, self._feeder
+        for state.global_step in range(self._shown + 1, progress.step) if feeder.is_main else ():  # noqa: B020
+            transformers.DefaultFlowCallback().on_step_end(args, state, control)
+        state.global_step, state.epoch = progress.step, progress.step / self._steps_in_epoch
+        if feeder.is_shared:
+            length = self._steps_in_epoch * feeder.accumulation if self._session.stream else feeder.length
+            state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length)
+        is_new, self._shown = progress.step > self._shown, progress.step
+        return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control
+
+    def _hold_back(self, control: TrainerControl) -> TrainerControl:
+        if not self._feeder.is_main:
+            control.should_log = control.should_save = False
+            control.should_evaluate &= self._follows_metric()
+        return control
+
+    def _follows_metric(self) -> bool:
+        """The scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""
+        kinds = (torch.optim.lr_scheduler.ReduceLROnPlateau, transformers.optimization.GreedyLR)
+        return isinstance(self._trainer.lr_scheduler, kinds)
+
+
+def _count_tokens(model: Any, batch: Mapping[str, Any]) -> int | None:
+    """Returns how many labels the model predicts, or None if the batch has no tensor of labels."""
+    labels = batch.get("labels")
+    if not isinstance(labels, torch.Tensor):
+        return None
+    is_causal = hasattr(model, "can_generate") and model.can_generate() and not getattr(model.config, "is_encoder_decoder", False)
+    return int(batch.get("shift_labels", labels[..., 1:] if is_causal else labels).ne(-100).sum())
+
+
+def _add_requests(target: TrainerControl, source: TrainerControl) -> None:
+    for name in ("should_log", "should_evaluate", "should_save", "should_training_stop"):
+        setattr(target, name, getattr(target, name) or getattr(source, name))

@@ -1,0 +1,1 @@
+"""The worker's process, its settings, and the interface of a back end."""

@@ -1,0 +1,137 @@
+"""What `paceline run` tells a script, the worker's library, and the program. This module does not need PyTorch."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import dataclasses
+import functools
+import json
+import os
+import pathlib
+import shutil
+import stat
+import sys
+from collections.abc import Callable
+from typing import Any, cast
+
+from paceline.errors import InvalidArgument, NotFound, Unavailable
+
+__all__ = ["Settings", "Signatures", "ask_for_status", "declare", "follow_main_worker", "library", "program", "settings", "variables"]
+
+Signatures = dict[str, tuple[type | None, list[type]]]
+
+# Ray or a notebook may run in a job of a scheduler. `paceline run` would then believe that the scheduler has started it.
+_SCHEDULER_VARIABLES = {"RANK", "WORLD_SIZE", "TORCHELASTIC_RUN_ID", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
+_SCHEDULER_VARIABLES |= {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES"}
+
+
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    """The run's settings for one worker."""
+
+    from_agent: int = -1  # These two are descriptors of pipes.
+    to_agent: int = -1
+    rank: int = 0
+    size: int = 1
+    seed: int = 1
+    local: int = 0  # This is the worker's number on its machine.
+    local_steps: int = 0  # With 0 the run chooses.
+    split_batches: str = "auto"  # It is "off" also if the user has named a policy without "on".
+    code: str = ""
+    accept_difference: str = ""  # Commas separate the topics.
+    run_id: str = ""  # It stays the same when the run resumes or gets another leader.
+    folder: str = ""
+    link: str = ""  # It leads to the folder even after somebody has moved the folder.
+    status: str = ""  # The machine keeps the run's status in this file.
+    is_main: bool | None = None  # The worker was the main one when it started. None leaves that to rank 0.
+
+    @property
+    def is_main_now(self) -> bool:
+        """This worker prints and saves. If the main worker's machine is lost, the run chooses another one."""
+        if _ask_is_main and self is settings and (answer := _ask_is_main()) >= 0:
+            return answer == 1
+        return self.rank == 0 if self.is_main is None else self.is_main
+
+    def folder_now(self) -> str:
+        """Returns the place of the run's folder, which somebody may have moved."""
+        return os.path.realpath(self.link) if os.path.isdir(self.link) else self.folder
+
+    @classmethod
+    def parse(cls, text: str) -> Settings:
+        """Reads the JSON of PACELINE_WORKER."""
+        try:
+            values = json.loads(text)
+            if "pipes" in values:
+                values["from_agent"] = _pipe(values["from_agent"], values["pipes"][0], os.O_RDONLY)
+                values["to_agent"] = _pipe(values["to_agent"], values["pipes"][1], os.O_WRONLY)
+            return cls(**{each.name: values[each.name] for each in dataclasses.fields(cls) if each.name in values})
+        except (ValueError, TypeError):
+            raise InvalidArgument(
+                f"PACELINE_WORKER is {text!r:.80}", "use the `paceline` program of the same version as this package"
+            ) from None
+
+
+def _pipe(descriptor: int, path: str, mode: int) -> int:
+    """Returns a descriptor of the agent's pipe. A wrapper such as `conda run` closes the inherited one."""
+    with contextlib.suppress(OSError):
+        if stat.S_ISFIFO(os.fstat(descriptor).st_mode):
+            return descriptor
+    try:
+        return os.open(path, mode)
+    except OSError as error:
+        raise Unavailable(
+            f"the program that has started Python has closed the pipes to `paceline run`, and {path} cannot be opened: {error.strerror}",
+            "put that program first, and `paceline run` after it",
+        ) from None
+
+
+# The variable is removed, so that child processes do not act as workers.
+_text = os.environ.pop("PACELINE_WORKER", "")
+settings: Settings | None = Settings.parse(_text) if _text else None
+_ask_is_main: Callable[[], int] | None = None
+
+
+def follow_main_worker() -> None:
+    """The worker has joined its run, so the library knows from now on whether it is the main one."""
+    global _ask_is_main
+    _ask_is_main = library().paceline_is_main
+
+
+def program() -> str:
+    """Returns the path of the program `paceline` that belongs to this package, in a wheel or in a build tree."""
+    package = pathlib.Path(__file__).parents[1]
+    path = shutil.which("paceline", path=os.pathsep.join(map(str, [package / "bin", package.parent.parent / "bin", *os.get_exec_path()])))
+    if path is None:
+        raise NotFound(f"the package in {package} has no program `paceline`", "install Paceline's wheel")
+    return path
+
+
+def variables(**more: str) -> dict[str, str]:
+    """Returns the environment in which the program starts a run of its own, with this same Python."""
+    kept = {name: value for name, value in os.environ.items() if name not in _SCHEDULER_VARIABLES}
+    return kept | {"PACELINE_PYTHON": sys.executable} | more
+
+
+@functools.cache
+def library() -> ctypes.CDLL:
+    """Loads the worker's library."""
+    return ctypes.CDLL(str(pathlib.Path(__file__).parents[1] / "libpaceline_worker.so"))
+
+
+def declare(prefix: str, signatures: Signatures) -> ctypes.CDLL:
+    """Gives these functions of the library their types of result and arguments, and returns the library."""
+    for name, (result, arguments) in signatures.items():
+        function = getattr(library(), f"{prefix}_{name}")
+        function.restype, function.argtypes = result, arguments
+    return library()
+
+
+def ask_for_status(run: Settings) -> dict[str, Any]:
+    """Returns what `paceline status --json` prints."""
+    ask = library().paceline_status
+    ask.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t]
+    text = ctypes.create_string_buffer(1 << 20)
+    if ask(os.fsencode(run.status), text, len(text)):
+        raise Unavailable(text.value.decode(errors="replace"))
+    return cast("dict[str, Any]", json.loads(text.value))

@@ -1,0 +1,85 @@
+"""Tells the run when the script waits for its loader, and rescues a script that hangs. paceline/runtime/watchdog.h explains it."""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from ctypes import c_int
+from typing import TypeVar
+
+from paceline._base.environment import Settings, Signatures, declare
+
+__all__ = ["loading", "start", "watched"]
+
+T = TypeVar("T")
+
+_SIGNATURES: Signatures = {
+    "mark": (c_int, [c_int]),
+    "stack_signal": (c_int, []),
+    "await_interrupt": (c_int, []),
+    "stacks_are_logged": (None, []),
+    "release": (None, []),
+}
+_LOADING = 1  # This is in protocol::Activity::Kind.
+
+_mark: Callable[[int], int] | None = None  # It is None outside a worker's own process.
+
+
+@contextlib.contextmanager
+def loading() -> Iterator[None]:
+    """Marks the wait for one batch on the script's thread. A nested block begins the wait anew."""
+    if (mark := _mark) is None:
+        yield
+        return
+    before = mark(_LOADING)
+    try:
+        yield
+    finally:
+        mark(before)
+
+
+def watched(batches: Iterator[T]) -> Iterator[T]:
+    """Yields the batches, and marks the wait for each one."""
+    while True:
+        with loading():
+            try:
+                batch = next(batches)
+            except StopIteration:
+                return
+        yield batch
+
+
+def start(settings: Settings, give_replica: Callable[[], object]) -> None:
+    """Starts the thread that waits for the run's interrupts. It calls `give_replica` before the process ends."""
+    global _mark
+    library = declare("paceline_watchdog", _SIGNATURES)
+    try:
+        log = os.open(os.path.join(settings.folder_now(), "logs", f"worker-{settings.rank}.log"), os.O_WRONLY | os.O_APPEND)
+    except OSError:
+        log = 2  # The stacks go to standard error.
+
+    def rescue() -> None:
+        restarts = False
+        while not restarts:
+            restarts = library.paceline_watchdog_await_interrupt()
+            faulthandler.dump_traceback(log)
+            library.paceline_watchdog_stacks_are_logged()
+        try:
+            threading.Thread(target=sys.stdout.flush, daemon=True).start()  # The script may hang with the stream's lock.
+            give_replica()
+        finally:
+            library.paceline_watchdog_release()
+
+    faulthandler.register(library.paceline_watchdog_stack_signal(), log)
+    os.register_at_fork(after_in_child=_stop_marking)
+    threading.Thread(target=rescue, name="paceline-watchdog", daemon=True).start()
+    _mark = library.paceline_watchdog_mark
+
+
+def _stop_marking() -> None:
+    global _mark
+    _mark = None

@@ -1,0 +1,1 @@
+"""Orders, divides and reads the script's data."""

@@ -1,0 +1,157 @@
+"""Turns the positions that the run assigns into the samples of forward and backward passes."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from paceline._base.backend import Assignment, Part
+from paceline._data.generators import mix_seed
+
+__all__ = ["Division", "Pass", "SeededBatch"]
+
+
+class SeededBatch(list[Any]):
+    """The indices of a batch, with the seed for its augmentation. The seed travels with them to a loader's processes."""
+
+    def __init__(self, indices: Iterable[Any], seed: int) -> None:
+        super().__init__(indices)
+        self.seed = seed
+
+
+@dataclasses.dataclass(frozen=True)
+class Pass:
+    """One run of the loop's body on one batch.
+
+    Attributes
+    ----------
+    indices
+        What the loader's sampler would give for this batch: usually a list of sample indices. It is None without a loader.
+    weight
+        The samples of the pass over those of the script's batch. It is 0 for a dummy, whose gradient does not count.
+    exchanges
+        The workers average their gradients after each backward pass of it. Otherwise gradients only accumulate.
+    updates
+        The optimizer and the schedulers may step in it.
+    seed
+        Under a gradient code, the global generators get this seed before the pass.
+    factor
+        The gradient of the pass is multiplied by this.
+    whole
+        The indices of the script's batch, if `keeps_passes` is false and the pass has only some of them.
+    ends_batch
+        It is None unless `memory.Accumulator` adds up the turn's passes. Then it says whether this is the last piece of a batch.
+    """
+
+    indices: Any
+    weight: float
+    exchanges: bool = True
+    updates: bool = True
+    seed: int | None = None
+    factor: float = 1.0
+    whole: Any = None
+    ends_batch: bool | None = None
+
+
+@dataclasses.dataclass(frozen=True)
+class Division:
+    """Says how a window, which has the batches of one optimizer step, is divided among the workers.
+
+    Attributes
+    ----------
+    batch_size
+        The samples of the script's batch. It is 0 if a batch cannot be divided.
+    accumulation
+        The batches of a window.
+    keeps_passes
+        True: the script counts its batches, so every worker gets a slice of each. False: workers get whole batches where possible.
+    least
+        A part has no samples, or at least so many.
+    """
+
+    batch_size: int = 0
+    accumulation: int = 1
+    keeps_passes: bool = True
+    least: int = 1
+
+    @property
+    def units(self) -> int:
+        """A window has so many positions."""
+        return max(1, self.batch_size * (1 if self.keeps_passes else self.accumulation))
+
+    def boundary(self, position: int, samples: int) -> int:
+        """Maps a position to a sample's number, if the window has `samples` instead of `units`."""
+        if samples == self.units:
+            return position
+        groups = max(1, samples // self.least)
+        group = (2 * position * groups + self.units) // (2 * self.units)
+        return samples if group >= groups else group * self.least
+
+    def passes(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+        """Returns at least one pass. `window` gives the batches of a step, and `dummy` is any batch."""
+        passes = self._divide(assignment, window, dummy)
+        if assignment.partition is None:
+            return passes
+        if self.keeps_passes:
+            passes = self._as_one_gradient(passes, len(window(assignment.parts[0].step)))
+        seeds = [mix_seed(assignment.partition.seed, number) for number in range(len(passes))]
+        return [dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed) for one, seed in zip(passes, seeds)]
+
+    def _as_one_gradient(self, slices: list[Pass], batches: int) -> list[Pass]:
+        """A code has one exchange for a partition. So factors must make up for a partition's unequal shares of the window's batches.
+
+        Dummies fill a short window, because the script counts its batches.
+        """
+        total = sum(each.weight for each in slices) or 1.0
+        slices = slices + [Pass(slices[0].indices[: self.least], 0.0)] * (self.accumulation - len(slices))
+        return [
+            dataclasses.replace(each, exchanges=number == len(slices), factor=batches * each.weight / total)
+            for number, each in enumerate(slices, 1)
+        ]
+
+    def _divide(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+        if self.batch_size:
+            dummy = dummy[: self.least]
+        if self.keeps_passes and self.batch_size:
+            return self._slices(assignment, window, dummy)
+        pieces = [piece for part in assignment.parts for piece in self._pieces(part, window(part.step))]
+        if not pieces:
+            pieces = [Pass(dummy, 0.0)] * (self.accumulation if self.keeps_passes else 1)
+        return [dataclasses.replace(each, exchanges=number == len(pieces)) for number, each in enumerate(pieces, 1)]
+
+    def _slices(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+        own = [] if assignment.is_extra else window(assignment.step)
+        count = len(own) or self.accumulation
+        indices: list[list[Any]] = [[] for _ in range(count)]
+        weights = [0.0] * count
+        for part in assignment.parts:
+            for number, batch in enumerate(window(part.step)):
+                piece = batch[self.boundary(part.begin, len(batch)) : self.boundary(part.end, len(batch))]
+                indices[number % count].extend(piece)
+                weights[number % count] += len(piece) / max(1, len(batch))
+        # One exchange serves all batches only if this worker has the same share of each.
+        is_even = len({len(each) for each in own}) == 1
+        return [Pass(indices[each] or dummy, weights[each], exchanges=not is_even or each == count - 1) for each in range(count)]
+
+    def _pieces(self, part: Part, batches: Sequence[Any]) -> list[Pass]:
+        """Cuts a part where the script's batches end."""
+        if not self.batch_size:
+            return [Pass(each, 1.0) for each in batches]
+        samples = sum(map(len, batches))
+        begin, end = (self._snapped(self.boundary(each, samples), batches) for each in (part.begin, part.end))
+        pieces = []
+        for batch in batches:
+            if len(piece := batch[max(begin, 0) : max(end, 0)]):
+                pieces.append(Pass(piece, len(piece) / len(batch), whole=batch if len(piece) < len(batch) else None))
+            begin, end = begin - len(batch), end - len(batch)
+        return pieces
+
+    def _snapped(self, sample: int, batches: Sequence[Any]) -> int:
+        """Moves a boundary to the end of a batch if it would cut off less than `least` samples."""
+        first = 0
+        for batch in batches:
+            if sample < first + len(batch):
+                return first if sample - first < self.least else sample if first + len(batch) - sample >= self.least else first + len(batch)
+            first += len(batch)
+        return sample

@@ -1,0 +1,213 @@
+"""Draws each epoch's batches as the script's DataLoader would alone, and alike on all workers."""
+
+from __future__ import annotations
+
+import itertools
+import zlib
+from collections.abc import Sized
+from typing import Any, NamedTuple
+
+import numpy
+import torch
+from torch.utils.data import BatchSampler, DataLoader, IterableDataset
+
+from paceline._data.generators import Generators
+from paceline.errors import InvalidArgument
+
+__all__ = ["Order", "OwnDataOrder", "Seeds", "can_share"]
+
+_MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
+_RESEEDED = 64  # From here on, `foreign_seeds` stands for a call of `manual_seed`.
+
+
+def can_share(loader: object) -> bool:
+    """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
+    if not isinstance(loader, DataLoader):
+        return False
+    if isinstance(loader.dataset, IterableDataset):
+        return True
+    try:
+        return 0 < len(loader) <= _MAX_BATCHES
+    except TypeError:
+        raise InvalidArgument("the loader's sampler does not say how many batches an epoch has", "give it a __len__") from None
+
+
+def _draw_seed(generator: torch.Generator) -> None:
+    """Draws what a DataLoader draws for each loop."""
+    torch.empty((), dtype=torch.int64, device=generator.device).random_(generator=generator)
+
+
+def _numbers(value: object) -> Any:
+    """Returns a copy of a whole number or a list of indices, also a nested one, or else None."""
+    if isinstance(value, (numpy.ndarray, torch.Tensor)):
+        return _numbers(value.tolist()) if value.ndim == 1 and len(value) and isinstance(value[:1].tolist()[0], int) else None
+    if isinstance(value, list) and value and isinstance(value[0], list):
+        return None if None in (rows := [_numbers(each) for each in value]) else rows
+    if isinstance(value, list):
+        return list(value) if value and isinstance(value[0], (int, numpy.integer)) else None
+    return value if isinstance(value, int) else None
+
+
+class _Attributes:
+    """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it shuffles."""
+
+    def __init__(self, samplers: list[Any]) -> None:
+        self._own = [each for each in samplers if hasattr(each, "__dict__") and not type(each).__module__.startswith("torch.")]
+
+    def read(self) -> dict[tuple[int, str], Any]:
+        return {(number, name): _numbers(value) for number, each in enumerate(self._own) for name, value in vars(each).items()}
+
+    def write(self, values: dict[tuple[int, str], Any]) -> None:
+        for (number, name), value in values.items():
+            attributes = vars(self._own[number])
+            if isinstance(old := attributes.get(name), torch.Tensor):
+                attributes[name] = old.new_tensor(value)
+            else:
+                attributes[name] = numpy.array(value, old.dtype) if isinstance(old, numpy.ndarray) else _numbers(value)
+
+
+class _Draw(NamedTuple):
+    key: tuple[int, int]  # It has the epoch and its foreign seeds.
+    batches: list[Any]
+    states: list[Any]  # The generators have these afterwards,
+    attributes: dict[tuple[int, str], Any]  # and the samplers have these.
+
+
+class Seeds:
+    """Follows the generator from which a loader draws its seeds.
+
+    Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of these seeds at an
+    epoch's first step, and `foreign_seeds` skips them. If the script has seeded the generator anew, they agree on `_RESEEDED` plus that
+    seed instead.
+    """
+
+    def __init__(self, loader: DataLoader[Any]) -> None:
+        self.foreign_seeds = 0
+        self.run_seed: int | None = None  # If it is set, each epoch's order follows from it alone.
+        self._generator: torch.Generator = loader.generator or torch.default_generator
+        self._mark = self._generator.get_state()
+
+    def count_foreign_seeds(self) -> int:
+        """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
+        trial = torch.Generator(self._generator.device)
+        trial.set_state(self._mark)
+        self._mark = self._generator.get_state()
+        for count in range(_RESEEDED):
+            if torch.equal(trial.get_state(), self._mark):
+                return count
+            _draw_seed(trial)
+        seed = self._generator.initial_seed()
+        return _RESEEDED + seed if seed < 2**32 and torch.equal(trial.manual_seed(seed).get_state(), self._mark) else 0
+
+    def skip_seeds(self, count: int) -> None:
+        """Does to the generator what `count_foreign_seeds` has seen."""
+        if count >= _RESEEDED:
+            self._generator.manual_seed(count - _RESEEDED)
+        for _ in range(count if count < _RESEEDED else 0):
+            _draw_seed(self._generator)
+
+
+class Order(Seeds):
+    """Keeps a private copy of the generators that a loader draws from.
+
+    The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
+    differ. If the script itself loops over this loader (`is_hidden`), the seed of that loop is a foreign seed.
+    """
+
+    def __init__(self, loader: DataLoader[Any], is_hidden: bool = False, limit: int | None = None) -> None:
+        super().__init__(loader)
+        self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
+        self._generators = Generators(loader)
+        self._draws_seed_again = not is_hidden and not loader.persistent_workers
+        self._limit = limit if limit and limit < len(loader) else None
+        self.length = self._own_length = self._limit or len(loader)
+        self._states: list[Any] = []  # The generators had them before the current epoch.
+        self._draws_seed = not is_hidden
+        self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
+        self._samplers = [self._sampler, getattr(self._sampler, "sampler", None)]
+        self._attributes: dict[tuple[int, str], Any] = {}  # The samplers had them before the current epoch.
+        self._drawn: _Draw | None = None
+
+    def has_even_windows(self, accumulation: int) -> bool:
+        """Says whether all windows of so many batches have the same number of samples."""
+        batches = self._sampler
+        if type(batches) is not BatchSampler or not isinstance(batches.sampler, Sized) or self.length % accumulation:
+            return False
+        return batches.drop_last or len(batches.sampler) % batches.batch_size == 0
+
+    def begin(self, epoch: int) -> None:
+        """Copies the generators as they are now."""
+        self._states = self._generators.states()
+        self._epoch_shift = next((int(getattr(each, "epoch", 0) or epoch) - epoch for each in self._epoch_samplers()), 0)
+        self._drawn = None
+
+    def batches(self, epoch: int) -> list[Any]:
+        """Returns the indices of each batch. Without `run_seed`, only the current epoch can be asked for."""
+        key = (epoch, self.foreign_seeds)
+        if self._drawn is None or self._drawn.key != key:
+            own = _Attributes(self._samplers)
+            own.write(self._attributes)
+            for each in self._epoch_samplers():
+                each.set_epoch(epoch + self._epoch_shift)
+            before = own.read()
+            with self._generators.preserved():
+                if self.run_seed is None:
+                    self._generators.load(self._states)
+                else:
+                    self._generators.seed(self.run_seed * 1_000_003 + epoch)
+                self.skip_seeds(self.foreign_seeds)
+                iterator = iter(self._sampler)
+                if self._draws_seed or self.run_seed is not None:
+                    _draw_seed(self._generator)
+                batches, states = list(itertools.islice(iterator, self._limit)), self._generators.states()
+            changed = {name: each for name, each in own.read().items() if None not in (each, before.get(name)) and each != before[name]}
+            # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
+            self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
+            self._drawn = _Draw(key, batches, states, changed)
+            if (count := len(batches)) != self._own_length:
+                raise InvalidArgument(f"the loader's sampler gives {count} batches, and says {self._own_length}", "fix its __len__")
+            batches.extend(batches[number % count] for number in range(count, self.length))
+        return self._drawn.batches
+
+    def any_batch(self, epoch: int) -> Any:
+        """Returns a batch for a dummy step, without drawing an order if there is one."""
+        return (self._drawn.batches if self._drawn else self.batches(epoch))[0]
+
+    def advance(self, epoch: int) -> None:
+        """Moves on from this epoch to the next one."""
+        if self.run_seed is None:
+            self.batches(epoch)
+            assert self._drawn
+            self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
+            self._attributes = dict(self._drawn.attributes)
+
+    def digest(self, epoch: int) -> int | None:
+        """Returns a checksum of some of the epoch's batches."""
+        batches = self.batches(epoch)[:: max(1, self.length // 4)]
+        numbers = [int(index) for each in batches for index in (each if isinstance(each, list) else [each]) if isinstance(index, int)]
+        return zlib.crc32(repr(numbers).encode())
+
+    def state_dict(self, epoch: int) -> dict[str, Any]:
+        numbers = [self.foreign_seeds, self._epoch_shift, int(self._draws_seed)]
+        return {"states": self._states, "numbers": numbers, "digest": self.digest(epoch), "attributes": self._attributes}
+
+    def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
+        self.foreign_seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
+        self._draws_seed = bool(draws_seed)
+        self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
+        if None not in (digests := {self.digest(epoch), received["digest"]}) and len(digests) > 1:
+            raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")
+
+    def _epoch_samplers(self) -> list[Any]:
+        return [each for each in self._samplers if hasattr(each, "set_epoch")]
+
+
+class OwnDataOrder(Order):
+    """Serves a machine whose data may differ from the run's. Its epoch has the run's `length`: it ends early, or repeats batches."""
+
+    def __init__(self, loader: DataLoader[Any], is_hidden: bool, length: int | None) -> None:
+        super().__init__(loader, is_hidden, length)
+        self.length = min(length or self.length, _MAX_BATCHES)
+
+    def digest(self, epoch: int) -> None:
+        """Other data have another order, so there is nothing to compare."""

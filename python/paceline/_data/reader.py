@@ -1,0 +1,109 @@
+"""Reads the batches that a worker is given through the script's own DataLoader."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch.utils.data import DataLoader
+
+from paceline import _compat
+from paceline._data.division import SeededBatch
+from paceline._data.generators import Generators
+
+__all__ = ["Reader", "are_equal"]
+
+
+class _SeededDataset:
+    """Reads a `SeededBatch` with the same random numbers in any process."""
+
+    def __init__(self, dataset: Any) -> None:
+        self._dataset = dataset
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_dataset"), name)  # Pickle asks before `_dataset` exists.
+
+    def __len__(self) -> int:
+        return len(self._dataset)
+
+    def __getitems__(self, indices: Any) -> Any:
+        if isinstance(indices, SeededBatch):
+            Generators(self._dataset).seed(indices.seed)
+        read_all = getattr(self._dataset, "__getitems__", None)
+        return read_all(list(indices)) if read_all else [self._dataset[each] for each in indices]
+
+
+class Reader:
+    """Keeps the loader's class, data set, `collate_fn` and processes.
+
+    The processes read ahead what the caller expects. If that was wrong, they begin again. With `is_seeded`, a batch may bring its own seed.
+    """
+
+    def __init__(self, loader: DataLoader[Any], is_seeded: bool = False) -> None:
+        self._original = loader
+        self._is_seeded = is_seeded and loader.batch_sampler is not None
+        self._generator: torch.Generator | None = None
+        self._loader: DataLoader[Any] | None = None
+        self._batches: Iterator[Any] | None = None
+        self._plan: Iterator[Any] = iter(())
+        self._requested: collections.deque[Any] = collections.deque()  # The loader has these indices, and has not answered yet.
+
+    @property
+    def depth(self) -> int:
+        """The loader's processes read so many batches ahead."""
+        return self._original.num_workers * (self._original.prefetch_factor or 2)
+
+    def read(self, indices: Any, expected: Iterator[Any]) -> Any:
+        """Returns the batch with these indices. `expected` yields the indices that will probably follow."""
+        if self._requested and are_equal(self._requested[0], indices):
+            self._plan = itertools.islice(expected, len(self._requested) - 1, None)
+        else:
+            self._plan = itertools.chain([indices], expected)
+            if self._requested or self._batches is None or self.depth:
+                self._restart()
+        assert self._batches
+        try:
+            batch = next(self._batches)
+        except StopIteration:  # A subclass has read ahead to the end of an earlier plan.
+            self._restart()
+            batch = next(self._batches)
+        self._requested.popleft()
+        return batch
+
+    def end_epoch(self) -> None:
+        """Ends the processes as the loader would, so that the next ones see changes of the data set."""
+        self._batches, self._plan = None, iter(())
+        self._requested.clear()
+        if not self._original.persistent_workers:
+            self._loader = None
+
+    def __iter__(self) -> Iterator[Any]:
+        """Serves the loader as its sampler."""
+        while (indices := next(self._plan, self)) is not self:
+            self._requested.append(indices)
+            yield indices
+
+    def __len__(self) -> int:
+        return len(self._original)
+
+    def _restart(self) -> None:
+        if self._loader is None:
+            # The seeds of the loader's processes differ between workers, and are not taken from the script's generator.
+            self._generator = self._generator or torch.Generator().manual_seed(torch.initial_seed() ^ 0x5EED)
+            options: dict[str, object] = {"generator": self._generator, "persistent_workers": self.depth > 0, "in_order": True}
+            if self._is_seeded:
+                options["dataset"] = _SeededDataset(self._original.dataset)
+            self._loader = _compat.with_sampler(self._original, self, **options)
+        self._requested.clear()
+        self._batches = iter(self._loader)
+
+
+def are_equal(first: Any, second: Any) -> bool:
+    """Compares the indices of two batches."""
+    try:
+        return first is second or bool(first == second)
+    except (ValueError, RuntimeError):  # Arrays compare by element.
+        return list(first) == list(second)

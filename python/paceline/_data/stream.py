@@ -1,0 +1,376 @@
+"""Shares an `IterableDataset`. Every worker reads the same stream with the same seeds, and trains only its parts of it."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copy
+import dataclasses
+import io
+import itertools
+import pickle
+import secrets
+import threading
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import torch
+from torch.utils.data import BatchSampler, DataLoader, IterableDataset
+
+from paceline._base import watchdog
+from paceline._base.backend import ENDLESS
+from paceline._base.process import logger
+from paceline._data.generators import Generators, mix_seed
+from paceline._data.order import Seeds
+from paceline.errors import InvalidArgument
+
+__all__ = ["Stream", "is_reading", "is_stream", "wrapped"]
+
+# A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
+_MIN_WINDOWS, _MAX_WINDOWS, _MAX_BYTES = 3, 256, 128 << 20
+_MAX_EPOCHS = 3  # A worker can read so many epochs again.
+_COMPARED = 8  # The workers compare so many samples.
+_MAX_LIST = 10**5  # A longer list of a data set holds data, and not the order of its files.
+
+_thread = threading.local()  # A loader's forked processes inherit it.
+
+
+def is_stream(loader: object) -> bool:
+    return isinstance(loader, DataLoader) and isinstance(loader.dataset, IterableDataset)
+
+
+def is_reading() -> bool:
+    """Says whether the caller is a shared stream. It must give what it gives alone, whichever worker reads it."""
+    return getattr(_thread, "is_reading", False)
+
+
+class _Batches(IterableDataset[Any]):
+    def __init__(self, source: Any) -> None:
+        self._source = copy.copy(source)  # The copy keeps its `__iter__` when the session takes over that of the original.
+
+    def __iter__(self) -> Iterator[Any]:
+        yield from self._source
+
+
+def wrapped(source: object) -> DataLoader[Any]:
+    """Returns a loader whose ready-made batches are those of any object that wraps a loader. That object may read ahead."""
+    return DataLoader(_Batches(source), batch_size=None, collate_fn=lambda each: each)
+
+
+class _Pickler(pickle.Pickler):
+    def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is not torch.Tensor:
+            return NotImplemented
+        try:
+            return torch.from_numpy, (obj.numpy(),)
+        except (TypeError, RuntimeError):
+            return obj.detach().clone().__reduce_ex__(4)  # A view would bring its whole storage.
+
+
+def _pack(samples: list[Any]) -> list[Any]:
+    """Pickles each sample. So a stream may reuse its buffers, `collate_fn` may change a sample, and no sample holds shared memory."""
+    packed: list[Any] = []
+    for each in samples:
+        try:
+            _Pickler(file := io.BytesIO(), 4).dump(each)
+            packed.append(file.getvalue())
+        except (pickle.PicklingError, TypeError, AttributeError):
+            packed.append((each,))
+    return packed
+
+
+def _unpack(samples: list[Any]) -> list[Any]:
+    return [pickle.loads(each) if isinstance(each, bytes) else each[0] for each in samples]  # This worker has pickled them itself.
+
+
+class _Attributes:
+    """Treats what a data set changes while it is read as its state: a counter, or the order of a list that it shuffles."""
+
+    def __init__(self, dataset: object) -> None:
+        self.changed: set[str] = set()  # Reading has changed these numbers. The others may differ between machines.
+        own = getattr(dataset, "__dict__", {})
+        self._lists = {name: list(each) for name, each in own.items() if type(each) is list and len(each) <= _MAX_LIST}
+
+    def numbers(self, dataset: object) -> dict[str, Any]:
+        return {name: each for name, each in getattr(dataset, "__dict__", {}).items() if type(each) is int}
+
+    def read(self, dataset: object) -> dict[str, Any]:
+        """Returns the numbers, and each list as a permutation, because paths differ between machines."""
+        values = self.numbers(dataset)
+        for name, first in self._lists.items():
+            places, own = {id(each): place for place, each in enumerate(first)}, vars(dataset).get(name)
+            if isinstance(own, list) and len(own) == len(first) and all(id(each) in places for each in own):
+                values[name] = [places[id(each)] for each in own]
+        return values
+
+    def write(self, dataset: object, values: dict[str, Any]) -> None:
+        for name, value in values.items():
+            if name in self.changed and isinstance(value, int):
+                vars(dataset)[name] = value
+            elif isinstance(value, list) and len(value) == len(first := self._lists.get(name, [])):
+                wanted, own = [first[place] for place in value], vars(dataset).get(name)
+                if not isinstance(own, list) or list(map(id, own)) != list(map(id, wanted)):  # The script may share the list.
+                    vars(dataset)[name] = wanted
+
+
+class _Window(NamedTuple):
+    batches: list[Any]
+    size: int  # It has so many bytes.
+    states: list[Any]  # The generators had these after it,
+    numbers: dict[str, Any]  # and the data set had these.
+
+
+@dataclasses.dataclass
+class _Epoch:
+    """Has all that a worker needs to read one loop over the stream from its beginning."""
+
+    token: int  # It is equal on two workers that have come here in the same way.
+    states: list[Any]  # The generators begin with these.
+    number: int = 0  # So many epochs of the run have come before it.
+    skipped: int = 0  # It goes on where the epoch before has stopped, after so many windows.
+    foreign_seeds: int = 0
+    attributes: dict[str, Any] | None = None  # The data set has begun with these,
+    label: int | None = None  # and with this argument of `set_epoch`.
+    length: int = ENDLESS  # The stream has so many batches. The end of the stream sets it.
+    end: list[Any] | None = None  # It has the generators' states and the attributes at the end of the stream.
+    steps: int = 0  # The run has left it after so many steps.
+
+
+@dataclasses.dataclass
+class _Cursor:
+    """Reads one epoch forwards."""
+
+    key: tuple[int, int]
+    dataset: Any
+    batches: Iterator[Any] | None
+    states: list[Any]
+    count: int = 0  # It has read so many windows,
+    windows: collections.deque[_Window] = dataclasses.field(default_factory=collections.deque)  # and has kept the last ones.
+    size: int = 0
+
+    def keep(self, window: _Window) -> None:
+        self.windows.append(window)
+        self.count, self.size = self.count + 1, self.size + window.size
+        while len(self.windows) > _MAX_WINDOWS or (self.size > _MAX_BYTES and len(self.windows) > _MIN_WINDOWS):
+            self.size -= self.windows.popleft().size
+
+    def can_reach(self, key: tuple[int, int], index: int) -> bool:
+        return key == self.key and index >= self.count - len(self.windows) and (index < self.count or self.batches is not None)
+
+
+class Stream(Seeds):
+    """Does for an `IterableDataset` what `Order` and `Reader` do for a data set with indices. A batch is a list of pickled samples.
+
+    The stream draws from a private copy of the generators, which travels with the replica. It is opened when the first batch of an epoch
+    is needed, so it sees the script's `set_epoch`. Only the samples that this worker trains are collated.
+
+    Attributes
+    ----------
+    batch_size
+        It is 0 if the batches come ready-made, and cannot be divided. Such a batch is a list of one item.
+    """
+
+    depth = 0  # It needs no guess of the steps that follow.
+
+    def __init__(self, loader: DataLoader[Any], accumulation: int = 1, limit: int | None = None) -> None:
+        super().__init__(loader)
+        self._loader = copy.copy(loader)  # The copy has the class that the script has given it.
+        self.batch_size = (loader.batch_size or 0) if type(self._loader).__iter__ is DataLoader.__iter__ else 0
+        self.accumulation = accumulation
+        self.processes = loader.num_workers
+        self._limit = limit or ENDLESS
+        self._generators = Generators(loader, loader.dataset)
+        self._attributes = _Attributes(loader.dataset)
+        self._epochs = collections.deque([_Epoch(0, [])], _MAX_EPOCHS)
+        self._cursor: _Cursor | None = None
+        self._replay: _Cursor | None = None  # It serves the windows that the other cursor has left behind.
+        self._probes: list[Any] = []  # Two reads with a fixed seed have given these first batches.
+        self._consumed: list[Any] = []  # A stream that can be read only once has given these batches before the training.
+
+    @property
+    def length(self) -> int:
+        """The epoch has so many batches. It is ENDLESS until the end of the stream is in sight."""
+        epoch = self._epochs[-1]
+        return min(self._limit, ENDLESS if epoch.end is None else max(1, epoch.length - epoch.skipped * self.accumulation))
+
+    def follow(self, batch_size: int, accumulation: int, limit: int) -> None:
+        """Cuts the stream into the batches of another script. Call it before `begin`."""
+        self.batch_size, self.accumulation, self._limit = batch_size, accumulation, limit
+
+    def has_even_windows(self, accumulation: int) -> bool:
+        return self.batch_size > 0  # Only an epoch's last window may be short.
+
+    def begin(self, epoch: int) -> None:
+        """Copies the generators as they are now, and reads the first batch for dummy steps and for `first_samples`."""
+        self._epochs[-1] = _Epoch(secrets.randbits(56), self._generators.states())
+        own = [self._loader.dataset, *getattr(self._loader.dataset, "__dict__", {}).values()]
+        may_run_dry = any(isinstance(each, Iterator) or hasattr(type(each), "get_nowait") for each in own)
+        probes = self._probes = self._probe() + self._probe()
+        if not probes:
+            raise InvalidArgument("the loader's stream gives no batch", "check its files, and drop_last")
+        if may_run_dry and probes != probes[:1] * 2:
+            self._consumed, self._probes = probes, probes[:1]
+
+    def first_samples(self) -> list[list[Any]]:
+        """Returns the first samples of two reads with the same seed. A ready-made batch counts as one sample."""
+        return [_unpack(each[:_COMPARED]) for each in (self._probes[0], self._probes[-1])]
+
+    def any_batch(self, epoch: int) -> Any:
+        return self._probes[0]
+
+    def window(self, index: int) -> list[Any]:
+        """Returns the batches of a step of the epoch, and none after its end. A negative index names a step of an earlier epoch."""
+        if not self._epochs[-1].skipped:
+            self._epochs[-1].foreign_seeds = self.foreign_seeds
+        for epoch in reversed(self._epochs):
+            if (index := index + epoch.steps) >= 0:
+                left = self._limit - index * self.accumulation
+                window = self._find(epoch, epoch.skipped + index) if left > 0 else None
+                return window.batches[:left] if window else []
+        return []
+
+    def read(self, batch: Any, expected: object = None) -> Any:
+        """Collates a batch of `window`, or a part of one."""
+        return self._loader.collate_fn(_unpack(batch)) if self.batch_size else _unpack(batch)[0]
+
+    def end_epoch(self) -> None:
+        """The cursor stays open, because under a policy the script's next loop may go on with it."""
+
+    def look_for_end(self, steps: int) -> None:
+        """Finds out whether the epoch ends after so many steps. The script may have called `set_epoch` for the next one already."""
+        with self._labelled(self._epochs[-1].label):
+            self.window(steps)
+
+    def advance(self, steps: int) -> None:
+        """Moves on to the next epoch after so many steps of this one. Call `look_for_end` first."""
+        epoch = self._epochs[-1]
+        done, self.foreign_seeds = epoch.skipped + steps, 0
+        if epoch.end and done * self.accumulation >= epoch.length:
+            states, self._consumed = epoch.end[0], []
+        elif self._consumed:
+            self._epochs.append(dataclasses.replace(epoch, skipped=done))
+            epoch.steps = steps
+            return
+        else:  # The script has left its loop. What was read ahead must not count.
+            last = self._find(epoch, done - 1)
+            assert last
+            states = last.states
+            self._attributes.write(self._loader.dataset, last.numbers)
+        if self._cursor:
+            self._cursor.batches = None
+        self._cursor, self._replay, epoch.steps = None, self._cursor, steps
+        self._epochs.append(_Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1))
+
+    def digest(self, epoch: int) -> int:
+        return mix_seed(self._epochs[-1].token, self.foreign_seeds)
+
+    def state_dict(self, epoch: int) -> dict[str, Any]:
+        own = self._epochs[-1]
+        return {
+            "epochs": [vars(each) for each in self._epochs],
+            "foreign_seeds": self.foreign_seeds,
+            "changed": sorted(self._attributes.changed),
+            # A worker that does not read this epoch needs what the data set has after it, or before it.
+            "attributes": own.end[1] if own.end else self._attributes.read(self._loader.dataset) if own.attributes is None else {},
+        }
+
+    def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
+        own, self._epochs = self._epochs[-1], collections.deque((_Epoch(**each) for each in received["epochs"]), _MAX_EPOCHS)
+        new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
+        self._attributes.changed |= set(map(str, received["changed"]))
+        if self._cursor and self._cursor.key == (new.token, new.foreign_seeds) and (own.end or not new.end or self._consumed):
+            new.length, new.end = (own.length, own.end) if own.end else (new.length, new.end)  # This worker reads on.
+        else:
+            self._cursor = None
+            self._attributes.write(self._loader.dataset, received["attributes"])
+
+    # ---- private ----
+
+    def _find(self, epoch: _Epoch, index: int) -> _Window | None:
+        if index * self.accumulation >= epoch.length:
+            return None
+        key = epoch.token, epoch.foreign_seeds
+        if epoch is self._epochs[-1] and not (self._cursor and self._cursor.key == key):
+            self._cursor = self._open(epoch, self._loader.dataset)
+        if self._cursor and self._cursor.can_reach(key, index):
+            return self._reach(self._cursor, epoch, index)
+        if self._consumed:
+            logger.warning("paceline: some samples of a lost worker are not trained, because the stream cannot be read again")
+            return None
+        with self._labelled(epoch.label):
+            if not (self._replay and self._replay.can_reach(key, index)):
+                self._replay = self._open(epoch, copy.copy(self._loader.dataset))
+            return self._reach(self._replay, epoch, index)
+
+    def _open(self, epoch: _Epoch, dataset: Any) -> _Cursor:
+        if epoch.attributes is None:
+            epoch.attributes, epoch.label = self._attributes.read(dataset), self._label()
+        self._attributes.write(dataset, epoch.attributes)
+        with self._generators.preserved():
+            if self.run_seed is None:
+                self._generators.load(epoch.states)
+                self.skip_seeds(epoch.foreign_seeds)
+            else:
+                self._generators.seed(mix_seed(self.run_seed, epoch.number))
+            states = self._generators.states()
+        batches = itertools.chain(self._consumed, watchdog.watched(self._batches(dataset)))
+        return _Cursor((epoch.token, epoch.foreign_seeds), dataset, batches, states)
+
+    def _reach(self, cursor: _Cursor, epoch: _Epoch, index: int) -> _Window | None:
+        if cursor.count <= index and cursor.batches is not None:
+            with self._reading(cursor.dataset):
+                self._generators.load(cursor.states)
+                while cursor.count <= index and cursor.batches is not None:
+                    batches = list(itertools.islice(cursor.batches, self.accumulation))
+                    cursor.states = self._generators.states()
+                    if len(batches) < self.accumulation:
+                        cursor.batches, epoch.length = None, cursor.count * self.accumulation + len(batches)
+                        epoch.end = [cursor.states, self._attributes.read(cursor.dataset)]
+                    if batches:
+                        size = sum(len(each) for batch in batches for each in batch)
+                        cursor.keep(_Window(batches, size, cursor.states, self._attributes.numbers(cursor.dataset)))
+        return cursor.windows[index - cursor.count] if index < cursor.count else None
+
+    def _batches(self, dataset: Any) -> Iterator[list[Any]]:
+        loader = copy.copy(self._loader)
+        # DataLoader refuses most changes once it is made.
+        vars(loader).update(dataset=dataset, persistent_workers=False, in_order=True, pin_memory=False, _iterator=None)
+        if self.batch_size:
+            vars(loader).update(collate_fn=_pack, batch_sampler=BatchSampler(loader.sampler, self.batch_size, loader.drop_last))
+        for each in loader:
+            yield each if self.batch_size else _pack([each])
+
+    def _probe(self) -> list[Any]:
+        dataset = self._loader.dataset
+        before = self._attributes.read(dataset)
+        with self._labelled(0), self._reading(dataset):
+            self._generators.seed(0)
+            batches = list(itertools.islice(self._batches(dataset), 1))
+        self._attributes.write(dataset, before)
+        return batches
+
+    @contextlib.contextmanager
+    def _reading(self, dataset: Any) -> Iterator[None]:
+        before = self._attributes.numbers(dataset)
+        _thread.is_reading = True
+        try:
+            with self._generators.preserved():
+                yield
+        finally:
+            _thread.is_reading = False
+        self._attributes.changed |= {name for name, each in self._attributes.numbers(dataset).items() if before.get(name, each) != each}
+
+    def _label(self) -> int | None:
+        label = getattr(self._loader.dataset, "epoch", None) if hasattr(self._loader.dataset, "set_epoch") else None
+        return label if isinstance(label, int) else None
+
+    @contextlib.contextmanager
+    def _labelled(self, label: int | None) -> Iterator[None]:
+        """The data set has this argument of `set_epoch` for a while."""
+        dataset: Any = self._loader.dataset
+        own = self._label()
+        with contextlib.ExitStack() as stack:
+            if None not in (own, label) and own != label:
+                stack.callback(dataset.set_epoch, own)
+                dataset.set_epoch(label)
+            yield

@@ -1,0 +1,175 @@
+"""The back end for split batches. It calls the functions of paceline/trainers/embedded/lockstep.h."""
+
+from __future__ import annotations
+
+import ctypes
+import dataclasses
+import enum
+import functools
+import itertools
+import json
+from collections.abc import Callable, Iterator, Sequence
+from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
+
+import torch
+
+from paceline._base import process
+from paceline._base.backend import Assignment, Enrollment, Part, Pause, Reason
+from paceline._base.environment import Settings, Signatures, declare
+from paceline._run import saving
+from paceline._run.parcel import Parcel
+from paceline._state import state
+from paceline._state.replica import Replica
+from paceline.errors import InvalidArgument
+
+__all__ = ["LockstepBackend"]
+
+_SIGNATURES: Signatures = {
+    "join": (c_int, [c_char_p, c_char_p, c_size_t]),
+    "vector": (c_void_p, []),
+    "next": (c_int, [c_uint64, c_uint64]),
+    "flush": (c_int, []),
+    "finish": (c_int, [c_int, c_int]),
+    "done": (None, [c_void_p]),
+    "turn": (c_char_p, []),
+    "state": (c_void_p, []),
+    "ready": (None, [c_size_t, c_double]),
+    "end_step": (None, [POINTER(c_float), c_size_t]),
+    "may_apply": (c_int, [c_double]),
+    "has_outcome": (c_int, []),
+    "await_mean": (c_int, [POINTER(c_double)]),
+    "drain": (None, []),
+    "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
+    "leave": (None, []),
+}
+
+# These two have the values of paceline/core/lockstep/worker.h.
+_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER", start=0)
+_Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
+
+
+class LockstepBackend:
+    """Joins the run when it is made. It is a `Backend` and its own `Exchange`.
+
+    Raises
+    ------
+    InvalidArgument
+        The run does not take this worker.
+    """
+
+    replicates = True
+
+    def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
+        self._library = declare("paceline_lockstep", _SIGNATURES)
+        self._settings = settings
+        self._units = enrollment.units
+        self._replica = replica
+        self._create_parcel = functools.partial(Parcel.create, settings.folder)
+        self._is_over = False
+        self._stride = 1  # With whole batches, this worker's last two steps were so far apart.
+        self._last_step = -1
+        model = replica.model
+        description = dataclasses.asdict(settings) | dataclasses.asdict(enrollment)
+        description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": replica.scales_loss}
+        problem = ctypes.create_string_buffer(1000)
+        if self._library.paceline_lockstep_join(json.dumps(description).encode(), problem, len(problem)):
+            raise InvalidArgument(problem.value.decode(errors="replace"))
+        header = len(model.names) + 1
+        memory = (c_float * (header + model.size)).from_address(self._library.paceline_lockstep_vector())
+        self.vector = torch.frombuffer(memory, dtype=torch.float32)
+        self._flat = model.view(self.vector[header:])
+
+    def next(self, epoch: int, until: int) -> Assignment | Pause:
+        action = self._ask(lambda: self._library.paceline_lockstep_next(epoch, until))
+        if action != _Action.TRAIN:
+            return self._pause(action)
+        turn = json.loads(self._library.paceline_lockstep_turn())
+        self._stride = max(1, turn["step"] - self._last_step) if turn["mode"] == "whole" else 1
+        self._last_step = turn["step"]
+        parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
+        if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
+            parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
+        exchange = self if turn["mode"] in ("exact", "coded") else None
+        screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
+        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, screen=screen)
+
+    def upcoming(self, after: Assignment) -> Iterator[Assignment]:
+        own = [each for each in after.parts if each.step == after.step]
+        for step in itertools.count(after.step + self._stride, self._stride):
+            yield dataclasses.replace(after, step=step, parts=[each._replace(step=step) for each in own])
+
+    def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
+        return False
+
+    def end_step(self, sample: Sequence[float]) -> None:
+        self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
+
+    def flush(self) -> Pause:
+        return self._pause(self._ask(self._library.paceline_lockstep_flush))
+
+    def drain(self) -> None:
+        self._library.paceline_lockstep_drain()
+
+    def finish(self, is_sound: bool, has_failed: bool) -> None:
+        try:
+            while not self._is_over:
+                self._is_over = self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
+        finally:
+            self._is_over = True
+            self._library.paceline_lockstep_leave()
+
+    def abandon(self) -> None:
+        self.drain()  # The run fetches the replica first, if no other worker has it.
+        self.finish(False, True)
+
+    def ready(self, offset: int, weight: float) -> None:
+        self._library.paceline_lockstep_ready(offset, weight)
+
+    def has_outcome(self) -> bool:
+        return bool(self._library.paceline_lockstep_has_outcome())
+
+    def await_mean(self) -> float | None:
+        weight = c_double()
+        while (outcome := self._library.paceline_lockstep_await_mean(weight)) == _Outcome.WAIT:
+            saving.show_wait()  # Python looks for signals between two calls.
+        return weight.value if outcome == _Outcome.MEAN else None
+
+    def _by_step(self, begin: int, end: int) -> Iterator[Part]:
+        for step in range(begin // self._units, -(-end // self._units)):
+            first = step * self._units
+            yield Part(step, max(begin - first, 0), min(end - first, self._units))
+
+    def _ask(self, question: Callable[[], int]) -> int:
+        """Repeats the question, and serves the requests for the replica, until the session has something to do."""
+        if self._is_over:  # The script has caught the end of the run, and goes on training.
+            raise SystemExit
+        while True:
+            action, packed = question(), None
+            if action == _Action.WAIT:
+                saving.show_wait()
+                continue
+            if action == _Action.READ_MODEL:
+                self._replica.read_model(self._flat)
+            elif action == _Action.WRITE_MODEL:
+                self._replica.write_model(self._flat)
+            elif action == _Action.SNAPSHOT:
+                packed = self._replica.snapshot(self._flat, self._position()["next_step"], self._create_parcel)
+            elif action == _Action.RESTORE:
+                handle = self._library.paceline_lockstep_state()
+                self._replica.restore(self._flat, Parcel(handle) if handle else state.in_memory(0))
+            else:
+                return action
+            self._library.paceline_lockstep_done(packed)
+            if action == _Action.RESTORE:
+                return action
+
+    def _position(self) -> dict[str, int]:
+        return dict(json.loads(self._library.paceline_lockstep_turn()))
+
+    def _pause(self, action: int) -> Pause:
+        if action == _Action.OVER:
+            self._is_over = True
+            raise process.ending(self._settings.is_main_now, self._library.paceline_lockstep_ending)
+        reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
+        position = self._position()
+        return Pause(reasons[action], position["next_step"], position["run_epoch"])

@@ -1,0 +1,315 @@
+"""The back end for whole batches under a policy. It calls the functions of paceline/trainers/embedded/policy.h.
+
+The run hands out the positions of one stream. Position p is the script's step p since the run's start, whoever trains it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import dataclasses
+import enum
+import functools
+import json
+from collections.abc import Callable, Iterator, Sequence
+from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void_p
+
+import torch
+
+from paceline._base import process
+from paceline._base.backend import ENDLESS, Assignment, Enrollment, Part, Pause, Reason
+from paceline._base.environment import Settings, Signatures, declare
+from paceline._run import saving
+from paceline._run.parcel import Parcel
+from paceline._run.server_optimizer import ServerOptimizer
+from paceline._state.replica import Replica
+from paceline._state.tensors import FlatModel, FlatView
+from paceline.errors import InvalidArgument
+
+__all__ = ["PolicyBackend"]
+
+_SIGNATURES: Signatures = {
+    "join": (c_int, [c_char_p, c_void_p, c_size_t, c_char_p, c_size_t]),
+    "next": (c_int, [c_uint64, POINTER(c_uint64)]),
+    "upcoming": (c_size_t, [POINTER(c_uint64), c_size_t]),
+    "end_step": (None, []),
+    "finish": (c_int, [c_int, c_int]),
+    "views": (c_size_t, [POINTER(c_void_p), POINTER(c_uint64), c_size_t]),
+    "state": (c_void_p, []),
+    "done": (None, [POINTER(c_float), c_size_t, c_void_p]),
+    "start": (None, [c_char_p, c_size_t]),
+    "drain": (None, []),
+    "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
+    "leave": (None, []),
+}
+_MAX_SHARDS = 1000  # cluster.servers has the same limit.
+_MAX_CACHED_VIEWS = 16  # The worker reuses its buffers.
+_ENDLESS_EPOCH = 2**40  # The run's stream has epochs of this length if the workers share no loader, or one of unknown length.
+
+# This has the values of paceline/trainers/embedded/exchange.h.
+_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE GRADIENT FETCH RESTORE OVER", start=0)
+
+
+class _Memory:
+    """Shows the worker's memory as one vector. That vector is a copy, unless the shards lie side by side."""
+
+    def __init__(self, worker: ctypes.CDLL, model: FlatModel) -> None:
+        self._library = worker
+        self._model = model
+        self._addresses, self._counts = (c_void_p * _MAX_SHARDS)(), (c_uint64 * _MAX_SHARDS)()
+        self._views: dict[int, FlatView] = {}  # The key is a shard's address, or 0 for the copy.
+
+    @contextlib.contextmanager
+    def open(self, fills: bool) -> Iterator[FlatView]:
+        """Gives the memory that the worker offers now. The caller either fills it or reads it."""
+        count = self._library.paceline_policy_views(self._addresses, self._counts, _MAX_SHARDS)
+        offered = [(address, size) for address, size in zip(self._addresses[:count], self._counts[:count]) if address and size]
+        if all(address + size * ctypes.sizeof(c_float) == after for (address, size), (after, _) in zip(offered, offered[1:])):
+            offered = [(offered[0][0], sum(size for _, size in offered))]
+        memory = [(c_float * size).from_address(address) for address, size in offered]
+        shards = [torch.frombuffer(each, dtype=torch.float32) for each in memory]
+        key = shards[0].data_ptr() if len(shards) == 1 else 0
+        if key not in self._views:
+            if len(self._views) == _MAX_CACHED_VIEWS:
+                self._views.clear()
+            self._views[key] = self._model.view(shards[0] if key else shards[0].new_empty(self._model.size))
+        flat = self._views[key]
+        if not key and not fills:
+            torch.cat(shards, out=flat.vector)
+        yield flat
+        if not key and fills:
+            for shard, piece in zip(shards, flat.vector.split([len(each) for each in shards])):
+                shard.copy_(piece)
+
+
+class PolicyBackend:
+    """Joins the run when it is made. It is a `Backend`.
+
+    With local steps, the script's optimizer trains and the servers merge the models. With `local_steps=1`, the servers apply each gradient.
+
+    Raises
+    ------
+    InvalidArgument
+        The run does not take this worker, or the servers cannot do what its optimizer does.
+    """
+
+    replicates = False
+
+    def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
+        self._library = declare("paceline_policy", _SIGNATURES)
+        self._settings = settings
+        self._enrollment = enrollment
+        self._replica = replica
+        self._create_parcel = functools.partial(Parcel.create, settings.folder)
+        self._position = c_uint64()  # The run gives this worker that batch now.
+        self._has_position = False
+        self._is_restored = False  # The session does not know yet that the run has replaced some of the script's state.
+        self._trained_epoch: int | None = None  # This worker has had its last batch in it.
+        self._is_pushed = False  # The servers have the gradient of the open turn.
+        self._has_stepped = False  # An optimizer has stepped in the open turn.
+        self._owes_end = False  # The script has ended a turn without a step, and the run does not know that yet.
+        self._is_over = False
+        self._servers: ServerOptimizer | None = None
+        if (settings.local_steps if enrollment.local_steps is None else enrollment.local_steps) == 1:
+            self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
+            replica.model = self._servers.model
+        self._memory = _Memory(self._library, replica.model)
+        self._sample = replica.model.sample(2)  # The last step or merge has left these weights.
+        for optimizer in replica.optimizers:
+            optimizer.register_step_post_hook(self._note_step)
+        progress = replica.progress
+        if enrollment.epoch_steps:
+            progress.epoch_start = progress.run_start  # The stream begins with an epoch, so an interrupted one begins anew.
+        self._last_step = progress.run_start + enrollment.last_step if enrollment.last_step else 0
+        self._join(settings)
+
+    def next(self, epoch: int, until: int) -> Assignment | Pause:
+        answer = self._await_position(until)
+        progress, position = self._replica.progress, self._position.value
+        if not self._has_position:
+            self._has_position = True
+            self._adopt_start()
+        reached = min(position, self._last_step - progress.run_start) if self._last_step else position
+        if self._is_restored:
+            self._is_restored = False
+            return Pause(Reason.RESTORED, reached)
+        if answer == _Answer.TRAIN:
+            step = progress.step - progress.run_start
+            # An earlier position is the batch of a lost worker. The schedulers have counted it already.
+            return dataclasses.replace(self._whole(position), step=max(step, position), is_extra=position < step)
+        # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
+        is_at_end = self._settings.is_main_now or progress.run_start + reached == self._last_step
+        if steps := self._enrollment.epoch_steps:
+            ahead = (progress.run_start + reached - is_at_end - progress.epoch_start) // steps
+        else:  # The script must read each epoch to find its end.
+            ahead = int(reached - is_at_end >= until)
+        if self._trained_epoch == epoch or ahead <= (self._trained_epoch is not None):
+            return Pause(Reason.COMPLETE, until)
+        return Pause(Reason.BEHIND, reached, progress.epoch + ahead)
+
+    def upcoming(self, after: Assignment) -> Iterator[Assignment]:
+        last, positions = after.parts[0].step, (c_uint64 * (self._enrollment.reads_ahead + 2))()
+        while True:  # The run leases more batches while the loader reads.
+            count = self._library.paceline_policy_upcoming(positions, len(positions))
+            known = [self._position.value, *positions[:count]]
+            if last not in known[:-1]:
+                return
+            last = known[known.index(last) + 1]
+            yield self._whole(last)
+
+    def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
+        if self._servers is None:
+            return False
+        self._servers.check_update(is_first=not self._is_pushed)
+        self._is_pushed = True
+        self._library.paceline_policy_end_step()
+        self._await_position(ENDLESS, has_gradient=True)  # The script finds the new weights after its step, as it does alone.
+        return True
+
+    def end_step(self, sample: Sequence[float]) -> None:
+        self._trained_epoch = self._replica.progress.epoch
+        if not self._is_pushed:
+            if self._servers and self._replica.progress.open_steps:
+                self._servers.check_skipped()
+            self._owes_end = True
+            if self._has_stepped:  # Otherwise an exception may have ended the turn. The batch must then go back to the run.
+                self._send_end()
+        self._is_pushed = self._has_stepped = False
+
+    def flush(self) -> Pause:
+        """Only the policy decides when models merge. The script's next loop goes on where the stream is."""
+        return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
+
+    def drain(self) -> None:
+        self._library.paceline_policy_drain()
+
+    def finish(self, is_sound: bool, has_failed: bool) -> None:
+        # The script may have loaded other weights while its last turn was still open. That is no training.
+        is_sound = is_sound and (not self._replica.optimizers or self._has_noted_weights())
+        try:
+            if not self._is_over:
+                self._ask(lambda: self._library.paceline_policy_finish(is_sound, has_failed))
+        finally:
+            self._library.paceline_policy_leave()
+
+    def abandon(self) -> None:
+        self._library.paceline_policy_leave()
+
+    def _join(self, settings: Settings) -> None:
+        model, progress, servers = self._replica.model, self._replica.progress, self._servers
+        vectors, scalars = servers.hand_over() if servers else (torch.empty(0), [])
+        description = dataclasses.asdict(settings) | {
+            "tensors": servers.describe() if servers else model.describe(),
+            "untrained": model.frozen_hash(),
+            "epoch_steps": self._enrollment.epoch_steps or _ENDLESS_EPOCH,
+            "last_step": self._last_step,
+            "reads_ahead": self._enrollment.reads_ahead,
+            "policy": self._enrollment.sync,
+            "local_steps": self._enrollment.local_steps,
+            "start": {
+                "step": progress.run_start,
+                "epoch": progress.epoch,
+                "batch_size": self._enrollment.samples or None,
+                "batching": self._enrollment.batching,
+            },
+            "optimizers": servers.configs if servers else [],
+            "scalars": scalars,
+            "profile": self._enrollment.profile,
+            "weight_bytes": self._enrollment.weight_bytes,
+            "training_bytes": 0 if servers else self._enrollment.training_bytes,
+        }
+        problem = ctypes.create_string_buffer(1000)
+        if self._library.paceline_policy_join(json.dumps(description).encode(), vectors.data_ptr(), vectors.numel(), problem, len(problem)):
+            raise InvalidArgument(problem.value.decode(errors="replace"))
+
+    def _adopt_start(self) -> None:
+        """The stream begins where the run's first script began. This script may have begun elsewhere, from a file of its own."""
+        text = ctypes.create_string_buffer(5000)
+        self._library.paceline_policy_start(text, len(text))
+        try:
+            start = json.loads(text.value)
+            step, epoch = int(start["step"]), int(start["epoch"])
+        except (ValueError, KeyError, TypeError, OverflowError):
+            raise InvalidArgument(f"the run has begun at {text.value!r:.80}", "use the same version of Paceline on all machines") from None
+        progress = self._replica.progress
+        if not self._enrollment.epoch_steps:
+            self._is_restored |= step != progress.run_start or (not progress.epoch_start and epoch != progress.epoch)
+            progress.run_start, progress.epoch = step, progress.epoch if progress.epoch_start else epoch
+            return
+        epoch_start = step + (progress.epoch - epoch) * self._enrollment.epoch_steps
+        if (step, epoch_start) != (progress.run_start, progress.epoch_start):
+            if progress.step == step:  # The script counts only epochs, and its schedulers have the steps of those.
+                progress.step = progress.updates = epoch_start
+            progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
+
+    def _whole(self, position: int) -> Assignment:
+        return Assignment(position, "whole", [Part(position, 0, self._enrollment.units)])
+
+    def _await_position(self, until: int, has_gradient: bool = False) -> int:
+        answer = self._ask(lambda: self._library.paceline_policy_next(until, self._position), has_gradient)
+        if answer == _Answer.OVER:
+            self._is_over = True
+            raise process.ending(self._settings.is_main_now, self._library.paceline_policy_ending)
+        return answer
+
+    def _ask(self, question: Callable[[], int], has_gradient: bool = False) -> int:
+        """Repeats the question, and serves the requests for the replica, until the session has something to do."""
+        self._send_end()
+        while (answer := question()) not in (_Answer.TRAIN, _Answer.RETURN, _Answer.OVER):
+            if answer == _Answer.WAIT:
+                saving.show_wait()
+                continue
+            rates, state = [], None
+            if answer == _Answer.READ:
+                with self._memory.open(fills=True) as flat:
+                    self._replica.read_model(flat)
+            elif answer == _Answer.WRITE:
+                self._write_model()
+            elif answer == _Answer.GRADIENT and self._servers:
+                with self._memory.open(fills=True) as flat:
+                    rates = self._servers.read_gradient(flat, is_skipped=not has_gradient)
+            elif answer == _Answer.FETCH:
+                state = self._replica.snapshot(None, 0, self._create_parcel)
+            elif answer == _Answer.RESTORE:
+                self._restore()
+            self._library.paceline_policy_done((c_float * len(rates))(*rates), len(rates), state)
+        return answer
+
+    def _write_model(self) -> None:
+        with self._memory.open(fills=False) as flat:
+            self._replica.write_model(flat)
+        if not self._has_position:  # A script without a loader has computed a gradient of its own weights by now.
+            self._is_restored |= not self._has_noted_weights()
+        self._note_weights()
+        if self._servers:
+            self._servers.note_buffers()
+
+    def _restore(self) -> None:
+        """Takes another worker's optimizers and schedulers. They need not agree between workers, so a misfit is no error."""
+        handle = self._library.paceline_policy_state()
+        parcel = Parcel(handle) if handle else None
+        self._replica.is_spoiled |= not parcel  # The run has left out this worker's last push.
+        if not parcel or self._has_position:
+            return
+        own = self._replica.snapshot(None, 0, self._create_parcel)
+        try:
+            self._replica.restore(None, parcel)
+            self._is_restored = True
+        except InvalidArgument as problem:
+            process.logger.warning("paceline: the optimizer begins afresh, because %s", problem.what)
+            self._replica.restore(None, own)
+
+    def _note_step(self, *_: object) -> None:
+        self._has_stepped = True
+        self._note_weights()
+
+    def _send_end(self) -> None:
+        if self._owes_end:
+            self._owes_end = False
+            self._library.paceline_policy_end_step()
+
+    def _note_weights(self) -> None:
+        self._sample = self._replica.model.sample(2)
+
+    def _has_noted_weights(self) -> bool:
+        return all(map(torch.equal, self._sample, self._replica.model.sample(2)))

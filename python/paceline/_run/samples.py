@@ -1,0 +1,146 @@
+"""Reads a few samples of a data set, and describes them so that two machines with the same data give the same description."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import multiprocessing
+import numbers
+import os
+import pathlib
+import re
+import signal
+import time
+import warnings
+import zlib
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+import numpy
+import torch
+from torch.utils.data import DataLoader
+
+from paceline._data.generators import Generators
+
+__all__ = ["Content", "describe", "read_some", "shorten"]
+
+_SAMPLES = 12
+_READS = 3  # A part of the samples counts only if all reads of each sample give the same.
+_SECONDS = 1.5  # No read begins after this time.
+_MAX_PARTS, _MAX_NUMBERS = 16, 4096  # of one sample, and of one part
+_LARGE = 256  # An array of so many numbers may be an image, which two decoders give differently.
+_FOLDERS = re.compile(r"(?<![\w.~-])[\w.~-]*/(?:[\w.~@+ -]*/)*")
+
+
+class Content(NamedTuple):
+    """Describes one part of a sample, with the fields of `protocol::Fact`."""
+
+    value: str
+    numbers: list[float]
+    tolerance: float
+
+
+def shorten(text: str) -> str:
+    """Returns at most 80 ASCII characters that differ if the texts differ."""
+    text = text.encode("ascii", "backslashreplace").decode()
+    return text if len(text) <= 80 else f"{text[:56]}... (checksum {zlib.crc32(text.encode()):08x})"
+
+
+def describe(sample: object) -> dict[str, Content]:
+    """Describes the first parts of a sample, by keys such as "['label']"."""
+    return dict(part for part, _ in zip(_describe("", sample), range(_MAX_PARTS)))
+
+
+def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
+    """Describes the parts of some samples, by names such as "sample 7['label']". All random generators stay as they are.
+
+    It leaves out parts that change from read to read, and samples that are too slow or cannot be read.
+    """
+    reads: dict[int, list[dict[str, Content]]] = {}
+    for index, parts in _read_in_child(loader.dataset) if loader.num_workers else _read(loader.dataset):
+        reads.setdefault(index, []).append(parts)
+    repeated = {index: each for index, each in reads.items() if len(each) > 1}
+    random = {key for each in repeated.values() for parts in each for key in parts if any(parts[key] != one.get(key) for one in each)}
+    return {f"sample {index}{key}": part for index, each in repeated.items() for key, part in each[0].items() if key not in random}
+
+
+def _read(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:
+    deadline, inner = time.monotonic() + _SECONDS, dataset
+    while isinstance(inner, torch.utils.data.Subset):
+        inner = inner.dataset
+    generators = Generators(inner)
+    devices = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []
+    # The script meets an error of its data set soon enough, and its sampler may use other keys than numbers.
+    with contextlib.suppress(Exception), generators.preserved(), torch.random.fork_rng(devices):
+        length = len(dataset)
+        for index in dict.fromkeys([0, length - 1, *(int(length * (number * 0.618034 % 1)) for number in range(1, _SAMPLES - 1))]):
+            for _ in range(_READS):
+                if time.monotonic() > deadline:
+                    return
+                generators.seed(index)
+                if devices:
+                    torch.cuda.manual_seed(index)
+                yield index, describe(dataset[index])
+
+
+def _read_in_child(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:
+    """A data set may open its files at the first read. The loader's processes must not inherit and share these."""
+    deadline = time.monotonic() + _SECONDS + 0.5
+    receiver, sender = multiprocessing.Pipe(duplex=False)
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # Python warns if the process has threads.
+            child = os.fork()
+    except OSError:
+        return
+    if child == 0:
+        try:
+            torch.set_num_threads(1)  # The parent's threads do not exist here.
+            for each in _read(dataset):
+                sender.send(each)
+        finally:
+            os._exit(0)
+    sender.close()
+    try:
+        with contextlib.suppress(EOFError, OSError), receiver:
+            while receiver.poll(max(0, deadline - time.monotonic())):
+                yield receiver.recv()
+    finally:
+        with contextlib.suppress(OSError):
+            os.kill(child, signal.SIGKILL)
+            os.waitpid(child, 0)
+
+
+def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
+    if dataclasses.is_dataclass(value):
+        value = {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
+    if isinstance(value, (str, pathlib.PurePath)):  # Each machine may keep its files in another folder.
+        yield key, Content(shorten(repr(_FOLDERS.sub("", str(value)[:_MAX_NUMBERS]))), [], 0)
+    elif isinstance(value, bytes):
+        yield key, Content(f"{len(value)} bytes (checksum {zlib.crc32(value):08x})", [], 0)
+    elif isinstance(value, Mapping):
+        for name in sorted(value, key=str):
+            yield from _describe(f"{key}[{shorten(repr(name))}]", value[name])
+    elif isinstance(value, tuple) or (isinstance(value, list) and not all(isinstance(each, numbers.Real) for each in value)):
+        for number, each in enumerate(value):
+            yield from _describe(f"{key}[{number}]", each)
+    elif isinstance(value, torch.Tensor):
+        if value.layout is torch.strided:
+            yield from _describe(key, (value.float() if value.is_floating_point() else value).detach().cpu().numpy())
+    elif isinstance(value, (numbers.Real, list)) or hasattr(value, "__array_interface__"):  # An image of Pillow has that.
+        if (array := numpy.asarray(value)).dtype.kind in "biuf":
+            yield key, _describe_array(array)
+
+
+def _describe_array(array: Any) -> Content:
+    text = ", ".join(f"{each:.4g}" if isinstance(each, float) else str(each) for each in array.flat[:3].tolist())
+    text = f"[{text}{', ...' * (array.size > 3)}]" if array.ndim else text
+    if array.dtype.kind != "f" and (array.size < _LARGE or array.dtype.itemsize > 1):
+        checksum = zlib.crc32(array.astype("<i8").tobytes())
+        return Content(text if array.size <= 3 else f"{text} (checksum {checksum:08x})", [], 0)
+    values = array.flat[:: array.size // _MAX_NUMBERS + 1].astype(float)
+    values = numpy.nan_to_num(values, posinf=0, neginf=0).clip(-1e100, 1e100)
+    if len(values) > 8:  # Projections in scattered directions keep the distance of two arrays.
+        values = numpy.cos(numpy.outer(numpy.arange(1, 9), numpy.arange(len(values)) ** 2)) @ values
+        text += f" (norm {numpy.linalg.norm(array.astype(float).ravel()):.4g})"
+    return Content(text, values.tolist(), 0.01 if array.size < _LARGE else 0.1)

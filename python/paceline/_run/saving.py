@@ -1,0 +1,182 @@
+"""`paceline.save`. Only the main worker writes a file. The other workers of its machine wait until it has done so, or has passed by.
+
+Another worker never replaces a file, because it cannot know whether the main worker wants to keep that one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import functools
+import mmap
+import os
+import pathlib
+import time
+import zlib
+from collections.abc import Callable
+from typing import NamedTuple
+
+import torch
+
+from paceline._base import environment
+from paceline._base.process import logger
+
+__all__ = ["AFTER_LOOP", "Board", "Moment", "board", "show", "show_wait", "write"]
+
+AFTER_LOOP = 2**62  # A script that has ended an epoch's loop is at this step.
+
+_DEADLINE = 600.0  # in seconds
+_POLL = 0.005  # in seconds
+# A main worker that waits so many seconds for the run waits for this worker, or sits out. After a loop it may be getting the model.
+_PATIENCE_IN_LOOP, _PATIENCE_AFTER_LOOP = 1.0, 10.0
+_ELSEWHERE = -1
+_SLOTS = 509  # Paths that share a slot cost only a longer wait.
+
+
+class Moment(NamedTuple):
+    """Says where a script is."""
+
+    epoch: int
+    step: int
+
+
+def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
+    """Writes a file whole or not at all."""
+    part = path.with_name(path.name + (".part" if replaces else f".{os.getpid()}.part"))
+    try:
+        torch.save(obj, part)
+        if replaces:
+            part.replace(path)
+        else:
+            with contextlib.suppress(OSError):  # The main worker was first, or the file system has no links.
+                os.link(part, path)
+    finally:
+        part.unlink(missing_ok=True)
+
+
+@dataclasses.dataclass
+class Board:
+    """Shared memory, in which the main worker shows where it is and what it has saved. It never waits there.
+
+    Each machine has a board. The words are the main worker's process id, its moment, a count of its waits, and a stamp of the last save
+    for each slot. The id is 0 until a main worker has been here, and _ELSEWHERE once it has been replaced.
+    """
+
+    words: memoryview
+    is_main: bool
+    clock: Callable[[], float] = time.monotonic
+    sleep: Callable[[float], object] = time.sleep
+    expects_main: bool = True  # The first main worker starts on this machine.
+    _saves: tuple[Moment | None, dict[str, int]] = (None, {})  # This worker has saved each path so often at this moment.
+
+    BYTES = 8 * (4 + _SLOTS)
+
+    def __post_init__(self) -> None:
+        if self.is_main:
+            self.words.cast("B")[:] = bytes(self.BYTES)
+            self.show(Moment(-1, AFTER_LOOP))
+            self.words[0] = os.getpid()
+
+    def follow(self, is_main: bool) -> None:
+        """The run may have made this worker the main one, or have replaced it."""
+        if is_main != self.is_main:
+            self.is_main = is_main
+            if self.words[0] == os.getpid():
+                self.words[0] = _ELSEWHERE
+            self.__post_init__()
+
+    def show(self, moment: Moment) -> None:
+        """The script has come here, so it makes no more saves of earlier moments."""
+        if self.is_main:
+            self.words[2] = -1  # A reader must not see the new epoch with the old step.
+            self.words[1] = moment.epoch
+            self.words[2] = moment.step
+
+    def show_wait(self) -> None:
+        """The script has waited a while for the run, and goes on waiting."""
+        if self.is_main:
+            self.words[3] += 1
+
+    def save(self, obj: object, path: pathlib.Path, moment: Moment, is_behind: bool = False) -> None:
+        """Afterwards the file has what the main worker has saved there up to this moment.
+
+        If there is no file, this worker writes one, unless it `is_behind` the run. Then its model is not that of this moment.
+        On another machine than the main worker's it does nothing.
+        """
+        if self.words[0] == _ELSEWHERE or not (self.words[0] or self.expects_main):
+            return
+        name = os.path.realpath(path)
+        counts = self._saves[1] if self._saves[0] == moment else {}
+        counts[name] = counts.get(name, 0) + 1
+        self._saves = moment, counts
+        slot = 4 + zlib.crc32(os.fsencode(name)) % _SLOTS
+        stamp = zlib.crc32(repr((name, *moment)).encode()) << 24
+        if self.is_main and not is_behind:
+            write(obj, path)
+            self.words[slot] = stamp + counts[name]
+            return
+        if not self.is_main and not self._await_main(moment, lambda: stamp + counts[name] <= self.words[slot] < stamp + (1 << 24)):
+            logger.warning("paceline: the main worker has not saved %s within %.0f s, so the file may be an older one", path, _DEADLINE)
+        if not is_behind and not path.exists() and path.parent.is_dir():
+            write(obj, path, replaces=False)
+
+    def _await_main(self, moment: Moment, is_saved: Callable[[], bool]) -> bool:
+        """Returns False at the deadline."""
+        words, deadline = self.words, self.clock() + _DEADLINE
+        patience = _PATIENCE_AFTER_LOOP if moment.step == AFTER_LOOP else _PATIENCE_IN_LOOP
+        seen, waits, since = None, words[3], None
+        while not is_saved():
+            main, is_alive = Moment(words[1], words[2]), _is_alive(words[0])
+            # Before the training, a main worker that has not shown itself is still to come. Later it is dead.
+            if (is_alive and main > moment) or (not is_alive and (moment.epoch >= 0 or words[0] == _ELSEWHERE)):
+                return True
+            if main != seen:
+                seen, since = main, None
+            if words[3] != waits:
+                waits = words[3]
+                since = self.clock() if since is None else since
+                if self.clock() - since >= patience:
+                    return True
+            if self.clock() > deadline:
+                return False
+            self.sleep(_POLL)  # The main worker must not spend time on waking others.
+        return True
+
+
+def _is_alive(process: int) -> bool:
+    try:
+        return process > 0 and pathlib.Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except OSError:
+        return False
+
+
+def board() -> Board | None:
+    """Returns this process's board. There is none without a run."""
+    if environment.settings is None:
+        return None
+    own = _open_board(environment.settings)
+    own.follow(environment.settings.is_main_now)
+    return own
+
+
+@functools.cache
+def _open_board(settings: environment.Settings) -> Board:
+    try:
+        with open(pathlib.Path(settings.folder_now()) / "main-worker.state", "a+b") as file:
+            file.truncate(Board.BYTES)
+            memory = mmap.mmap(file.fileno(), Board.BYTES)
+    except OSError:  # The run's folder is gone. Then nobody waits for the main worker.
+        memory = mmap.mmap(-1, Board.BYTES)
+    return Board(memoryview(memory).cast("q"), settings.is_main_now, expects_main=settings.rank == settings.local)
+
+
+def show(epoch: int, step: int) -> None:
+    """Calls `Board.show` if there is a board."""
+    if own := board():
+        own.show(Moment(epoch, step))
+
+
+def show_wait() -> None:
+    """Calls `Board.show_wait` if there is a board."""
+    if own := board():
+        own.show_wait()

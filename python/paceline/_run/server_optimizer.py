@@ -1,0 +1,146 @@
+"""Hands a script's optimizer over to the servers, for a policy with `local_steps=1`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+
+from paceline._base.process import logger
+from paceline._state.tensors import FlatModel, FlatView
+from paceline.errors import InvalidArgument
+
+__all__ = ["ServerOptimizer"]
+
+_WAY_OUT = "leave local_steps out, or let the workers split the batches: exact steps serve any script"
+_NAMES = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "adamw"}
+
+
+class ServerOptimizer:
+    """Describes an optimizer to the servers, and reads the gradients that they apply.
+
+    Attributes
+    ----------
+    model
+        Its parameters are sorted by their groups, because the servers keep each group in one piece.
+    configs
+        Each group's options, with the keys of `[optimizer]`.
+
+    Raises
+    ------
+    InvalidArgument
+        The servers cannot do what the script's optimizers do.
+    """
+
+    def __init__(self, models: Sequence[torch.nn.Module], optimizers: Sequence[Optimizer]) -> None:
+        if len(optimizers) != 1:
+            raise InvalidArgument(f"under a policy with local_steps=1 the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
+        (self._optimizer,) = optimizers
+        self._groups = {each: number for number, group in enumerate(self._optimizer.param_groups) for each in group["params"]}
+        self.model = model = FlatModel(models, optimizers, key=lambda each: self._groups.get(each, 0))
+        if untrained := [name for name, each in zip(model.names[model.buffer_count :], model.parameters) if each not in self._groups]:
+            raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
+        self.configs = self._read_configs()
+        self._buffers: list[torch.Tensor] = []  # The servers have these values.
+        self._has_warned = False
+
+    def describe(self) -> list[dict[str, Any]]:
+        """Returns `FlatModel.describe()` with the group of each tensor."""
+        return [entry | {"group": self._groups.get(each, 0)} for entry, each in zip(self.model.describe(), self.model.tensors())]
+
+    def hand_over(self) -> tuple[torch.Tensor, list[float]]:
+        """Takes the state out of the script's optimizer, and returns it as `core::OptimizerStart`. A fresh optimizer has none."""
+        optimizer, model = self._optimizer, self.model
+        keys = [_state_keys(each) for each in self.configs]
+        has_state = any(optimizer.state.values())
+        vectors = torch.zeros(max(map(len, keys)) if has_state else 0, model.size, dtype=torch.float32, device="cpu")
+        for number, vector in enumerate(vectors):
+            for view, each in zip(model.view(vector).views[model.buffer_count :], model.parameters):
+                names = keys[self._groups[each]]
+                if number < len(names) and (value := optimizer.state[each].get(names[number])) is not None:
+                    view.copy_(value)
+        scalars = []
+        for config, group in zip(self.configs, optimizer.param_groups):
+            if has_state and config["name"] != "sgd":  # Adam has its steps, and the weight decay that it owes.
+                scalars += [max((float(optimizer.state[each].get("step", 0)) for each in group["params"]), default=0.0), 0.0]
+        optimizer.state.clear()
+        if any(keys):
+            optimizer.register_state_dict_pre_hook(self._warn_of_state)
+            optimizer.register_load_state_dict_post_hook(self._warn_of_state)
+        return vectors, scalars
+
+    def note_buffers(self) -> None:
+        """The model has just got the servers' values."""
+        self._buffers = [each.clone() for each in self.model.buffers()]
+
+    @torch.no_grad()
+    def read_gradient(self, flat: FlatView, is_skipped: bool) -> list[float]:
+        """Fills the vector, and returns the learning rate of each group. The list is empty if the gradient is not finite.
+
+        A step that the script skips has zeros. Buffers travel as their change, which the servers subtract.
+        """
+        optimizer, model = self._optimizer, self.model
+        # GradScaler leaves it to a fused optimizer to unscale the gradients, and to skip the step.
+        if is_skipped or getattr(optimizer, "found_inf", False):
+            flat.vector.zero_()
+            return [0.0] * len(self.configs)
+        changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]  # A mask may hold -inf.
+        tensors = [*changes, *(each.grad.to_dense() if each.grad is not None else None for each in model.parameters)]
+        for bucket in (range(model.buffer_count), *model.buckets):
+            flat.load(bucket, tensors[bucket.start : bucket.stop])
+        if (scale := getattr(optimizer, "grad_scale", None)) is not None:
+            flat.span(range(model.buffer_count, len(tensors))).div_(float(scale))
+        is_finite = flat.vector.sum().isfinite() or flat.vector.isfinite().all()  # The sum is faster, but it can overflow.
+        return [float(group["lr"]) for group in optimizer.param_groups] if is_finite else []
+
+    def check_update(self, is_first: bool) -> None:
+        """Raises InvalidArgument if the servers cannot make the step that the script asks for. `is_first`: of its batch."""
+        if not is_first:
+            raise InvalidArgument("under a policy with local_steps=1 a batch has one optimizer.step(), and this one has more", _WAY_OUT)
+        if self._read_configs() != self.configs:
+            raise InvalidArgument(
+                "under a policy with local_steps=1 only the learning rate may change, and not momentum, weight decay or the groups",
+                f"give OneCycleLR cycle_momentum=False, or {_WAY_OUT}",
+            )
+
+    def check_skipped(self) -> None:
+        """The script has made a backward pass without a step. That is right only if it drops the gradient, as GradScaler does."""
+        gradients = [each.grad.to_dense() for each in self.model.parameters if each.grad is not None]
+        if any(each.any() for each in gradients) and all(each.isfinite().all() for each in gradients):
+            raise InvalidArgument(
+                "under a policy with local_steps=1 each batch needs an optimizer.step(), and this script accumulates gradients",
+                f"pass gradient_accumulation_steps to paceline.prepare(), or {_WAY_OUT}",
+            )
+
+    def _read_configs(self) -> list[dict[str, Any]]:
+        return [_config_of(self._optimizer, group) for group in self._optimizer.param_groups]
+
+    def _warn_of_state(self, _: Optimizer) -> None:
+        if not self._has_warned:
+            logger.warning(
+                "paceline: the servers hold the optimizer's state, so optimizer.state_dict() has no momentum, and load_state_dict() sets "
+                "none. `paceline run --resume latest` goes on with that state. To keep it in the script, %s",
+                _WAY_OUT,
+            )
+        self._has_warned = True
+
+
+def _state_keys(config: dict[str, Any]) -> list[str]:
+    """Returns PyTorch's names of the vectors that the servers keep."""
+    if config["name"] != "sgd":
+        return ["exp_avg", "exp_avg_sq"]
+    return ["momentum_buffer"] if config["momentum"] else []
+
+
+def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
+    name = _NAMES.get(type(optimizer))
+    unknown = [key for key in ("dampening", "maximize", "amsgrad") if group.get(key)]
+    if name is None or unknown:
+        kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
+        raise InvalidArgument(f"under a policy with local_steps=1 the servers apply SGD, Adam and AdamW, and not {kind}", _WAY_OUT)
+    config = {"name": "adamw" if group.get("decoupled_weight_decay") else name, "weight_decay": group["weight_decay"]}
+    if name == "sgd":
+        return config | {"momentum": group["momentum"], "nesterov": group["nesterov"]}
+    return config | {"beta1": float(group["betas"][0]), "beta2": float(group["betas"][1]), "eps": group["eps"]}

@@ -1,0 +1,1 @@
+"""The script's models, optimizers and schedulers, as state that can travel."""

@@ -1,0 +1,194 @@
+"""The whole state of a script between two steps. A run can go on from any replica."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+
+from paceline import _compat
+from paceline._data.order import Order
+from paceline._data.stream import Stream
+from paceline._state import state
+from paceline._state.schedules import Schedule
+from paceline._state.tensors import FlatModel, FlatView
+from paceline._state.weight_copies import WeightCopies
+from paceline.errors import InvalidArgument
+
+__all__ = ["Progress", "Replica"]
+
+
+@dataclasses.dataclass
+class Progress:
+    """Says where a replica is. Steps count windows, from the start of the script's training."""
+
+    step: int = 0  # This one comes next.
+    epoch: int = 0
+    epoch_start: int = 0  # The epoch has begun with this step.
+    run_start: int = 0  # The run has begun with this step. A script may resume from a file of its own.
+    updates: int = 0  # The optimizers of all workers have stepped so often.
+    calls: int = 0  # This counts each optimizer of a step by itself. It is an estimate for steps that were skipped.
+    open_steps: int = 0  # So many steps have accumulated gradients since the last update.
+    period: int = 0  # The script accumulates the gradients of so many steps. It is 0 until its first update.
+    is_aligned: bool = True  # The script's last update came at the end of a step's last pass.
+
+    def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
+        """This worker has made the step."""
+        self.step = max(self.step, step + 1)
+        if has_updated and (step + 1 != self.epoch_start + epoch_steps or epoch_steps == 1):  # An epoch's last window may be short.
+            self.period = min(self.period or self.open_steps + 1, self.open_steps + 1)
+        self.open_steps = self.open_steps + 1 if has_gradients and not has_updated else 0
+        self.is_aligned &= not self.open_steps
+
+
+@dataclasses.dataclass
+class Replica:
+    """A back end reads and writes the script's state only through this class."""
+
+    model: FlatModel
+    optimizers: list[Optimizer]
+    schedules: list[Schedule]
+    scalers: list[torch.amp.GradScaler]
+    order: Order | Stream | None
+    progress: Progress
+    after_refresh: Callable[[], object] | None = None
+    is_spoiled: bool = False  # Garbage has gone through the optimizers. They begin afresh with the next merged model.
+    _fingerprint: tuple[int, list[torch.Tensor]] | None = None
+
+    @property
+    def scales_loss(self) -> bool:
+        return any(each.is_enabled() for each in self.scalers)
+
+    def __post_init__(self) -> None:
+        self._copies = WeightCopies(self.optimizers)
+
+    def read_model(self, flat: FlatView) -> None:
+        """Copies the model out for a merge."""
+        self.model.read(flat, for_merge=True)
+        self.is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
+
+    def write_model(self, flat: FlatView) -> None:
+        """Takes a merged model."""
+        with self._copies.following():
+            self.model.write(flat, for_merge=True)
+        if self.is_spoiled:
+            self._copies.reset_optimizers()
+        self.is_spoiled = False
+        self._refreshed()
+
+    def skip_to(self, step: int) -> None:
+        """Other workers have made the steps before this one."""
+        progress = self.progress
+        if step > progress.step:
+            period = max(1, progress.period)
+            updates = step // period - progress.step // period
+            progress.calls += progress.calls * (step - progress.step) // progress.step if progress.step else updates * len(self.optimizers)
+            progress.step = step
+            progress.updates += updates
+            for schedule in self.schedules:
+                schedule.skip_steps(updates)
+
+    def snapshot(self, flat: FlatView | None, run_step: int, create: Callable[[int], state.File] = state.in_memory) -> state.File:
+        """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`.
+
+        Without `flat`, the state has the weights only if an optimizer keeps a copy of them. The next merge needs them to move it.
+        """
+        self.skip_to(self.progress.run_start + run_step)
+        if flat:
+            self.model.read(flat)
+        return state.pack(
+            {
+                "progress": dataclasses.asdict(self.progress),
+                "optimizers": [each.state_dict() for each in self.optimizers],
+                "attributes": [state.own_attributes(each) for each in self.optimizers],
+                "schedules": [each.state_dict() for each in self.schedules],
+                "scalers": [each.state_dict() for each in self.scalers],
+                "order": self.order and self.order.state_dict(self.progress.epoch),
+                "tensors": self.model.inexact_tensors() if flat else {},
+                "copies": self._copies.state_dict(),
+                "weights": self.model.parameters if self._copies.state_dict() and not flat else [],
+                "gradients": [each.grad for each in self.model.parameters] if flat and self.progress.open_steps else None,
+            },
+            create,
+        )
+
+    def restore(self, flat: FlatView | None, packed: state.File) -> None:
+        """Loads what `snapshot` has given on another worker.
+
+        Raises
+        ------
+        InvalidArgument
+            The state does not fit this script. The worker must not train then.
+        """
+        try:
+            self._load(flat, state.unpack(packed))
+        except Exception as problem:  # Foreign bytes can make the parsers raise anything.
+            self._fingerprint = (-1, [])
+            raise InvalidArgument(
+                f"the run's state does not fit this script: {problem}",
+                "start the same script with the same arguments on all machines, or pass split_batches=False to paceline.prepare()",
+            ) from problem
+        self._refreshed()
+
+    def mark_trained(self) -> None:
+        """A step or the run has made the parameters what they are now."""
+        self._copies.note("step")
+        self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
+
+    def is_as_trained(self) -> bool:
+        """This is false if the script has changed the model since, for example by loading its best weights."""
+        if self._fingerprint is None:
+            return True
+        writes, values = self._fingerprint
+        return writes == _compat.count_writes(self.model.parameters) and all(map(torch.equal, values, self.model.sample(2)))
+
+    def drift_sample(self, with_order: bool) -> list[float]:
+        """Returns numbers that are the same on all workers while their replicas are. The run compares them by their norm."""
+        sample = [value for each in self.model.sample() for value in each.tolist()]
+        if with_order and self.order and (digest := self.order.digest(self.progress.epoch)) is not None:
+            sample.append(math.hypot(*sample) * (digest % 64) / 64)
+        return sample
+
+    @torch.no_grad()
+    def _load(self, flat: FlatView | None, stored: dict[str, Any]) -> None:
+        large = ("optimizers", "weights", "gradients")  # These are read where they are needed.
+        received = {name: each if name in large else state.load(each) for name, each in stored.items()}
+        for name in ("optimizers", "schedules"):
+            if len(received[name]) != len(getattr(self, name)):
+                raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
+        progress = Progress(**{name: type(own)(received["progress"][name]) for name, own in vars(Progress()).items()})
+        if not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
+            raise ValueError(f"its position is {progress}")
+        if self.order:
+            self.order.load_state_dict(received["order"], progress.epoch)
+        for schedule, values in zip(self.schedules, received["schedules"]):
+            schedule.load_state_dict(values)
+        with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
+            if flat:
+                self.model.write(flat)
+            for parameter, weights in zip(self.model.parameters, received["weights"]):
+                parameter.copy_(state.load(weights))
+        for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
+            state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
+            own = state.own_attributes(optimizer)
+            vars(optimizer).update(state.fill_in({name: attributes[name] for name in own.keys() & attributes}, own, "optimizer"))
+        for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
+            scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
+        vars(self.progress).update(vars(progress))
+        self._copies.load_state_dict(received["copies"])
+        if flat is None:
+            return
+        for name, tensor in self.model.inexact_tensors().items():
+            tensor.copy_(received["tensors"].get(name, tensor))
+        for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
+            parameter.grad = None if gradient is None else state.laid_out_as(parameter, state.load(gradient).to(parameter))
+
+    def _refreshed(self) -> None:
+        if self.after_refresh:
+            with torch.no_grad():
+                self.after_refresh()
+        self.mark_trained()

@@ -1,0 +1,116 @@
+"""Keeps a learning-rate scheduler at the run's step, whichever steps this worker makes."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from torch.optim.lr_scheduler import ReduceLROnPlateau
+
+from paceline import _compat
+from paceline._state.state import fill_in
+
+__all__ = ["Schedule", "Scheduler"]
+
+
+class Scheduler(Protocol):
+    """A scheduler of PyTorch or of another package."""
+
+    step: Callable[..., Any]
+
+
+class Schedule:
+    """Wraps the `step` of a scheduler, which stays the same object.
+
+    `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over batches.
+    """
+
+    def __init__(self, scheduler: Scheduler, is_held: Callable[[], bool], is_in_step: Callable[[], bool]) -> None:
+        self.scheduler: Any = scheduler
+        self._step = type(scheduler).step
+        self._is_held, self._is_in_step = is_held, is_in_step
+        self._calls = 0
+        self._updates = 0  # This worker's optimizer has stepped so often since the last call.
+        self._missed = 0  # Other workers have made so many steps that the scheduler has not.
+        self._interval = ""  # It is "step", "epoch" or "other" once the script has shown it.
+        self._follows_dummy = False
+        self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Its step takes no arguments.
+        _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
+
+    def expect(self, interval: str) -> None:
+        """A framework will call the scheduler after each "step" or "epoch". So it can catch up before its first call."""
+        self._interval = interval
+
+    def note_update(self, counts: bool) -> None:
+        """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
+        self._updates += counts
+        self._follows_dummy = not counts and not self._updates
+
+    def skip_steps(self, count: int) -> None:
+        """Other workers have made these steps. If it is not clear yet that the scheduler follows steps, its next call catches up."""
+        self._missed += count
+        if self._interval == "step" and not self._updates:
+            self._repeat(self._missed)
+            self._missed = 0
+
+    def skip_epochs(self, count: int) -> None:
+        """The script's loop leaves out the end of these epochs."""
+        if self._interval in ("", "epoch"):
+            self._repeat(count)
+            self._missed -= max(0, count)  # The scheduler may turn out to follow steps.
+
+    def complete_step(self) -> None:
+        """Makes the call that the source of a snapshot was about to make."""
+        if self._interval in ("", "step"):
+            count, self._updates = self._updates, 0
+            self.skip_steps(count)
+
+    def state_dict(self) -> dict[str, Any]:
+        return {"counts": [self._calls, self._updates, self._missed], "interval": self._interval, "state": self._own_state()}
+
+    def load_state_dict(self, received: dict[str, Any]) -> None:
+        """Goes on from another worker's scheduler. Load the optimizer afterwards, because this may change its learning rate."""
+        calls, self._updates, self._missed = map(int, received["counts"])
+        own, name = self._own_state(), type(self.scheduler).__name__
+        # Other packages' schedulers may keep state outside `state_dict()`.
+        schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
+        if own is None or not all(type(each).__module__.startswith("torch.optim.") for each in schedulers):
+            self._repeat(calls - self._calls)
+        if own is not None:
+            if received["state"].keys() - own.keys() - {key for key in received["state"] if key.startswith("_")}:
+                raise ValueError(f"the run has another scheduler than {name}")
+            self.scheduler.load_state_dict(fill_in(received["state"], own, name))
+        self._calls, self._interval = calls, str(received["interval"])
+
+    def _own_state(self) -> dict[str, Any] | None:
+        try:
+            return dict(self.scheduler.state_dict())
+        except AttributeError:  # It has no such method, or it is a LambdaLR with a built-in function.
+            return None
+
+    def _on_step(self, *args: Any, **kwargs: Any) -> Any:
+        self._is_repeatable &= not args and not kwargs
+        follows_dummy, self._follows_dummy = self._follows_dummy, False
+        if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
+            return None
+        if not self._is_in_step():
+            self._interval = "epoch"
+        elif self._updates:
+            self._interval = "step" if self._updates == 1 and self._interval in ("", "step") else "other"
+        self._updates = 0
+        self._calls += 1
+        result = self._step(self.scheduler, *args, **kwargs)
+        self.skip_steps(0)
+        return result
+
+    def _repeat(self, count: int) -> None:
+        if count <= 0 or not self._is_repeatable:
+            return
+        if (total := getattr(self.scheduler, "total_steps", None)) is not None:  # OneCycleLR raises an error beyond it.
+            count = min(count, total - getattr(self.scheduler, "last_epoch", 0))
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "Detected call")  # Other workers have called optimizer.step().
+            for _ in range(count):
+                self._step(self.scheduler)
+                self._calls += 1

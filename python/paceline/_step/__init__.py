@@ -1,0 +1,1 @@
+"""The session, and what happens inside one step."""

@@ -1,0 +1,241 @@
+"""Averages the gradients of all workers at the end of a backward pass, before the script looks at them."""
+
+from __future__ import annotations
+
+import collections
+import functools
+import math
+import threading
+from collections.abc import Callable, Sequence
+
+import torch
+
+from paceline import _compat
+from paceline._base.backend import Exchange
+from paceline._state.tensors import FlatModel, FlatView
+from paceline._step.memory import Accumulator
+
+__all__ = ["GradientAverager"]
+
+_REPEAT = -1e30  # In the header, this asks all workers to exchange again.
+
+
+def _norm(tensors: Sequence[torch.Tensor]) -> float:
+    """Returns the Euclidean norm of all numbers. It waits once for each device other than the CPU."""
+    squares, elsewhere = 0.0, collections.defaultdict(list)
+    for each in tensors:
+        each = each.coalesce().values() if each.is_sparse else each
+        if each.is_cpu and each.dtype == torch.float32 and each.is_contiguous():
+            each = each.view(-1)
+            squares += each.dot(each).item()  # This is several times as fast as `vector_norm`.
+        else:
+            elsewhere[each.device].append(each)
+    return math.sqrt(squares + sum(_compat.total_norm(each) ** 2 for each in elsewhere.values()))
+
+
+class GradientAverager:
+    """Hooks into the backward passes of a model.
+
+    It exchanges the whole accumulated `.grad`. The part that all workers have in common stays the same under a weighted mean, so a
+    step may have any number of backward passes. The header says for each tensor whether it has a gradient.
+
+    Attributes
+    ----------
+    weight
+        The next exchange has this weight. It must not change during a backward pass.
+    deferred
+        So many backward passes only accumulate before the next one is exchanged.
+    factor
+        New gradients are multiplied by this, if `scales` was set.
+    accumulator
+        It is set while the script computes its part in pieces.
+    backward_passes
+        So many have ended since `begin`.
+    is_pending
+        Some gradients are not exchanged yet.
+    is_void
+        An exchange of this step has failed, so no optimizer may update.
+    """
+
+    def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool, overlaps: bool = True) -> None:
+        self._model = model
+        self._scalers = scalers
+        self._exchange: Exchange | None = None
+        self._screen: Callable[[float], object] | None = None
+        self._screened: int | None = None  # The gradients had this count of writes when they passed.
+        self._flat: FlatView | None = None
+        self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
+        self._complete: set[int] = set()  # The running backward pass has given these tensors their gradients.
+        self._unsent = len(model.buckets)
+        self._overlaps = overlaps and len(model.buckets) > 1
+        self._must_repeat = False
+        layers = (each for module in model.modules for each in module.modules())
+        self._sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}
+        self.accumulator: Accumulator | None = None
+        self.weight = self.factor = self._pending_weight = 1.0
+        self.deferred = self.backward_passes = 0
+        self.is_pending = self.is_void = False
+        for index, parameter in enumerate(model.parameters, model.buffer_count):
+            parameter.register_post_accumulate_grad_hook(functools.partial(self._on_gradient, index))
+            if scales:
+                parameter.register_hook(lambda gradient: gradient * self.factor)
+
+    def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
+        """Begins a step. With None, backward passes are only counted."""
+        self._exchange, self._screen, self._screened = exchange, screen, None
+        self._complete.clear()  # An exception may have ended the last backward pass.
+        self._unsent = len(self._model.buckets)
+        self.factor, self.accumulator = 1.0, None
+        self.deferred = self.backward_passes = 0
+        self.is_pending, self.is_void = False, is_void
+        if exchange and self._flat is None:
+            self._flat = self._model.view(exchange.vector[-self._model.size :])
+
+    def average(self) -> None:
+        """Exchanges the gradients now. All workers of the step must do so equally often."""
+        self.is_pending = False
+        if self._exchange and not self.is_void:
+            self.send()
+            self.receive()
+
+    @torch.no_grad()
+    def screen(self, is_scaled: bool) -> None:
+        """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
+        if self._screen is None or self.is_void:
+            return
+        gradients = [each.grad for each in self._model.parameters if each.grad is not None]
+        writes = _compat.count_writes(gradients) + sum(map(id, gradients))
+        if not gradients or (writes == self._screened and not is_scaled):
+            return
+        self._screened = writes
+        if self._screen(_norm(gradients) / (self.loss_scale() if is_scaled else 1.0)):
+            return
+        self.is_void = True
+        for each in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
+            each.zero_()
+        self._model.reset_broken_statistics()
+
+    def mean_of(self, value: float) -> float:
+        """Returns the weighted mean of one number, at the cost of a whole exchange."""
+        if not self._exchange or self.is_void:
+            return value
+        self._exchange.vector.zero_()[0] = value
+        self._exchange.ready(0, self.weight)
+        self.is_void = self._exchange.await_mean() is None
+        return value if self.is_void else float(self._exchange.vector[0])
+
+    @torch.no_grad()
+    def send(self) -> None:
+        """Completes this worker's vector."""
+        assert self._exchange and self._flat
+        while self._unsent:
+            self._load_bucket()
+        self._unsent = len(self._model.buckets)
+        model = self._model
+        self._flat.load(range(model.buffer_count), model.buffers())
+        flags = [1.0] * model.buffer_count + [float(each.grad is not None) for each in model.parameters]
+        flags[0] = _REPEAT if self._must_repeat else flags[0]
+        self._exchange.vector[: len(flags)] = torch.tensor(flags, device="cpu")
+        self._exchange.ready(0, self.weight)
+
+    @torch.no_grad()
+    def receive(self) -> None:
+        """Waits for the mean, and puts it into the gradients and buffers."""
+        assert self._exchange and self._flat
+        model, flat = self._model, self._flat
+        self._must_repeat = False
+        total = self._exchange.await_mean()
+        if total is None:
+            self.is_void = True
+            return
+        flags = self._exchange.vector[: len(model.names)].tolist() if total > 0 else None
+        if flags is None:  # No worker has had a sample or a token.
+            for parameter in model.parameters:
+                if parameter.grad is not None:
+                    parameter.grad.zero_()
+            return
+        if flags[0] < 0:
+            self._overlaps = False
+            self.average()
+            return
+        scale = self.loss_scale()
+        for bucket in model.buckets:
+            if scale != 1:
+                flat.span(bucket).mul_(scale)
+            flat.store(bucket, [self._target(index, flags[index] > 0) for index in bucket])
+        if model.buffer_count:
+            self._store_buffers(flat)
+
+    def _on_gradient(self, index: int, _: torch.Tensor) -> None:
+        with self._lock:
+            if not self._complete:
+                _compat.after_backward(self._on_backward_end)
+            self._complete.add(index)
+            if self._overlaps and self._exchange and not (self.deferred or self.is_void or self.accumulator):
+                self._send_complete_buckets(self._exchange, index)
+
+    def _send_complete_buckets(self, exchange: Exchange, index: int) -> None:
+        buckets = self._model.buckets
+        # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
+        self._must_repeat |= index >= buckets[self._unsent - 1].stop
+        while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
+            self._load_bucket()
+            exchange.ready(len(self._model.names) + 1 + self._model.offsets[buckets[self._unsent].start], self.weight)
+
+    def _on_backward_end(self) -> None:
+        self._complete.clear()
+        self.backward_passes += 1
+        if self.accumulator is None:
+            self._end_batch()
+        elif (weight := self.accumulator.add(self.weight)) is not None:
+            self.weight = self._pending_weight = weight + (self._pending_weight if self.is_pending else 0)
+            self._end_batch()
+            self.accumulator.keep()
+
+    def _end_batch(self) -> None:
+        if self.deferred:
+            self.deferred -= 1
+            self.is_pending = self._exchange is not None
+        else:
+            self.average()
+            if not self._exchange:  # Clipping would hide how large the gradient was.
+                self.screen(is_scaled=True)
+
+    def _load_bucket(self) -> None:
+        assert self._flat
+        self._unsent -= 1
+        if self.weight == 0:
+            return
+        bucket, first = self._model.buckets[self._unsent], self._model.buffer_count
+        gradients = [each.grad for each in self._model.parameters[bucket.start - first : bucket.stop - first]]
+        self._flat.load(bucket, [each.to_dense() if each is not None and each.is_sparse else each for each in gradients])
+        if (scale := self.loss_scale()) != 1:  # A worker that has just joined may have another scale.
+            self._flat.span(bucket).div_(scale)
+
+    def loss_scale(self) -> float:
+        return self._scalers[0].get_scale() if len(self._scalers) == 1 else 1.0
+
+    def _target(self, index: int, has_mean: bool) -> torch.Tensor | None:
+        """Returns the dense gradient that gets the mean. It sets other gradients by itself."""
+        assert self._flat
+        parameter = self._model.parameters[index - self._model.buffer_count]
+        gradient = parameter.grad
+        if not has_mean:
+            parameter.grad = None
+        elif parameter in self._sparse if gradient is None else gradient.is_sparse:
+            parameter.grad = self._flat.views[index].to_sparse(1).to(parameter.device, parameter.dtype)
+        else:
+            if gradient is None:
+                gradient = parameter.grad = torch.empty_like(parameter)
+            return gradient
+        return None
+
+    def _store_buffers(self, flat: FlatView) -> None:
+        """A mean of equal numbers has a rounding error. It must not change a constant, such as a mask."""
+        bucket, buffers = range(self._model.buffer_count), self._model.buffers()
+        mean = flat.span(bucket).clone()
+        flat.load(bucket, buffers)
+        own = flat.span(bucket)
+        torch.where(torch.isclose(mean, own, rtol=1e-6, atol=0), own, mean, out=own)
+        changes = [each.dtype != torch.float64 or not torch.equal(each.to(view), view) for each, view in zip(buffers, flat.views)]
+        flat.store(bucket, [each if has_changed else None for each, has_changed in zip(buffers, changes)])

@@ -1,0 +1,169 @@
+"""Computes a worker's part in several passes if its memory is too small for one, and notices when the memory runs out."""
+
+from __future__ import annotations
+
+import ctypes
+import dataclasses
+import itertools
+import traceback
+from collections.abc import Callable, Sequence
+
+import torch
+
+from paceline._base import environment
+from paceline._base.environment import Settings
+from paceline._data.division import Pass
+from paceline._state.tensors import FlatModel
+from paceline.errors import InvalidArgument
+
+__all__ = ["Accumulator", "Cutter", "is_out_of_memory", "report_out_of_memory", "training_bytes"]
+
+# PyTorch raises a plain RuntimeError with these words: on the CPU, on Apple's GPUs, and from CUDA's libraries.
+_SIGNS = ("can't allocate memory", "not enough memory", "out of memory", "std::bad_alloc", "_ALLOC_FAILED")
+
+
+def training_bytes(model: FlatModel, optimizers: Sequence[torch.optim.Optimizer]) -> int:
+    """Returns the host memory that gradients and optimizers' state will need. What is not certain does not count."""
+    layers = (each for module in model.modules for each in module.modules())
+    sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}
+    dense = {each for each in model.parameters if each.is_cpu} - sparse
+    total = 0
+    for optimizer in optimizers:
+        for group in optimizer.param_groups:
+            vectors = 2 if type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) else 0
+            vectors += type(optimizer) is torch.optim.SGD and bool(group["momentum"])
+            total += (1 + vectors) * sum(each.nbytes for each in group["params"] if each in dense)
+    return total
+
+
+def is_out_of_memory(error: BaseException | None) -> bool:
+    """Says whether a lack of memory has caused this exception."""
+    for _ in range(16):  # Causes can form a circle.
+        has_sign = isinstance(error, RuntimeError) and any(each in str(error) for each in _SIGNS)
+        if has_sign or isinstance(error, (MemoryError, torch.cuda.OutOfMemoryError)):
+            return True
+        error = error and error.__cause__
+    return False
+
+
+def report_out_of_memory(settings: Settings, error: BaseException, samples: int) -> None:
+    """Tells the agent to start this worker again. It frees the failed pass, because the worker may have to give its replica."""
+    traceback.clear_frames(error.__traceback__)
+    report = environment.library().paceline_out_of_memory
+    report.restype, report.argtypes = None, [ctypes.c_int, ctypes.c_uint64]
+    report(settings.to_agent, samples)
+
+
+@dataclasses.dataclass(frozen=True)
+class Cutter:
+    """Cuts the passes of a turn into pieces that this worker's script can compute.
+
+    Attributes
+    ----------
+    limit
+        A piece has at most so many samples. With 0 there is no limit.
+    window
+        The script calls its optimizer after so many pieces. With 0 an adapter accumulates any number of pieces by itself.
+    """
+
+    limit: int = 0
+    window: int = 0
+
+    def cut(self, passes: list[Pass], accumulation: int, least: int) -> list[Pass]:
+        """The run's window has `accumulation` batches, and a piece should have `least` samples."""
+        sizes = [len(each.indices) for each in passes]
+        counts = [-(-size // self.limit) for size in sizes]
+        if max(counts) == 1 and (not self.window or self.window == accumulation == len(passes)):
+            return passes
+        while self.window and sum(counts) % self.window:
+            largest = max(range(len(sizes)), key=lambda each: sizes[each] // (counts[each] + 1))
+            if sizes[largest] // (counts[largest] + 1) < least:
+                break
+            counts[largest] += 1
+        pieces = [piece for each, count in zip(passes, counts) for piece in self._pieces(each, count)]
+        if not self.window:
+            return pieces
+        dummy = Pass(passes[0].indices[:least], 0.0, exchanges=False, updates=False, ends_batch=False)
+        held = [dataclasses.replace(each, updates=False) for each in pieces[:-1]]
+        return [*(dataclasses.replace(dummy) for _ in range(-len(pieces) % self.window)), *held, pieces[-1]]
+
+    def _pieces(self, one: Pass, count: int) -> list[Pass]:
+        size = len(one.indices)
+        bounds = itertools.pairwise(size * number // count for number in range(count + 1))
+        return [
+            dataclasses.replace(
+                one,
+                indices=one.indices[begin:end],
+                weight=one.weight * (end - begin) / size,
+                exchanges=one.exchanges and end == size,
+                whole=one.whole or (one.indices if count > 1 else None),
+                ends_batch=end == size if self.window else None,
+            )
+            for begin, end in bounds
+        ]
+
+
+class Accumulator:
+    """Adds up the gradients of a turn's pieces for a script with its own loop, which knows nothing of pieces.
+
+    The script sees zeros after each piece but the last one, and its optimizer does nothing then. After the last piece it finds the
+    gradient of the uncut passes. The sums are kept in the host's memory, because the device has none to spare.
+
+    `ratio` is the script's accumulation over the run's, since a script divides its loss by its own.
+    """
+
+    def __init__(self, parameters: Sequence[torch.Tensor], ratio: float, loss_scale: Callable[[], float]) -> None:
+        self._parameters, self._ratio, self._loss_scale = parameters, ratio, loss_scale
+        self._done: dict[int, torch.Tensor] = {}  # These are the gradients of the batches that are complete.
+        self._open: dict[int, torch.Tensor] = {}  # These are the weighted sums over the pieces of the current batch.
+        self._weight = 0.0  # The pieces of the current batch have this weight.
+        self._is_new = True  # The piece has had no backward pass yet.
+        self._ends_batch = self._is_last = False
+
+    def begin(self, piece: Pass) -> None:
+        if self._ends_batch:
+            self._open, self._weight = {}, 0.0
+        self._ends_batch, self._is_last, self._is_new = bool(piece.ends_batch), piece.updates, True
+        for each in self._parameters:
+            each.grad = None
+
+    @torch.no_grad()
+    def add(self, weight: float) -> float | None:
+        """Takes the gradient of a backward pass. At the end of a batch it puts the sum into `.grad`, and returns the batch's weight."""
+        if not self._is_new and self._ends_batch:
+            raise InvalidArgument(
+                "this worker computes its part of a batch in several passes, which allows one backward() for each batch",
+                "add the losses and call backward() once, or give this machine the batch size of the others",
+            )
+        self._weight += weight if self._is_new else 0.0
+        self._is_new, scale = False, self._loss_scale()
+        for number, each in enumerate(self._parameters):
+            if each.grad is not None:
+                if weight:
+                    gradient = _on_host(each.grad) * (weight * self._ratio / scale)
+                    self._open[number] = gradient + self._open[number] if number in self._open else gradient
+                each.grad.zero_()
+        if not self._ends_batch:
+            return None
+        for number, total in self._open.items():
+            self._done[number] = total / self._weight + self._done[number] if number in self._done else total / self._weight
+        for number, total in self._done.items():
+            parameter = self._parameters[number]
+            if total.is_sparse or (parameter.grad is not None and parameter.grad.is_sparse):
+                parameter.grad = (total * scale).to(parameter)
+            else:
+                parameter.grad = (torch.empty_like(parameter) if parameter.grad is None else parameter.grad).copy_(total * scale)
+        return self._weight
+
+    @torch.no_grad()
+    def keep(self) -> None:
+        """The workers may have averaged the gradients of a batch. The next batch adds to that mean."""
+        self._done, scale = {}, self._loss_scale()
+        for number, each in enumerate(() if self._is_last else self._parameters):
+            if each.grad is not None:
+                self._done[number] = _on_host(each.grad) / scale
+                each.grad.zero_()
+
+
+def _on_host(gradient: torch.Tensor) -> torch.Tensor:
+    return gradient.to("cpu", torch.promote_types(gradient.dtype, torch.float32))

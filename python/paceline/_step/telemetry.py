@@ -1,0 +1,276 @@
+"""Gives each value that a script logs its step and its weight, and tells the run about this worker.
+
+paceline/runtime/telemetry.h sends the values, and paceline/report/observer/metric_means.h averages them over the workers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import functools
+import math
+import numbers
+import os
+import time
+from collections.abc import Mapping
+from ctypes import c_char_p, c_double, c_uint64
+from typing import TYPE_CHECKING, Any
+
+import torch
+
+from paceline._base.backend import ENDLESS
+from paceline._base.environment import Signatures, declare
+from paceline.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from paceline._data.division import Pass
+    from paceline._step.session import Session, Turn
+
+__all__ = ["Recorder", "Sender", "checked", "usable"]
+
+_SIGNATURES: Signatures = {
+    "add": (None, [c_char_p, c_uint64, c_double, c_double]),
+    "describe": (None, [c_char_p, *[c_uint64] * 6]),
+    "flush": (None, []),
+}
+_MAX_NAME = 128  # This is protocol::kMaxMetricName, in bytes.
+_MAX_HELD = 4096  # Further values are dropped while so many wait.
+_NO_SAMPLES = 1e-9  # A value of this weight shows only if no other worker has one.
+_INTERVAL = 1.0  # Values are read from a GPU once in so many seconds.
+
+Values = list[tuple[bytes, "float | torch.Tensor"]]
+
+
+def checked(metrics: Mapping[str, Any]) -> Values:
+    """Returns the names and a copy of the values. It does not wait for a GPU.
+
+    Raises
+    ------
+    InvalidArgument
+        A name is no short text, or a value is no single real number.
+    """
+    if not isinstance(metrics, Mapping):
+        raise InvalidArgument(f"paceline.log() got a {type(metrics).__name__}", 'give a dictionary, such as {"loss": loss}')
+    return [(_name(name), _value(name, value)) for name, value in metrics.items()]
+
+
+def usable(metrics: Mapping[str, Any]) -> Values:
+    """Does what `checked` does, but leaves out what that would refuse."""
+    values: Values = []
+    for name, value in metrics.items():
+        with contextlib.suppress(InvalidArgument):
+            values += checked({name: value})
+    return values
+
+
+@functools.lru_cache(maxsize=1024)
+def _name(name: object) -> bytes:
+    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= _MAX_NAME:
+        raise InvalidArgument(f"paceline.log() got the name {name!r:.80}", f"give a printable text of 1 to {_MAX_NAME} bytes")
+    return name.encode()
+
+
+def _value(name: str, value: Any) -> float | torch.Tensor:
+    if isinstance(value, torch.Tensor):
+        if value.numel() == 1 and not value.is_complex() and not value.is_meta:
+            return float(value.item()) if value.is_cpu else value.detach().clone()
+    elif isinstance(value, (float, numbers.Real)):
+        return float(value)
+    elif getattr(value, "size", 0) == 1 and getattr(getattr(value, "dtype", None), "kind", "?") in "biuf":  # NumPy
+        return float(value.item())
+    what = type(value).__name__ + (f" of shape {tuple(value.shape)}" if isinstance(getattr(value, "shape", None), tuple) else "")
+    raise InvalidArgument(f"paceline.log() got a {what} for {name!r}", "give one real number, for example the mean")
+
+
+class Sender:
+    """Calls the functions of paceline/trainers/embedded/telemetry.cc."""
+
+    def __init__(self) -> None:
+        library = declare("paceline_telemetry", _SIGNATURES)
+        self.add, self.describe = library.paceline_telemetry_add, library.paceline_telemetry_describe
+        self.flush = library.paceline_telemetry_flush
+
+
+@dataclasses.dataclass
+class _Weight:
+    """The values of one pass share this, because `paceline.weight` may come after them."""
+
+    samples: float = 0.0
+
+
+class Recorder:
+    """Keeps a session's values until their step is made, and then hands them to the sender.
+
+    A value from inside the loop belongs to the optimizer step that trains its batch, and weighs the samples of its pass. A value from
+    outside belongs to the last step, and weighs the samples that this worker has trained since it last logged that name there.
+
+    Attributes
+    ----------
+    last_epoch
+        The script's loop ends before this epoch. It is 0 if the script does not say.
+    follows_step
+        The open turn has begun inside `optimizer.step()`, and the script has drawn no batch since. It still logs for the turn before.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self.last_epoch = 0
+        self.follows_step = False
+        self._session = session
+        self._sender: Sender | None = None
+        self._process = os.getpid()  # A loader's forked processes must not send.
+        self._weight = _Weight()
+        self._samples = 0.0  # This worker has trained so many.
+        self._logged_outside: dict[bytes, tuple[float, float]] = {}  # Each name has `_samples` then, and its weight.
+        self._open: list[tuple[bytes, float | torch.Tensor, _Weight]] = []  # Their step is not made yet.
+        self._ready: list[tuple[bytes, int, float | torch.Tensor, float]] = []
+        self._before: tuple[_Weight, int | None] | None = None  # The turn before had this weight, and has made this step.
+        self._first_epoch: tuple[int, int] | None = None  # It has the epoch and its first step.
+        self._due = 0.0
+
+    def start(self, sender: Sender) -> None:
+        """The session has joined the run."""
+        self._sender = sender
+        self._describe()
+
+    def log(self, values: Values, samples: float | None = None) -> None:
+        """Records the values. Inside a turn, `samples` replaces the weight of the pass."""
+        session = self._session
+        if session.turn is None:
+            if not session.is_behind:
+                self._log_outside(values)
+        elif self.follows_step and not session.has_trained:
+            if self._before:
+                self._hold(values, *self._before)
+                self._send(waits=False)
+        elif session.turn.assignment:
+            self._hold(values, self._weight if samples is None else _Weight(samples), None)
+
+    def samples_of(self, one: Pass) -> float:
+        """A batch of unknown size counts as one sample."""
+        size = self._session.division.batch_size
+        return len(one.indices) if one.weight and size and one.indices is not None else one.weight * max(1, size)
+
+    def begin_pass(self, one: Pass) -> None:
+        self._weight = _Weight(self.samples_of(one))
+        self._samples += self._weight.samples
+
+    def weigh(self, tokens: float) -> None:
+        """The values of this pass are means over so many tokens."""
+        if self._weight.samples:
+            self._weight.samples = tokens
+
+    def end_turn(self, turn: Turn, is_void: bool) -> None:
+        """The session has counted the turn, and has not told the run yet."""
+        session, self._before = self._session, None
+        if turn.assignment is None:
+            return
+        if is_void:  # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
+            self._open = [each for each in self._open if not math.isfinite(each[1])]
+        is_made = not turn.assignment.is_partial and (turn.has_updated or is_void)
+        if not is_void:
+            self._before = self._weight, session.progress.updates if is_made else None
+        if is_made:
+            self._close(session.progress.updates)
+        if turn.index + 1 == session.epoch_steps or turn.step + 1 == session.options.last_step:
+            self.flush()
+        else:
+            self._send(waits=False)
+
+    def flush(self) -> None:
+        """Sends the values of all steps that are made, because the training may end or pause now."""
+        self._due = 0.0
+        if self._send(waits=True) and self._sender:
+            self._sender.flush()
+
+    def finish(self) -> None:
+        """The script has ended, perhaps inside a step."""
+        turn = self._session.turn
+        self._close(self._session.progress.updates + (turn is None or not turn.has_updated))
+        with contextlib.suppress(RuntimeError):  # A GPU that has failed gives no values.
+            self.flush()
+
+    def _log_outside(self, values: Values) -> None:
+        for each in values:
+            before, weight = self._logged_outside.get(each[0], (0.0, 0.0))
+            weight = self._samples - before or weight  # The batches of one validation weigh the same.
+            self._hold([each], _Weight(weight), self._session.progress.updates)
+            if len(self._logged_outside) < _MAX_HELD:
+                self._logged_outside[each[0]] = self._samples, weight
+        self._send(waits=True)
+
+    def _hold(self, values: Values, weight: _Weight, step: int | None) -> None:
+        if len(self._ready if step is not None else self._open) >= _MAX_HELD:
+            return
+        if step is None:
+            self._open += [(name, value, weight) for name, value in values]
+        else:  # Such a value may be the result of a validation, which counts even without samples.
+            self._ready += [(name, step, value, weight.samples or _NO_SAMPLES) for name, value in values]
+
+    def _close(self, step: int) -> None:
+        if len(self._ready) < _MAX_HELD:
+            self._ready += [(name, step, value, weight.samples) for name, value, weight in self._open]
+        self._open = []
+
+    def _send(self, waits: bool) -> bool:
+        """Without `waits`, values on a GPU stay there until the interval is over. Returns False if this process cannot send."""
+        if self._sender is None or os.getpid() != self._process:
+            return False
+        if (now := time.monotonic()) >= self._due:
+            self._due, waits = now + _INTERVAL, True
+            self._describe()
+        ready = self._ready
+        if waits or len(ready) >= _MAX_HELD // 2 or all(isinstance(each[2], float) for each in ready):
+            self._ready = []
+            for name, step, value, weight in ready:
+                if weight or math.isfinite(value):  # A dummy's batch does not count, whatever its loss is.
+                    self._sender.add(name, step, float(value), weight or _NO_SAMPLES)
+        return True
+
+    def _describe(self) -> None:
+        assert self._sender
+        progress = self._session.progress
+        parameters = (each for model in self._session.components.models for each in model.parameters())
+        name, used, total = _device(next(parameters, torch.empty(0)).device)
+        self._sender.describe(name.encode()[:_MAX_NAME], used, total, *self._lengths(), progress.run_start, progress.period)
+
+    def _lengths(self) -> tuple[int, int]:
+        """Returns the optimizer steps of the training and of an epoch. Each is 0 if it is unknown."""
+        session = self._session
+        progress, steps, period = session.progress, session.epoch_steps, session.progress.period
+        if session.options.last_step:  # A framework steps its optimizer in each step of the run.
+            return session.options.last_step, 0 if session.epoch_batches >= ENDLESS else steps
+        if not period:  # Only the first update shows whether the script accumulates gradients.
+            return 0, 0
+        if not steps or session.epoch_batches >= ENDLESS or steps % period:
+            return self._scheduled_steps(), 0
+        epoch, start = self._first_epoch = self._first_epoch or (progress.epoch, progress.epoch_start)
+        if progress.epoch_start - start != (progress.epoch - epoch) * steps:  # The script leaves its epochs early.
+            return self._scheduled_steps(), 0
+        if progress.epoch >= self.last_epoch:
+            return self._scheduled_steps(), steps // period
+        is_uncounted = session.turn is not None and session.turn.counts and session.turn.has_updated
+        left = progress.epoch_start + (self.last_epoch - progress.epoch) * steps - progress.step - is_uncounted
+        return progress.updates + max(0, -(-left // period)), steps // period
+
+    def _scheduled_steps(self) -> int:
+        """OneCycleLR and the schedules of Transformers know their end. The T_max of a cosine may be one of several cycles."""
+        updates = self._session.progress.updates
+        for scheduler in () if self._session.run_batching else self._session.components.schedulers:
+            function = next(iter(getattr(scheduler, "lr_lambdas", ())), None)
+            total = getattr(scheduler, "total_steps", None) or getattr(function, "keywords", {}).get("num_training_steps")
+            follows_steps = updates > 2 and getattr(scheduler, "last_epoch", 0) in (updates - 1, updates)
+            if follows_steps and isinstance(total, int) and updates <= total:
+                return total
+        return 0
+
+
+def _device(device: torch.device) -> tuple[str, int, int]:
+    """Returns its name, and the used and the total bytes of its memory. With 0, the sender reports those of the process."""
+    if device.type == "cpu":
+        threads = torch.get_num_threads()
+        return f"CPU, {threads} thread{'s' * (threads != 1)}", 0, 0
+    with contextlib.suppress(AttributeError, RuntimeError):
+        module = getattr(torch, device.type)
+        properties = module.get_device_properties(device)
+        return properties.name, module.memory_reserved(device), properties.total_memory
+    return device.type.upper(), 0, 0
