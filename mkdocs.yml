@@ -64,20 +64,20 @@ nav:
       - how-to/networks.md
       - how-to/watch.md
       - how-to/resume.md
-      - how-to/own-model.md
+      - explanation/local-steps.md
+      - explanation/memory.md
   - troubleshooting.md
   - Research:
       - Try it:
           - how-to/choose-a-policy.md
           - how-to/choose-a-code.md
+          - how-to/own-model.md
           - tutorial/write-a-policy.md
       - How it works:
           - explanation/synchronisation.md
-          - explanation/local-steps.md
           - explanation/gradient-codes.md
           - explanation/low-rank.md
           - explanation/determinism.md
-          - explanation/memory.md
       - Measurements:
           - explanation/speedup.md
           - explanation/learning.md

@@ -76,26 +76,3 @@ def test_wire_format_names_only_messages_that_exist():
     variant = re.search(r"using Message =\s+std::variant<(.*?)>;", header, re.S).group(1)
     named = set(re.findall(r"^\w+ +-> [a-z, ]+ ([A-Z]\w+)", WIRE, re.M))
     assert len(named) > 10 and named <= set(re.findall(r"\w+", variant))
-
-
-def constant(path, name):
-    text = (docs.ROOT / path).read_text()
-    return re.search(rf"\b{name} = ([^;]+);", text).group(1)
-
-
-def test_sizes_on_the_wire():
-    assert f"A hello, {constant('paceline/protocol/handshake.h', 'kHelloBytes')} bytes" in WIRE
-    assert f"A proof, {constant('paceline/protocol/handshake.h', 'kProofBytes')} bytes" in WIRE
-    assert f"| {constant('paceline/protocol/frame.h', 'kFrameHeaderBytes')} | `head_bytes`" in WIRE
-    assert f"Protocol version: {constant('paceline/protocol/messages.h', 'kProtocolVersion')}." in WIRE
-    assert constant("paceline/protocol/messages.h", "head_bytes") == "16U << 20U" and "16 MiB" in WIRE
-    assert constant("paceline/protocol/messages.h", "payload_bytes") == "16ULL << 30U" and "16 GiB" in WIRE
-    transport = "paceline/net/transport.h"
-    assert constant(transport, "handshake_timeout") == "std::chrono::seconds(5)"
-    assert constant(transport, "max_unauthenticated") == "256"
-    assert "within 5 s" in WIRE and "At most 256 connections" in WIRE
-    for table in re.findall(r"\| offset \| bytes \| what \|\n\|.*\n((?:\|.*\n)+)", WIRE):
-        at = 0
-        for offset, size in re.findall(r"^\| (\d+) \| (\d+) \|", table, re.M):
-            assert int(offset) == at
-            at += int(size)

@@ -56,7 +56,7 @@ def test_tests_named_in_the_docs_exist():
     assert len(named) > 20 and set(named) - known == set()
 
 
-TOP = "paceline|tests|tools|docs|examples|bench|cmake"
+TOP = "paceline|python/paceline|tests|tools|docs|examples|bench|cmake"
 MODULES = "|".join(sorted(path.name for path in (docs.ROOT / "paceline").iterdir() if path.is_dir()))
 
 

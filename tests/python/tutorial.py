@@ -3,7 +3,7 @@
 
     tests/python/tutorial.py --rewrite      writes what the program says today into the page
 
-A ```python or ```cpp block is the file that the line before it names; a ```diff changes the files before it; in
+A ```python block is the file that the line before it names; a ```diff changes the files before it; in
 a ```console block stand commands and what they print.
 """
 
@@ -59,15 +59,13 @@ def page_of_today(text, folder):
     def block(found):
         language, content = found.groups()
         before = text[:found.start()].rstrip().rpartition("\n")[2]
-        name = re.search(r"`(\w+\.(?:py|h|cc))`", before)
+        name = re.search(r"`(\w+\.py)`", before)
         if language == "python":
             (folder / name.group(1)).write_text(content)
         elif language == "diff" and not of_the_tree(content):
             apply(content, folder)
         elif language == "console":
             content = console(content, folder)
-        elif language == "cpp":
-            content = (EXAMPLE / name.group(1)).read_text()
         return f"```{language}\n{content}```"
 
     return FENCED.sub(block, text)
