@@ -25,7 +25,7 @@ import safetensors.numpy
 from soak import is_last_copy, words_of
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
-_ROLES = ["worker", "coordinator", "server", "replica"]
+_ROLES = ["worker", "coordinator", "server", "backup"]
 _EVERY = 2  # seconds between two kills
 _FLOOR = 0.02  # seconds of a step
 _WORKERS = 4
@@ -70,7 +70,7 @@ def read_journals(folder):
 def run_under_fire(args, policy, local_steps, base):
     """Returns how far each sample has moved its parameter (float32 [samples]), the kills, and the journals' counts."""
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
-    settings = {"run.dir": base, "cluster.replicas": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update",
+    settings = {"run.dir": base, "cluster.backups": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update",
                 "outer.lr": 1, "outer.momentum": 0, "cluster.journal": "true"}
     command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy, "--local-steps", local_steps,
                "--step-floor-ms", 1000 * _FLOOR, *words_of(settings), __file__, "--count", samples]

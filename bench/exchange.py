@@ -31,8 +31,8 @@ from ddp import KEEP_MEMORY, LAYERS, Model
 FILE = pathlib.Path(__file__).resolve()
 CASES = {
     "split": ("split batches", ["--split-batches", "on"]),
-    "bsp": ("`--sync bsp`, backups off", ["--sync", "bsp", "--set", "cluster.replicas=0"]),
-    "bsp-backups": ("`--sync bsp`, backups on", ["--sync", "bsp", "--set", "cluster.replicas=1"]),
+    "bsp": ("`--sync bsp`, backups off", ["--sync", "bsp", "--set", "cluster.backups=0"]),
+    "bsp-backups": ("`--sync bsp`, backups on", ["--sync", "bsp", "--set", "cluster.backups=1"]),
 }
 
 

@@ -42,7 +42,7 @@ THESES_RUN = """
 model.name = "mlp"
 train = { samples = 7200, batch_size = 8, target_accuracy = 0.78, stop_at_target = true, eval_every_samples = 240 }
 optimizer = { lr = 0.15, schedule = { name = "cosine" } }
-cluster = { workers = 1, step_floor_ms = [100], replicas = 0, lost_after = 5 }
+cluster = { workers = 1, step_floor_ms = [100], backups = 0, lost_after = 5 }
 """
 FAILOVERS = {"split batches": [], "`--sync bsp`": ["--sync", "bsp", "--local-steps", 1]}
 FAILOVER_SCRIPT = """
@@ -64,10 +64,10 @@ data.name = "synthetic"
 train = { samples = 1_000_000_000, evaluate = false }
 optimizer.lr = 0.01
 run.checkpoint_every = 10
-cluster = { workers = 1, step_floor_ms = [250], replicas = 1, restarts = 1000 }
+cluster = { workers = 1, step_floor_ms = [250], backups = 1, restarts = 1000 }
 """
 # A backup that becomes a server keeps its command line.
-ROLES = {"train": "host", "join": "host", "coordinator": "coordinator", "server": "server", "replica": "server"}
+ROLES = {"train": "host", "join": "host", "coordinator": "coordinator", "server": "server", "backup": "server"}
 
 
 class Run:

@@ -66,7 +66,7 @@ def events(folder):
 def measure(hosts, folder, model, policy, local_steps):
     """Returns the seconds of a follower's step, after all have joined."""
     seconds = MODELS[model][-1]
-    first = start(hosts[0], folder / "0", model, "run", "--open", "--set", "cluster.replicas=0",  # as simulated
+    first = start(hosts[0], folder / "0", model, "run", "--open", "--set", "cluster.backups=0",  # as simulated
                   "--sync", policy.split(",")[0],
                   "--local-steps", local_steps)
     runs = [first]

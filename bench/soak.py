@@ -2,7 +2,7 @@
 """Does a run survive when its processes are killed again and again?
 
 Trains a small MLP with `paceline train`, and kills a random process of any role (SIGKILL) every few seconds:
-workers, servers, their replicas, the evaluator and the coordinator. The last complete copy of a shard is spared.
+workers, servers, their backups, the evaluator and the coordinator. The last complete copy of a shard is spared.
 With --hosts a PyTorch script trains on several hosts, which are network namespaces (needs root).
 Prints the longest times without progress and who was killed then, the samples that were trained again, and how the memory has grown.
 
@@ -44,10 +44,10 @@ def megabytes(pid):
 
 
 def is_last_copy(process, processes):
-    """`processes` must be alive. A server hears of its replica's death only a moment later."""
-    if process["role"] not in ("server", "replica"):
+    """`processes` must be alive. A server hears of its backup's death only a moment later."""
+    if process["role"] not in ("server", "backup"):
         return False
-    copies = [each for each in processes if each["role"] in ("server", "replica") and each["rank"] == process["rank"]]
+    copies = [each for each in processes if each["role"] in ("server", "backup") and each["rank"] == process["rank"]]
     return len(copies) < 2 or not process.get("is_replicated", True)
 
 
@@ -167,7 +167,7 @@ def main():
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the run ends with this script
     chance = random.Random(args.seed)
-    settings = {"run.checkpoint_every": 5, "cluster.replicas": 1, "cluster.restarts": 100_000}
+    settings = {"run.checkpoint_every": 5, "cluster.backups": 1, "cluster.restarts": 100_000}
     kills = []  # role, and when
     with contextlib.nullcontext(args.keep.resolve()) if args.keep else tempfile.TemporaryDirectory() as base:
         started = (HostsRun if args.hosts > 1 else HereRun)(args, settings, pathlib.Path(base))

@@ -141,8 +141,8 @@ std::string to_string(Role role) {
       return "worker";
     case Role::Evaluator:
       return "evaluator";
-    case Role::Replica:
-      return "replica";
+    case Role::Backup:
+      return "backup";
   }
   return "unknown";
 }

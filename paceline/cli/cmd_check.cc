@@ -24,8 +24,8 @@ using Json = nlohmann::ordered_json;
 
 constexpr std::uint64_t kFloatBytes = 4;
 
-// A Plan holds the sizes that follow from a spec.
-struct Plan {
+// A Preview holds the sizes that follow from a spec.
+struct Preview {
   std::uint64_t parameters = 0;
   std::uint64_t pushes = 0;
   double epochs = 0;
@@ -33,82 +33,83 @@ struct Plan {
   std::uint64_t worker_bytes = 0;  // Each worker needs this much beside LibTorch and one batch.
   const train::DataSource* data = nullptr;  // This is null for a user's own program.
   const sync::PolicyEntry* policy = nullptr;
-  std::unique_ptr<core::CodePlan> code;  // This is null without a code.
+  std::unique_ptr<core::GradientCode> code;  // This is null without a code.
 };
 
 // A C++ worker has its own weights and gradients, and keeps the training set as bytes.
-void add_memory(const store::RunSpec& config, Plan& plan) {
-  const std::uint64_t vector = plan.parameters * kFloatBytes;
-  const auto image = static_cast<std::uint64_t>(plan.data->shape.size());
+void add_memory(const store::RunSpec& config, Preview& preview) {
+  const std::uint64_t vector = preview.parameters * kFloatBytes;
+  const auto image = static_cast<std::uint64_t>(preview.data->shape.size());
   core::HostLoad load = runtime::load_of({}, config);
-  load.parameters = plan.parameters;
-  load.own = {.weights = vector, .training = vector + plan.data->train_samples * image};
+  load.parameters = preview.parameters;
+  load.own = {.weights = vector, .training = vector + preview.data->train_samples * image};
   load.all_workers = config.cluster.workers;
   load.workers = 0;
-  plan.server_bytes = core::memory_need(load).peak;
+  preview.server_bytes = core::memory_need(load).peak;
   load.workers = 1;
-  plan.worker_bytes = core::memory_need(load).peak - plan.server_bytes;
+  preview.worker_bytes = core::memory_need(load).peak - preview.server_bytes;
 }
 
-Plan make_plan(const store::RunSpec& config) {
-  Plan plan;
+Preview make_preview(const store::RunSpec& config) {
+  Preview preview;
   const std::uint64_t samples = config.train.samples.value_or(0);
-  plan.pushes = (samples + config.train.batch_size - 1) / config.train.batch_size;
+  preview.pushes = (samples + config.train.batch_size - 1) / config.train.batch_size;
   const std::string_view name = split(config.sync.policy, ':').front();
   for (const sync::PolicyEntry& policy : sync::policies()) {
-    if (policy.name == name) plan.policy = &policy;
+    if (policy.name == name) preview.policy = &policy;
   }
   if (config.code.scheme != "none") {  // load_config() has checked that the code exists.
-    plan.code = std::move(*core::coded::library().plan(
+    preview.code = std::move(*core::coded::library().preview(
         {config.code.scheme, config.cluster.workers, config.run.seed}));
   }
-  if (!config.model.program.empty()) return plan;
-  plan.data = *train::find_data(config.data.name);
-  plan.parameters =
-      train::parameter_count(config.model.name, plan.data->shape, plan.data->classes).value_or(0);
-  plan.epochs = static_cast<double>(samples) / static_cast<double>(plan.data->train_samples);
-  add_memory(config, plan);
-  return plan;
+  if (!config.model.program.empty()) return preview;
+  preview.data = *train::find_data(config.data.name);
+  preview.parameters =
+      train::parameter_count(config.model.name, preview.data->shape, preview.data->classes)
+          .value_or(0);
+  preview.epochs = static_cast<double>(samples) / static_cast<double>(preview.data->train_samples);
+  add_memory(config, preview);
+  return preview;
 }
 
 std::string count(std::uint64_t number, std::string_view noun) {
   return cat(number, " ", noun, number == 1 ? "" : "s");
 }
 
-std::string describe_model_and_data(const store::RunSpec& config, const Plan& plan) {
-  if (plan.data == nullptr) {
+std::string describe_model_and_data(const store::RunSpec& config, const Preview& preview) {
+  if (preview.data == nullptr) {
     return cat("program     ", config.model.program, ", with its own model and data\n",
-               "budget      ", *config.train.samples, " samples: ", plan.pushes,
+               "budget      ", *config.train.samples, " samples: ", preview.pushes,
                " pushes of at most ", config.train.batch_size, "\n");
   }
-  const std::string data_bytes = bytes_text(static_cast<double>(plan.worker_bytes));
+  const std::string data_bytes = bytes_text(static_cast<double>(preview.worker_bytes));
   std::string out;
-  out += cat("model       ", config.model.name, ", ", plan.parameters, " parameters (",
-             bytes_text(static_cast<double>(plan.parameters * kFloatBytes)), ")\n");
-  out += cat("data        ", config.data.name, ": ", plan.data->train_samples, " to train, ",
-             plan.data->test_samples, " to test, ",
-             plan.data->has_files() ? cat("in ", config.data.path) : "generated", "\n");
-  out += cat("budget      ", *config.train.samples, " samples (", fixed(plan.epochs, 2),
-             " epochs): ", plan.pushes, " pushes of at most ", config.train.batch_size, "\n");
+  out += cat("model       ", config.model.name, ", ", preview.parameters, " parameters (",
+             bytes_text(static_cast<double>(preview.parameters * kFloatBytes)), ")\n");
+  out += cat("data        ", config.data.name, ": ", preview.data->train_samples, " to train, ",
+             preview.data->test_samples, " to test, ",
+             preview.data->has_files() ? cat("in ", config.data.path) : "generated", "\n");
+  out += cat("budget      ", *config.train.samples, " samples (", fixed(preview.epochs, 2),
+             " epochs): ", preview.pushes, " pushes of at most ", config.train.batch_size, "\n");
   out += cat("memory      servers and checkpoints ",
-             bytes_text(static_cast<double>(plan.server_bytes)), ", each worker ", data_bytes,
+             bytes_text(static_cast<double>(preview.server_bytes)), ", each worker ", data_bytes,
              " beside LibTorch and one batch\n");
   return out;
 }
 
-std::string describe(const store::RunSpec& config, const Plan& plan) {
+std::string describe(const store::RunSpec& config, const Preview& preview) {
   std::string out;
   out += cat("processes   1 coordinator, ", count(config.cluster.servers, "server"), ", ",
              count(config.cluster.workers, "worker"),
              config.train.evaluate ? ", 1 evaluator" : ", no evaluator", " over ",
              to_string(config.cluster.transport), "\n");
-  out += describe_model_and_data(config, plan);
+  out += describe_model_and_data(config, preview);
   out += cat("policy      ", config.sync.policy, "\n",
-             plan.policy ? wrapped(plan.policy->doc, 12) : "");
-  if (plan.code) {
-    out += cat("code        ", plan.code->spec(), "\n",
-               wrapped(cat("A superstep is ", plan.code->partitions(), " batches; any ",
-                           config.cluster.workers - plan.code->stragglers(), " of ",
+             preview.policy ? wrapped(preview.policy->doc, 12) : "");
+  if (preview.code) {
+    out += cat("code        ", preview.code->spec(), "\n",
+               wrapped(cat("A superstep is ", preview.code->partitions(), " batches; any ",
+                           config.cluster.workers - preview.code->stragglers(), " of ",
                            config.cluster.workers, " workers give the sum. See `paceline code`."),
                        12));
   }
@@ -137,36 +138,36 @@ Json data_json(const store::RunSpec& config, const train::DataSource* data) {
           {"files", std::move(files)}};
 }
 
-Json code_json(const core::CodePlan* code) {
+Json code_json(const core::GradientCode* code) {
   if (code == nullptr) return nullptr;
   return {{"spec", code->spec()},
           {"partitions", code->partitions()},
           {"stragglers", code->stragglers()}};
 }
 
-Json to_json(const store::RunSpec& config, const Plan& plan) {
-  const bool own = plan.data == nullptr;
-  return {
-      {"config", report::config_json(config)},
-      {"toml", store::to_toml(config)},
-      {"processes",
-       {{"coordinator", 1},
-        {"servers", config.cluster.servers},
-        {"workers", config.cluster.workers},
-        {"evaluator", config.train.evaluate ? 1 : 0}}},
-      {"parameters", own ? Json(nullptr) : Json(plan.parameters)},
-      {"samples", *config.train.samples},
-      {"epochs", own ? Json(nullptr) : Json(plan.epochs)},
-      {"pushes", plan.pushes},
-      {"memory_bytes",
-       own ? Json(nullptr) : Json{{"servers", plan.server_bytes}, {"worker", plan.worker_bytes}}},
-      {"data", data_json(config, plan.data)},
-      {"policy",
-       {{"spec", config.sync.policy},
-        {"doc", plan.policy ? Json(plan.policy->doc) : Json(nullptr)},
-        {"source", plan.policy ? Json(plan.policy->source) : Json(nullptr)},
-        {"file", plan.policy ? Json(plan.policy->file) : Json(nullptr)}}},
-      {"code", code_json(plan.code.get())}};
+Json to_json(const store::RunSpec& config, const Preview& preview) {
+  const bool own = preview.data == nullptr;
+  return {{"config", report::config_json(config)},
+          {"toml", store::to_toml(config)},
+          {"processes",
+           {{"coordinator", 1},
+            {"servers", config.cluster.servers},
+            {"workers", config.cluster.workers},
+            {"evaluator", config.train.evaluate ? 1 : 0}}},
+          {"parameters", own ? Json(nullptr) : Json(preview.parameters)},
+          {"samples", *config.train.samples},
+          {"epochs", own ? Json(nullptr) : Json(preview.epochs)},
+          {"pushes", preview.pushes},
+          {"memory_bytes",
+           own ? Json(nullptr)
+               : Json{{"servers", preview.server_bytes}, {"worker", preview.worker_bytes}}},
+          {"data", data_json(config, preview.data)},
+          {"policy",
+           {{"spec", config.sync.policy},
+            {"doc", preview.policy ? Json(preview.policy->doc) : Json(nullptr)},
+            {"source", preview.policy ? Json(preview.policy->source) : Json(nullptr)},
+            {"file", preview.policy ? Json(preview.policy->file) : Json(nullptr)}}},
+          {"code", code_json(preview.code.get())}};
 }
 
 int print_keys(bool json) {
@@ -194,11 +195,12 @@ int cmd_check(const CheckArgs& args) {
   }
   const auto config = load_config(args);
   if (!config) return report_error(config.error(), args.json);
-  const Plan plan = make_plan(*config);
-  if (!args.json) print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, plan))));
+  const Preview preview = make_preview(*config);
+  if (!args.json)
+    print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, preview))));
   // The data are checked last, so that missing files do not hide the configuration.
   if (auto ok = load_config(args, true); !ok) return report_error(ok.error(), args.json);
-  if (args.json) print_json(to_json(*config, plan));
+  if (args.json) print_json(to_json(*config, preview));
   return 0;
 }
 

@@ -30,7 +30,8 @@ Status check_own_program(const store::RunSpec& config) {
 }
 
 // A run that may grow only needs a code that exists for some number of workers.
-Result<std::unique_ptr<core::CodePlan>> plan_code(const store::RunSpec& config, Workers workers) {
+Result<std::unique_ptr<core::GradientCode>> plan_code(const store::RunSpec& config,
+                                                      Workers workers) {
   constexpr std::uint32_t kMostNewcomers = 64;
   const auto plan_with = [&](std::uint32_t more) {
     return core::coded::library().plan(

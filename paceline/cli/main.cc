@@ -281,12 +281,12 @@ int main(int argc, char** argv) {
                    {"--index I", "Of the shard, from 0", &role.index, true}},
        .run = [&] { return paceline::runtime::run_server(role.folder, role.index); },
        .group = Group::Internal},
-      {.name = "replica",
+      {.name = "backup",
        .example = "paceline train demo.toml",
-       .doc = "Started by `paceline train`, one a server where the run has replicas.",
+       .doc = "Started by `paceline train`, one a server where the run has backups.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true},
                    {"--index I", "Of the shard, from 0", &role.index, true}},
-       .run = [&] { return paceline::runtime::run_replica(role.folder, role.index); },
+       .run = [&] { return paceline::runtime::run_backup(role.folder, role.index); },
        .group = Group::Internal},
   };
   for (Command& command : commands) {

@@ -127,8 +127,8 @@ struct LeaseRenewed {
   Time until{};
 };
 
-// A server learns that the map no longer counts on its replica's copy with this number. It may then
-// acknowledge updates that the replica lacks.
+// A server learns that the map no longer counts on its backup's copy with this number. It may then
+// acknowledge updates that the backup lacks.
 struct BackupDropped {
   std::uint64_t copy = 0;
 };
@@ -138,7 +138,7 @@ struct MainChanged {
   bool is_main = false;
 };
 
-// A replica learns that its server is dead, and that it must replace the server.
+// A backup learns that its server is dead, and that it must replace the server.
 struct TakeOver {};
 
 struct StopRequested {
@@ -254,11 +254,11 @@ struct Save {
   std::string policy = {};  // The script asked for it. If empty, the configured one applies.
 };
 
-// A server says whether its replica could replace it now. This comes before every output that
+// A server says whether its backup could replace it now. This comes before every output that
 // depends on it. After false, the server holds back its answers until BackupDropped.
 struct Replicated {
   bool is_replicated = false;
-  std::uint64_t copy = 0;  // Each copy to a replica has another number, never 0.
+  std::uint64_t copy = 0;  // Each copy to a backup has another number, never 0.
 };
 
 // A coordinator may end although the run goes on. It then tells its peers nothing, and its agent

@@ -607,9 +607,9 @@ struct CommitMarker {
   bool operator==(const CommitMarker&) const = default;
 };
 
-// ---- replicas ----
+// ---- backups ----
 
-// A server sends its whole state to its replica, with a payload as in Initialise. It then forwards
+// A server sends its whole state to its backup, with a payload as in Initialise. It then forwards
 // the pushes that it holds, and each later Push and Decide.
 struct Copy {
   Register server;

@@ -47,7 +47,7 @@ bool runs_foreign_code(NodeId node) { return node.role == Role::Worker || node =
 
 // ---- one child ----
 
-void Obituary::note(const agent::Event& event) {
+void ExitReport::note(const agent::Event& event) {
   if (const auto* stop = std::get_if<core::Stop>(&event)) stop_ = *stop;
   if (const auto* failed = std::get_if<agent::CannotStart>(&event)) {
     stop_ = {exit_code_of(failed->error), to_string(failed->error)};
@@ -62,7 +62,7 @@ void Obituary::note(const agent::Event& event) {
   }
 }
 
-os::Ending Obituary::of_script(os::Ending how, bool is_wrapped) const {
+os::Ending ExitReport::of_script(os::Ending how, bool is_wrapped) const {
   // A shell exits with 128 + N if signal N has ended its last command.
   for (const int signal : {SIGKILL, SIGSEGV, SIGABRT, SIGBUS, SIGILL, SIGFPE, os::hang_signal()}) {
     if (how.exit_code == 128 + signal) return {0, signal};
@@ -74,7 +74,7 @@ os::Ending Obituary::of_script(os::Ending how, bool is_wrapped) const {
   return {0, has_script_ended_ ? 0 : SIGKILL};
 }
 
-std::string Obituary::cause(os::Ending how, const std::string& log) const {
+std::string ExitReport::cause(os::Ending how, const std::string& log) const {
   if (how.signal == os::hang_signal()) return cat("its script hung; its stack is in ", log);
   const bool says_why = stop_ && !has_thrown_;  // After an exception the log says more.
   std::string text = says_why ? cat(stop_->why, " (exit code ", how.exit_code, ")")
@@ -139,11 +139,11 @@ std::string Children::address_of(NodeId node, const Job& job) const {
 void Children::flush(Member& child) {
   if (child.job) {
     Job& job = *child.job;
-    const bool is_replica = child.born_as.role == Role::Replica;
+    const bool is_backup = child.born_as.role == Role::Backup;
     job.coordinator = address_of(kCoordinator, job);
-    if (is_replica) job.follows = address_of(server_node(child.node.index), job);
+    if (is_backup) job.follows = address_of(server_node(child.node.index), job);
     if (job.coordinator.empty() && child.node != kCoordinator) return;
-    if (is_replica && job.follows.empty()) return;
+    if (is_backup && job.follows.empty()) return;
     child.unsent.insert(0, cat(to_line(job), "\n"));
     child.job.reset();
   }
@@ -192,7 +192,7 @@ void Children::read(agent::ChildId id, Member& child) {
           << (runs_foreign_code(child.node) ? line : to_string(event.error())) << '\n';
       continue;
     }
-    if (const auto* said = std::get_if<agent::Event>(&*event)) child.obituary.note(*said);
+    if (const auto* said = std::get_if<agent::Event>(&*event)) child.exit_report.note(*said);
     if (const auto* at = std::get_if<ListensAt>(&*event)) addresses_[child.node] = at->address;
     if (const auto* script = std::get_if<ScriptProcess>(&*event)) {
       child.wrapped_pid = script->pid == child.process.pid ? 0 : script->pid;
@@ -209,14 +209,15 @@ bool Children::end(agent::ChildId id, Member& child, os::Ending how) {
     if (how.signal == SIGKILL) os::kill_process(child.wrapped_pid);
     return false;
   }
-  if (child.node.role == Role::Worker) how = child.obituary.of_script(how, child.wrapped_pid != 0);
+  if (child.node.role == Role::Worker)
+    how = child.exit_report.of_script(how, child.wrapped_pid != 0);
   if (how.signal == SIGKILL && !child.is_killed && os::memory_kills() > memory_kills_) {
     ++memory_kills_;
-    if (!child.obituary.is_out_of_memory())
+    if (!child.exit_report.is_out_of_memory())
       news_.push_back({id, child.node, Event(agent::OutOfMemory{})});
-    child.obituary.note(agent::OutOfMemory{});
+    child.exit_report.note(agent::OutOfMemory{});
   }
-  const std::string cause = child.obituary.cause(how, folder_.now().log(child.born_as).string());
+  const std::string cause = child.exit_report.cause(how, folder_.now().log(child.born_as).string());
   news_.push_back({id, child.node, agent::ChildEnded{id, how.exit_code, how.signal, cause}});
   return true;
 }

@@ -17,8 +17,8 @@
 
 namespace paceline::runtime {
 
-// An Obituary collects what a process has said, to explain its end.
-class Obituary {
+// An ExitReport collects what a process has said, to explain its end.
+class ExitReport {
  public:
   void note(const core::agent::Event& event);
   bool is_out_of_memory() const { return out_of_memory_.has_value(); }
@@ -72,12 +72,12 @@ class Children {
  private:
   struct Member {
     NodeId node;
-    NodeId born_as;  // A replica that has taken over keeps its log.
+    NodeId born_as;  // A backup that has taken over keeps its log.
     os::Child process;
     os::LineReader lines;
     std::optional<Job> job;  // It is null once it is queued.
     std::string unsent = {};
-    Obituary obituary = {};
+    ExitReport exit_report = {};
     int wrapped_pid = 0;  // The script lives in this process, if that is not `process`.
     bool is_killed = false;
   };

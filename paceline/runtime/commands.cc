@@ -37,8 +37,8 @@ os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec
   if (node == kCoordinator) return {programs.paceline, {"coordinator", path}, log};
   if (node.role == Role::Server)
     return {programs.paceline, {"server", path, "--index", index}, log};
-  if (node.role == Role::Replica)
-    return {programs.paceline, {"replica", path, "--index", index}, log};
+  if (node.role == Role::Backup)
+    return {programs.paceline, {"backup", path, "--index", index}, log};
   const std::string program =
       spec.model.program.empty() ? programs.paceline + "-worker" : spec.model.program;
   if (node == kEvaluator) return {program, {path, "--evaluate"}, log};

@@ -13,11 +13,11 @@
 #include "paceline/os/output.h"
 #include "paceline/runtime/children.h"
 #include "paceline/runtime/commands.h"
-#include "paceline/runtime/desk.h"
 #include "paceline/runtime/fetcher.h"
 #include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/host_files.h"
 #include "paceline/runtime/membership.h"
+#include "paceline/runtime/request_handler.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/agent_options.h"
 #include "paceline/store/checkpoint.h"
@@ -68,7 +68,8 @@ struct Progress {
 // A Host feeds an Agent, and carries out its outputs. It decides nothing about the run.
 //
 // Invariant: its thread waits only in Children::wait(), because the agent's heartbeats and the
-// coordinator's lease depend on it. Desk, Fetcher and HostFiles do the slow work on their threads.
+// coordinator's lease depend on it. RequestHandler, Fetcher and HostFiles do the slow work on their
+// threads.
 class Host {
  public:
   Host(const HostOptions& options, Membership membership, os::Signals& signals);
@@ -81,7 +82,7 @@ class Host {
   void notice(const std::string& text) const {
     if (options_.on_notice) options_.on_notice(text);
   }
-  Desk::Options desk_options();
+  RequestHandler::Options handler_options();
 
   Status announce();
   void turn();
@@ -116,13 +117,13 @@ class Host {
   agent::Agent agent_;
   View view_;  // It has the committed map.
   Progress progress_;
-  std::map<std::uint64_t, Desk::OnReply> asked_;
+  std::map<std::uint64_t, RequestHandler::OnReply> asked_;
   std::uint64_t requests_ = 0;
   std::string listed_;  // This is processes.json.
   Time looked_around_{};
   Time signalled_ = -kSameSignal;
   std::optional<agent::Exit> exit_;
-  Desk desk_;
+  RequestHandler handler_;
   Fetcher fetcher_;
 };
 
@@ -139,14 +140,14 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
       view_{membership_.admission.self,
             std::make_shared<const agent::ClusterMap>(membership_.admission.map),
             membership_.admission.map.leader, membership_.admission.addresses},
-      desk_(desk_options(), view_),
+      handler_(handler_options(), view_),
       fetcher_(port().identity(), options.admission.has_value(), [this](Fetcher::News news) {
         port().inbox().post([this, news = std::move(news)]() mutable { take(std::move(news)); });
       }) {}
 
-Desk::Options Host::desk_options() {
+RequestHandler::Options Host::handler_options() {
   const Admission& admission = membership_.admission;
-  const auto ask = [this](agent::Request request, Desk::OnReply on_reply) {
+  const auto ask = [this](agent::Request request, RequestHandler::OnReply on_reply) {
     port().inbox().post([this, request = std::move(request), on_reply = std::move(on_reply)] {
       if (exit_)
         return on_reply(
@@ -215,7 +216,7 @@ void Host::feed(const agent::Input& input) {
 void Host::read_inbox() {
   for (Inbox::Mail& mail : port().inbox().take()) {
     if (const auto* input = std::get_if<agent::Input>(&mail)) feed(*input);
-    if (auto* question = std::get_if<Question>(&mail)) desk_.take(std::move(*question));
+    if (auto* question = std::get_if<Question>(&mail)) handler_.take(std::move(*question));
     if (const auto* said = std::get_if<Notice>(&mail)) notice(said->text);
     if (const auto* task = std::get_if<Inbox::Task>(&mail)) (*task)();
   }
@@ -273,11 +274,11 @@ void Host::take(std::shared_ptr<const core::RunStats> stats) {
     progress_.setup_seconds = std::max(0.0, to_seconds(stats->started));
   }
   progress_.stats = stats;
-  desk_.see(std::move(stats));
+  handler_.see(std::move(stats));
 }
 
 void Host::show(report::Frame frame) {
-  desk_.see(frame);
+  handler_.see(frame);
   frame.status = view_.complete(std::move(frame.status));
   if (options_.on_frame) options_.on_frame(frame);
   progress_.frame = {frame.began, frame.seconds, std::move(frame.status)};
@@ -292,7 +293,7 @@ void Host::follow_the_map() {
   const View before = view_;
   view_.leader = leader;
   if (is_new) view_.map = std::make_shared<const agent::ClusterMap>(agent_.map());
-  desk_.see(view_);
+  handler_.see(view_);
   if (!is_new) return;
   const agent::ClusterMap& map = *view_.map;
   fetcher_.see(view_, progress_.frame);

@@ -36,7 +36,7 @@ struct Job {
   std::int64_t epoch = 0;    // This host's time is zero at this nanosecond of the steady clock.
   // This is the coordinator's address. Under TCP it is empty for the first coordinator.
   std::string coordinator = {};
-  std::string follows = {};             // A replica gets the address of its server.
+  std::string follows = {};             // A backup gets the address of its server.
   std::optional<Backend> backend = {};  // It is null until a script has shown which one it needs.
   std::uint64_t generation = 0;         // This is ClusterMap::generation.
   std::uint32_t local = 0;              // This numbers the workers of one host.

@@ -5,8 +5,8 @@
 #include "paceline/base/text.h"
 #include "paceline/core/agent/agent.h"
 #include "paceline/os/machine.h"
-#include "paceline/runtime/desk.h"
 #include "paceline/runtime/port.h"
+#include "paceline/runtime/request_handler.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/agent_options.h"
 
@@ -18,7 +18,7 @@ namespace {
 Status allow_open_files(const store::RunSpec::Cluster& cluster) {
   constexpr std::uint64_t kOthers = 64;  // Libraries, data, logs and the page's clients need these.
   constexpr std::uint64_t kPlenty = 1U << 16U;
-  const std::uint64_t servers = std::uint64_t{cluster.servers} * (1 + cluster.replicas.count);
+  const std::uint64_t servers = std::uint64_t{cluster.servers} * (1 + cluster.backups.count);
   const std::uint64_t needed = kOthers + 2 * (2 + servers + cluster.workers);
   const std::uint64_t limit = os::raise_file_limit(std::max(needed, kPlenty));
   if (limit >= needed) return {};

@@ -14,7 +14,7 @@
 #include "paceline/core/lockstep/replica.h"
 #include "paceline/core/push/coded/library.h"
 #include "paceline/core/push/model_trainer.h"
-#include "paceline/core/server/replica.h"
+#include "paceline/core/server/replicated_server.h"
 #include "paceline/core/worker/cached_model.h"
 #include "paceline/core/worker/evaluator.h"
 #include "paceline/core/worker/worker.h"
@@ -325,7 +325,7 @@ Result<int> serve(RunProcess& process) {
     process.make_driver(
         {.journal = journal ? &*journal : nullptr, .replicated = [&](const core::Replicated& now) {
            process.send(now);
-           process.log(core::Level::Info, now.is_replicated ? "its replica has all that it has"
+           process.log(core::Level::Info, now.is_replicated ? "its backup has all that it has"
                                                             : "nobody could take its place now");
          }});
   };
@@ -418,8 +418,8 @@ int run_server(const std::string& folder, std::uint32_t index) {
   return as_process({server_node(index), folder}, serve);
 }
 
-int run_replica(const std::string& folder, std::uint32_t index) {
-  return as_process({replica_node(index), folder}, serve);
+int run_backup(const std::string& folder, std::uint32_t index) {
+  return as_process({backup_node(index), folder}, serve);
 }
 
 int run_worker(const std::string& folder, std::uint32_t index,

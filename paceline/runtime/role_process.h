@@ -29,7 +29,7 @@ core::HostLoad load_of(const core::TrainerInfo& info, const store::RunSpec& conf
 // `folder` is the run's folder, which holds the completed config.toml.
 int run_coordinator(const std::string& folder);
 int run_server(const std::string& folder, std::uint32_t index);
-int run_replica(const std::string& folder, std::uint32_t index);
+int run_backup(const std::string& folder, std::uint32_t index);
 
 struct WorkerParts {
   std::shared_ptr<core::GradientSource> source;

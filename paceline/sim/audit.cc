@@ -99,7 +99,7 @@ std::string Audit::see_promotion(Pid pid) {
   updates_.replaced(process.node.index);
   const std::uint64_t decided = server_of(process).decided();
   if (decided >= acknowledged_) return {};
-  return cat("promise 3: a replica takes over at decision ", decided, ", and ", acknowledged_,
+  return cat("promise 3: a backup takes over at decision ", decided, ", and ", acknowledged_,
              " is acknowledged");
 }
 
@@ -111,7 +111,7 @@ void Audit::see_generation(const core::agent::ClusterMap& before, Site leader) {
   }
 }
 
-// A replica counts only if the map has called it up to date, because nobody else can know that.
+// A backup counts only if the map has called it up to date, because nobody else can know that.
 bool Audit::has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t shard) const {
   const auto is_healthy = [&](Pid pid) {
     const Process& process = processes_[pid];
@@ -128,7 +128,7 @@ bool Audit::has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t s
              topology_.processes_at(server_node(shard)),
              [&](Pid pid) { return is_current(processes_[pid]) && is_healthy(pid); }) ||
          (map.shards[shard].synced != 0 &&
-          std::ranges::any_of(topology_.processes_at(replica_node(shard)), is_healthy));
+          std::ranges::any_of(topology_.processes_at(backup_node(shard)), is_healthy));
 }
 
 // A server that the run has replaced lives on until its host learns of that.
@@ -197,7 +197,7 @@ void Audit::told(const Process& process, Incarnation incarnation) {
 std::string Audit::see_send(Pid pid, const core::Send& send) {
   Process& process = processes_[pid];
   const NodeId node = process.node;
-  if (node.role == Role::Replica || send.to.role == Role::Replica) return {};
+  if (node.role == Role::Backup || send.to.role == Role::Backup) return {};
   if (hosts_.is_forked() || (node.role == Role::Server && !is_current(process))) return {};
   if (node == kCoordinator) {
     if (std::string wrong = follow_fallback(send.message); !wrong.empty()) return wrong;

@@ -29,7 +29,7 @@ core::agent::Options agent_options(const Scenario& scenario) {
   options.is_resumed = scenario.run.history.resume != nullptr;
   options.backend = core::agent::Backend::Policy;
   options.servers = scenario.run.servers;
-  if (scenario.replicas > 0) options.backups = core::agent::Backups::On;
+  if (scenario.backups > 0) options.backups = core::agent::Backups::On;
   options.can_have_backups = !scenario.run.code.starts_with("lowrank");
   options.has_code = !scenario.run.code.empty();
   return options;
@@ -551,8 +551,8 @@ void Cluster::save_cache(Pid pid) {
 
 void Cluster::carry_out(Pid pid, const core::Stop& stop) {
   const auto* server = std::get_if<std::unique_ptr<core::ReplicatedServer>>(&processes_[pid].role);
-  const bool is_replica = processes_[pid].node.role == Role::Replica;
-  if (is_replica && !(*server)->follows()) return promote(pid);
+  const bool is_backup = processes_[pid].node.role == Role::Backup;
+  if (is_backup && !(*server)->follows()) return promote(pid);
   if (pid == coordinator_pid_) result_.why = stop.why;
   hosts_.say(pid, stop);
   end_process(pid, to_int(stop.exit_code), stop.why);

@@ -102,7 +102,7 @@ class Cluster final : public Children {
   void start_worker(Pid pid, bool caches_model);
   void end_process(Pid pid, int exit_code, const std::string& why, bool returns = false);
   void end_script(Pid pid);
-  void promote(Pid replica);
+  void promote(Pid backup);
   void await_first_workers();
   void start_on_time(NodeId worker, Duration after);
   void report_death(NodeId worker, int exit_code, const std::string& why, bool returns);

@@ -51,7 +51,7 @@ std::optional<Pid> Cluster::spawn(Site site, const core::agent::Spawn& spawn) {
                             .retry = scenario_.retry,
                             .give_up = scenario_.give_up,
                             .generation = spawn.generation},
-        pool_, node.role == Role::Replica ? address : "");
+        pool_, node.role == Role::Backup ? address : "");
   }
   if (const Duration boots = pid == 0 ? Duration{} : boot_time(); boots > Duration{}) {
     pause(pid, boots);
@@ -169,18 +169,18 @@ void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool r
   network_.process_ended(pid);
 }
 
-// A replica has stopped, and its process begins again as the server.
-void Cluster::promote(Pid replica) {
-  const std::uint32_t index = node_of(replica).index;
-  const Site site = topology_.site_of(replica);
+// A backup has stopped, and its process begins again as the server.
+void Cluster::promote(Pid backup) {
+  const std::uint32_t index = node_of(backup).index;
+  const Site site = topology_.site_of(backup);
   const Pid pid = start(server_node(index), site);
   Process& server = processes_[pid];
-  server.role = std::move(processes_[replica].role);
-  server.generation = processes_[replica].generation;
+  server.role = std::move(processes_[backup].role);
+  server.generation = processes_[backup].generation;
   const std::vector<core::agent::Shard>& shards = hosts_.map(site).shards;
   server.takeovers = index < shards.size() ? shards[index].takeovers : 0;
-  hosts_.becomes(replica, pid);
-  end_process(replica, 0, "it goes on in its server's place");
+  hosts_.becomes(backup, pid);
+  end_process(backup, 0, "it goes on in its server's place");
   if (audit_) fail(audit_->see_promotion(pid));
 }
 
@@ -265,13 +265,13 @@ void Cluster::carry_out(const Fault& fault) {
 }
 
 bool Cluster::is_last_copy(NodeId node) const {
-  if (scenario_.replicas == 0 || !scenario_.hosts.empty()) return false;
+  if (scenario_.backups == 0 || !scenario_.hosts.empty()) return false;
   const bool has_server = !topology_.processes_at(server_node(node.index)).empty();
-  if (node.role != Role::Server) return node.role == Role::Replica && !has_server;
+  if (node.role != Role::Server) return node.role == Role::Backup && !has_server;
   const std::vector<core::agent::Shard>& shards = hosts_.map(0).shards;
-  const std::vector<Pid> replicas = topology_.processes_at(replica_node(node.index));
+  const std::vector<Pid> backups = topology_.processes_at(backup_node(node.index));
   return !has_server || node.index >= shards.size() || shards[node.index].synced == 0 ||
-         replicas.empty() || !answers(replicas.back());
+         backups.empty() || !answers(backups.back());
 }
 
 void Cluster::kill(Pid pid, const Fault& fault) {

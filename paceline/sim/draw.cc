@@ -29,7 +29,7 @@ class Drawer {
     draw_faults();
     draw_local_steps();
     draw_checkpoints();
-    draw_replicas();
+    draw_backups();
     draw_takeovers();
     draw_other_cuts();
     return std::move(scenario_);
@@ -157,21 +157,21 @@ class Drawer {
     }
   }
 
-  void draw_replicas() {
+  void draw_backups() {
     Rng rng = Rng(seed_).stream("replicas");
     if (rng.chance(1, 2) || scenario_.run.code.starts_with("lowrank")) return;
-    scenario_.replicas = 1;
+    scenario_.backups = 1;
     for (std::uint64_t n = rng.below(4); n > 0; --n) {
       const auto server = static_cast<std::uint32_t>(rng.below(scenario_.run.servers));
       const Duration most = rng.chance(1, 2) ? seconds(3) : seconds(40);
       Fault fault{.node = server_node(server), .at = Duration{rng.between(0, most.count())}};
       if (rng.chance(1, 3)) {
-        fault.node = replica_node(server);
+        fault.node = backup_node(server);
         fault.restart_after = milliseconds(100);
       }
       if (rng.chance(1, 4)) {
         fault.kind = Fault::Kind::Pause;
-        fault.node = replica_node(server);
+        fault.node = backup_node(server);
         fault.length = Duration{rng.between(0, 20'000'000'000)};
       }
       scenario_.faults.push_back(fault);
@@ -246,7 +246,7 @@ class Drawer {
     }
   }
 
-  // Cuts off a replica or the evaluator, which a run can miss for a while.
+  // Cuts off a backup or the evaluator, which a run can miss for a while.
   void draw_other_cuts() {
     Rng rng = Rng(seed_).stream("other cuts");
     const auto cut = [&](NodeId from, NodeId to) {
@@ -255,9 +255,9 @@ class Drawer {
       const Duration length{rng.between(1, Duration(seconds(40)).count())};
       scenario_.cuts.push_back({from, to, rng.chance(1, 2), begin, begin + length});
     };
-    if (scenario_.replicas > 0) {
+    if (scenario_.backups > 0) {
       const auto server = static_cast<std::uint32_t>(rng.below(scenario_.run.servers));
-      cut(server_node(server), replica_node(server));
+      cut(server_node(server), backup_node(server));
     }
     if (scenario_.run.evaluation.enabled) cut(kEvaluator, kCoordinator);
   }

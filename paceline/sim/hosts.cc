@@ -149,8 +149,8 @@ void Hosts::ended(Pid pid, int exit_code, const std::string& cause) {
       agent::ChildEnded{child.mapped().id, std::max(exit_code, 0), std::max(-exit_code, 0), cause});
 }
 
-void Hosts::becomes(Pid replica, Pid server) {
-  const Child child = child_of_.extract(replica).mapped();
+void Hosts::becomes(Pid backup, Pid server) {
+  const Child child = child_of_.extract(backup).mapped();
   child_of_[server] = child;
   sites_[topology_.site_of(server)].children[child.id] = server;
 }

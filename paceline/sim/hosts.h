@@ -60,7 +60,7 @@ class Hosts {
   void stepped(Pid coordinator, const core::RunStats& stats);
   // A negative code is a signal.
   void ended(Pid pid, int exit_code, const std::string& cause);
-  void becomes(Pid replica, Pid server);  // It is still the same child.
+  void becomes(Pid backup, Pid server);  // It is still the same child.
   void signal(Site site, ExitCode exit_code, std::string why);
 
   Disk& disk(Site site) { return sites_[site].disk; }

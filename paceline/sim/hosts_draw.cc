@@ -49,7 +49,7 @@ class HostsDrawer {
     const bool has_latecomers = one_in(2);
     scenario_.run.workers = 0;
     for (std::uint64_t n = 2 + rng_.below(6); n > 0; --n) {
-      const HostPlan host{.workers = one_in(5) ? 2U : 1U,
+      const HostSpec host{.workers = one_in(5) ? 2U : 1U,
                           .is_reachable = !has_routers || !one_in(3),
                           .joins = up_to(has_latecomers && one_in(2) ? length_ : milliseconds(300)),
                           .link = LinkOptions{.latency = up_to(milliseconds(one_in(4) ? 60 : 2))}};
@@ -128,7 +128,7 @@ class HostsDrawer {
 
   void draw_kill() {
     const auto index = static_cast<std::uint32_t>(rng_.below(3));
-    const NodeId nodes[] = {kCoordinator, server_node(index), replica_node(index),
+    const NodeId nodes[] = {kCoordinator, server_node(index), backup_node(index),
                             worker_node({a_site()})};
     scenario_.faults.push_back({.node = nodes[rng_.below(std::size(nodes))], .at = a_time()});
   }

@@ -12,8 +12,8 @@ constexpr Duration kAskAgain = std::chrono::seconds(1);
 }  // namespace
 
 core::agent::Offer Hosts::offer_of(Site site) const {
-  const HostPlan alone{.workers = scenario_.run.workers};
-  const HostPlan& plan = scenario_.hosts.empty() ? alone : scenario_.hosts[site];
+  const HostSpec alone{.workers = scenario_.run.workers};
+  const HostSpec& plan = scenario_.hosts.empty() ? alone : scenario_.hosts[site];
   return {.name = key_of(site),
           .key = key_of(site),
           .address = topology_.is_reachable(site) ? key_of(site) : "",

@@ -137,7 +137,7 @@ class Run final : Children, Script::Listener {
     Scenario& cluster = next.cluster;
     std::erase_if(cluster.faults, [&](const Fault& fault) { return fault.at <= world_.now(); });
     for (Fault& fault : cluster.faults) fault.at -= world_.now();
-    for (HostPlan& host : cluster.hosts) host.joins = {};
+    for (HostSpec& host : cluster.hosts) host.joins = {};
     return next;
   }
 

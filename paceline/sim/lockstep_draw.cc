@@ -224,7 +224,7 @@ class SetupDrawer {
   // Some runs start no process again. Such a run ends when it loses its coordinator.
   void draw_agents() {
     Scenario& cluster = setup_.cluster;
-    for (HostPlan& host : cluster.hosts) host.is_reachable = !one_in(3);
+    for (HostSpec& host : cluster.hosts) host.is_reachable = !one_in(3);
     cluster.agent.minority_timeout = seconds(120);
     const auto is_for_good = [](const Fault& fault) {
       return fault.kind == Fault::Kind::Kill && !fault.restart_after;

@@ -47,7 +47,7 @@ Network::Network(World& world, Endpoints& endpoints, Topology& topology, const S
       transfers_(world) {
   PACELINE_CHECK(scenario.links.empty() || scenario.hosts.empty(), "hosts have their own links");
   for (const auto& link : scenario_.links) options_.push_back(link.value_or(options_[0]));
-  for (const HostPlan& host : scenario_.hosts) options_.push_back(host.link.value_or(options_[0]));
+  for (const HostSpec& host : scenario_.hosts) options_.push_back(host.link.value_or(options_[0]));
   options_.push_back({});  // These options apply within a machine.
   has_bandwidth_ = std::ranges::any_of(
       options_, [](const LinkOptions& link) { return link.bytes_per_second + link.upload != 0; });
@@ -211,7 +211,7 @@ void Network::establish(Pid pid, NodeId node, Pid target) {
   link->options = scenario_.hosts.empty()
                       ? options_between(own, node)
                       : options_between(topology_.site_of(pid), topology_.site_of(target));
-  link->is_sure = own.role == Role::Replica || node.role == Role::Replica;
+  link->is_sure = own.role == Role::Backup || node.role == Role::Backup;
   links_[pid].set(node, link);
   links_[target].set(own, std::move(link));
   endpoints_.deliver(target, core::PeerUp{own});

@@ -9,7 +9,7 @@
 
 #include "paceline/core/coordinator/coordinator.h"
 #include "paceline/core/leased.h"
-#include "paceline/core/server/replica.h"
+#include "paceline/core/server/replicated_server.h"
 #include "paceline/core/worker/cached_model.h"
 #include "paceline/core/worker/evaluator.h"
 #include "paceline/core/worker/worker.h"
@@ -48,7 +48,7 @@ struct alignas(64) Process {
   std::unique_ptr<core::CachedModel> cached;  // The first worker of a host has one.
 
   // Only the Audit uses these.
-  std::uint64_t generation = 0;  // A server or a replica belongs to this one.
+  std::uint64_t generation = 0;  // A server or a backup belongs to this one.
   std::uint64_t takeovers = 0;   // A server is its shard's primary after so many.
   Time progressed{};             // The process started, or began its last computation, then.
   Incarnation incarnation = 0;   // Its last Welcome had this one.

@@ -237,8 +237,8 @@ TEST(Takeover, WaitsOnlyBrieflyForWorkersThatAreStartedAgain) {
   EXPECT_LT(result.stats.last_applied, 3 * whole.stats.last_applied + seconds(5));
 }
 
-// A server with a replica dies, thirty times in a row, and every promise is kept.
-TEST(Replicas, TakeTheirServersPlaceWhateverThePolicy) {
+// A server with a backup dies, thirty times in a row, and every promise is kept.
+TEST(Backups, TakeTheirServersPlaceWhateverThePolicy) {
   for (const char* const policy : kPolicies) {
     for (const std::uint64_t local_steps : {1U, 3U}) {
       Scenario scenario = plain(policy);
@@ -248,7 +248,7 @@ TEST(Replicas, TakeTheirServersPlaceWhateverThePolicy) {
       scenario.run.evaluation.enabled = true;
       scenario.run.evaluation.every_samples = 100;
       const SimResult whole = run_well(scenario);
-      scenario.replicas = 1;
+      scenario.backups = 1;
       for (std::uint32_t death = 0; death < 30; ++death) {
         scenario.faults.push_back({.kind = Fault::Kind::Kill,
                                    .node = server_node(death % 2),
@@ -263,8 +263,8 @@ TEST(Replicas, TakeTheirServersPlaceWhateverThePolicy) {
   }
 }
 
-TEST(Replicas, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
-  const NodeId all[] = {kCoordinator, server_node(0), worker_node({1}), replica_node(1),
+TEST(Backups, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
+  const NodeId all[] = {kCoordinator, server_node(0), worker_node({1}), backup_node(1),
                         server_node(1)};
   for (const char* const policy : kPolicies) {
     for (const std::uint64_t local_steps : {1U, 3U}) {
@@ -273,7 +273,7 @@ TEST(Replicas, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
       scenario.run.samples = 4800;
       scenario.run.local_steps = local_steps;
       const SimResult whole = run_well(scenario);
-      scenario.replicas = 1;
+      scenario.backups = 1;
       for (int death = 0; death < 30; ++death) {
         Fault fault{.kind = Fault::Kind::Kill,
                     .node = all[death % 5],
@@ -292,11 +292,11 @@ TEST(Replicas, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
   }
 }
 
-TEST(Replicas, AKilledServerCostsSecondsAndNoBit) {
+TEST(Backups, AKilledServerCostsSecondsAndNoBit) {
   Scenario scenario = plain("bsp");
   scenario.run.servers = 3;
   const SimResult whole = run_well(scenario);
-  scenario.replicas = 1;
+  scenario.backups = 1;
   for (std::uint32_t server = 0; server < 3; ++server) {
     scenario.faults = {{.kind = Fault::Kind::Kill, .node = server_node(server), .at = seconds(1)}};
     const SimResult result = run_well(scenario);

@@ -79,7 +79,7 @@ struct Fault {
 // joins.
 using Site = std::uint32_t;
 
-struct HostPlan {
+struct HostSpec {
   std::uint32_t workers = 1;
   bool is_reachable = true;  // Otherwise it only dials out. The first host is always reachable.
   Time joins{};
@@ -149,7 +149,7 @@ struct Scenario {
   std::uint64_t seed = 1;  // The network and the workers' speeds draw from it.
   std::string policy = "bsp";
   core::CoordinatorOptions run;
-  std::uint32_t replicas = 0;  // Each server has this many.
+  std::uint32_t backups = 0;  // Each server has this many.
   std::uint64_t parameter_count = 24;
   std::vector<TensorShape> tensors;  // Without tensors, the model is one vector.
   std::uint64_t dataset_size = 1000;
@@ -166,7 +166,7 @@ struct Scenario {
   std::vector<Duration> start_at;
 
   // Without hosts the run has one, with `run.workers` workers. Otherwise they have so many in all.
-  std::vector<HostPlan> hosts;
+  std::vector<HostSpec> hosts;
   std::vector<HostCut> host_cuts;
   std::vector<HostFault> host_faults;
   Ratio agent_faults;  // This share of the agents' messages is lost, repeated or late.
@@ -202,7 +202,7 @@ struct Scenario {
   // After this time no new fault hits a host, and none joins.
   Time hosts_calm_from() const {
     Time calm{};
-    for (const HostPlan& host : hosts) calm = std::max(calm, host.joins);
+    for (const HostSpec& host : hosts) calm = std::max(calm, host.joins);
     for (const HostCut& cut : host_cuts) calm = std::max(calm, cut.end);
     for (const HostFault& fault : host_faults) calm = std::max(calm, fault.at + fault.length);
     return calm;
@@ -212,7 +212,7 @@ struct Scenario {
   // alone (promise 4).
   bool is_calm() const {
     const auto matters = [](const Cut& cut) {
-      return cut.from != kEvaluator && cut.to.role != Role::Replica;
+      return cut.from != kEvaluator && cut.to.role != Role::Backup;
     };
     return !script && !bad_worker && faults.empty() && start_at.empty() && hosts.empty() &&
            std::ranges::none_of(cuts, matters);

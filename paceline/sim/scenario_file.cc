@@ -44,7 +44,7 @@ NodeId node_of(std::string_view role, const Scenario& scenario, Rng& rng) {
   if (role == "coordinator") return kCoordinator;
   if (role == "evaluator") return kEvaluator;
   if (role == "server") return server_node(one_of(scenario.run.servers));
-  if (role == "replica") return replica_node(one_of(scenario.run.servers));
+  if (role == "backup") return backup_node(one_of(scenario.run.servers));
   return worker_node({one_of(scenario.run.workers)});
 }
 
@@ -69,7 +69,7 @@ void add_cuts(const Json& of, Rng& rng, Scenario& scenario) {
   std::vector<NodeId> nodes{kCoordinator, kEvaluator};
   for (std::uint32_t w = 0; w < scenario.run.workers; ++w) nodes.push_back(worker_node({w}));
   for (std::uint32_t s = 0; s < scenario.run.servers; ++s) {
-    nodes.insert(nodes.end(), {server_node(s), replica_node(s)});
+    nodes.insert(nodes.end(), {server_node(s), backup_node(s)});
   }
   for (const Fault& cut : draw_faults(of, rng, scenario)) {
     for (const NodeId other : nodes) {
@@ -125,7 +125,7 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
     while (scenario.run.workers < least) scenario = draw_whole_batches(rng.next());
     if (auto ok = known(
-            all, {"about", "least_workers", "policies", "local_steps", "samples", "replicas",
+            all, {"about", "least_workers", "policies", "local_steps", "samples", "backups",
                   "is_calm", "may_fail", "torn_percent", "script", "split_batches", "faults"});
         !ok) {
       return fail(ok.error());
@@ -144,15 +144,14 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     if (all.value("split_batches", false)) split_batches(scenario, rng);
     scenario.run.local_steps = all.value("local_steps", scenario.run.local_steps);
     scenario.run.samples = all.value("samples", scenario.run.samples);
-    scenario.replicas = all.value("replicas", scenario.replicas);
-    const bool is_low_rank =
-        scenario.run.code.starts_with("lowrank");  // Sketches exclude replicas.
-    if (scenario.replicas > 0 && is_low_rank) scenario.run.code.clear();
+    scenario.backups = all.value("backups", scenario.backups);
+    const bool is_low_rank = scenario.run.code.starts_with("lowrank");  // Sketches exclude backups.
+    if (scenario.backups > 0 && is_low_rank) scenario.run.code.clear();
     scenario.may_fail = all.value("may_fail", scenario.may_fail && !all.contains("is_calm"));
     if (all.contains("torn_percent")) {
       scenario.torn = {all["torn_percent"], 100};
       scenario.reports_deaths = true;
-      scenario.replicas = 0;
+      scenario.backups = 0;
       scenario.may_fail = scenario.may_fail || is_low_rank;  // The rank may not fit the model.
       scenario.run.checkpoints.every_samples = 1 + rng.below(1 + scenario.run.samples / 5);
     }

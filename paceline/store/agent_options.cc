@@ -11,10 +11,10 @@ core::agent::Options agent_options(const RunSpec& config) {
   options.evaluates = config.train.evaluate;
   if (!config.is_script()) options.backend = core::agent::Backend::Policy;
   options.servers = cluster.servers;
-  options.backups = cluster.replicas.is_auto     ? Backups::Auto
-                    : cluster.replicas.count > 0 ? Backups::On
-                                                 : Backups::Off;
-  options.can_have_backups = can_have_replicas(config);
+  options.backups = cluster.backups.is_auto     ? Backups::Auto
+                    : cluster.backups.count > 0 ? Backups::On
+                                                : Backups::Off;
+  options.can_have_backups = can_have_backups(config);
   options.has_code = config.code.scheme != "none";
   options.min_machines = cluster.min_machines;
   options.trusts_all = cluster.trust == Trust::All;

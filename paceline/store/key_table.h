@@ -182,11 +182,11 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"cluster.workers", "Processes that compute gradients.", {1, 10'000}}, cluster.workers);
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},
         cluster.servers);
-  visit(Key{"cluster.replicas",
+  visit(Key{"cluster.backups",
             "1: a second process holds each shard as well. If a server dies, nothing is lost. "
             "\"auto\": 1 as soon as another machine joins.",
             {0, 1}},
-        cluster.replicas);
+        cluster.backups);
   visit(Key{"cluster.transport", "unix (sockets on one host) or tcp."}, cluster.transport);
   visit(Key{"cluster.journal", "Each server writes down which pushes it holds, applies and drops."},
         cluster.journal);

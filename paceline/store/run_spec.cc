@@ -73,7 +73,7 @@ bool read(const toml::node& node, LocalSteps& value) {
   }
   return read(node, value.count) && value.count > 0;
 }
-bool read(const toml::node& node, Replicas& value) {
+bool read(const toml::node& node, BackupCount& value) {
   value.is_auto = node.value_exact<std::string>() == "auto";
   return value.is_auto || read(node, value.count);
 }
@@ -96,7 +96,7 @@ std::string print(T value) {
 }
 std::string print(Compression value) { return print(std::string(compression::to_string(value))); }
 std::string print(LocalSteps value) { return value.count == 0 ? "\"auto\"" : print(value.count); }
-std::string print(Replicas value) { return value.is_auto ? "\"auto\"" : print(value.count); }
+std::string print(BackupCount value) { return value.is_auto ? "\"auto\"" : print(value.count); }
 // A very large whole number gets a point, because TOML's integers have 64 bits.
 std::string print(double value) {
   const std::string text = to_text(value);
@@ -131,7 +131,7 @@ struct Held<std::optional<T>> {
 template <typename T>
 std::string_view type_of(const T&) {
   using Type = typename Held<T>::Type;
-  if (std::same_as<Type, LocalSteps> || std::same_as<Type, Replicas>) {
+  if (std::same_as<Type, LocalSteps> || std::same_as<Type, BackupCount>) {
     return "a whole number, or \"auto\"";
   }
   if (std::same_as<Type, bool>) return "true or false";
@@ -154,7 +154,7 @@ bool hold(const Limits& limits, const T& value) {
     return limits.hold(static_cast<double>(value.size()));
   } else if constexpr (std::same_as<T, LocalSteps>) {
     return value.count == 0 || hold(limits, value.count);
-  } else if constexpr (std::same_as<T, Replicas>) {
+  } else if constexpr (std::same_as<T, BackupCount>) {
     return hold(limits, value.count);
   } else {
     return limits.hold(static_cast<double>(value));
@@ -478,9 +478,9 @@ Status Reader::check_policy() const {
 
 Status Reader::check_cluster() const {
   const RunSpec::Cluster& cluster = config_.cluster;
-  if (cluster.replicas.count > 0 && !can_have_replicas(config_)) {
-    return wrong("a low-rank code does not go with replicas",
-                 "set cluster.replicas = 0, or use its inner code alone", "cluster.replicas");
+  if (cluster.backups.count > 0 && !can_have_backups(config_)) {
+    return wrong("a low-rank code does not go with backups",
+                 "set cluster.backups = 0, or use its inner code alone", "cluster.backups");
   }
   const auto one_each = [&](const char* key, std::size_t size) -> Status {
     if (size == 0 || size == cluster.workers) return {};
@@ -688,7 +688,7 @@ Duration step_floor(const RunSpec& config, WorkerId worker) {
   return worker.value < floors.size() ? from_seconds(floors[worker.value] * 1e-3) : Duration{};
 }
 
-bool can_have_replicas(const RunSpec& config) {
+bool can_have_backups(const RunSpec& config) {
   return !trim(config.code.scheme).starts_with("lowrank");
 }
 

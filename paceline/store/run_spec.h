@@ -48,11 +48,11 @@ struct LocalSteps {
   bool operator==(const LocalSteps&) const = default;
 };
 
-// Each server has this many replicas.
-struct Replicas {
+// Each server has this many backups.
+struct BackupCount {
   std::uint32_t count = 0;
-  bool is_auto = false;  // Each server gets one replica as soon as another machine joins.
-  bool operator==(const Replicas&) const = default;
+  bool is_auto = false;  // Each server gets one backup as soon as another machine joins.
+  bool operator==(const BackupCount&) const = default;
 };
 
 struct RunSpec {
@@ -121,7 +121,7 @@ struct RunSpec {
   struct Cluster {
     std::uint32_t workers = 4;
     std::uint32_t servers = 2;
-    Replicas replicas{.is_auto = true};
+    BackupCount backups{.is_auto = true};
     Transport transport = Transport::Unix;
     bool journal = false;
     std::string listen = "127.0.0.1:0";
@@ -191,8 +191,8 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config);
 Duration step_floor(const RunSpec& config, WorkerId worker);
 // Says whether a C++ model trains with split batches. Scripts split them without servers.
 bool servers_split_batches(const RunSpec& config);
-// Returns false under a low-rank code, whose servers keep more state than a replica gets.
-bool can_have_replicas(const RunSpec& config);
+// Returns false under a low-rank code, whose servers keep more state than a backup gets.
+bool can_have_backups(const RunSpec& config);
 
 // A KeyDoc describes one key, and its value in a spec.
 struct KeyDoc {

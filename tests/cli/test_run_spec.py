@@ -18,7 +18,7 @@ SETTINGS = {
     "sync.policy": "ssp:2", "sync.split_batches": "on",
     "sync.local_steps": 4, "sync.background": False, "sync.compression": "int8",
     "outer.name": "average", "outer.lr": 0.25, "outer.momentum": 0.25,
-    "cluster.servers": 3, "cluster.replicas": 1, "cluster.transport": "tcp",
+    "cluster.servers": 3, "cluster.backups": 1, "cluster.transport": "tcp",
     "cluster.journal": True, "cluster.listen": "127.0.0.2:0", "cluster.batch_sizes": [1, 2],
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
     "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,
@@ -49,7 +49,7 @@ def test_the_round_trip_covers_every_key(paceline):
     assert keys == {*SETTINGS, *SGD, *ADAM, *OTHERS}
 
 
-@pytest.mark.parametrize("settings", [SETTINGS | SGD, SETTINGS | ADAM, {"cluster.replicas": 0}], ids=["sgd", "adam", "defaults"])
+@pytest.mark.parametrize("settings", [SETTINGS | SGD, SETTINGS | ADAM, {"cluster.backups": 0}], ids=["sgd", "adam", "defaults"])
 def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")
     runs = tmp_path / settings.get("run.dir", "runs")

@@ -66,18 +66,18 @@ def test_a_death_changes_no_bit(train, role, sentence):
 
 
 @pytest.mark.parametrize("transport", ["unix", pytest.param("tcp", marks=pytest.mark.full)])
-def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
+def test_a_backup_takes_its_servers_place_with_the_same_bits(train, transport):
     settings = {**STEADY, "optimizer__momentum": 0.9, "cluster__transport": transport}
     whole = train("bsp", **settings).finish()
-    run = train("bsp", **settings, cluster__replicas=1, cluster__journal="true")
+    run = train("bsp", **settings, cluster__backups=1, cluster__journal="true")
     for death in range(4):
         run.wait_for_pushes(20 * (death + 1))
         shard = death % 2
-        wait_for("a whole replica", lambda: run.listed("server", shard)["is_replicated"])
+        wait_for("a whole backup", lambda: run.listed("server", shard)["is_replicated"])
         os.kill(run.pid("server", shard), signal.SIGKILL)
         wait_for("it to take over", lambda: run.errors().count("takes its place") > death)
-    wait_for("a whole replica", lambda: run.listed("server", 0)["is_replicated"])
-    os.kill(run.pid("replica", 0), signal.SIGKILL)
+    wait_for("a whole backup", lambda: run.listed("server", 0)["is_replicated"])
+    os.kill(run.pid("backup", 0), signal.SIGKILL)
     summary = run.finish()
     assert summary["param_sha256"] == whole["param_sha256"]
     assert [failure["role"] for failure in summary["failures"]] == 4 * ["server"]
@@ -91,13 +91,13 @@ def test_a_replica_takes_its_servers_place_with_the_same_bits(train, transport):
 
 @pytest.mark.full
 def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
-    """It has no replica until then."""
+    """It has no backup until then."""
     whole = train("bsp", optimizer__momentum=0.9).finish()
     run = train("bsp", cluster__step_floor_ms="[80, 80, 80]", optimizer__momentum=0.9)
     run.wait_for_pushes(10)
     os.kill(run.pid("server", 1), signal.SIGTERM)
     summary = run.finish()
-    assert "server 1 has left: it was told to leave; its replica takes its place" in run.errors()
+    assert "server 1 has left: it was told to leave; its backup takes its place" in run.errors()
     assert summary["param_sha256"] == whole["param_sha256"]
     assert summary["ledger"]["again"]["server"] == 0
     assert run.left_over() == []
@@ -107,9 +107,9 @@ def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
 @pytest.mark.parametrize("role, patience", [("server", "cluster__lost_after"), ("coordinator", "cluster__server_timeout")])
 def test_a_frozen_process_is_replaced(train, role, patience):
     """As one that waits for a disk that does not answer."""
-    run = train("bsp", **STEADY, cluster__replicas=1, **{patience: 4})
+    run = train("bsp", **STEADY, cluster__backups=1, **{patience: 4})
     run.wait_for_pushes(20)
-    wait_for("a whole replica", lambda: run.listed("server")["is_replicated"])
+    wait_for("a whole backup", lambda: run.listed("server")["is_replicated"])
     os.kill(run.pid(role), signal.SIGSTOP)
     summary = run.finish()
     assert summary["samples"] == 1920 and summary["ledger"]["lost"] == 0

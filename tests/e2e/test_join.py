@@ -240,7 +240,7 @@ def test_of_two_hosts_both_go_on_when_the_cable_is_pulled(hosts, tmp_path):
 def test_hosts_that_nobody_can_reach_only_compute(hosts, tmp_path):
     """Host 1 is behind a firewall, and host 2 refuses to listen. So only host 3 can hold a backup, and lead."""
     hosts.firewall(1)
-    run = OpenRun(hosts, tmp_path, "--set", "cluster.replicas=1")
+    run = OpenRun(hosts, tmp_path, "--set", "cluster.backups=1")
     run.admit(1)
     run.admit(2, "--no-listen")
     run.admit(3, "--listen", 7100)
@@ -261,7 +261,7 @@ def test_hosts_behind_mapped_ports_advertise_them(hosts, tmp_path):
     for i in range(2):
         hosts.firewall(i, 40022)
         hosts.start(i, tmp_path / f"mapping-{i}", sys.executable, "-c", PORT_MAPPING, "127.0.0.1", 7077)
-    run = OpenRun(hosts, tmp_path, "--advertise", "10.77.0.1:40022", "--set", "cluster.replicas=1")
+    run = OpenRun(hosts, tmp_path, "--advertise", "10.77.0.1:40022", "--set", "cluster.backups=1")
     assert run.key.startswith("10.77.0.1:40022/")
     run.admit(1, "--listen", 7077, "--advertise", "10.77.0.2:40022")
     run.wait_for_steps(1, [0, 1])

@@ -62,7 +62,7 @@ def test_the_parameters_move_to_other_servers_while_the_run_trains(train):
     """And no bit changes."""
     settings = {**MOMENTUM, "train__samples": 24_000}  # The run must outlast both requests.
     whole = train("bsp", **settings).finish()
-    run = train("bsp", **STEADY, **settings, cluster__replicas=1)
+    run = train("bsp", **STEADY, **settings, cluster__backups=1)
     for turn, servers in enumerate([3, 1]):  # each coordinator writes its own file
         decided = run.folder() / ("decisions-1.jsonl" if turn else "decisions.jsonl")
         wait_for("training", lambda path=decided: path.exists() and path.read_text().count("pushed") > 10)

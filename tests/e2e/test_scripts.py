@@ -583,7 +583,7 @@ print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
 
 def test_gradients_in_shared_memory_are_applied_once_whoever_dies(tmp_path):
     (tmp_path / "train.py").write_text(LARGE)
-    options = ["-n", 2, "--sync", "ssp:1", "--local-steps", 1, "--set", "cluster.replicas=1", "--set", "optimizer.lr_scale=per_update"]
+    options = ["-n", 2, "--sync", "ssp:1", "--local-steps", 1, "--set", "cluster.backups=1", "--set", "optimizer.lr_scale=per_update"]
     done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
     assert done.returncode == 0 and done.stdout == "[] True\n", done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()

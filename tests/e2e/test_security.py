@@ -106,7 +106,7 @@ def test_a_machine_takes_no_program_and_no_path_from_the_run(hosts, tmp_path):
 
 @pytest.mark.full
 def test_with_trust_in_the_owner_alone_no_other_machine_leads(hosts, tmp_path):
-    run = OpenRun(hosts, tmp_path, "--trust", "owner", "--set", "cluster.replicas=1", "--set", "cluster.minority_timeout=12")
+    run = OpenRun(hosts, tmp_path, "--trust", "owner", "--set", "cluster.backups=1", "--set", "cluster.minority_timeout=12")
     run.join(1, "--set", "cluster.trust=all")
     assert run.exit_codes(1) == [2]
     for i in (1, 2):

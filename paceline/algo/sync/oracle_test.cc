@@ -501,7 +501,7 @@ TEST(OracleTest, KSync) {
       [](Rng& rng) { return cat("k_sync:", rng.between(1, 5)); },
       [](std::string_view spec) { return std::make_unique<KSyncOracle>(number(spec.substr(7))); });
 }
-TEST(OracleTest, Backup) {
+TEST(OracleTest, BackupWorkers) {
   expect_agreement(
       [](Rng& rng) { return cat("backup:", rng.below(4)); },
       [](std::string_view spec) { return std::make_unique<BackupOracle>(number(spec.substr(7))); });

@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "paceline/algo/sync/asp.h"
-#include "paceline/algo/sync/backup.h"
+#include "paceline/algo/sync/backup_workers.h"
 #include "paceline/algo/sync/bsp.h"
 #include "paceline/algo/sync/dssp.h"
 #include "paceline/algo/sync/elastic_bsp.h"
@@ -160,10 +160,11 @@ std::vector<PolicyEntry> make_entries() {
        cat("Like bsp, but nobody waits for the B slowest workers. Their gradients are dropped, and "
            "their samples go to others. B: 0 to ",
            kMaxCount, "."),
-       "Chen et al. 2016", "paceline/algo/sync/backup.cc",
+       "Chen et al. 2016", "paceline/algo/sync/backup_workers.cc",
        [](std::string_view options) {
-         return make_counted<Backup>("backup", "its spare workers", options, 0,
-                                     "write for example 'backup:1' (workers not waited for)");
+         return make_counted<BackupWorkers>(
+             "backup", "its spare workers", options, 0,
+             "write for example 'backup:1' (workers not waited for)");
        }},
   };
 }

@@ -14,8 +14,7 @@ namespace paceline::core::agent {
 // The map wants another process for a node whenever it gives the node another life.
 struct Life {
   std::uint64_t generation = 0;
-  std::uint64_t number =
-      0;  // This is ClusterMap::coordinator, Shard::takeovers or Shard::replicas.
+  std::uint64_t number = 0;  // This is ClusterMap::coordinator, Shard::takeovers or Shard::backups.
   bool operator==(const Life&) const = default;
 };
 

@@ -19,7 +19,7 @@ std::optional<HostId> place_of(const ClusterMap& map, NodeId node) {
   }
   if (node.index >= map.shards.size()) return std::nullopt;
   if (node.role == Role::Server) return map.shards[node.index].primary;
-  return node.role == Role::Replica ? map.shards[node.index].backup : std::nullopt;
+  return node.role == Role::Backup ? map.shards[node.index].backup : std::nullopt;
 }
 
 }  // namespace

@@ -55,16 +55,16 @@ struct Host {
 
 inline bool is_expelled(const Host& host) { return host.presence == Presence::Expelled; }
 
-// Server i runs on the host `primary`, and its replica on the host `backup`.
+// Server i runs on the host `primary`, and its backup on the host `backup`.
 struct Shard {
   HostId primary = 0;
   std::optional<HostId> backup = {};
-  // The replica has every update that the server has acknowledged, since its copy with this number.
+  // The backup has every update that the server has acknowledged, since its copy with this number.
   // With 0 it has not, and the server does not wait for it.
   std::uint64_t synced = 0;
-  std::uint64_t takeovers = 0;  // A replica has replaced this server so often.
+  std::uint64_t takeovers = 0;  // A backup has replaced this server so often.
   std::uint64_t dropped = 0;    // The map never counts on the copy with this number again.
-  std::uint64_t replicas = 0;   // The shard has got a new backup so often.
+  std::uint64_t backups = 0;    // The shard has got a new backup so often.
   bool operator==(const Shard&) const = default;
 };
 

@@ -143,7 +143,7 @@ struct Spawn {
 struct Kill {
   ChildId child = 0;
 };
-// The child's role gets the command as an input. After TakeOver a replica's child is the server.
+// The child's role gets the command as an input. After TakeOver a backup's child is the server.
 using Command = std::variant<ProcessDied, StopRequested, TakeOver, SaveNow, MachinesChanged,
                              LeaseRenewed, BackupDropped, MainChanged>;
 struct Tell {

@@ -41,7 +41,7 @@ struct ServerReport {
   bool hands_over = false;
   std::uint64_t copy = 0;  // The server's last Replicated had these two values,
   bool is_replicated = false;
-  std::uint64_t replicas = 0;  // and Shard::replicas had this value then.
+  std::uint64_t backups = 0;  // and Shard::backups had this value then.
   std::optional<Death> death = {};
   bool has_given_up = false;  // It has ended on purpose, so another one would do the same.
   bool operator==(const ServerReport&) const = default;

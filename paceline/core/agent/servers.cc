@@ -9,7 +9,7 @@
 namespace paceline::core::agent {
 namespace {
 
-constexpr Duration kTakeOver = std::chrono::seconds(10);  // A replica has so long to take over.
+constexpr Duration kTakeOver = std::chrono::seconds(10);  // A backup has so long to take over.
 
 Life life_of(const ServerReport& report) { return {report.generation, report.takeovers}; }
 
@@ -21,13 +21,13 @@ void Servers::match(const ClusterMap& map) {
     const Shard& shard = map.shards[index];
     if (shard.primary != parts_.self && shard.backup != parts_.self) continue;
     const Life server{map.generation, shard.takeovers};
-    const Life replica{map.generation, shard.replicas};
+    const Life backup{map.generation, shard.backups};
     if (is_wanted(map, server_node(index), server)) {
       map.backend == Backend::Policy ? hold(map, index)
                                      : keep_spare(map, server_node(index), server);
     }
-    if (shard.backup == parts_.self && is_wanted(map, replica_node(index), replica)) {
-      keep_spare(map, replica_node(index), replica);
+    if (shard.backup == parts_.self && is_wanted(map, backup_node(index), backup)) {
+      keep_spare(map, backup_node(index), backup);
     }
   }
 }
@@ -37,11 +37,11 @@ bool Servers::is_wanted(const ClusterMap& map, NodeId node, Life life) const {
   const Shard& shard = map.shards[node.index];
   const bool is_here = map.host_of(node) == parts_.self;
   if (node.role == Role::Server) return is_here && life.number == shard.takeovers;
-  // A promoted replica stays until begin() has made it the server.
+  // A promoted backup stays until begin() has made it the server.
   const auto held = held_.find(node.index);
   const bool is_promoted = shard.primary == parts_.self && shard.takeovers > 0 &&
                            (held == held_.end() || !held->second.has_begun);
-  return (is_here || is_promoted) && life.number == shard.replicas;
+  return (is_here || is_promoted) && life.number == shard.backups;
 }
 
 void Servers::dismiss_unwanted(const ClusterMap& map) {
@@ -51,7 +51,7 @@ void Servers::dismiss_unwanted(const ClusterMap& map) {
   std::erase_if(spares_,
                 [&](const auto& each) { return !is_wanted(map, each.first, each.second.life); });
   for (const NodeId node : parts_.children.nodes()) {
-    if (node.role != Role::Server && node.role != Role::Replica) continue;
+    if (node.role != Role::Server && node.role != Role::Backup) continue;
     if (!is_wanted(map, node, parts_.children.find(node)->life)) parts_.children.dismiss(node);
   }
 }
@@ -69,28 +69,28 @@ void Servers::hold(const ClusterMap& map, std::uint32_t index) {
   if (child->ended) {
     held.report.death = death_of(*child->ended);
     held.report.has_given_up = child->stop && !is_taking_over;
-    // A replica that fails to take over has not ended well, whatever its exit code says.
+    // A backup that fails to take over has not ended well, whatever its exit code says.
     if (is_taking_over && child->has_ended_well()) held.report.death->signal = kSigKill;
     if (child->has_ended_well()) return;
     is_unfit_ |= !deaths_.after_death(parts_.turn.now, child->ended->signal);
   } else if (is_taking_over && parts_.turn.has_come(child->since + kTakeOver)) {
-    held.report.death = Death{0, kSigKill, "its replica has not taken over in time"};
+    held.report.death = Death{0, kSigKill, "its backup has not taken over in time"};
     parts_.children.dismiss(server_node(index));
   }
 }
 
 void Servers::begin(const ClusterMap& map, Held& held) {
   const NodeId server = server_node(held.report.index);
-  const NodeId replica = replica_node(held.report.index);
+  const NodeId backup = backup_node(held.report.index);
   if (!parts_.children.is_free(server)) return;
   held.has_begun = true;
   if (held.report.takeovers == 0) return spawn(map, server, life_of(held.report));
-  spares_.erase(replica);
-  if (parts_.children.living(replica) == nullptr) {
-    held.report.death = Death{0, kSigKill, "its replica is lost too"};
+  spares_.erase(backup);
+  if (parts_.children.living(backup) == nullptr) {
+    held.report.death = Death{0, kSigKill, "its backup is lost too"};
     return;
   }
-  parts_.children.rename(replica, server, life_of(held.report));
+  parts_.children.rename(backup, server, life_of(held.report));
   parts_.children.tell(server, TakeOver{});
 }
 
@@ -100,17 +100,17 @@ void Servers::listen(const Shard& shard, Held& held, Child& child) {
   for (const Replicated& replicated : std::exchange(child.replicated, {})) {
     report.copy = replicated.copy;
     report.is_replicated = replicated.is_replicated;
-    report.replicas = shard.replicas;
+    report.backups = shard.backups;
     if (held.copies.empty() || held.copies.back() != report.copy)
       held.copies.push_back(report.copy);
   }
   if (!std::exchange(child.hands_over, false)) return;
   if (!parts_.options.can_have_backups) {
     return parts_.turn.notify(
-        cat(to_string(server_node(report.index)), " stays: a low-rank code has no replicas"));
+        cat(to_string(server_node(report.index)), " stays: a low-rank code has no backups"));
   }
   report.hands_over = true;
-  spares_.erase(replica_node(report.index));  // The replica restarts even if its budget is used up.
+  spares_.erase(backup_node(report.index));  // The backup restarts even if its budget is used up.
 }
 
 // The leader reads the reports in their order. So it is done with all copies before the one that
@@ -136,9 +136,8 @@ void Servers::keep_spare(const ClusterMap& map, NodeId node, Life life) {
     if (!child->has_ended_well() && !map.stopping) {
       spare.due = spare.restarts.after_death(parts_.turn.now, child->ended->signal);
       is_unfit_ |= !spare.due;
-      parts_.turn.notify(cat(node.role == Role::Replica ? "the " : "", to_string(node),
-                             " is lost: ", child->ended->cause,
-                             spare.due ? "; it is started again" : ""));
+      parts_.turn.notify(cat(node.role == Role::Backup ? "the " : "", to_string(node), " is lost: ",
+                             child->ended->cause, spare.due ? "; it is started again" : ""));
     }
     parts_.children.dismiss(node);
   }
@@ -158,7 +157,7 @@ void Servers::add_to(HostReport& report) const {
 
 void Servers::start_anew(const ClusterMap& map) {
   for (const NodeId node : parts_.children.nodes()) {
-    if (node.role == Role::Server || node.role == Role::Replica) parts_.children.dismiss(node);
+    if (node.role == Role::Server || node.role == Role::Backup) parts_.children.dismiss(node);
   }
   spares_.clear();
   held_.clear();

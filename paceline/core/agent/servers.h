@@ -10,12 +10,12 @@
 
 namespace paceline::core::agent {
 
-// Servers supervises the servers and replicas that the map puts on this host.
+// Servers supervises the servers and backups that the map puts on this host.
 //
 // Invariants:
 //   (1) a server with a shard starts once for each life, because a second one would be empty;
 //   (2) a server hears BackupDropped only when no leader can promote that copy any more.
-// Replicas and aggregators have nothing to lose, so they restart without asking the leader.
+// Backups and aggregators have nothing to lose, so they restart without asking the leader.
 class Servers {
  public:
   explicit Servers(Parts parts) : parts_(parts), deaths_(parts.options.restarts) {}
@@ -32,7 +32,7 @@ class Servers {
     std::vector<std::uint64_t> copies = {};  // The server may still wait for these, oldest first.
     bool has_begun = false;
   };
-  // This host runs a replica or an aggregator.
+  // This host runs a backup or an aggregator.
   struct Spare {
     Life life;
     Restarts restarts;

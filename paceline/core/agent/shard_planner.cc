@@ -17,7 +17,7 @@ void set_backup(Shard& shard, std::optional<HostId> host) {
   if (shard.backup == host) return;
   if (shard.synced != 0) shard.dropped = std::exchange(shard.synced, 0);
   shard.backup = host;
-  ++shard.replicas;
+  ++shard.backups;
 }
 
 bool are_at(const std::vector<Shard>& shards, const std::vector<HostId>& hosts) {
@@ -29,7 +29,7 @@ bool are_at(const std::vector<Shard>& shards, const std::vector<HostId>& hosts) 
 std::optional<Loss> ShardPlanner::repair(ClusterMap& map, const RunStats* stats) {
   std::vector<Loss> losses;
   for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
-    follow_replica(map, index);
+    follow_backup(map, index);
     std::optional<Loss> loss = loss_of(map, index, stats);
     if (!loss) continue;
     if (map.shards[index].synced == 0 || (loss->has_given_up && loss->is_local)) return loss;
@@ -39,17 +39,17 @@ std::optional<Loss> ShardPlanner::repair(ClusterMap& map, const RunStats* stats)
     promote(map.shards[loss.node.index]);
     deaths_.push_back(process_died(loss.node, loss.death, true));
     parts_.turn.notify(
-        cat(to_string(loss.node), " is lost: ", loss.death.cause, "; its replica takes its place"));
+        cat(to_string(loss.node), " is lost: ", loss.death.cause, "; its backup takes its place"));
   }
   return std::nullopt;
 }
 
-void ShardPlanner::follow_replica(ClusterMap& map, std::uint32_t index) const {
+void ShardPlanner::follow_backup(ClusterMap& map, std::uint32_t index) const {
   Shard& shard = map.shards[index];
-  if (!map.host_of(replica_node(index))) set_backup(shard, std::nullopt);
+  if (!map.host_of(backup_node(index))) set_backup(shard, std::nullopt);
   const ServerReport* const server = reports_.of_server(map, index);
   if (server == nullptr || server->copy == 0) return;
-  const bool counts = server->is_replicated && shard.backup && server->replicas == shard.replicas &&
+  const bool counts = server->is_replicated && shard.backup && server->backups == shard.backups &&
                       server->copy != shard.dropped;
   shard.synced = counts ? server->copy : 0;
   if (!counts) shard.dropped = server->copy;
@@ -68,7 +68,7 @@ std::optional<Loss> ShardPlanner::loss_of(const ClusterMap& map, std::uint32_t i
   if (server != nullptr && server->death) {
     const Death& death = *server->death;
     if (death.exit_code == 0 && death.signal == 0) return std::nullopt;  // The run is ending.
-    // A replica that cannot take over has not crashed, so new servers may do better.
+    // A backup that cannot take over has not crashed, so new servers may do better.
     const bool has_served = shard.takeovers == 0 || server->listens;
     return Loss{node, death, is_local && has_served, server->has_given_up};
   }
@@ -85,11 +85,11 @@ std::optional<Loss> ShardPlanner::loss_of(const ClusterMap& map, std::uint32_t i
   return Loss{node, {0, kSigKill, "killed by signal 9 (SIGKILL)"}, is_local};
 }
 
-// Shard::replicas stays, because the backup's host finds its replica by that number.
+// Shard::backups stays, because the backup's host finds its backup by that number.
 void ShardPlanner::promote(Shard& shard) {
   shard = {.primary = shard.backup.value_or(shard.primary),
            .takeovers = shard.takeovers + 1,
-           .replicas = shard.replicas};
+           .backups = shard.backups};
   trusts_stats_ = parts_.turn.now + kAgeOfStats;
 }
 
@@ -140,7 +140,7 @@ void ShardPlanner::hand_over(ClusterMap& map, std::uint32_t index, bool was_told
   }
   deaths_.push_back(process_died(node, {0, kSigKill, "it was told to leave"}, true));
   parts_.turn.notify(
-      cat(to_string(node), " has left: it was told to leave; its replica takes its place"));
+      cat(to_string(node), " has left: it was told to leave; its backup takes its place"));
 }
 
 bool ShardPlanner::wants_new_generation(const ClusterMap& map) {

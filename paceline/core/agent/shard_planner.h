@@ -25,7 +25,7 @@ class ShardPlanner {
  public:
   ShardPlanner(Parts parts, const Reports& reports) : parts_(parts), reports_(reports) {}
 
-  // Follows what the servers say about their replicas, and promotes the backups of lost servers.
+  // Follows what the servers say about their backups, and promotes the backups of lost servers.
   // Returns the first loss that no backup makes up for. `stats` may be null.
   std::optional<Loss> repair(ClusterMap& map, const RunStats* stats);
   // Gives the shards backups, and moves shards by way of their backups.
@@ -38,7 +38,7 @@ class ShardPlanner {
   std::vector<ProcessDied> take_deaths() { return std::exchange(deaths_, {}); }
 
  private:
-  void follow_replica(ClusterMap& map, std::uint32_t index) const;
+  void follow_backup(ClusterMap& map, std::uint32_t index) const;
   std::optional<Loss> loss_of(const ClusterMap& map, std::uint32_t index, const RunStats* stats);
   std::optional<HostId> backup_for(const ClusterMap& map, const Shard& shard);
   void hand_over(ClusterMap& map, std::uint32_t index, bool was_told);

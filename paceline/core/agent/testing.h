@@ -90,7 +90,7 @@ class Rig {
     process.is_alive = false;
     give(host, ChildEnded{process.spawn.child, exit_code, signal, "a cause"});
   }
-  // Each server whose replica runs gives it a copy.
+  // Each server whose backup runs gives it a copy.
   void replicate(HostId leader) {
     const std::vector<Shard> shards = map(leader).shards;
     for (std::uint32_t s = 0; s < shards.size(); ++s) {

@@ -11,7 +11,7 @@ Admission::Admission(Parts parts)
     : options_(parts.options),
       out_(parts.out),
       roster_(parts.roster),
-      plan_(parts.plan),
+      strategy_(parts.strategy),
       checkpointer_(parts.checkpointer),
       detector_(parts.detector),
       stats_(parts.stats),
@@ -43,7 +43,7 @@ void Admission::restore(std::uint32_t server, const protocol::Configure& configu
     out_.log(Level::Warning, "the optimizer differs from the checkpoint's, and starts afresh");
   }
   protocol::RunProgress progress = checkpoint.progress();
-  progress.local_steps = plan_.local_steps();
+  progress.local_steps = strategy_.local_steps();
   out_.send(server_node(server),
             protocol::Initialise{checkpoint.version,
                                  has_state ? checkpoint.scalars : std::vector<float>(),
@@ -67,12 +67,12 @@ Status Admission::check(WorkerId worker, const protocol::Join& join) {
     if (auto ok = fits(*options_.history.resume, join.tensors, join.dataset_size); !ok) return ok;
   }
   if (!roster_.has_model()) {
-    const Result<bool> has_changed = plan_.follow(join);
+    const Result<bool> has_changed = strategy_.follow(join);
     if (!has_changed) return fail(has_changed.error());
     if (*has_changed) {
-      stats_.local_steps = plan_.local_steps();
-      stats_.policy = plan_.requested_policy();
-      roster_.use(plan_.optimizers());
+      stats_.local_steps = strategy_.local_steps();
+      stats_.policy = strategy_.requested_policy();
+      roster_.use(strategy_.optimizers());
     }
   }
   return roster_.fits(worker_node(worker), join);
@@ -133,7 +133,7 @@ void Admission::welcome(NodeId node) {
   const Incarnation incarnation = message->incarnation;
   out_.send(node, std::move(*message));
   const Payload& optimizer = checkpointer_.worker_optimizer();
-  if (node == kEvaluator || !plan_.has_local_steps() || !optimizer) return;
+  if (node == kEvaluator || !strategy_.has_local_steps() || !optimizer) return;
   if (std::exchange(has_optimizer_[{node.index}], incarnation) == incarnation) return;
   out_.send(node, protocol::OptimizerState{incarnation, 0}, optimizer);
 }
@@ -149,7 +149,7 @@ void Admission::welcome_initialiser() {
 }
 
 void Admission::apply_plan() {
-  roster_.use(plan_.optimizers());
+  roster_.use(strategy_.optimizers());
   configure_all();
   readmit_all("the run makes local steps");
 }

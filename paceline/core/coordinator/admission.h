@@ -19,7 +19,7 @@ class Admission {
     const CoordinatorOptions& options;
     Outbox& out;
     Roster& roster;
-    Plan& plan;
+    Strategy& strategy;
     const Checkpointer& checkpointer;
     const FailureDetector& detector;
     RunStats& stats;
@@ -64,7 +64,7 @@ class Admission {
   const CoordinatorOptions& options_;
   Outbox& out_;
   Roster& roster_;
-  Plan& plan_;
+  Strategy& strategy_;
   const Checkpointer& checkpointer_;
   const FailureDetector& detector_;
   RunStats& stats_;

@@ -14,20 +14,20 @@ double ratio(std::uint64_t part, std::uint64_t whole) {
 
 class DisjointBatches final : public Assignment {
  public:
-  DisjointBatches(const CoordinatorOptions& options, const Plan& plan, const Roster& roster,
+  DisjointBatches(const CoordinatorOptions& options, const Strategy& strategy, const Roster& roster,
                   const WorkerSlots& slots, Ledger& ledger)
-      : options_(options), plan_(plan), roster_(roster), slots_(slots), ledger_(ledger) {}
+      : options_(options), strategy_(strategy), roster_(roster), slots_(slots), ledger_(ledger) {}
 
   std::uint64_t step_size(WorkerId worker) const override { return options_.batch_size_of(worker); }
 
   std::uint64_t superstep_size() const override {
-    std::uint64_t size = plan_.superstep_size(roster_);
+    std::uint64_t size = strategy_.superstep_size(roster_);
     for (const auto& [worker, since] : slots_.away()) size += step_size(worker);
     return size;
   }
 
   std::optional<Batch> lease(WorkerId worker) override {
-    return ledger_.lease(worker, step_size(worker), plan_.local_steps() * superstep_size(),
+    return ledger_.lease(worker, step_size(worker), strategy_.local_steps() * superstep_size(),
                          roster_.ready_count() > 1);
   }
 
@@ -42,13 +42,13 @@ class DisjointBatches final : public Assignment {
     const std::uint64_t planned = pushes.front().first.planned;
     bool is_one_superstep = true;
     for (const PendingPush& push : pushes) {
-      const bool is_change = plan_.has_local_steps() && !push.trained.empty();
+      const bool is_change = strategy_.has_local_steps() && !push.trained.empty();
       const std::uint64_t weight = is_change ? step_size(push.id.worker) : count_of(push.trained);
       weights.add(weight);
       weights.share += ratio(weight, push.first.planned);
       is_one_superstep = is_one_superstep && push.first.planned == planned;
     }
-    if (plan_.has_local_steps()) {
+    if (strategy_.has_local_steps()) {
       weights.share = ratio(weights.total, superstep_size());
     } else if (is_one_superstep) {  // One division makes a whole superstep exactly 1.
       weights.share = ratio(weights.total, planned);
@@ -62,7 +62,7 @@ class DisjointBatches final : public Assignment {
 
  private:
   const CoordinatorOptions& options_;
-  const Plan& plan_;
+  const Strategy& strategy_;
   const Roster& roster_;
   const WorkerSlots& slots_;
   Ledger& ledger_;
@@ -123,12 +123,14 @@ Settlement settle_each(Ledger& ledger, std::span<const PendingPush> pushes) {
   return settlement;
 }
 
-std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options, const Plan& plan,
-                                            const Roster& roster, const WorkerSlots& slots,
-                                            Ledger& ledger, std::optional<Batch> superstep) {
-  if (!plan.code()) return std::make_unique<DisjointBatches>(options, plan, roster, slots, ledger);
-  return std::make_unique<SharedSuperstep>(options.batch_size, plan.code()->partitions(), ledger,
-                                           superstep);
+std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
+                                            const Strategy& strategy, const Roster& roster,
+                                            const WorkerSlots& slots, Ledger& ledger,
+                                            std::optional<Batch> superstep) {
+  if (!strategy.code())
+    return std::make_unique<DisjointBatches>(options, strategy, roster, slots, ledger);
+  return std::make_unique<SharedSuperstep>(options.batch_size, strategy.code()->partitions(),
+                                           ledger, superstep);
 }
 
 }  // namespace paceline::core

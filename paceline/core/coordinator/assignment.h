@@ -7,8 +7,8 @@
 #include <span>
 #include <vector>
 
-#include "paceline/core/coordinator/plan.h"
 #include "paceline/core/coordinator/push_tracker.h"
+#include "paceline/core/coordinator/strategy.h"
 #include "paceline/core/coordinator/worker_slots.h"
 
 namespace paceline::core {
@@ -73,8 +73,9 @@ class Assignment {
 Settlement settle_each(Ledger& ledger, std::span<const PendingPush> pushes);
 
 // All references must outlive the result. superstep: under a code, the samples that are leased.
-std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options, const Plan& plan,
-                                            const Roster& roster, const WorkerSlots& slots,
-                                            Ledger& ledger, std::optional<Batch> superstep);
+std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
+                                            const Strategy& strategy, const Roster& roster,
+                                            const WorkerSlots& slots, Ledger& ledger,
+                                            std::optional<Batch> superstep);
 
 }  // namespace paceline::core

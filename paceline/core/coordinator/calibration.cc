@@ -51,7 +51,7 @@ void Calibration::begin(RunState& state) {
 void Calibration::release_all() {
   since_ = out_.now();
   protocol::Decide decide = drop_all();
-  const std::uint64_t superstep = plan_.superstep_size(roster_);
+  const std::uint64_t superstep = strategy_.superstep_size(roster_);
   for (WorkerId id{0}; id.value < roster_.slots(); ++id.value) {
     if (!roster_.is_ready(id)) continue;
     const auto batch = state_->ledger.lease(id, options_.batch_size_of(id), superstep, false);

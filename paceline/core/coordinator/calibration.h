@@ -6,8 +6,8 @@
 #include <string>
 
 #include "paceline/core/coordinator/decision_log.h"
-#include "paceline/core/coordinator/plan.h"
 #include "paceline/core/coordinator/run_state.h"
+#include "paceline/core/coordinator/strategy.h"
 
 namespace paceline::core {
 
@@ -38,8 +38,8 @@ LocalStepChoice choose_local_steps(const Timings& timings, std::uint64_t limit,
 class Calibration {
  public:
   Calibration(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-              const Plan& plan, DecisionLog& log)
-      : options_(options), out_(out), roster_(roster), plan_(plan), log_(log) {}
+              const Strategy& strategy, DecisionLog& log)
+      : options_(options), out_(out), roster_(roster), strategy_(strategy), log_(log) {}
 
   // `state` must outlive the calibration.
   void begin(RunState& state);
@@ -70,7 +70,7 @@ class Calibration {
   const CoordinatorOptions& options_;
   Outbox& out_;
   const Roster& roster_;
-  const Plan& plan_;
+  const Strategy& strategy_;
   DecisionLog& log_;
   RunState* state_ = nullptr;
   std::map<WorkerId, Probe> probes_;

@@ -14,11 +14,11 @@ constexpr Duration kOptimizerDeadline = std::chrono::seconds(10);
 }  // namespace
 
 Checkpointer::Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-                           const Plan& plan, const DecisionLog& log, RunStats& stats)
+                           const Strategy& strategy, const DecisionLog& log, RunStats& stats)
     : options_(options),
       out_(out),
       roster_(roster),
-      plan_(plan),
+      strategy_(strategy),
       log_(log),
       stats_(stats),
       optimizer_(options.history.resume ? options.history.resume->optimizer
@@ -52,14 +52,14 @@ void Checkpointer::begin(protocol::Decide& decide, Version version, protocol::Ru
                              .samples = progress.samples,
                              .samples_skipped = progress.samples_skipped,
                              .settled = std::move(progress.settled),
-                             .local_steps = plan_.local_steps(),
-                             .policy = plan_.policy().spec(),
+                             .local_steps = strategy_.local_steps(),
+                             .policy = strategy_.policy().spec(),
                              .policy_state = progress.policy};
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     collection_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
   }
   decide.recipients.push_back({kCoordinator, 0, number_});
-  if (!plan_.has_local_steps()) return;
+  if (!strategy_.has_local_steps()) return;
   // One worker's state stands for all. From a worker of this host the way is short.
   std::vector<WorkerId> workers = roster_.ready_workers();
   if (except) std::erase(workers, *except);

@@ -4,7 +4,7 @@
 #include <optional>
 
 #include "paceline/core/coordinator/decision_log.h"
-#include "paceline/core/coordinator/plan.h"
+#include "paceline/core/coordinator/strategy.h"
 #include "paceline/core/outbox.h"
 
 namespace paceline::core {
@@ -19,7 +19,7 @@ namespace paceline::core {
 class Checkpointer {
  public:
   Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-               const Plan& plan, const DecisionLog& log, RunStats& stats);
+               const Strategy& strategy, const DecisionLog& log, RunStats& stats);
 
   // Training begins after so many samples.
   void start(std::uint64_t samples);
@@ -70,7 +70,7 @@ class Checkpointer {
   const CoordinatorOptions& options_;
   Outbox& out_;
   const Roster& roster_;
-  const Plan& plan_;
+  const Strategy& strategy_;
   const DecisionLog& log_;
   RunStats& stats_;
   std::optional<Collection> collection_;

@@ -18,7 +18,7 @@ class CodeGroup {
   // `workers` are in rising order. options.code is not empty.
   CodeGroup(const CoordinatorOptions& options, std::span<const WorkerId> workers);
 
-  const std::shared_ptr<const CodePlan>& plan() const { return plan_; }
+  const std::shared_ptr<const GradientCode>& plan() const { return plan_; }
   const protocol::Coding& coding() const { return coding_; }
   const std::vector<WorkerId>& workers() const { return workers_; }
   bool has(WorkerId worker) const { return slot_in(coding_, worker).has_value(); }
@@ -35,7 +35,7 @@ class CodeGroup {
             std::span<const WorkerId> workers);
   std::size_t count_among(std::span<const WorkerId> available) const;
 
-  std::shared_ptr<const CodePlan> plan_;
+  std::shared_ptr<const GradientCode> plan_;
   protocol::Coding coding_;
   std::vector<WorkerId> workers_;
   bool is_fallback_ = false;

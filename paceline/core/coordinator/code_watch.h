@@ -3,7 +3,7 @@
 #include <optional>
 #include <vector>
 
-#include "paceline/core/coordinator/plan.h"
+#include "paceline/core/coordinator/strategy.h"
 #include "paceline/core/outbox.h"
 
 namespace paceline::core {

@@ -15,19 +15,19 @@ constexpr const char* kBadGradients =
 constexpr const char* kUnreadable =
     "its messages cannot be read; install the same build of Paceline on all machines";
 
-RosterOptions roster_options(const CoordinatorOptions& options, const Plan& plan) {
+RosterOptions roster_options(const CoordinatorOptions& options, const Strategy& strategy) {
   return {.workers = options.workers,
           .servers = options.servers,
           .seed = options.seed,
-          .optimizers = plan.optimizers(),
-          .code = plan.group() ? plan.group()->plan() : nullptr,
+          .optimizers = strategy.optimizers(),
+          .code = strategy.group() ? strategy.group()->plan() : nullptr,
           .compression = options.compression,
           .is_resumed = options.history.resume != nullptr,
           .after = first_incarnation(options.history.term),
           .start = options.history.before   ? options.history.before->start
                    : options.history.resume ? options.history.resume->start
                                             : "",
-          .coding = plan.group() ? plan.group()->coding() : protocol::Coding{},
+          .coding = strategy.group() ? strategy.group()->coding() : protocol::Coding{},
           .machines = options.machines};
 }
 
@@ -43,19 +43,19 @@ std::string why_it_failed(const Stop& stop) {
 
 Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncPolicy> policy)
     : options_(std::move(options)),
-      plan_(options_, std::move(policy)),
+      strategy_(options_, std::move(policy)),
       metrics_(options_, out_),
-      roster_(roster_options(options_, plan_)),
+      roster_(roster_options(options_, strategy_)),
       log_(options_.servers),
       evaluations_(options_.evaluation.every_samples),
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
-      checkpointer_(options_, out_, roster_, plan_, log_, metrics_.stats()),
-      admission_({options_, out_, roster_, plan_, checkpointer_, detector_, metrics_.stats()}) {
+      checkpointer_(options_, out_, roster_, strategy_, log_, metrics_.stats()),
+      admission_({options_, out_, roster_, strategy_, checkpointer_, detector_, metrics_.stats()}) {
   metrics_.resize(roster_.slots());
   startup_.emplace(
-      Startup::Parts{options_, out_, roster_, plan_, log_, admission_, metrics_, failures_});
-  metrics_.stats().local_steps = plan_.local_steps();
+      Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
+  metrics_.stats().local_steps = strategy_.local_steps();
   evaluations_.begin_after(
       first_incarnation(options_.history.term));  // The evaluator may know earlier numbers.
 }
@@ -146,10 +146,10 @@ void Coordinator::follow(Startup::Outcome outcome) {
   if (state == nullptr) return;
   startup_.reset();
   options_.history.resume = nullptr;  // The servers have it now.
-  training_.emplace(
-      Training::Parts{options_, out_, roster_, plan_, log_, evaluations_, checkpointer_, metrics_},
-      std::move(*state));
-  if (plan_.group()) code_watch_.emplace(options_, out_, roster_, *plan_.group());
+  training_.emplace(Training::Parts{options_, out_, roster_, strategy_, log_, evaluations_,
+                                    checkpointer_, metrics_},
+                    std::move(*state));
+  if (strategy_.group()) code_watch_.emplace(options_, out_, roster_, *strategy_.group());
   training_->start(requested_);
 }
 
@@ -281,7 +281,7 @@ void Coordinator::on(const ProcessDied& died) {
   }
   failures_.note(failure);
   roster_.heard(died.node, out_.now());
-  if (died.returns) return;  // Its replica takes over.
+  if (died.returns) return;  // Its backup takes over.
   lose_server(cat(to_string(died.node), " ended: ", died.cause,
                   "; its part of the parameters is lost with it"),
               Successor::None);

@@ -100,7 +100,7 @@ class Coordinator {
 
   CoordinatorOptions options_;
   Outbox out_;
-  Plan plan_;
+  Strategy strategy_;
   Metrics metrics_;
   Roster roster_;
   DecisionLog log_;

@@ -16,14 +16,14 @@ bool has_parameters(const protocol::Register& server) {
   return server.has_parameters || server.decided > 0 || server.version > 0;
 }
 
-// A peer may send anything. Sound is one round, or two that follow each other, as the plan has
+// A peer may send anything. Sound is one round, or two that follow each other, as the strategy has
 // them.
-bool is_sound(const protocol::InFlight& in_flight, const Plan& plan) {
+bool is_sound(const protocol::InFlight& in_flight, const Strategy& strategy) {
   const std::vector<protocol::BegunRound>& rounds = in_flight.rounds;
   if (rounds.empty() || rounds.size() > 2) return false;
   const auto fits = [&](const protocol::BegunRound& begun) {
     return begun.first >= in_flight.samples.first &&
-           (plan.has_local_steps() || begun.round.is_plain_step());
+           (strategy.has_local_steps() || begun.round.is_plain_step());
   };
   return std::ranges::all_of(rounds, fits) &&
          rounds.back().round.step == rounds.front().round.step + (rounds.size() - 1);
@@ -44,7 +44,7 @@ Recovery::Recovery(Parts parts)
     : options_(parts.options),
       out_(parts.out),
       roster_(parts.roster),
-      plan_(parts.plan),
+      strategy_(parts.strategy),
       log_(parts.log),
       metrics_(parts.metrics),
       state_{.ledger = Ledger(options_.samples),
@@ -63,8 +63,8 @@ Recovery::Recovery(Parts parts)
 
 void Recovery::take(std::uint32_t server, const protocol::Register& message) {
   servers_[server] = message;
-  const bool is_coded = plan_.group() && !message.coding.spec.empty();
-  if (is_coded && message.coding != plan_.group()->coding()) recode();
+  const bool is_coded = strategy_.group() && !message.coding.spec.empty();
+  if (is_coded && message.coding != strategy_.group()->coding()) recode();
 }
 
 // The caller has disowned the adopted workers, so the superstep under the old code is free again.
@@ -142,17 +142,17 @@ void Recovery::defer(WorkerId worker, const protocol::Join& join) {
 // False: another adopted worker has some of these samples, or they are settled.
 bool Recovery::lease_again(const std::vector<protocol::Range>& samples) {
   const Batch batch{samples.front().begin, samples.front().count};
-  if (plan_.code() && samples.size() > 1) return false;
+  if (strategy_.code() && samples.size() > 1) return false;
   if (state_.superstep) return batch == *state_.superstep;
   if (!state_.ledger.lease_these(samples)) return false;
-  if (plan_.code()) state_.superstep = batch;
+  if (strategy_.code()) state_.superstep = batch;
   return true;
 }
 
 bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
-  if (options_.history.term == 0 || !is_sound(in_flight, plan_) || tried_.contains(id))
+  if (options_.history.term == 0 || !is_sound(in_flight, strategy_) || tried_.contains(id))
     return false;
-  if (recodes_ || plan_.needs_calibration()) return false;  // Both give out all samples anew.
+  if (recodes_ || strategy_.needs_calibration()) return false;  // Both give out all samples anew.
   const Incarnation incarnation = in_flight.incarnation;
   const protocol::Grant* const grant = last_grant(furthest_server(), id, incarnation);
   if (grant == nullptr) return false;
@@ -165,7 +165,7 @@ bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
     return false;
   }
   read_servers();
-  const bool is_late = grant->version < state_.version && plan_.policy().drops_late_pushes();
+  const bool is_late = grant->version < state_.version && strategy_.policy().drops_late_pushes();
   protocol::SampleStream samples = in_flight.samples;
   drop_before(samples, open->first);
   if (is_late || grant->version > state_.version || samples.ranges.empty()) return false;
@@ -240,8 +240,8 @@ bool Recovery::complete_decisions() {
 
 void Recovery::publish_first(std::vector<PushId> drop) {
   protocol::Decide decide{.drop = std::move(drop), .progress = state_.progress()};
-  decide.progress.local_steps = plan_.needs_calibration() ? 0 : plan_.local_steps();
-  if (recodes_) decide.recode = plan_.group()->coding();
+  decide.progress.local_steps = strategy_.needs_calibration() ? 0 : strategy_.local_steps();
+  if (recodes_) decide.recode = strategy_.group()->coding();
   log_.publish(std::move(decide), out_);
 }
 
@@ -249,11 +249,11 @@ void Recovery::publish_first(std::vector<PushId> drop) {
 // size.
 void Recovery::plan_superstep() {
   if (state_.ledger.leased_count() == 0) return;
-  const Batch plan =
-      state_.ledger.plan_with_the_leased(plan_.local_steps() * plan_.superstep_size(roster_));
+  const Batch strategy = state_.ledger.plan_with_the_leased(strategy_.local_steps() *
+                                                            strategy_.superstep_size(roster_));
   const auto put_in = [&](Batch& batch) {
-    batch.planned = plan.planned;
-    batch.superstep = plan.superstep;
+    batch.planned = strategy.planned;
+    batch.superstep = strategy.superstep;
   };
   if (state_.superstep) put_in(*state_.superstep);
   for (auto& [id, worker] : state_.workers) {
@@ -291,7 +291,7 @@ std::optional<RunState> Recovery::finish() {
     if (checkpoint) {
       const std::string& policy = checkpoint->policy;
       restore(checkpoint->version, checkpoint->progress(),
-              policy.empty() || policy == plan_.policy().spec());
+              policy.empty() || policy == strategy_.policy().spec());
       out_.log(Level::Info, cat("it goes on after ", checkpoint->samples, " ", options_.unit()));
     } else {
       restore(0, {}, false);

@@ -28,7 +28,7 @@ class Recovery {
     const CoordinatorOptions& options;
     Outbox& out;
     Roster& roster;
-    const Plan& plan;
+    const Strategy& strategy;
     DecisionLog& log;
     Metrics& metrics;
   };
@@ -75,7 +75,7 @@ class Recovery {
   const CoordinatorOptions& options_;
   Outbox& out_;
   Roster& roster_;
-  const Plan& plan_;
+  const Strategy& strategy_;
   DecisionLog& log_;
   Metrics& metrics_;
   RunState state_;

@@ -253,7 +253,7 @@ void Roster::use(const Optimizers& optimizers) {
   for (Server& server : servers_) server.changes_optimizer = true;
 }
 
-void Roster::use(std::shared_ptr<const CodePlan> code, protocol::Coding coding) {
+void Roster::use(std::shared_ptr<const GradientCode> code, protocol::Coding coding) {
   options_.code = std::move(code);
   options_.coding = std::move(coding);
 }

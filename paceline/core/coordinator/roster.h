@@ -25,7 +25,7 @@ struct RosterOptions {
   std::uint32_t servers = 1;
   std::uint64_t seed = 1;
   Optimizers optimizers;
-  std::shared_ptr<const CodePlan> code;  // It is null without a code.
+  std::shared_ptr<const GradientCode> code;  // It is null without a code.
   Compression compression = Compression::Float32;
   bool is_resumed = false;  // The first parameters come from a checkpoint, not from a worker.
   Incarnation after = 0;    // Earlier coordinators have numbered the incarnations up to this one.
@@ -109,7 +109,7 @@ class Roster {
 
   // The servers must be configured anew.
   void use(const Optimizers& optimizers);
-  void use(std::shared_ptr<const CodePlan> code, protocol::Coding coding);
+  void use(std::shared_ptr<const GradientCode> code, protocol::Coding coding);
   void forget_checkpoint() { options_.is_resumed = false; }  // The servers have a newer state.
 
   // ---- workers

@@ -18,7 +18,7 @@ constexpr std::int64_t kMaxSuppliedSteps = 1000;
 Rounds::Rounds(Parts parts, std::map<WorkerId, WorkerRounds> workers)
     : options_(parts.options),
       out_(parts.out),
-      plan_(parts.plan),
+      strategy_(parts.strategy),
       roster_(parts.roster),
       slots_(parts.slots),
       ledger_(parts.ledger),
@@ -64,12 +64,12 @@ void Rounds::lease(WorkerId id, std::uint64_t count) {
 // The length of a round that begins after so many steps of the worker's samples.
 std::uint64_t Rounds::round_length(WorkerId id, std::uint64_t after) const {
   const std::uint64_t steps = (*this)[id].samples.steps(assignment_.step_size(id));
-  return std::min(plan_.local_steps(), steps - std::min(steps, after));
+  return std::min(strategy_.local_steps(), steps - std::min(steps, after));
 }
 
 // One sample is enough for the last step.
 bool Rounds::supply(WorkerId id) {
-  const std::uint64_t steps = plan_.has_open_rounds() ? 1 : plan_.local_steps();
+  const std::uint64_t steps = strategy_.has_open_rounds() ? 1 : strategy_.local_steps();
   if (assignment_.has_samples_for(id)) lease(id, (steps - 1) * assignment_.step_size(id) + 1);
   return (*this)[id].samples.size() > 0;
 }
@@ -80,10 +80,10 @@ void Rounds::begin(WorkerId id) {
   if (worker.next) {
     worker.current = *std::exchange(worker.next, std::nullopt);
   } else {
-    const std::uint32_t partitions = plan_.code() ? plan_.code()->partitions() : 1;
+    const std::uint32_t partitions = strategy_.code() ? strategy_.code()->partitions() : 1;
     worker.current = {.step = worker.next_step,
                       .batch = assignment_.step_size(id) / partitions,
-                      .length = plan_.has_open_rounds() ? 0 : round_length(id, 0),
+                      .length = strategy_.has_open_rounds() ? 0 : round_length(id, 0),
                       .lr = static_cast<float>(scheduled_lr(options_, ledger_)),
                       .partitions = partitions};
     worker.flushed_before = std::min(worker.flushed_before, worker.next_step);
@@ -94,21 +94,21 @@ void Rounds::begin(WorkerId id) {
 void Rounds::offer_next(WorkerId id) {
   WorkerRounds& worker = (*this)[id];
   // Steps on top of a cancelled push could not be told apart from that push.
-  if (!options_.background || !plan_.has_local_steps() || plan_.policy().cancels()) return;
+  if (!options_.background || !strategy_.has_local_steps() || strategy_.policy().cancels()) return;
   if (worker.next) return;
   protocol::Round next{.step = worker.current.step + 1,
                        .batch = worker.current.batch,
                        .length = 0,
                        .merge_after = 1};
-  if (!plan_.has_open_rounds()) {
-    lease(id, 2 * plan_.local_steps() * assignment_.step_size(id));
+  if (!strategy_.has_open_rounds()) {
+    lease(id, 2 * strategy_.local_steps() * assignment_.step_size(id));
     next.length = round_length(id, worker.current.length);
     if (next.length == 0) return;
     // After half a round the merged model has arrived, unless the network is slower than the steps.
     next.merge_after = std::max<std::uint64_t>(1, next.length / 2);
     // The rate does not depend on what is applied meanwhile, so a run repeats its bits.
     next.lr = static_cast<float>(
-        scheduled_lr(options_, ledger_, plan_.local_steps() * assignment_.superstep_size()));
+        scheduled_lr(options_, ledger_, strategy_.local_steps() * assignment_.superstep_size()));
   }
   worker.next = next;
   send_lease(id);
@@ -117,7 +117,7 @@ void Rounds::offer_next(WorkerId id) {
 // "auto" promises a number of merges. When all workers together have the samples of a longer round
 // than that allows, they wait for the merged model. A run without a budget has no such promise.
 bool Rounds::is_far_ahead() const {
-  if (!plan_.is_auto() || options_.samples == 0) return false;
+  if (!strategy_.is_auto() || options_.samples == 0) return false;
   std::uint64_t steps = 0;
   for (std::uint32_t w = 0; w < workers_.size(); ++w) {
     steps += workers_[w].samples.size() / assignment_.step_size({w});
@@ -129,7 +129,7 @@ bool Rounds::is_far_ahead() const {
 // a slow worker. When the run has no more samples, the worker pushes what it has.
 bool Rounds::top_up(WorkerId id) {
   WorkerRounds& worker = (*this)[id];
-  if (!plan_.has_open_rounds() || !is_in_round(id)) return false;
+  if (!strategy_.has_open_rounds() || !is_in_round(id)) return false;
   const LeasedSamples& samples = worker.samples;
   const std::uint64_t size = assignment_.step_size(id);
   const std::uint64_t before = samples.size();
@@ -190,7 +190,7 @@ void Rounds::take_pushed(PendingPush& push, const protocol::Held& held) {
   push.norm = held.norm;
   push.trained = worker.samples.take(held.samples);
   // Under a code nothing of a superstep may stay for the next one, whatever the push says.
-  push.failed = worker.samples.take(plan_.code() ? worker.samples.size() : held.failed);
+  push.failed = worker.samples.take(strategy_.code() ? worker.samples.size() : held.failed);
   const std::vector<Batch>& first = push.trained.empty() ? push.failed : push.trained;
   if (!first.empty()) push.first = first.front();
 }

@@ -22,7 +22,7 @@ class Rounds {
   struct Parts {
     const CoordinatorOptions& options;
     Outbox& out;
-    const Plan& plan;
+    const Strategy& strategy;
     const Roster& roster;
     const WorkerSlots& slots;
     const Ledger& ledger;
@@ -79,7 +79,7 @@ class Rounds {
 
   const CoordinatorOptions& options_;
   Outbox& out_;
-  const Plan& plan_;
+  const Strategy& strategy_;
   const Roster& roster_;
   const WorkerSlots& slots_;
   const Ledger& ledger_;

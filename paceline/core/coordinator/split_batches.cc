@@ -20,7 +20,7 @@ class SplitBatches final : public Assignment {
   explicit SplitBatches(SplitParts parts)
       : options_(parts.options),
         out_(parts.out),
-        plan_(parts.plan),
+        strategy_(parts.strategy),
         roster_(parts.roster),
         ledger_(parts.ledger),
         stats_(parts.stats),
@@ -47,7 +47,7 @@ class SplitBatches final : public Assignment {
     if (!has_samples_for(id)) return std::nullopt;
     --workers_[id.value].steps;
     const auto take = [&](std::uint64_t count) {
-      return ledger_.lease(id, count, plan_.local_steps() * options_.batch_size,
+      return ledger_.lease(id, count, strategy_.local_steps() * options_.batch_size,
                            roster_.ready_count() > 1);
     };
     // Samples came back in parts of other sizes. A part must be one range, so neighbours are
@@ -79,11 +79,11 @@ class SplitBatches final : public Assignment {
   Weights weigh(std::span<const PendingPush> pushes) const override {
     Weights weights{.share = 1};
     for (const PendingPush& push : pushes) {
-      const bool is_change = plan_.has_local_steps() && !push.trained.empty();
+      const bool is_change = strategy_.has_local_steps() && !push.trained.empty();
       const std::uint64_t weight = is_change ? push.batch : count_of(push.trained);
       weights.add(weight);
     }
-    if (!plan_.has_local_steps()) {
+    if (!strategy_.has_local_steps()) {
       weights.share = static_cast<double>(weights.total) / static_cast<double>(next_batch());
     }
     return weights;
@@ -95,7 +95,7 @@ class SplitBatches final : public Assignment {
     Settlement settlement = settle_each(ledger_, pushes);
     const std::uint64_t trained = ledger_.applied_count() - before;
     stats_.split->is_exact &= before == stats_.version * options_.batch_size && trained == whole &&
-                              !plan_.has_local_steps() &&
+                              !strategy_.has_local_steps() &&
                               options_.compression == Compression::Float32;
     compare_with_one_worker(trained);
     is_planned_ = false;
@@ -153,8 +153,9 @@ class SplitBatches final : public Assignment {
       if (!stays) parts = best.samples;
     }
     // A short round limits what a slow worker costs before it is known.
-    const std::uint64_t most = is_on_trial() ? kTrialSteps : plan_.local_steps();
-    const std::uint64_t steps = std::min({plan_.local_steps(), most, ledger_.free_count() / batch});
+    const std::uint64_t most = is_on_trial() ? kTrialSteps : strategy_.local_steps();
+    const std::uint64_t steps =
+        std::min({strategy_.local_steps(), most, ledger_.free_count() / batch});
     for (std::size_t w = 0; w < workers_.size(); ++w) {
       workers_[w].part = parts[w];
       workers_[w].steps = parts[w] > 0 ? steps : 0;
@@ -195,10 +196,10 @@ class SplitBatches final : public Assignment {
       split.reason = roster_.ready_count() == 1
                          ? "The run has one worker."
                          : "One worker trains alone, because the others would delay it.";
-    } else if (plan_.has_local_steps()) {
+    } else if (strategy_.has_local_steps()) {
       split.mode = protocol::Mode::Local;
-      split.reason = cat(active, " workers split each batch and merge after ", plan_.local_steps(),
-                         " steps, as configured.");
+      split.reason = cat(active, " workers split each batch and merge after ",
+                         strategy_.local_steps(), " steps, as configured.");
     } else {
       split.mode = protocol::Mode::Exact;
       split.reason = cat(active, " workers split each batch and add their gradients.");
@@ -222,7 +223,7 @@ class SplitBatches final : public Assignment {
 
   const CoordinatorOptions& options_;
   Outbox& out_;
-  const Plan& plan_;
+  const Strategy& strategy_;
   const Roster& roster_;
   Ledger& ledger_;
   RunStats& stats_;

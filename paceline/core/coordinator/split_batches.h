@@ -10,7 +10,7 @@ namespace paceline::core {
 struct SplitParts {
   const CoordinatorOptions& options;
   Outbox& out;
-  const Plan& plan;
+  const Strategy& strategy;
   const Roster& roster;
   Ledger& ledger;
   RunStats& stats;  // The assignment keeps `split` and the workers' shares up to date.

@@ -24,12 +24,12 @@ Startup::Startup(Parts parts)
     : options_(parts.options),
       out_(parts.out),
       roster_(parts.roster),
-      plan_(parts.plan),
+      strategy_(parts.strategy),
       admission_(parts.admission),
       metrics_(parts.metrics),
       failures_(parts.failures),
-      recovery_(Recovery::Parts{options_, out_, roster_, plan_, parts.log, metrics_}),
-      calibration_(options_, out_, roster_, plan_, parts.log) {}
+      recovery_(Recovery::Parts{options_, out_, roster_, strategy_, parts.log, metrics_}),
+      calibration_(options_, out_, roster_, strategy_, parts.log) {}
 
 void Startup::start() {
   waits_since_ = out_.now();
@@ -42,7 +42,7 @@ void Startup::postpone(Duration time) {
   quorum_.postpone(time);
 }
 
-// A worker of this host defines the model and the plan, so that a stranger cannot shut out the
+// A worker of this host defines the model and the strategy, so that a stranger cannot shut out the
 // run's own workers. After a takeover this host may have none that runs.
 bool Startup::defers(WorkerId worker) const {
   const bool is_takeover = options_.history.term > 0;
@@ -73,9 +73,9 @@ std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register
   if (!recovery_->have_servers_trained()) return std::nullopt;
   options_.history.resume = nullptr;
   roster_.forget_checkpoint();
-  plan_.inherit(recovery_->progress().local_steps);
-  roster_.use(plan_.optimizers());
-  metrics_.stats().local_steps = plan_.local_steps();
+  strategy_.inherit(recovery_->progress().local_steps);
+  roster_.use(strategy_.optimizers());
+  metrics_.stats().local_steps = strategy_.local_steps();
   return std::nullopt;
 }
 
@@ -130,8 +130,8 @@ std::optional<Startup::Outcome> Startup::await_quorum() {
 
 Startup::Outcome Startup::begin() {
   if (const std::vector<WorkerId> ready = roster_.ready_workers();
-      plan_.group() && !ready.empty()) {
-    const CodeGroup& group = *plan_.group();
+      strategy_.group() && !ready.empty()) {
+    const CodeGroup& group = *strategy_.group();
     const bool has_spare = !std::ranges::all_of(ready, [&](WorkerId id) { return group.has(id); });
     if (!group.works_with(ready) || (has_spare && group.is_worse_than({options_, ready}, ready))) {
       regroup({options_, ready});
@@ -151,7 +151,7 @@ Startup::Outcome Startup::begin() {
     if (!state_) return Waiting{};
     recovery_.reset();
   }
-  if (!plan_.needs_calibration()) return std::move(*state_);
+  if (!strategy_.needs_calibration()) return std::move(*state_);
   metrics_.stats().phase = Phase::Calibrating;
   calibration_.begin(*state_);
   return Waiting{};
@@ -168,7 +168,7 @@ void Startup::regroup(CodeGroup group) {
   }
   recovery_->recode();
   roster_.use(group.plan(), group.coding());
-  plan_.regroup(std::move(group));
+  strategy_.regroup(std::move(group));
   admission_.readmit_all("the run has a new gradient code");
   waits_since_ = out_.now();
 }
@@ -193,15 +193,15 @@ Stop Startup::give_up() const {
 void Startup::choose(const Timings& timings) {
   const std::uint64_t limit = max_local_steps({.budget = options_.samples,
                                                .epoch = roster_.dataset_size(),
-                                               .superstep = plan_.superstep_size(roster_)});
+                                               .superstep = strategy_.superstep_size(roster_)});
   LocalStepChoice choice =
       choose_local_steps(timings, limit, options_.tuning.policy_for(2)->flushes(), options_);
   out_.log(choice.is_limited ? Level::Warning : Level::Info,
            cat("local steps between two merges: ", choice.local_steps, "; ", choice.reason));
   metrics_.stats().local_steps = choice.local_steps;
   metrics_.stats().local_steps_reason = std::move(choice.reason);
-  plan_.choose(choice.local_steps);
-  if (!plan_.has_local_steps()) return;
+  strategy_.choose(choice.local_steps);
+  if (!strategy_.has_local_steps()) return;
   admission_.apply_plan();
   state_->workers.clear();
   waits_since_ = out_.now();
@@ -224,7 +224,7 @@ Startup::Outcome Startup::tick(bool is_stopping) {
   // After another coordinator the workers are running already, or are being started again. With
   // local steps the result does not depend on who is there, so the wait is short.
   const bool is_first = options_.history.term == 0;
-  const Duration rejoin = plan_.has_local_steps() ? kRejoin : options_.timeouts.silence;
+  const Duration rejoin = strategy_.has_local_steps() ? kRejoin : options_.timeouts.silence;
   if (waited < (is_first ? options_.timeouts.start : rejoin)) return Waiting{};
   if (!roster_.all_initialised() || (roster_.ready_count() == 0 && !is_stopping)) {
     if (waited < options_.timeouts.start + roster_.transfer_time()) return Waiting{};

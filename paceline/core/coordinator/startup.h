@@ -12,7 +12,7 @@
 namespace paceline::core {
 
 // The first stage of a coordinator. It waits for the servers and for enough workers, recovers the
-// run's state, and calibrates if the plan needs that. Then it hands the state over.
+// run's state, and calibrates if the strategy needs that. Then it hands the state over.
 //
 // Invariant: it gives a state or a reason to stop within options.timeouts.start of each wait. The
 // wait for other machines has the limits of options.quorum.
@@ -22,7 +22,7 @@ class Startup {
     CoordinatorOptions& options;  // The servers may make its checkpoint needless.
     Outbox& out;
     Roster& roster;
-    Plan& plan;
+    Strategy& strategy;
     DecisionLog& log;
     Admission& admission;
     Metrics& metrics;
@@ -67,7 +67,7 @@ class Startup {
   CoordinatorOptions& options_;
   Outbox& out_;
   Roster& roster_;
-  Plan& plan_;
+  Strategy& strategy_;
   Admission& admission_;
   Metrics& metrics_;
   FailureLog& failures_;

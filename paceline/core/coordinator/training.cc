@@ -24,7 +24,7 @@ Training::Training(Parts parts, RunState state)
     : options_(parts.options),
       out_(parts.out),
       roster_(parts.roster),
-      plan_(parts.plan),
+      strategy_(parts.strategy),
       log_(parts.log),
       evaluations_(parts.evaluations),
       checkpointer_(parts.checkpointer),
@@ -34,9 +34,9 @@ Training::Training(Parts parts, RunState state)
       slots_(roster_.slots()),
       assignment_(
           options_.split_batches
-              ? make_split_batches({options_, out_, plan_, roster_, ledger_, metrics_.stats()})
-              : make_assignment(options_, plan_, roster_, slots_, ledger_, state.superstep)),
-      rounds_({options_, out_, plan_, roster_, slots_, ledger_, *assignment_, metrics_.stats()},
+              ? make_split_batches({options_, out_, strategy_, roster_, ledger_, metrics_.stats()})
+              : make_assignment(options_, strategy_, roster_, slots_, ledger_, state.superstep)),
+      rounds_({options_, out_, strategy_, roster_, slots_, ledger_, *assignment_, metrics_.stats()},
               std::move(state.workers)),
       pushes_(std::move(state.pushes)),
       rule_(options_),
@@ -52,14 +52,14 @@ Training::Training(Parts parts, RunState state)
     rule_.restore(*policy, version_);
     feed(sync::Resumed{{policy->superstep, Duration{policy->transfer_nanoseconds}}});
   }
-  if (plan_.is_auto() && plan_.has_open_rounds()) {
+  if (strategy_.is_auto() && strategy_.has_open_rounds()) {
     tuner_.emplace(out_.now());
-    feed(sync::Planned{plan_.local_steps()});
+    feed(sync::Planned{strategy_.local_steps()});
   }
 }
 
 void Training::start(const std::optional<Stop>& stop) {
-  const bool has_unmerged_steps = plan_.has_local_steps() && ledger_.leased_count() > 0;
+  const bool has_unmerged_steps = strategy_.has_local_steps() && ledger_.leased_count() > 0;
   if (stop && !has_unmerged_steps) return end(*stop);
   if (options_.evaluation.stop_at_target && metrics_.stats().target_reached) {
     return end({ExitCode::Ok, "the target accuracy is reached"});
@@ -87,10 +87,10 @@ void Training::feed(Event what) {
   for (; !events_.empty() && !ending_; events_.pop_front()) {
     const sync::Event event{out_.now(), events_.front()};
     metrics_.policy_sees(event);
-    carry_out(event, plan_.policy().step(event));
+    carry_out(event, strategy_.policy().step(event));
   }
   events_.clear();
-  const std::optional<Time> at = plan_.policy().wakes_at();
+  const std::optional<Time> at = strategy_.policy().wakes_at();
   if (!at || wakes_at_ == at || ending_) return;
   wakes_at_ = at;
   out_.emit(SetTimer{TimerId::Policy, *at});
@@ -132,7 +132,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
   for (const WorkerId worker : decision.flush) flush(worker);
   // After an open round, the next one is offered with the flush.
   for (const WorkerId worker : decision.release) {
-    if (slots_[worker] == SlotState::Computing && !plan_.has_open_rounds() && !last_merge_) {
+    if (slots_[worker] == SlotState::Computing && !strategy_.has_open_rounds() && !last_merge_) {
       rounds_.offer_next(worker);
     }
   }
@@ -156,7 +156,7 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
   // which.
   std::ranges::sort(pushes, {},
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
-  if (!plan_.code()) leave_out_outliers(pushes, decide);
+  if (!strategy_.code()) leave_out_outliers(pushes, decide);
   if (pushes.empty()) return;
   const double lr = metrics_.stats().lr = scheduled_lr(options_, ledger_);
   decide.updates.push_back(
@@ -165,7 +165,7 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
                   .samples_applied = ledger_.applied_count(),
                   .lr = lr,
                   .workers = roster_.ready_count() + slots_.count(SlotState::Away),
-                  .is_outer = plan_.has_local_steps(),
+                  .is_outer = strategy_.has_local_steps(),
                   .has_workers_optimizers = roster_.has_workers_optimizers()}));
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
@@ -174,7 +174,8 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
 }
 
 void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide) {
-  const auto measure = plan_.has_local_steps() ? Guard::Measure::Change : Guard::Measure::Gradient;
+  const auto measure =
+      strategy_.has_local_steps() ? Guard::Measure::Change : Guard::Measure::Gradient;
   for (const PendingPush& push : quarantine_.screen(measure, pushes)) {
     assignment_->give_back(push.trained);
     assignment_->give_back(push.failed);
@@ -252,7 +253,7 @@ void Training::flush(WorkerId id) {
 }
 
 void Training::tune() {
-  const std::uint64_t steps = plan_.local_steps();
+  const std::uint64_t steps = strategy_.local_steps();
   const auto proposal = tuner_->propose(out_.now(), steps, rounds_.max_local_steps());
   if (!proposal) return;
   const bool is_limited = proposal->is_limited && options_.samples > 0;
@@ -271,18 +272,18 @@ void Training::tune() {
           is_limited ? "; the network is the limit: more would leave too few merges" : "");
   out_.log(Level::Info, cat("local steps between two merges: ", stats.local_steps, " instead of ",
                             steps, "; ", stats.local_steps_reason));
-  plan_.tune(proposal->local_steps);
+  strategy_.tune(proposal->local_steps);
   feed(sync::Planned{proposal->local_steps});
 }
 
 // ---- numbered decisions ----
 
 protocol::RunProgress Training::progress() const {
-  const sync::State state = plan_.policy().state();
+  const sync::State state = strategy_.policy().state();
   protocol::PolicyState policy{state.superstep, static_cast<std::uint64_t>(state.transfer.count())};
   rule_.save(policy);
   protocol::RunProgress progress = ledger_.progress(policy);
-  progress.local_steps = plan_.local_steps();
+  progress.local_steps = strategy_.local_steps();
   return progress;
 }
 
@@ -292,7 +293,8 @@ void Training::publish(protocol::Decide decide) {
   const protocol::Decide& numbered = log_.publish(std::move(decide), out_);
   for (const protocol::Recipient& each : numbered.recipients) {
     if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
-    out_.send(each.node, protocol::CommitMarker{version_, numbered.progress, plan_.local_steps()});
+    out_.send(each.node,
+              protocol::CommitMarker{version_, numbered.progress, strategy_.local_steps()});
   }
 }
 
@@ -392,7 +394,7 @@ bool Training::note_steps(WorkerId id, Step round, std::uint64_t steps, std::uin
   WorkerRounds& worker = rounds_[id];
   if (!worker.note(round, steps, used)) return false;
   const bool is_current = slots_[id] == SlotState::Computing && round == worker.current.step;
-  if (is_current && plan_.has_open_rounds()) feed(sync::Stepped{id, steps, took});
+  if (is_current && strategy_.has_open_rounds()) feed(sync::Stepped{id, steps, took});
   if (!rounds_.top_up(id)) return true;
   // A worker that has missed its flush never runs out of samples, so it would never ask.
   if (is_current) rounds_.repeat_flush(id);
@@ -425,7 +427,7 @@ void Training::join(WorkerId id) {
 }
 
 void Training::enter_policy(WorkerId id) {
-  if (plan_.is_spare(id)) {
+  if (strategy_.is_spare(id)) {
     metrics_.stats().workers[id.value].state = WorkerStats::State::SitsOut;
     return;
   }
@@ -451,7 +453,7 @@ void Training::recall_drained() {
 }
 
 bool Training::awaits_last_push(WorkerId id, const protocol::Goodbye& goodbye) {
-  const bool has_steps = !plan_.has_local_steps() || rounds_[id].samples.used() > 0;
+  const bool has_steps = !strategy_.has_local_steps() || rounds_[id].samples.used() > 0;
   if (ending_ || !goodbye.has_pushed || slots_[id] != SlotState::Computing || !has_steps)
     return false;
   leaving_[id] = out_.now();
@@ -470,8 +472,8 @@ void Training::leave(WorkerId id, Departure departure) {
   const bool is_in_batch = departure == Departure::Lost && rounds_.is_in_round(id);
   const bool is_in_policy = state == SlotState::Computing || state == SlotState::Waiting;
   const bool keeps_slot = is_in_policy && departure == Departure::Lost &&
-                          plan_.policy().reserves_slots() && assignment_->replaces_lost_workers() &&
-                          roster_.machines().is_present(id);
+                          strategy_.policy().reserves_slots() &&
+                          assignment_->replaces_lost_workers() && roster_.machines().is_present(id);
   slots_.apply(id, keeps_slot ? SlotEvent::Lose : SlotEvent::Leave, out_.now());
   metrics_.left(id, roster_.count() > 0);
   if (ending_) return;
@@ -507,7 +509,7 @@ void Training::give_up(WorkerId id) {
 // workers wait for the samples of a host that is cut off.
 bool Training::waits_for(std::span<const WorkerId> workers) const {
   if (options_.samples == 0 && slots_.count(SlotState::Drained) > 0) return true;
-  if (plan_.has_local_steps() || ending_) return false;
+  if (strategy_.has_local_steps() || ending_) return false;
   std::uint32_t computing = 0;
   for (const WorkerId id : workers) {
     if (roster_.is_remote(id)) return false;  // Its network may only be busy.
@@ -555,7 +557,7 @@ void Training::end(Stop reason) {
 
 // Local steps are only in the worker's own model until they are pushed.
 void Training::end_after_merge(Stop reason) {
-  if (ending_ || !plan_.has_local_steps()) return end(std::move(reason));
+  if (ending_ || !strategy_.has_local_steps()) return end(std::move(reason));
   const bool is_complete = reason.exit_code == ExitCode::Ok;
   Time until = out_.now() + (is_complete ? kLastMergeIfComplete : kLastMergeIfStopped);
   if (last_merge_) until = std::min(until, last_merge_->until);

@@ -37,7 +37,7 @@ class Training {
     const CoordinatorOptions& options;
     Outbox& out;
     Roster& roster;
-    Plan& plan;
+    Strategy& strategy;
     DecisionLog& log;
     Evaluations& evaluations;
     Checkpointer& checkpointer;
@@ -131,7 +131,7 @@ class Training {
   const CoordinatorOptions& options_;
   Outbox& out_;
   Roster& roster_;
-  Plan& plan_;
+  Strategy& strategy_;
   DecisionLog& log_;
   Evaluations& evaluations_;
   Checkpointer& checkpointer_;

@@ -200,7 +200,7 @@ Status Coordinator::admit(const protocol::Enroll& script) {
   script_ = script;
   stats_.start = start_of(script).dump();
   training_.emplace(options_, script, std::move(first), members_, out_, stats_, pool_);
-  if (ending_) training_->wind_down(Training::Haste::Cancel);
+  if (ending_) training_->wind_down(Training::StopMode::Cancel);
   return {};
 }
 
@@ -405,7 +405,7 @@ void Coordinator::end(Stop reason) {
   out_.log(Level::Info, cat("training ends: ", reason.why));
   ending_ = {std::move(reason), out_.now(), stats_.samples.applied};
   stats_.phase = Phase::Finishing;
-  if (training_) training_->wind_down(Training::Haste::None);
+  if (training_) training_->wind_down(Training::StopMode::Drain);
 }
 
 // The agent's news that the script has ended may overtake the worker's own report.
@@ -426,14 +426,15 @@ bool Coordinator::lacks_the_result() const {
 }
 
 void Coordinator::advance_ending() {
-  Backup& backup = training_->backup();
+  Snapshots& snapshots = training_->snapshots();
   if (!ending_->is_saved) {
     const Duration waited =
         out_.now() - ending_->since - from_seconds(3 * training_->step_seconds());
     // If the main script has ended, the others usually end a few steps later by themselves.
     const Duration patience = ending_->reason.exit_code == ExitCode::Ok ? kLastRounds : Duration{};
-    if (patience == Duration{} || waited > patience) training_->wind_down(Training::Haste::Flush);
-    if (waited > patience + kLastRounds) training_->wind_down(Training::Haste::Cancel);
+    if (patience == Duration{} || waited > patience)
+      training_->wind_down(Training::StopMode::Flush);
+    if (waited > patience + kLastRounds) training_->wind_down(Training::StopMode::Cancel);
     if (out_.now() - ending_->since < patience && awaits_main_worker()) return;
     const bool is_secure = training_->secure();
     if (!is_secure && waited <= std::min(kLastReplica, options_.timeouts.save)) return;
@@ -441,16 +442,17 @@ void Coordinator::advance_ending() {
     if (!is_secure || lacks_the_result()) {
       const std::string problem =
           is_secure ? kResultLost : cat("no worker gave its model within ", seconds_text(waited));
-      out_.log(Level::Warning, cat(problem, backup.replica() ? cat("; the run saves that of step ",
-                                                                   backup.replica()->position.step)
-                                                             : ""));
+      out_.log(Level::Warning,
+               cat(problem, snapshots.replica() ? cat("; the run saves that of step ",
+                                                      snapshots.replica()->position.step)
+                                                : ""));
       if (reason.exit_code == ExitCode::Ok) reason = {ExitCode::Failed, problem};
     }
-    if (!backup.replica()) return finish(reason);
+    if (!snapshots.replica()) return finish(reason);
     ending_->is_saved = true;
-    backup.write(reason.exit_code == ExitCode::Ok ? Save::When::Complete : Save::When::Stopped);
+    snapshots.write(reason.exit_code == ExitCode::Ok ? Save::When::Complete : Save::When::Stopped);
   }
-  if (!backup.is_writing()) finish(ending_->reason);
+  if (!snapshots.is_writing()) finish(ending_->reason);
 }
 
 void Coordinator::finish(const Stop& stop) {
@@ -467,11 +469,11 @@ void Coordinator::finish(const Stop& stop) {
 }
 
 void Coordinator::on(const Saved& saved) {
-  if (training_) training_->backup().written(saved);
+  if (training_) training_->snapshots().written(saved);
 }
 
 void Coordinator::on(const SaveNow&) {
-  if (training_) training_->backup().want_checkpoint();
+  if (training_) training_->snapshots().want_checkpoint();
 }
 
 }  // namespace paceline::core::lockstep

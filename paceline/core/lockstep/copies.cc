@@ -17,7 +17,7 @@ std::uint64_t trained_by(const std::optional<protocol::Position>& position) {
 
 void Copies::deliver(WorkerId worker, std::uint64_t round) {
   members_.find(worker)->delivery =
-      send_replica(worker_node(worker), ++deliveries_, round, *backup_.replica(), out_);
+      send_replica(worker_node(worker), ++deliveries_, round, *snapshots_.replica(), out_);
 }
 
 void Copies::take(WorkerId worker, const protocol::ChunksTaken& taken) {
@@ -28,7 +28,7 @@ void Copies::take(WorkerId worker, const protocol::ChunksTaken& taken) {
 
 void Copies::take(WorkerId worker, const protocol::Spare& spare) {
   members_.find(worker)->spare = spare.position;
-  if (!spare.position && asked_ == worker) backup_.forget(worker);
+  if (!spare.position && asked_ == worker) snapshots_.forget(worker);
   if (!spare.position || !began_) return;
   due_ = *began_ + kIntervalOverSpare * (out_.now() - *began_);
   began_.reset();
@@ -61,10 +61,10 @@ void Copies::renew(const Plan& plan) {
   const bool is_remote = members_.is_remote(source);
   const std::optional<WorkerId> keeper = is_remote ? std::nullopt : find_keeper();
   if (keeper && members_.find(*keeper)->delivery) return;
-  const bool is_cheap = keeper || is_remote ? backup_.is_cheap(kIntervalOverSpare)
-                                            : plan.shares.size() == 1 && backup_.is_cheap();
-  if (is_cheap && backup_.age() >= kLeastCopyInterval) return backup_.fetch(source);
-  const std::optional<Replica>& copy = backup_.replica();
+  const bool is_cheap = keeper || is_remote ? snapshots_.is_cheap(kIntervalOverSpare)
+                                            : plan.shares.size() == 1 && snapshots_.is_cheap();
+  if (is_cheap && snapshots_.age() >= kLeastCopyInterval) return snapshots_.fetch(source);
+  const std::optional<Replica>& copy = snapshots_.replica();
   if (keeper && copy && trained_by(copy->position) > trained_by(members_.find(*keeper)->spare)) {
     began_ = out_.now();
     deliver(*keeper, 0);
@@ -73,7 +73,7 @@ void Copies::renew(const Plan& plan) {
 
 // A worker is asked once, so a spare that is worse than its description cannot hold up the run.
 bool Copies::recover(std::uint64_t trained) {
-  if (asked_ && backup_.is_fetching()) return true;
+  if (asked_ && snapshots_.is_fetching()) return true;
   if (Presence* const asked = asked_ ? members_.find(*asked_) : nullptr) asked->spare.reset();
   asked_.reset();
   for (const WorkerId worker : members_.present()) {
@@ -82,12 +82,12 @@ bool Copies::recover(std::uint64_t trained) {
     trained = own;
     asked_ = worker;
   }
-  if (asked_) backup_.fetch(*asked_, true);
+  if (asked_) snapshots_.fetch(*asked_, true);
   return asked_.has_value();
 }
 
 void Copies::distrust(WorkerId worker) {
-  if (!backup_.distrust(worker)) return;
+  if (!snapshots_.distrust(worker)) return;
   for (const WorkerId keeper : members_.present()) {
     Presence& presence = *members_.find(keeper);
     if (!presence.spare && !presence.delivery) continue;

@@ -3,47 +3,47 @@
 #include <cstdint>
 #include <optional>
 
-#include "paceline/core/lockstep/backup.h"
 #include "paceline/core/lockstep/members.h"
+#include "paceline/core/lockstep/snapshots.h"
 
 namespace paceline::core::lockstep {
 
-// Decides when the backup fetches a replica, and passes the backup's copy on to workers.
+// Decides when the coordinator fetches a replica, and passes the snapshot on to workers.
 //
 // If all workers of the plan share a host, the loss of that host loses what they have trained since
-// the last copy. So the backup fetches one now and then. If the coordinator is on that host too, a
-// worker on another host keeps the copy as a spare, which the next coordinator recovers.
+// the last copy. So the coordinator fetches one now and then. If the coordinator is on that host
+// too, a worker on another host keeps the copy as a spare, which the next coordinator recovers.
 //
 // Invariants: (1) spares keep a link busy for a tenth of the time at most; (2) no barrier waits for
 // a spare to be delivered.
 class Copies {
  public:
-  Copies(Backup& backup, Members& members, Outbox& out)
-      : backup_(backup), members_(members), out_(out) {}
+  Copies(Snapshots& snapshots, Members& members, Outbox& out)
+      : snapshots_(snapshots), members_(members), out_(out) {}
 
-  // The worker is to load the backup's copy, which counts as this round. With 0 it is a spare.
+  // The worker is to load the snapshot, which counts as this round. With 0 it is a spare.
   void deliver(WorkerId worker, std::uint64_t round);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
   void take(WorkerId worker, const protocol::Spare& spare);
 
   // Returns the worker of the plan whose replica costs least to fetch. The plan must have one.
   WorkerId nearest(const Plan& plan) const;
-  // Call it while the plan trains, and the backup is not fetching.
+  // Call it while the plan trains, and the coordinator is not fetching.
   void renew(const Plan& plan);
-  // True: a spare has seen more than so many positions, and the backup is fetching it.
+  // True: a spare has seen more than so many positions, and the coordinator is fetching it.
   bool recover(std::uint64_t trained);
   void distrust(WorkerId worker);  // Its replica is wrong, and so are the copies of it.
 
  private:
   std::optional<WorkerId> find_keeper();
 
-  Backup& backup_;
+  Snapshots& snapshots_;
   Members& members_;
   Outbox& out_;
   std::uint64_t deliveries_ = 0;
   std::optional<Time> due_;        // No copy is renewed before.
   std::optional<Time> began_;      // The delivery of the last spare began then.
-  std::optional<WorkerId> asked_;  // The backup fetches this worker's spare.
+  std::optional<WorkerId> asked_;  // The coordinator fetches this worker's spare.
 };
 
 }  // namespace paceline::core::lockstep

@@ -38,13 +38,13 @@ Situation situation_of(const Options& options, const protocol::Enroll& script) {
 void Speedometer::count(Time now, double batches, std::optional<double> alone) {
   if (const auto last = std::exchange(last_, now)) {
     seconds_ += to_seconds(now - *last);
-    unpriced_ += batches;
+    untimed_batches_ += batches;
   }
-  if (alone) seconds_alone_ += *alone * std::exchange(unpriced_, 0);
+  if (alone) seconds_alone_ += *alone * std::exchange(untimed_batches_, 0);
 }
 
 std::optional<double> Speedometer::speedup() const {
-  if (unpriced_ > 0 || seconds_ <= 0 || seconds_alone_ <= 0) return std::nullopt;
+  if (untimed_batches_ > 0 || seconds_ <= 0 || seconds_alone_ <= 0) return std::nullopt;
   return seconds_alone_ / seconds_;
 }
 
@@ -58,7 +58,7 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       situation_(situation_of(options, script)),
       guard_(out, stats),
       rounds_(script, first_incarnation(options.history.term), members, guard_, out, stats, pool),
-      backup_(script_, options.seed, options.checkpoints, std::move(first), out, stats, pool) {
+      snapshots_(script_, options.seed, options.checkpoints, std::move(first), out, stats, pool) {
   stats_.split->units = script.units;
   stats_.split->samples = script.samples;
   stats_.model.parameter_count = Layout(script.tensors).size() - Layout(script.tensors).header();
@@ -80,11 +80,11 @@ bool Training::take(WorkerId worker, const protocol::Offer& offer, const Payload
 }
 
 bool Training::take(WorkerId worker, const protocol::ReplicaOffer& offer, const Payload&) {
-  return backup_.take(worker, offer);
+  return snapshots_.take(worker, offer);
 }
 
 bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
-  return backup_.take(worker, chunk, payload);
+  return snapshots_.take(worker, chunk, payload);
 }
 
 void Training::take(WorkerId worker, const protocol::Report& report) {
@@ -114,14 +114,14 @@ void Training::take(WorkerId worker, const protocol::Goodbye&) {
 
 void Training::lost(WorkerId worker) {
   rounds_.drop(worker);
-  backup_.forget(worker);
+  snapshots_.forget(worker);
 }
 
-void Training::wind_down(Haste haste) {
-  if (haste_ >= haste) return;
-  haste_ = haste;
-  if (haste == Haste::Flush) rounds_.flush();
-  if (haste == Haste::Cancel) rounds_.cancel();
+void Training::wind_down(StopMode stop_mode) {
+  if (stop_mode_ >= stop_mode) return;
+  stop_mode_ = stop_mode;
+  if (stop_mode == StopMode::Flush) rounds_.flush();
+  if (stop_mode == StopMode::Cancel) rounds_.cancel();
 }
 
 void Training::tick() {
@@ -136,7 +136,7 @@ void Training::advance() {
     wants_barrier_ = plan_.shares.erase(worker) > 0 || wants_barrier_;
     stats_.workers[worker.value].share = 0;
   }
-  if (haste_ || has_main_ended()) return;
+  if (stop_mode_ || has_main_ended()) return;
   if (is_settled()) hold_barrier();
   if (!rounds_.is_empty()) continue_rounds();
   checkpoint_if_due();
@@ -153,7 +153,7 @@ bool Training::has_main_ended() {
 void Training::continue_rounds() {
   tell_those_behind();
   while (!wants_barrier_ && rounds_.has_room() && rounds_.next_step() < until_) {
-    if (plan_.is_trial || out_.now() - chosen_ >= kChooseEvery) {
+    if (plan_.is_trial || out_.now() - chosen_at_ >= kChooseEvery) {
       const std::vector<Candidate> all = candidates(nullptr);
       // A new worker's first step may show that the next one needs quite other shares.
       const auto is_unseen = [](const Candidate& each) {
@@ -163,7 +163,8 @@ void Training::continue_rounds() {
       std::optional<Plan> plan = choose(situation_, all, plan_);
       if (plan && plan->continues(plan_)) {
         adopt(std::move(*plan), all);
-      } else if (!plan || plan->is_trial || plan_.is_trial || out_.now() - chosen_ >= kPatience) {
+      } else if (!plan || plan->is_trial || plan_.is_trial ||
+                 out_.now() - chosen_at_ >= kPatience) {
         wants_barrier_ = true;
         return;
       }
@@ -215,7 +216,7 @@ std::vector<Candidate> Training::candidates(const Lead* lead) {
 
 void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   plan_ = std::move(plan);
-  chosen_ = out_.now();
+  chosen_at_ = out_.now();
   stats_.split->mode = plan_.mode;
   stats_.split->code = plan_.code.coding.spec;
   stats_.local_steps = merges(plan_.mode) ? plan_.steps : 1;
@@ -268,7 +269,7 @@ void Training::repair(const DriftCheck::Verdict& verdict) {
   }
   for (const auto& [worker, drift] : verdict.drift) {
     Presence* const presence = members_.find(worker);
-    if (presence == nullptr || drift < (backup_.is_cheap() ? kRoundingDrift : kGrossDrift))
+    if (presence == nullptr || drift < (snapshots_.is_cheap() ? kRoundingDrift : kGrossDrift))
       continue;
     presence->has_drifted = wants_barrier_ = true;
     copies_.distrust(worker);
@@ -319,11 +320,11 @@ void Training::note_progress(const protocol::Position& position) {
 }
 
 void Training::checkpoint_if_due() {
-  if (!stats_.training || backup_.is_fetching()) return;
-  if (backup_.is_due(stats_.version)) {
-    backup_.want_checkpoint();
-    if (plan_.shares.empty()) return backup_.write_if_wanted();
-    return backup_.fetch(copies_.nearest(plan_));
+  if (!stats_.training || snapshots_.is_fetching()) return;
+  if (snapshots_.is_due(stats_.version)) {
+    snapshots_.want_checkpoint();
+    if (plan_.shares.empty()) return snapshots_.write_if_wanted();
+    return snapshots_.fetch(copies_.nearest(plan_));
   }
   if (!rounds_.is_empty()) copies_.renew(plan_);
 }
@@ -355,14 +356,14 @@ std::optional<Training::Lead> Training::find_lead() {
     lead = {position, worker};
     best = merit;
   }
-  const std::optional<Replica>& copy = backup_.replica();
+  const std::optional<Replica>& copy = snapshots_.replica();
   // An untrained copy cannot help a script that has passed its first epoch.
   if (copy && 1 + count_of(copy->position.trained) > (lead ? std::get<0>(best) : 1))
     return Lead{copy->position};
   return lead;
 }
 
-// True: a spare is better than the lead, and the caller must wait until the backup has it.
+// True: a spare is better than the lead, and the caller must wait until the coordinator has it.
 bool Training::recovers_spare(const std::optional<Lead>& lead) {
   return copies_.recover(lead ? count_of(lead->position.trained) : 0);
 }
@@ -433,15 +434,15 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
     const bool is_late = is_complete_ && worker != members_.main();
     if (!presence.is_leaving && !is_late && (!has_ended || worker == members_.main())) continue;
     const bool may_be_last = holds(worker, lead.position, false) && (!has_holders || has_ended);
-    if (may_be_last && !backup_.covers(lead.position)) {
-      if (!backup_.is_fetching()) backup_.fetch(worker);
+    if (may_be_last && !snapshots_.covers(lead.position)) {
+      if (!snapshots_.is_fetching()) snapshots_.fetch(worker);
       if (has_holders) continue;
       return false;
     }
     out_.send(worker_node(worker), protocol::Goodbye{});
     members_.remove(worker, std::nullopt);
     plan_.shares.erase(worker);
-    backup_.forget(worker);
+    snapshots_.forget(worker);
   }
   return true;
 }
@@ -475,9 +476,9 @@ void Training::end_epoch(const Lead& lead) {
     const Presence& presence = *members_.find(worker);
     if (!presence.is_willing() || !holds(worker, lead.position, false)) continue;
     const bool is_waiting = presence.told != protocol::EpochOver{epoch_, until_, run_epoch};
-    if (is_waiting && lead.worker && backup_.is_cheap() && !backup_.is_fetching() &&
-        !backup_.covers(lead.position)) {
-      backup_.fetch(*lead.worker);
+    if (is_waiting && lead.worker && snapshots_.is_cheap() && !snapshots_.is_fetching() &&
+        !snapshots_.covers(lead.position)) {
+      snapshots_.fetch(*lead.worker);
     }
     tell(worker, {presence.report->epoch, presence.report->until,
                   presence.report->epoch == epoch_ ? run_epoch : presence.report->epoch});
@@ -515,11 +516,11 @@ void Training::begin_rounds(const Lead& lead) {
   assign();
 }
 
-// False: the backup must first fetch the replica.
+// False: the coordinator must first fetch the replica.
 bool Training::has_copy_of(const Lead& lead) {
-  if (!lead.worker || (backup_.replica() && backup_.replica()->position == lead.position))
+  if (!lead.worker || (snapshots_.replica() && snapshots_.replica()->position == lead.position))
     return true;
-  backup_.fetch(*lead.worker);
+  snapshots_.fetch(*lead.worker);
   return false;
 }
 
@@ -529,8 +530,8 @@ void Training::restore(WorkerId worker) {
   presence.has_drifted = presence.is_spoiled = false;
   presence.told.reset();
   copies_.deliver(worker, presence.assigned);
-  out_.log(Level::Info,
-           cat("worker ", worker, " gets the replica of step ", backup_.replica()->position.step));
+  out_.log(Level::Info, cat("worker ", worker, " gets the replica of step ",
+                            snapshots_.replica()->position.step));
 }
 
 void Training::tell(WorkerId worker, protocol::EpochOver over) {
@@ -554,20 +555,20 @@ void Training::tell_those_behind() {
 
 // A worker that hangs never settles, so the run fetches the best of the others meanwhile.
 bool Training::secure() {
-  if (!is_settled() && (haste_ < Haste::Cancel || backup_.is_fetching())) return false;
+  if (!is_settled() && (stop_mode_ < StopMode::Cancel || snapshots_.is_fetching())) return false;
   guard_.abandon_doubt();
   const std::optional<Lead> lead = find_lead();
   if (recovers_spare(lead)) return false;
-  if (lead && !backup_.covers(lead->position)) {
-    backup_.fetch(*lead->worker);
+  if (lead && !snapshots_.covers(lead->position)) {
+    snapshots_.fetch(*lead->worker);
     return false;
   }
-  if (backup_.replica()) note_progress(backup_.replica()->position);
+  if (snapshots_.replica()) note_progress(snapshots_.replica()->position);
   return is_settled() || has_main_ended();
 }
 
 bool Training::has_lost_the_result(std::uint64_t batches) const {
-  const std::optional<Replica>& copy = backup_.replica();
+  const std::optional<Replica>& copy = snapshots_.replica();
   const std::uint64_t expected = std::max(ended_after_.value_or(0), batches * script_.units);
   return copy ? count_of(copy->position.trained) < expected : expected > 0 || stats_.training;
 }

@@ -36,7 +36,7 @@ class Speedometer {
 
  private:
   std::optional<Time> last_;
-  double unpriced_ = 0;  // batches
+  double untimed_batches_ = 0;
   double seconds_ = 0;
   double seconds_alone_ = 0;
 };
@@ -78,19 +78,19 @@ class Training {
 
   // No round is assigned any more. The open ones run out, end after their present step, or are
   // abandoned.
-  enum class Haste : std::uint8_t { None, Flush, Cancel };
-  void wind_down(Haste haste);
-  // Fetches the best replica after wind_down(). True: the backup has it, or there is none.
+  enum class StopMode : std::uint8_t { Drain, Flush, Cancel };
+  void wind_down(StopMode stop_mode);
+  // Fetches the best replica after wind_down(). True: the coordinator has it, or there is none.
   bool secure();
   bool is_complete() const { return is_complete_; }  // The scripts that trained have ended.
-  // The backup lacks steps of a script that has ended, or has fewer than so many batches.
+  // The coordinator lacks steps of a script that has ended, or has fewer than so many batches.
   bool has_lost_the_result(std::uint64_t batches) const;
   bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
   double step_seconds() const { return plan_.step_seconds; }
-  Backup& backup() { return backup_; }
+  Snapshots& snapshots() { return snapshots_; }
 
  private:
-  // This is the replica that has seen most. The backup has it if no worker does.
+  // This is the replica that has seen most. The coordinator has it if no worker does.
   struct Lead {
     protocol::Position position;
     std::optional<WorkerId> worker;
@@ -129,18 +129,18 @@ class Training {
   Situation situation_;
   Guard guard_;
   Rounds rounds_;
-  Backup backup_;
-  Copies copies_{backup_, members_, out_};
+  Snapshots snapshots_;
+  Copies copies_{snapshots_, members_, out_};
   Speedometer speedometer_;
 
   Plan plan_;
   Plan explained_;                   // The user was told of this plan.
   std::size_t explained_among_ = 0;  // At most so many workers were there then.
-  Time chosen_{};                    // The plan was the best one then.
-  std::uint64_t epoch_ = 0;          // The scripts that train are in this epoch,
-  std::uint64_t until_ = 0;          // which ends before this step.
+  Time chosen_at_{};
+  std::uint64_t epoch_ = 0;  // The scripts that train are in this epoch,
+  std::uint64_t until_ = 0;  // which ends before this step.
   bool wants_barrier_ = false;
-  std::optional<Haste> haste_;  // It is set when the run winds down.
+  std::optional<StopMode> stop_mode_;  // It is set when the run winds down.
   bool is_complete_ = false;
   // It is null until a script ends. Only scripts that end in order raise it, to their positions.
   std::optional<std::uint64_t> ended_after_;

@@ -17,9 +17,9 @@
 namespace paceline::core {
 
 // The coordinator knows a code through its plan.
-class CodePlan {
+class GradientCode {
  public:
-  virtual ~CodePlan() = default;
+  virtual ~GradientCode() = default;
   virtual std::string spec() const = 0;          // It spells out every option.
   virtual std::uint32_t partitions() const = 0;  // A superstep has this many.
   virtual std::uint32_t stragglers() const = 0;  // This many workers may be missing.
@@ -37,7 +37,7 @@ class CodeLibrary {
  public:
   virtual ~CodeLibrary() = default;
   // Fails, and says what is allowed, if no such code exists for this number of workers.
-  virtual Result<std::unique_ptr<CodePlan>> plan(const protocol::Coding& coding) const = 0;
+  virtual Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding& coding) const = 0;
   // These two require that the coding names a code.
   virtual Result<std::shared_ptr<PushMaker>> maker(const MakerOptions& options) const = 0;
   virtual Result<std::unique_ptr<PushMerger>> merger(

@@ -382,12 +382,12 @@ bool* Server::served_flag(NodeId node) {
 }
 
 void Server::give_checkpoint(Step number) {
-  if (!coordinator_.is_up) return;  // A replica would build the copy, and throw it away.
+  if (!coordinator_.is_up) return;  // A backup would build the copy, and throw it away.
   send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
        shard_.parameters_and_state());
 }
 
-// ---- for a replica ----
+// ---- for a backup ----
 
 bool Server::can_be_copied() const {
   bool is_possible = initialised_;

@@ -27,7 +27,7 @@ struct ServerOptions {
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);  // It waits this long for more of a sketch.
   bool keeps_journal = false;    // It records each push that it holds, applies or drops.
-  std::uint64_t generation = 0;  // See RunHistory::generation. A replica takes its server's.
+  std::uint64_t generation = 0;  // See RunHistory::generation. A backup takes its server's.
 };
 
 // A server owns a shard of the model and its optimizer state. It holds each push until the
@@ -58,7 +58,7 @@ class Server {
 
   bool ignores(const Received& received) const;  // It comes from an outdated coordinator.
 
-  // A new replica gets copy(), and then held_pushes() in order. The server can be copied while it
+  // A new backup gets copy(), and then held_pushes() in order. The server can be copied while it
   // holds at most the last push of each worker.
   bool can_be_copied() const;
   std::pair<protocol::Copy, Payload> copy();

@@ -223,7 +223,7 @@ TEST_F(WorkerTest, TakesParametersOnlyFromServers) {
   servers_up();
   lease(0);
   parameters(0, 0);
-  for (const NodeId node : {worker_node({1}), replica_node(1), server_node(2)}) {
+  for (const NodeId node : {worker_node({1}), backup_node(1), server_node(2)}) {
     EXPECT_THAT(step(from(node, protocol::Parameters{1, 0, 0}, payload_of({1}))), IsEmpty());
   }
   EXPECT_THAT(all_of<Compute>(parameters(1, 0)), SizeIs(1));
@@ -302,7 +302,9 @@ class AskedMaker final : public PushMaker {
 };
 class AskedCodes final : public CodeLibrary {
  public:
-  Result<std::unique_ptr<CodePlan>> plan(const protocol::Coding&) const override { return nullptr; }
+  Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding&) const override {
+    return nullptr;
+  }
   Result<std::shared_ptr<PushMaker>> maker(const MakerOptions&) const override {
     return std::make_shared<AskedMaker>();
   }

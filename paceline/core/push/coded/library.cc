@@ -12,9 +12,9 @@
 namespace paceline::core::coded {
 namespace {
 
-class Plan final : public CodePlan {
+class LibraryCode final : public GradientCode {
  public:
-  Plan(coding::RunCode code, protocol::Coding coding)
+  LibraryCode(coding::RunCode code, protocol::Coding coding)
       : coding_(std::move(coding)),
         spec_(code.spec()),
         code_(std::move(code.linear)),
@@ -43,10 +43,10 @@ class Plan final : public CodePlan {
 
 class Library final : public CodeLibrary {
  public:
-  Result<std::unique_ptr<CodePlan>> plan(const protocol::Coding& coding) const override {
+  Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding& coding) const override {
     auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
     if (!code) return fail(code.error());
-    return std::make_unique<Plan>(std::move(*code), coding);
+    return std::make_unique<LibraryCode>(std::move(*code), coding);
   }
 
   Result<std::shared_ptr<PushMaker>> maker(const MakerOptions& options) const override {

@@ -1,4 +1,4 @@
-#include "paceline/core/coordinator/plan.h"
+#include "paceline/core/coordinator/strategy.h"
 
 #include <algorithm>
 #include <utility>
@@ -14,7 +14,7 @@ constexpr std::uint64_t kMaxRequestedLocalSteps = 1'000'000;
 
 }  // namespace
 
-Plan::Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy)
+Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy)
     : options_(options),
       policy_(std::move(policy)),
       requested_(options.local_steps),
@@ -32,7 +32,7 @@ Plan::Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> 
   if (is_auto() && is_chosen_) policy_ = make_policy();
 }
 
-std::uint64_t Plan::first_local_steps() const {
+std::uint64_t Strategy::first_local_steps() const {
   if (!is_auto()) return requested_;
   if (inherited_ > 0) return inherited_;
   const std::uint64_t earlier = options_.history.before   ? options_.history.before->local_steps
@@ -41,12 +41,12 @@ std::uint64_t Plan::first_local_steps() const {
   return earlier > 1 ? earlier : std::max<std::uint64_t>(options_.tuning.first_guess, 1);
 }
 
-std::unique_ptr<sync::SyncPolicy> Plan::make_policy() const {
+std::unique_ptr<sync::SyncPolicy> Strategy::make_policy() const {
   if (requested_policy_.empty()) return options_.tuning.policy_for(local_steps_);
   return std::move(*sync::make_policy(requested_policy_, local_steps_));
 }
 
-Result<bool> Plan::follow(const protocol::Join& join) {
+Result<bool> Strategy::follow(const protocol::Join& join) {
   const std::uint64_t steps = join.local_steps.value_or(requested_);
   if (join.policy.empty() && steps == requested_) return false;
   if (!options_.tuning.policy_for || group_ || options_.split_batches) {
@@ -65,23 +65,23 @@ Result<bool> Plan::follow(const protocol::Join& join) {
   return true;
 }
 
-void Plan::inherit(std::uint64_t local_steps) {
+void Strategy::inherit(std::uint64_t local_steps) {
   inherited_ = std::min(local_steps, kMaxRequestedLocalSteps);
   if (is_auto() && inherited_ > 0) choose(inherited_);
 }
 
-void Plan::regroup(CodeGroup group) {
+void Strategy::regroup(CodeGroup group) {
   group_ = std::move(group);
   policy_ = code()->make_policy();
 }
 
-void Plan::choose(std::uint64_t local_steps) {
+void Strategy::choose(std::uint64_t local_steps) {
   local_steps_ = local_steps;
   is_chosen_ = true;
   policy_ = make_policy();
 }
 
-std::uint64_t Plan::superstep_size(const Roster& roster) const {
+std::uint64_t Strategy::superstep_size(const Roster& roster) const {
   if (code()) return code()->partitions() * options_.batch_size;
   if (options_.split_batches) return options_.batch_size;
   if (options_.batch_sizes.empty()) return roster.ready_count() * options_.batch_size;
@@ -92,7 +92,7 @@ std::uint64_t Plan::superstep_size(const Roster& roster) const {
   return size;
 }
 
-Optimizers Plan::optimizers() const {
+Optimizers Strategy::optimizers() const {
   if (has_local_steps())
     return {.servers = options_.outer.optimizer, .workers = options_.optimizer};
   return {.servers = options_.optimizer};

@@ -1,4 +1,4 @@
-#include "paceline/core/lockstep/backup.h"
+#include "paceline/core/lockstep/snapshots.h"
 
 #include <algorithm>
 #include <utility>
@@ -13,8 +13,9 @@ constexpr Duration kCostOfAByte = std::chrono::nanoseconds(4);  // of the model,
 
 }  // namespace
 
-Backup::Backup(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
-               std::optional<Replica> first, Outbox& out, RunStats& stats, BufferPool& pool)
+Snapshots::Snapshots(const protocol::Enroll& script, std::uint64_t seed,
+                     CheckpointOptions checkpoints, std::optional<Replica> first, Outbox& out,
+                     RunStats& stats, BufferPool& pool)
     : script_(script),
       seed_(seed),
       checkpoints_(checkpoints),
@@ -29,18 +30,18 @@ Backup::Backup(const protocol::Enroll& script, std::uint64_t seed, CheckpointOpt
   took_ = kCostOfAByte * static_cast<std::int64_t>(model_bytes_);
 }
 
-bool Backup::covers(const protocol::Position& position) const {
+bool Snapshots::covers(const protocol::Position& position) const {
   return replica_ && count_of(replica_->position.trained) >= count_of(position.trained);
 }
 
-void Backup::fetch(WorkerId worker, bool is_spare) {
+void Snapshots::fetch(WorkerId worker, bool is_spare) {
   if (fetch_ && fetch_->worker == worker && fetch_->is_spare == is_spare) return;
   if (fetch_) forget(fetch_->worker);
   fetch_ = {worker, ++fetches_, is_spare};
   out_.send(worker_node(worker), protocol::FetchReplica{fetches_, is_spare});
 }
 
-bool Backup::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
+bool Snapshots::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
   if (!fetch_ || fetch_->worker != worker || fetch_->number != offer.number) {
     decline_transfer(worker_node(worker), offer.number, out_);
     return true;
@@ -51,7 +52,7 @@ bool Backup::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
   return fetch_->incoming.has_value();
 }
 
-bool Backup::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
+bool Snapshots::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
   if (!fetch_ || fetch_->worker != worker || !fetch_->incoming) return true;
   if (!fetch_->incoming->take(chunk, payload, out_)) return false;
   if (!fetch_->incoming->is_done()) return true;
@@ -68,13 +69,13 @@ bool Backup::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& 
   return true;
 }
 
-void Backup::forget(WorkerId worker) {
+void Snapshots::forget(WorkerId worker) {
   if (!fetch_ || fetch_->worker != worker) return;
   if (fetch_->incoming) decline_transfer(worker_node(worker), fetch_->number, out_);
   fetch_.reset();
 }
 
-bool Backup::distrust(WorkerId worker) {
+bool Snapshots::distrust(WorkerId worker) {
   forget(worker);
   if (source_ != worker || !replica_ || stats_.model.saved) return false;
   is_wanted_ = is_wanted_ || written_step_ == replica_->position.step;
@@ -82,7 +83,7 @@ bool Backup::distrust(WorkerId worker) {
   return true;
 }
 
-bool Backup::is_due(std::uint64_t step) const {
+bool Snapshots::is_due(std::uint64_t step) const {
   if (is_writing() || is_wanted_) return is_wanted_ && !is_writing();
   if (step <= written_step_) return false;
   if (checkpoints_.every_samples > 0 && step - written_step_ >= checkpoints_.every_samples)
@@ -91,11 +92,11 @@ bool Backup::is_due(std::uint64_t step) const {
          out_.now() - written_ >= std::max(checkpoints_.every, 20 * (write_took_ + took_));
 }
 
-void Backup::write_if_wanted() {
+void Snapshots::write_if_wanted() {
   if (is_wanted_ && replica_ && !is_writing()) write(Save::When::Running);
 }
 
-void Backup::write(Save::When when) {
+void Snapshots::write(Save::When when) {
   is_wanted_ = false;
   ++writing_;
   written_ = out_.now();
@@ -109,7 +110,7 @@ void Backup::write(Save::When when) {
   out_.emit(Save{when, to_checkpoint(*replica_, script_, seed_)});
 }
 
-void Backup::written(const Saved& saved) {
+void Snapshots::written(const Saved& saved) {
   if (writing_ > 0) --writing_;
   if (stats_.model.saved) return;
   write_took_ = out_.now() - written_;

@@ -1,4 +1,4 @@
-#include "paceline/runtime/desk.h"
+#include "paceline/runtime/request_handler.h"
 
 #include <filesystem>
 #include <fstream>
@@ -14,7 +14,7 @@
 
 // These tests use real gateways and the clients of control.h. The agent agrees to everything.
 namespace paceline::runtime {
-namespace desk_test {
+namespace request_handler_test {
 
 namespace agent = core::agent;
 using report::Json;
@@ -35,7 +35,7 @@ class TestHost {
 
   void open(const View& view) {
     const auto ask = [this, map = *view.map](agent::Request request,
-                                             const Desk::OnReply& on_reply) {
+                                             const RequestHandler::OnReply& on_reply) {
       auto next = std::make_shared<agent::ClusterMap>(map);
       if (const auto* admit = std::get_if<agent::Admit>(&request)) {
         next->hosts.push_back({.id = next->next_host++, .offer = admit->offer, .first_worker = 4});
@@ -46,20 +46,20 @@ class TestHost {
     };
     store::RunSpec config = store::script_defaults();
     config.model.script = "train.py";
-    desk.emplace(Desk::Options{.welcome = {"a-run", "the config", "a-job"},
-                               .config = config,
-                               .script_sha256 = "abc",
-                               .is_local = true,
-                               .status = port_->sockets() + "/status.json",
-                               .ask_agent = ask,
-                               .on_notice = [this](const std::string&) { ++notices; }},
-                 view);
+    handler.emplace(RequestHandler::Options{.welcome = {"a-run", "the config", "a-job"},
+                                            .config = config,
+                                            .script_sha256 = "abc",
+                                            .is_local = true,
+                                            .status = port_->sockets() + "/status.json",
+                                            .ask_agent = ask,
+                                            .on_notice = [this](const std::string&) { ++notices; }},
+                    view);
     port_->gateway().set_routes(view.routes());
     thread_ = std::jthread([this](const std::stop_token& stop) {
       while (!stop.stop_requested()) {
         os::wait_until_ready(std::array{port_->inbox().fd()}, {}, std::chrono::milliseconds(20));
         for (Inbox::Mail& mail : port_->inbox().take()) {
-          if (auto* question = std::get_if<Question>(&mail)) desk->take(std::move(*question));
+          if (auto* question = std::get_if<Question>(&mail)) handler->take(std::move(*question));
         }
       }
     });
@@ -71,15 +71,15 @@ class TestHost {
  public:
   std::atomic<int> asked = 0;
   std::atomic<int> notices = 0;
-  std::optional<Desk> desk;
+  std::optional<RequestHandler> handler;
 
  private:
   std::jthread thread_;
 };
 
-class DeskTest : public ::testing::Test {
+class RequestHandlerTest : public ::testing::Test {
  protected:
-  DeskTest() {
+  RequestHandlerTest() {
     agent::ClusterMap map = agent::first_map({}, leader_->offer(), kToken, owner_.fingerprint());
     map.hosts.push_back({.id = map.next_host++, .offer = follower_.offer(), .first_worker = 2});
     map_ = std::make_shared<const agent::ClusterMap>(map);
@@ -93,7 +93,7 @@ class DeskTest : public ::testing::Test {
   std::shared_ptr<const agent::ClusterMap> map_;
 };
 
-TEST_F(DeskTest, AHostJoinsThroughAFollowerAndTheLeaderTriesItsAddress) {
+TEST_F(RequestHandlerTest, AHostJoinsThroughAFollowerAndTheLeaderTriesItsAddress) {
   const auto admission =
       ask_to_join(follower_.invitation(), {.workers = 3, .script_sha256 = "abc"});
   ASSERT_TRUE(admission) << to_string(admission.error());
@@ -107,7 +107,7 @@ TEST_F(DeskTest, AHostJoinsThroughAFollowerAndTheLeaderTriesItsAddress) {
   EXPECT_EQ(admission->addresses.at(1), follower_.invitation().address);
 }
 
-TEST_F(DeskTest, AHostCannotClaimTheAddressOfAnotherOne) {
+TEST_F(RequestHandlerTest, AHostCannotClaimTheAddressOfAnotherOne) {
   const auto admission = ask_to_join(
       leader_->invitation(),
       {.workers = 1, .script_sha256 = "abc", .advertise = follower_.invitation().address});
@@ -116,7 +116,7 @@ TEST_F(DeskTest, AHostCannotClaimTheAddressOfAnotherOne) {
   EXPECT_THAT(admission->notice, HasSubstr("only computes"));
 }
 
-TEST_F(DeskTest, AHostThatDoesNotFitIsToldWhy) {
+TEST_F(RequestHandlerTest, AHostThatDoesNotFitIsToldWhy) {
   const auto why = [&](const Application& application) {
     const auto admission = ask_to_join(leader_->invitation(), application);
     return admission ? "" : to_string(admission.error());
@@ -131,7 +131,7 @@ TEST_F(DeskTest, AHostThatDoesNotFitIsToldWhy) {
   EXPECT_EQ(leader_->asked, 0);
 }
 
-TEST_F(DeskTest, OnlyTheOwnerReachesTheAgent) {
+TEST_F(RequestHandlerTest, OnlyTheOwnerReachesTheAgent) {
   const std::string address = leader_->invitation().address;
   for (const Request& request : std::vector<Request>{agent::StopRun{}, core::SaveNow{},
                                                      agent::Scale{2}, agent::Remove{"box"}}) {
@@ -145,16 +145,16 @@ TEST_F(DeskTest, OnlyTheOwnerReachesTheAgent) {
   EXPECT_EQ(ask_to_remove({address, owner_}, "box").value(), "new");
 }
 
-TEST_F(DeskTest, AFollowerGivesTheLeadersStatusOrElseItsOwn) {
-  leader_->desk->see(report::Frame{.status = {{"phase", "training"}, {"step", 7}}});
-  follower_.desk->see(report::Frame{.status = {{"phase", "training"}, {"step", 5}}});
+TEST_F(RequestHandlerTest, AFollowerGivesTheLeadersStatusOrElseItsOwn) {
+  leader_->handler->see(report::Frame{.status = {{"phase", "training"}, {"step", 7}}});
+  follower_.handler->see(report::Frame{.status = {{"phase", "training"}, {"step", 5}}});
   Json status = ask_for_status(follower_.invitation()).value();
   EXPECT_EQ(status["step"], 7);
   EXPECT_EQ(status["hosts"][0]["leader"], true);
   EXPECT_EQ(status.dump().find(kToken), std::string::npos);
   leader_.reset();
   EXPECT_EQ(ask_for_status(follower_.invitation()).value()["step"], 5);
-  follower_.desk->see(View{1, map_, std::nullopt});
+  follower_.handler->see(View{1, map_, std::nullopt});
   EXPECT_EQ(ask_for_status(follower_.invitation()).value()["phase"], "waiting");
 }
 
@@ -186,5 +186,5 @@ TEST(JoinTokenFile, OnlyItsOwnerReadsItAndOtherHostsGetTheOutsideAddress) {
   EXPECT_EQ(read_join_token(folder)->address, "10.0.0.1:7077");
 }
 
-}  // namespace desk_test
+}  // namespace request_handler_test
 }  // namespace paceline::runtime

@@ -21,9 +21,9 @@ namespace paceline::sync {
 //   when
 //       that is because a worker leaves.
 // Cost: O(log n) a push, O(n) a barrier.
-class Backup final : public PolicyBase {
+class BackupWorkers final : public PolicyBase {
  public:
-  explicit Backup(std::uint32_t spare) : spare_(spare) {}
+  explicit BackupWorkers(std::uint32_t spare) : spare_(spare) {}
   std::string spec() const override;
   bool drops_late_pushes() const override { return true; }
 

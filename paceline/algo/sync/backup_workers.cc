@@ -1,4 +1,4 @@
-#include "paceline/algo/sync/backup.h"
+#include "paceline/algo/sync/backup_workers.h"
 
 #include <utility>
 
@@ -6,14 +6,14 @@
 
 namespace paceline::sync {
 
-std::string Backup::spec() const { return cat("backup:", spare_); }
+std::string BackupWorkers::spec() const { return cat("backup:", spare_); }
 
-Decision Backup::joined(WorkerId worker, Time) {
+Decision BackupWorkers::joined(WorkerId worker, Time) {
   began_[worker] = superstep_;
   return {.release = {worker}, .reason = cat("worker ", worker, " joins superstep ", superstep_)};
 }
 
-Decision Backup::pushed(const PushId& push, Time) {
+Decision BackupWorkers::pushed(const PushId& push, Time) {
   const WorkerId worker = push.worker;
   if (began_[worker] < superstep_) {
     began_[worker] = superstep_;
@@ -26,13 +26,13 @@ Decision Backup::pushed(const PushId& push, Time) {
   return close_if_due(cat("worker ", worker, " waits at the barrier of superstep ", superstep_));
 }
 
-Decision Backup::left(WorkerId worker, Time) {
+Decision BackupWorkers::left(WorkerId worker, Time) {
   began_.erase(worker);
   waiting_.erase(worker);
   return close_if_due(cat("worker ", worker, " left"));
 }
 
-Decision Backup::close_if_due(std::string reason) {
+Decision BackupWorkers::close_if_due(std::string reason) {
   const bool is_due = !pushes_.empty() && waiting_.size() + spare_ >= began_.size();
   if (!is_due) return {.reason = std::move(reason)};
   Decision decision{.apply = {{{pushes_.begin(), pushes_.end()}}},

@@ -1,25 +1,25 @@
-#include "paceline/core/server/replica.h"
+#include "paceline/core/server/replicated_server.h"
 
 #include "paceline/core/testing.h"
 
-namespace paceline::core::replica_test {
+namespace paceline::core::replicated_server_test {
 
 using namespace testing;
 using ::testing::IsEmpty;
 using ::testing::SizeIs;
 
-// The test speaks for the replica, whose copy has taken ten seconds.
-class ReplicaTest : public ::testing::Test {
+// The test speaks for the backup, whose copy has taken ten seconds.
+class BackupTest : public ::testing::Test {
  protected:
-  ReplicaTest() {
+  BackupTest() {
     step(Started{});
     step(PeerUp{kCoordinator});
     const protocol::OptimizerConfig sgd{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8};
     step(from(kCoordinator, protocol::Configure{.count = 1, .optimizer_configs = {sgd}}));
     step(from(worker_node({0}), protocol::Initialise{}, payload_of({1})));
-    const protocol::Ping ping = sent<protocol::Ping>(step(PeerUp{replica_node(0)})).at(0);
+    const protocol::Ping ping = sent<protocol::Ping>(step(PeerUp{backup_node(0)})).at(0);
     wait(seconds(10));
-    copy_ = all_of<Replicated>(step(from(replica_node(0), protocol::Pong{ping.number}))).at(0).copy;
+    copy_ = all_of<Replicated>(step(from(backup_node(0), protocol::Pong{ping.number}))).at(0).copy;
   }
   Outputs step(const Input& input) { return server_.step(now_, input); }
   Outputs wait(Duration time) {
@@ -40,12 +40,12 @@ class ReplicaTest : public ::testing::Test {
   std::uint64_t copy_ = 0;
 };
 
-TEST_F(ReplicaTest, SaysNothingThatTheReplicaLacksUntilTheMapHasDroppedIt) {
+TEST_F(BackupTest, SaysNothingThatTheBackupLacksUntilTheMapHasDroppedIt) {
   EXPECT_THAT(sent<protocol::Parameters>(release()), IsEmpty());
-  const auto lost = all_of<Replicated>(step(PeerDown{replica_node(0)}));
+  const auto lost = all_of<Replicated>(step(PeerDown{backup_node(0)}));
   EXPECT_FALSE(lost.at(0).is_replicated);
   EXPECT_EQ(lost.at(0).copy, copy_);
-  EXPECT_THAT(step(PeerUp{replica_node(0)}), IsEmpty()) << "it may still replace this server";
+  EXPECT_THAT(step(PeerUp{backup_node(0)}), IsEmpty()) << "it may still replace this server";
   EXPECT_THAT(step(BackupDropped{copy_ + 1}), IsEmpty());
   const Outputs meanwhile = wait(seconds(5));
   EXPECT_EQ(all_of<Send>(meanwhile).size(), sent<protocol::Ping>(meanwhile).size());
@@ -54,7 +54,7 @@ TEST_F(ReplicaTest, SaysNothingThatTheReplicaLacksUntilTheMapHasDroppedIt) {
   EXPECT_THAT(sent<protocol::Copy>(outputs), SizeIs(1));
 }
 
-TEST_F(ReplicaTest, IsPatientWithASlowLinkButNotForEver) {
+TEST_F(BackupTest, IsPatientWithASlowLinkButNotForEver) {
   release();
   const Outputs outputs = wait(seconds(30));
   EXPECT_THAT(all_of<Replicated>(outputs), IsEmpty());
@@ -62,4 +62,4 @@ TEST_F(ReplicaTest, IsPatientWithASlowLinkButNotForEver) {
   EXPECT_THAT(all_of<Replicated>(wait(seconds(40))), SizeIs(1));
 }
 
-}  // namespace paceline::core::replica_test
+}  // namespace paceline::core::replicated_server_test

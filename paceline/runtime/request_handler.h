@@ -16,11 +16,11 @@
 
 namespace paceline::runtime {
 
-// A Desk answers the requests that reach a host's port. It works on a thread of its own, so no
-// caller can hold up the agent's heartbeats. Its functions never wait.
+// A RequestHandler answers the requests that reach a host's port. It works on a thread of its own,
+// so no caller can hold up the agent's heartbeats. Its functions never wait.
 //
 // Invariant: only a request that has come with the owner's key reaches the agent, except for Admit.
-class Desk {
+class RequestHandler {
  public:
   using OnReply = std::function<void(const core::agent::Reply&)>;
   struct Options {
@@ -30,14 +30,14 @@ class Desk {
     bool is_local = false;  // The host listens only on the loopback.
     std::filesystem::path history;
     std::filesystem::path status;  // The scripts of this host read the status from this file.
-    // The desk's threads call these two. Any thread may call the OnReply.
+    // The handler's threads call these two. Any thread may call the OnReply.
     std::function<void(core::agent::Request, OnReply)> ask_agent;
     std::function<void(const std::string&)> on_notice;
   };
-  Desk(Options options, View view);
-  ~Desk() { thread_.flush(std::chrono::seconds(2)); }  // The last replies still leave.
-  Desk(const Desk&) = delete;
-  Desk& operator=(const Desk&) = delete;
+  RequestHandler(Options options, View view);
+  ~RequestHandler() { thread_.flush(std::chrono::seconds(2)); }  // The last replies still leave.
+  RequestHandler(const RequestHandler&) = delete;
+  RequestHandler& operator=(const RequestHandler&) = delete;
 
   void take(Question question);
   void see(View view);

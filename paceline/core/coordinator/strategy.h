@@ -11,17 +11,19 @@
 namespace paceline::core {
 
 // How the run trains: its policy, its gradient code and its number of local steps. The options give
-// the first plan. The first worker or the calibration may replace it before training begins.
+// the first strategy. The first worker or the calibration may replace it before training begins.
 //
 // Invariants: (1) a run with a code has the policy bsp and no local steps; (2) once training has
 // begun, only the number of local steps changes, and it stays above 1.
-class Plan {
+class Strategy {
  public:
   // policy: not null. The code is made for the workers of the present machines.
-  Plan(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy);
+  Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy);
 
   sync::SyncPolicy& policy() const { return *policy_; }
-  const CodePlan* code() const { return group_ ? group_->plan().get() : nullptr; }  // null: none
+  const GradientCode* code() const {
+    return group_ ? group_->plan().get() : nullptr;
+  }  // null: none
   const std::optional<CodeGroup>& group() const { return group_; }
   bool is_spare(WorkerId worker) const { return group_ && !group_->has(worker); }
   std::uint64_t local_steps() const { return local_steps_; }  // 1: every gradient is pushed
@@ -33,8 +35,8 @@ class Plan {
   // The policy that a worker has asked for. Empty: the run uses the configured one.
   const std::string& requested_policy() const { return requested_policy_; }
 
-  // Takes the policy and the local steps that the run's first worker asks for. True: the plan has
-  // changed.
+  // Takes the policy and the local steps that the run's first worker asks for. True: the strategy
+  // has changed.
   Result<bool> follow(const protocol::Join& join);
   // The servers of an earlier coordinator have trained with so many local steps. With 0 they have
   // not trained, so the run may still have to calibrate.

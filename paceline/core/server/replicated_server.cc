@@ -1,4 +1,4 @@
-#include "paceline/core/server/replica.h"
+#include "paceline/core/server/replicated_server.h"
 
 #include <algorithm>
 #include <optional>
@@ -7,14 +7,14 @@
 namespace paceline::core {
 namespace {
 
-// The replica's link also carries the pushes of many workers, so it may be much slower than during
+// The backup's link also carries the pushes of many workers, so it may be much slower than during
 // the copy.
 constexpr int kPatienceOverCopy = 8;
 constexpr Duration kMaxPatience = std::chrono::seconds(60);
 constexpr Duration kShowLifeAfter = std::chrono::seconds(1);
 constexpr std::size_t kMaxWaitingAnswers = 1U << 16U;  // Peers ask again for those beyond.
 
-// Returns the only node that may send this message, or nothing if the replica does not need it.
+// Returns the only node that may send this message, or nothing if the backup does not need it.
 std::optional<NodeId> origin_of(const protocol::Message& message) {
   if (const auto* push = std::get_if<protocol::Push>(&message))
     return worker_node(push->push.worker);
@@ -29,7 +29,7 @@ std::optional<NodeId> origin_of(const protocol::Message& message) {
 
 ReplicatedServer::ReplicatedServer(ServerOptions options, BufferPool& pool, std::string follows)
     : self_(server_node(options.index)),
-      replica_(replica_node(options.index)),
+      backup_(backup_node(options.index)),
       server_(std::move(options), pool),
       leader_(std::move(follows)) {}
 
@@ -50,29 +50,29 @@ void ReplicatedServer::step(Time now, const Input& input, Outputs& outputs) {
 // ---- the server ----
 
 void ReplicatedServer::lead(Time now, const Input& input, Outputs& outputs) {
-  if (!attend_to_replica(now, input, outputs)) serve(now, input, outputs);
-  if (std::holds_alternative<TimerFired>(input)) look_at_the_replica(now, outputs);
+  if (!attend_to_backup(now, input, outputs)) serve(now, input, outputs);
+  if (std::holds_alternative<TimerFired>(input)) look_at_the_backup(now, outputs);
   if (is_linked_ && copied_ == 0 && dropping_ == 0 && server_.can_be_copied()) copy(now, outputs);
 }
 
 // Returns false if the input is for the Server.
-bool ReplicatedServer::attend_to_replica(Time now, const Input& input, Outputs& outputs) {
-  if (const auto* up = std::get_if<PeerUp>(&input); up != nullptr && up->node == replica_) {
-    lose_replica(outputs);  // An earlier replica may still count.
+bool ReplicatedServer::attend_to_backup(Time now, const Input& input, Outputs& outputs) {
+  if (const auto* up = std::get_if<PeerUp>(&input); up != nullptr && up->node == backup_) {
+    lose_backup(outputs);  // An earlier backup may still count.
     is_linked_ = true;
-  } else if (const auto* down = std::get_if<PeerDown>(&input); down && down->node == replica_) {
-    lose_replica(outputs);
+  } else if (const auto* down = std::get_if<PeerDown>(&input); down && down->node == backup_) {
+    lose_backup(outputs);
   } else if (const auto* dropped = std::get_if<BackupDropped>(&input)) {
     if (is_replicated_ && dropped->copy == copied_) {
-      lose_replica(outputs);
-      outputs.emplace_back(Disconnect{replica_});
+      lose_backup(outputs);
+      outputs.emplace_back(Disconnect{backup_});
     }
     if (dropping_ == 0 || dropped->copy != dropping_) return true;
     dropping_ = 0;
     release(outputs);
   } else if (const auto* received = std::get_if<Received>(&input)) {
-    if (received->from == self_) return true;  // Only a replica takes a Copy.
-    if (received->from != replica_) return false;
+    if (received->from == self_) return true;  // Only a backup takes a Copy.
+    if (received->from != backup_) return false;
     const auto* pong = std::get_if<protocol::Pong>(&received->message);
     if (pong != nullptr && is_linked_) answered(now, pong->number, outputs);
   } else {
@@ -101,28 +101,28 @@ void ReplicatedServer::serve(Time now, const Input& input, Outputs& outputs) {
 
 void ReplicatedServer::copy(Time now, Outputs& outputs) {
   auto [copy, payload] = server_.copy();
-  outputs.emplace_back(Send{replica_, std::move(copy), std::move(payload)});
+  outputs.emplace_back(Send{backup_, std::move(copy), std::move(payload)});
   for (const auto& [push, gradient] : server_.held_pushes()) {
-    outputs.emplace_back(Send{replica_, push, gradient});
+    outputs.emplace_back(Send{backup_, push, gradient});
   }
   ask(outputs);
   copied_ = asked_;
   heard_ = now;
 }
 
-// Returns true if the replica gets the input too. Other inputs do not change the shard.
+// Returns true if the backup gets the input too. Other inputs do not change the shard.
 bool ReplicatedServer::relay(const Input& input, Outputs& outputs) {
   const auto* received = std::get_if<Received>(&input);
   if (received == nullptr || copied_ == 0 || server_.ignores(*received)) return false;
   const std::optional<NodeId> origin = origin_of(received->message);
   if (origin != received->from) return false;
-  outputs.emplace_back(Send{replica_, received->message, received->payload});
+  outputs.emplace_back(Send{backup_, received->message, received->payload});
   return true;
 }
 
-// A link keeps its order: once this is answered, the replica has all that came before.
+// A link keeps its order: once this is answered, the backup has all that came before.
 void ReplicatedServer::ask(Outputs& outputs) {
-  outputs.emplace_back(Send{replica_, protocol::Ping{++asked_}, nullptr});
+  outputs.emplace_back(Send{backup_, protocol::Ping{++asked_}, nullptr});
 }
 
 void ReplicatedServer::answered(Time now, std::uint64_t number, Outputs& outputs) {
@@ -146,7 +146,7 @@ void ReplicatedServer::release(Outputs& outputs) {
   }
 }
 
-void ReplicatedServer::lose_replica(Outputs& outputs) {
+void ReplicatedServer::lose_backup(Outputs& outputs) {
   if (std::exchange(is_replicated_, false)) {
     dropping_ = copied_;
     outputs.emplace_back(Replicated{false, copied_});
@@ -157,7 +157,7 @@ void ReplicatedServer::lose_replica(Outputs& outputs) {
   release(outputs);
 }
 
-void ReplicatedServer::look_at_the_replica(Time now, Outputs& outputs) {
+void ReplicatedServer::look_at_the_backup(Time now, Outputs& outputs) {
   const bool was_frozen = now - std::exchange(looked_, now) > kFrozen;
   if (waiting_.empty()) return;
   if (was_frozen) heard_ = now;
@@ -166,12 +166,12 @@ void ReplicatedServer::look_at_the_replica(Time now, Outputs& outputs) {
     outputs.emplace_back(Send{kCoordinator, protocol::Ping{}, nullptr});
   }
   if (copied_ == 0 || now - std::max(heard_, waiting_.front().since) <= patience_) return;
-  outputs.emplace_back(Log{Level::Warning, "its replica does not answer; going on without it"});
-  lose_replica(outputs);
-  outputs.emplace_back(Disconnect{replica_});
+  outputs.emplace_back(Log{Level::Warning, "its backup does not answer; going on without it"});
+  lose_backup(outputs);
+  outputs.emplace_back(Disconnect{backup_});
 }
 
-// ---- the replica ----
+// ---- the backup ----
 
 void ReplicatedServer::follow(Time now, const Input& input, Outputs& outputs) {
   if (std::holds_alternative<Started>(input)) {

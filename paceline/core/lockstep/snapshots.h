@@ -13,10 +13,10 @@ namespace paceline::core::lockstep {
 // checkpoint. A large copy lies in a file (BufferPool::draft).
 //
 // Invariant: the copy is never replaced by one that has seen less training, unless it is wrong.
-class Backup {
+class Snapshots {
  public:
-  Backup(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
-         std::optional<Replica> first, Outbox& out, RunStats& stats, BufferPool& pool);
+  Snapshots(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
+            std::optional<Replica> first, Outbox& out, RunStats& stats, BufferPool& pool);
 
   const std::optional<Replica>& replica() const { return replica_; }
   // The copy has seen at least as much training.

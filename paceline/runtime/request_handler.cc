@@ -1,4 +1,4 @@
-#include "paceline/runtime/desk.h"
+#include "paceline/runtime/request_handler.h"
 
 #include <algorithm>
 #include <chrono>
@@ -36,7 +36,7 @@ Result<std::string> draw_token() {
       [&] { return protocol::secret_hex(random).substr(0, kDigits); });
 }
 
-Desk::Desk(Options options, View view)
+RequestHandler::RequestHandler(Options options, View view)
     : options_(std::move(options)), view_(std::move(view)), frames_(draw_process_id()) {
   // A request may come before the first frame.
   report::Observer idle({.config = options_.config, .run = options_.welcome.run});
@@ -44,7 +44,7 @@ Desk::Desk(Options options, View view)
   write_status();
 }
 
-void Desk::take(Question question) {
+void RequestHandler::take(Question question) {
   if (waiting_ >= kMaxWaiting) return say_busy(question);
   ++waiting_;
   thread_.submit([this, question = std::move(question)] {
@@ -53,14 +53,14 @@ void Desk::take(Question question) {
   });
 }
 
-void Desk::see(View view) {
+void RequestHandler::see(View view) {
   thread_.submit([this, view = std::move(view)] {
     view_ = view;
     write_status();
   });
 }
 
-void Desk::see(report::Frame frame) {
+void RequestHandler::see(report::Frame frame) {
   thread_.submit([this, frame = std::move(frame)]() mutable {
     status_ = frame.status;
     frame.status = view_.complete(status_);  // A watcher learns whom to ask if this host is lost.
@@ -69,16 +69,16 @@ void Desk::see(report::Frame frame) {
   });
 }
 
-void Desk::see(std::shared_ptr<const core::RunStats> stats) {
+void RequestHandler::see(std::shared_ptr<const core::RunStats> stats) {
   thread_.submit([this, stats = std::move(stats)] { stats_ = stats; });
 }
 
-void Desk::write_status() const {
+void RequestHandler::write_status() const {
   if (!options_.config.is_script()) return;
   (void)store::write_file(options_.status, answer_text(view_.complete(status_)));
 }
 
-void Desk::answer(const Question& question) {
+void RequestHandler::answer(const Question& question) {
   const agent::Host* const host = view_.map->find(question.caller.host);
   if (question.caller.kind == net::Caller::Kind::Host &&
       (host == nullptr || host->presence == agent::Presence::Expelled)) {
@@ -91,7 +91,7 @@ void Desk::answer(const Question& question) {
 
 // ---- what everybody may ask ----
 
-void Desk::answer(const Question& question, const AskHello& hello) {
+void RequestHandler::answer(const Question& question, const AskHello& hello) {
   question.answer(answer_text({{"host", view_.self},
                                {"is_local", options_.is_local},
                                {"link_timeout", options_.config.cluster.lost_after},
@@ -101,7 +101,7 @@ void Desk::answer(const Question& question, const AskHello& hello) {
                       .append(hello.answer_padding, ' '));
 }
 
-void Desk::answer(const Question& question, const AskStatus&) {
+void RequestHandler::answer(const Question& question, const AskStatus&) {
   Json status = view_.complete(status_);
   if (!view_.leader || view_.leads() || view_.map->ended) return reply(question, status);
   Json answer = redirect(*view_.leader, question.caller);
@@ -110,12 +110,12 @@ void Desk::answer(const Question& question, const AskStatus&) {
 }
 
 // This host's monitor has written the file as JSON.
-void Desk::answer(const Question& question, const AskHistory&) {
+void RequestHandler::answer(const Question& question, const AskHistory&) {
   if (!sends_elsewhere(question))
     question.answer(store::read_file(options_.history).value_or("{}"));
 }
 
-void Desk::answer(const Question& question, const AskFrames& frames) {
+void RequestHandler::answer(const Question& question, const AskFrames& frames) {
   if (sends_elsewhere(question)) return;
   Json answer = frames_.answer(frames.question, std::chrono::steady_clock::now());
   if (frames.with_stats && stats_ && question.caller.kind == net::Caller::Kind::Host) {
@@ -125,7 +125,7 @@ void Desk::answer(const Question& question, const AskFrames& frames) {
 }
 
 // Answers the question and returns true, unless this host leads or has led the run to its end.
-bool Desk::sends_elsewhere(const Question& question) {
+bool RequestHandler::sends_elsewhere(const Question& question) {
   const std::optional<HostId> leader = view_.map->ended ? view_.map->leader : view_.leader;
   if (leader == view_.self) return false;
   reply(question, leader ? redirect(*leader, question.caller)
@@ -135,7 +135,7 @@ bool Desk::sends_elsewhere(const Question& question) {
 }
 
 // The end of a tunnel serves only callers on this machine.
-Json Desk::redirect(HostId leader, const net::Caller& caller) const {
+Json RequestHandler::redirect(HostId leader, const net::Caller& caller) const {
   const agent::Host* const host = view_.map->find(leader);
   std::string address = view_.address_of(leader);
   if (host != nullptr && is_loopback(ip_of(address)) && !is_loopback(caller.address)) {
@@ -147,7 +147,7 @@ Json Desk::redirect(HostId leader, const net::Caller& caller) const {
 
 // ---- joining ----
 
-Status Desk::check(const AskJoin& join) const {
+Status RequestHandler::check(const AskJoin& join) const {
   const store::RunSpec& config = options_.config;
   if (join.protocol != protocol::kProtocolVersion) {
     return fail(Code::InvalidArgument,
@@ -175,14 +175,15 @@ Status Desk::check(const AskJoin& join) const {
 
 // A caller on the loopback is on this machine, so others reach it where they reach this host. If it
 // has come through a tunnel instead, the probe fails.
-std::string Desk::address_to_try(const std::string& offered, const net::Caller& caller) const {
+std::string RequestHandler::address_to_try(const std::string& offered,
+                                           const net::Caller& caller) const {
   if (!offered.starts_with(':')) return offered;
   const std::string here = ip_of(view_.address_of(view_.self));
   return tcp_address(is_loopback(caller.address) && !here.empty() ? here : caller.address,
                      port_of(cat("caller", offered)));
 }
 
-void Desk::answer(const Question& question, AskJoin join) {
+void RequestHandler::answer(const Question& question, AskJoin join) {
   if (const Status fits = check(join); !fits) {
     options_.on_notice(
         cat(join.offer.name, " (", question.caller.address, ") may not join: ", fits.error().what));
@@ -216,7 +217,7 @@ void Desk::answer(const Question& question, AskJoin join) {
 
 // ---- what the agent decides ----
 
-void Desk::answer(const Question& question, agent::Request request) {
+void RequestHandler::answer(const Question& question, agent::Request request) {
   if (question.caller.kind != net::Caller::Kind::Owner) {
     return reply(
         question,
@@ -229,9 +230,9 @@ void Desk::answer(const Question& question, agent::Request request) {
 }
 
 // The probes call this too, so it reads no member that changes.
-void Desk::pass_on(const Question& question, agent::Request request,
-                   std::function<Json(const agent::Reply&)> on_success) {
-  const auto on_desk = [this, question, on_success](const agent::Reply& said) {
+void RequestHandler::pass_on(const Question& question, agent::Request request,
+                             std::function<Json(const agent::Reply&)> on_success) {
+  const auto on_handler = [this, question, on_success](const agent::Reply& said) {
     if (said.error) return reply(question, refusal(*said.error));
     if (said.redirect.empty()) return reply(question, on_success(said));
     const auto& hosts = view_.map->hosts;
@@ -241,8 +242,8 @@ void Desk::pass_on(const Question& question, agent::Request request,
     reply(question, leader == hosts.rend() ? Json{{"redirect", said.redirect}}
                                            : redirect(leader->id, question.caller));
   };
-  options_.ask_agent(std::move(request), [this, on_desk](const agent::Reply& said) {
-    thread_.submit([on_desk, said] { on_desk(said); });
+  options_.ask_agent(std::move(request), [this, on_handler](const agent::Reply& said) {
+    thread_.submit([on_handler, said] { on_handler(said); });
   });
 }
 
