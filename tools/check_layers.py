@@ -12,23 +12,25 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 
 ALGO = {"algo/sync", "algo/optim", "algo/compression"}
 PURE = ALGO | {"base", "protocol", "core"}
-LIVE = PURE | {"core/agent", "os", "net", "store", "report", "runtime"}
-CODES = {"algo/coding", "core/push/coded"}  # The roles see them only through core/push/codes.h.
+LIVE = PURE | {"core/ps", "core/agent", "os", "net", "store", "report", "runtime"}
+CODES = {"algo/coding", "core/ps/push/coded"}  # The roles see them only through core/ps/push/codes.h.
 MAY_INCLUDE = {
     "base": set(),
     **{folder: {"base"} for folder in ALGO | {"algo/coding", "protocol"}},
     "core": PURE,
-    "core/push/coded": PURE | CODES,
-    "core/lockstep": PURE | CODES,
+    # Neither engine includes the other.
+    "core/ps": PURE,
+    "core/ps/push/coded": PURE | CODES | {"core/ps"},
+    "core/lockstep": PURE | {"algo/coding"},
     "core/agent": PURE,
-    "sim": PURE | CODES | {"core/lockstep", "core/agent"},
+    "sim": PURE | CODES | {"core/ps", "core/lockstep", "core/agent"},
     "os": {"base"},
     "net": {"base", "protocol", "os"},
-    "store": PURE | {"os", "net", "core/agent"},
+    "store": PURE | {"os", "net", "core/ps", "core/agent"},
     "report": PURE | {"os", "store", "core/lockstep"},
     "page": PURE | {"report"},
     "monitor": LIVE | {"page"},
-    "runtime": LIVE | {"core/push/coded", "core/lockstep"},
+    "runtime": LIVE | {"core/ps/push/coded", "core/lockstep"},
     "trainers": LIVE | {"core/lockstep"},
     "cli": LIVE | {"page", "monitor", "trainers", "core/lockstep"} | CODES,
     "lab": LIVE | {"page", "trainers", "cli", "sim"} | CODES,

@@ -179,4 +179,6 @@ std::string to_string(const Error& error) {
   return out;
 }
 
+std::string seconds_text(Duration duration) { return cat(fixed(to_seconds(duration), 0), " s"); }
+
 }  // namespace paceline

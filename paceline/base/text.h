@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "paceline/base/ids.h"
+#include "paceline/base/time.h"
 
 // These helpers use no formatting library. LibTorch brings its own fmt, so a file that includes
 // LibTorch must not see Debian's.
@@ -67,5 +68,7 @@ std::optional<double> parse_double(std::string_view text);
 // Returns the candidate with the least edit distance, for "did you mean". It returns an empty text
 // if the distance is above a third of the length.
 std::string nearest(std::string_view word, std::span<const std::string> candidates);
+
+std::string seconds_text(Duration duration);  // "15 s"
 
 }  // namespace paceline

@@ -11,7 +11,7 @@
 #include "paceline/cli/load_config.h"
 #include "paceline/cli/output.h"
 #include "paceline/core/memory_need.h"
-#include "paceline/core/push/coded/library.h"
+#include "paceline/core/ps/push/coded/library.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/trainers/catalog/catalog.h"
@@ -33,7 +33,7 @@ struct Preview {
   std::uint64_t worker_bytes = 0;  // Each worker needs this much beside LibTorch and one batch.
   const train::DataSource* data = nullptr;  // This is null for a user's own program.
   const sync::PolicyEntry* policy = nullptr;
-  std::unique_ptr<core::GradientCode> code;  // This is null without a code.
+  std::unique_ptr<core::ps::GradientCode> code;  // This is null without a code.
 };
 
 // A C++ worker has its own weights and gradients, and keeps the training set as bytes.
@@ -59,7 +59,7 @@ Preview make_preview(const store::RunSpec& config) {
     if (policy.name == name) preview.policy = &policy;
   }
   if (config.code.scheme != "none") {  // load_config() has checked that the code exists.
-    preview.code = std::move(*core::coded::library().preview(
+    preview.code = std::move(*core::ps::coded::library().preview(
         {config.code.scheme, config.cluster.workers, config.run.seed}));
   }
   if (!config.model.program.empty()) return preview;
@@ -138,7 +138,7 @@ Json data_json(const store::RunSpec& config, const train::DataSource* data) {
           {"files", std::move(files)}};
 }
 
-Json code_json(const core::GradientCode* code) {
+Json code_json(const core::ps::GradientCode* code) {
   if (code == nullptr) return nullptr;
   return {{"spec", code->spec()},
           {"partitions", code->partitions()},

@@ -14,7 +14,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/output.h"
-#include "paceline/core/decision_json.h"
+#include "paceline/core/ps/decision_json.h"
 #include "paceline/page/page.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/report.h"
@@ -104,7 +104,7 @@ Json decisions_of(const store::RunFolder& run) {
   std::map<std::string, std::uint64_t> reasons;
   std::ifstream file(run.decisions());
   for (std::string line; std::getline(file, line);) {
-    const auto parsed = core::parse_decision(line);
+    const auto parsed = core::ps::parse_decision(line);
     if (!parsed) {
       ++unreadable;
       continue;

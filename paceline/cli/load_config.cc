@@ -7,7 +7,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/coded.h"
-#include "paceline/core/push/coded/library.h"
+#include "paceline/core/ps/push/coded/library.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/catalog.h"
@@ -30,11 +30,11 @@ Status check_own_program(const store::RunSpec& config) {
 }
 
 // A run that may grow only needs a code that exists for some number of workers.
-Result<std::unique_ptr<core::GradientCode>> plan_code(const store::RunSpec& config,
-                                                      Workers workers) {
+Result<std::unique_ptr<core::ps::GradientCode>> plan_code(const store::RunSpec& config,
+                                                          Workers workers) {
   constexpr std::uint32_t kMostNewcomers = 64;
   const auto plan_with = [&](std::uint32_t more) {
-    return core::coded::library().plan(
+    return core::ps::coded::library().plan(
         {config.code.scheme, config.cluster.workers + more, config.run.seed});
   };
   auto plan = plan_with(0);

@@ -5,8 +5,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
-#include "paceline/core/coordinator/failure_detector.h"
-#include "paceline/core/coordinator/failure_log.h"
+#include "paceline/core/failures.h"
 
 namespace paceline::core {
 namespace {

@@ -23,7 +23,9 @@
 // The driver carries out the outputs in their order.
 namespace paceline::core {
 
-class PushMaker;  // push/push.h
+namespace ps {
+class PushMaker;  // ps/push/push.h
+}
 
 // ---- inputs ----
 
@@ -194,7 +196,7 @@ struct Compute {
   std::vector<Payload> parameters;  // [shards] If empty, the last local step goes on.
   bool rebases = false;             // The changes since the last push stay on top of `parameters`.
   std::vector<protocol::Parameters> heads;  // These messages brought `parameters`.
-  std::shared_ptr<PushMaker> maker;
+  std::shared_ptr<ps::PushMaker> maker;
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
 // maker->more(). The answer is MoreComputed. A worker never asks while a gradient is being
@@ -202,18 +204,18 @@ struct Compute {
 struct ComputeMore {
   std::uint32_t server = 0;
   protocol::Extend question;
-  std::shared_ptr<PushMaker> maker;
+  std::shared_ptr<ps::PushMaker> maker;
 };
 // A worker with local steps asks the compute thread for its optimizer's state. The answer is
 // OptimizerRead. A worker never asks while a gradient is being computed.
 struct ReadOptimizer {
   std::uint64_t number = 0;
-  std::shared_ptr<PushMaker> maker;
+  std::shared_ptr<ps::PushMaker> maker;
 };
 // A worker loads this state into its optimizer, before its first Compute. Null resets it.
 struct WriteOptimizer {
   Payload state;
-  std::shared_ptr<PushMaker> maker;
+  std::shared_ptr<ps::PushMaker> maker;
 };
 // A worker stops this step between two layers, because nobody wants its push any more.
 // GradientComputed still comes.

@@ -5,9 +5,10 @@
 #include <optional>
 #include <set>
 
-#include "paceline/core/coordinator/options.h"
 #include "paceline/core/machines.h"
+#include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
+#include "paceline/core/run_stats.h"
 
 namespace paceline::core {
 

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <map>
 #include <optional>
@@ -206,5 +207,10 @@ struct RunStats {
 // Returns the least v such that at least `share` of the pushes have a staleness of at most v.
 // Returns 0 if there are no pushes.
 std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, double share);
+
+// A duration that a peer has reported. The limit of 13 days keeps all sums within range.
+inline Duration duration_of(std::uint64_t nanoseconds) {
+  return Duration{std::min(nanoseconds, std::uint64_t{1} << 50U)};
+}
 
 }  // namespace paceline::core

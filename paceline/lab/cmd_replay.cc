@@ -7,8 +7,8 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/output.h"
-#include "paceline/core/coordinator/coordinator.h"
-#include "paceline/core/push/coded/coded_bsp.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
+#include "paceline/core/ps/push/coded/coded_bsp.h"
 #include "paceline/lab/commands.h"
 #include "paceline/lab/replay.h"
 #include "paceline/report/summary.h"
@@ -30,7 +30,7 @@ Result<Json> replayed(const ReplayArgs& args) {
     return fail(Code::NotFound, "there is no such file", "was the run's folder copied whole?",
                 folder->decisions().string());
   }
-  const core::CoordinatorOptions options = store::coordinator_options(*config);
+  const core::ps::CoordinatorOptions options = store::coordinator_options(*config);
   std::uint64_t local_steps = options.local_steps;
   std::string spec = config->sync.policy;
   // The run may have chosen its local steps, and its script may have chosen the policy.
@@ -46,8 +46,8 @@ Result<Json> replayed(const ReplayArgs& args) {
   } else if (local_steps == 0) {
     return fail(summary.error());
   }
-  const auto policy =
-      core::coded::make_run_policy(spec, options.code, options.workers, options.seed, local_steps);
+  const auto policy = core::ps::coded::make_run_policy(spec, options.code, options.workers,
+                                                       options.seed, local_steps);
   if (!policy) return fail(policy.error());
   const auto result = replay(file, **policy, folder->decisions().string());
   if (!result) return fail(result.error());

@@ -10,7 +10,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/core/push/coded/library.h"
+#include "paceline/core/ps/push/coded/library.h"
 #include "paceline/lab/sim_observer.h"
 #include "paceline/sim/simulate.h"
 
@@ -138,7 +138,7 @@ class Job {
       const Candidate& candidate = experiment_.candidates[candidate_];
       if (!candidate.make && is_code(candidate.policy)) {
         const auto workers = static_cast<std::uint32_t>(experiment_.cluster.workers.size());
-        const auto plan = core::coded::library().plan({candidate.policy, workers, seed_});
+        const auto plan = core::ps::coded::library().plan({candidate.policy, workers, seed_});
         if (!plan) return fail(plan.error());
         if (auto ok = (*plan)->check(sources.gradients->tensors()); !ok) return fail(ok.error());
       }
@@ -180,7 +180,7 @@ class Job {
     scenario.policy = coded ? "bsp" : candidate.policy;
     if (experiment_.seconds) scenario.stop_at = from_seconds(*experiment_.seconds);
     known_until_ = put(experiment_.cluster, scenario);
-    core::CoordinatorOptions& run = scenario.run;
+    core::ps::CoordinatorOptions& run = scenario.run;
     std::uint32_t components = 1;
     if (experiment_.training) {
       const std::uint32_t workers = run.workers;
@@ -300,7 +300,7 @@ class Job {
         where);
   }
 
-  Outcome outcome_of(const sim::SimResult& result, const core::CoordinatorOptions& run) const {
+  Outcome outcome_of(const sim::SimResult& result, const core::ps::CoordinatorOptions& run) const {
     const core::RunStats& stats = result.stats;
     Outcome outcome{.seed = seed_,
                     .seconds = to_seconds(stats.last_applied - stats.started),

@@ -13,9 +13,9 @@
 #include "paceline/algo/sync/policy.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/result.h"
-#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/gradient_source.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/core/worker/gradient_source.h"
 #include "paceline/lab/cluster_spec.h"
 #include "paceline/report/json_field.h"
 
@@ -96,7 +96,7 @@ using core::Sources;
 // With Training, the simulated workers compute real gradients.
 struct Training {
   // The experiment replaces the workers, the servers and the seed of these options.
-  core::CoordinatorOptions run;
+  core::ps::CoordinatorOptions run;
   std::uint64_t dataset_size = 0;
   core::SourcesFactory make;  // Each simulating thread calls it once.
   // The model stands in for a larger one, so ClusterSpec::parameters decides how many bytes travel.

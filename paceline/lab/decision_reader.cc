@@ -6,11 +6,11 @@
 
 namespace paceline::lab {
 
-Result<std::optional<core::DecisionLine>> DecisionReader::next() {
+Result<std::optional<core::ps::DecisionLine>> DecisionReader::next() {
   while (std::getline(file_, text_)) {
     ++number_;
     if (trim(text_).empty()) continue;
-    auto line = core::parse_decision(text_);
+    auto line = core::ps::parse_decision(text_);
     if (line) return std::move(*line);
     Error error = std::move(line.error());
     error.where = place();

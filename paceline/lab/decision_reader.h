@@ -7,7 +7,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/base/text.h"
-#include "paceline/core/decision_json.h"
+#include "paceline/core/ps/decision_json.h"
 
 namespace paceline::lab {
 
@@ -18,7 +18,7 @@ class DecisionReader {
   DecisionReader(std::istream& file, std::string where) : file_(file), where_(std::move(where)) {}
 
   // Returns the next line, or null at the end. An error names the line's number.
-  Result<std::optional<core::DecisionLine>> next();
+  Result<std::optional<core::ps::DecisionLine>> next();
 
   // These describe the last line that was read.
   const std::string& text() const { return text_; }

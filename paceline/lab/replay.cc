@@ -22,7 +22,7 @@ Result<Replayed> replay(std::istream& decisions, sync::SyncPolicy& policy,
     if (!next) return fail(next.error());
     if (!*next) return replayed;
     ++replayed.decisions;
-    core::DecisionLine line = **next;
+    core::ps::DecisionLine line = **next;
     line.decision = policy.step(line.event);
     version += line.decision.apply.size();
     line.version = version;

@@ -30,7 +30,7 @@ struct Recorded {
 
 class Recording {
  public:
-  Status add(const core::DecisionLine& line);
+  Status add(const core::ps::DecisionLine& line);
   Result<ClusterSpec> cluster(const std::string& where) &&;
 
  private:
@@ -44,7 +44,7 @@ class Recording {
   Time last_{};
 };
 
-Status Recording::add(const core::DecisionLine& line) {
+Status Recording::add(const core::ps::DecisionLine& line) {
   const sync::Event& event = line.event;
   if (event.now < last_)
     return fail(Code::Corruption, "time goes back here", "were two files put together?");

@@ -6,8 +6,8 @@
 #include <optional>
 #include <vector>
 
-#include "paceline/core/coordinator/coordinator.h"
 #include "paceline/core/lockstep/coordinator.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/runtime/job.h"
 
 namespace paceline::runtime {
@@ -22,7 +22,7 @@ class BackendSwitch {
   struct Options {
     std::optional<Backend> backend;  // If this is null, a worker decides (may_decide).
     core::lockstep::Options lockstep;
-    core::CoordinatorOptions with_policy;
+    core::ps::CoordinatorOptions with_policy;
     std::unique_ptr<sync::SyncPolicy> policy;
   };
   BackendSwitch(Options options, BufferPool& pool);
@@ -41,10 +41,10 @@ class BackendSwitch {
   std::optional<Backend> backend_;
   std::uint64_t budget_;                                 // batches, or 0
   std::optional<core::lockstep::Coordinator> lockstep_;  // Exactly one of these two exists.
-  std::optional<core::Coordinator> policy_;
+  std::optional<core::ps::Coordinator> policy_;
 
   // The switch keeps these only until the back end is known.
-  core::CoordinatorOptions policy_options_;
+  core::ps::CoordinatorOptions policy_options_;
   std::unique_ptr<sync::SyncPolicy> sync_policy_;
   // Each linked worker has its Join or Enroll here, once it has sent one.
   std::map<NodeId, std::optional<core::Input>> linked_;

@@ -5,7 +5,7 @@
 #include <new>
 #include <utility>
 
-#include "paceline/core/push/push.h"
+#include "paceline/core/ps/push/push.h"
 
 namespace paceline::runtime {
 namespace {
@@ -153,12 +153,12 @@ void Driver::carry_out(core::Compute&& compute) {
   computing_ = compute.step;
   cancelled_ = std::make_shared<std::atomic<bool>>(false);
   compute_->submit([this, job = std::move(compute), cancelled = cancelled_] {
-    post(core::carry_out(job, *effects_.trainer, *cancelled));
+    post(core::ps::carry_out(job, *effects_.trainer, *cancelled));
   });
 }
 
 void Driver::carry_out(core::ComputeMore&& more) {
-  compute_->submit([this, job = std::move(more)] { post(core::carry_out(job)); });
+  compute_->submit([this, job = std::move(more)] { post(core::ps::carry_out(job)); });
 }
 
 void Driver::carry_out(core::Cancel&& cancel) {
@@ -204,11 +204,11 @@ void Driver::carry_out(core::Record&& record) {
 
 void Driver::carry_out(core::ReadOptimizer&& read) {
   compute_->submit(
-      [this, job = std::move(read)] { post(core::carry_out(job, *effects_.trainer)); });
+      [this, job = std::move(read)] { post(core::ps::carry_out(job, *effects_.trainer)); });
 }
 
 void Driver::carry_out(core::WriteOptimizer&& write) {
-  compute_->submit([this, job = std::move(write)] { core::carry_out(job, *effects_.trainer); });
+  compute_->submit([this, job = std::move(write)] { core::ps::carry_out(job, *effects_.trainer); });
 }
 
 // Another thread writes the checkpoint, so that the run does not wait for a large model.

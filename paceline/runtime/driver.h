@@ -10,9 +10,9 @@
 #include <vector>
 
 #include "paceline/base/result.h"
+#include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
-#include "paceline/core/push/trainer.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/ps/push/trainer.h"
 #include "paceline/net/event_loop.h"
 #include "paceline/net/transport.h"
 #include "paceline/runtime/compute.h"
@@ -23,7 +23,7 @@ namespace paceline::runtime {
 // A role's outputs act on these objects, and on its links. Members that a role does not use are
 // null.
 struct Effects {
-  core::Trainer* trainer = nullptr;        // Workers use it.
+  core::ps::Trainer* trainer = nullptr;    // Workers use it.
   Payload optimizer;                       // This holds a worker's OptimizerStart::vectors.
   core::Evaluation* evaluation = nullptr;  // The evaluator uses it.
   Recorder* recorder = nullptr;            // The coordinator uses it.

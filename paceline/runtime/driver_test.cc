@@ -20,13 +20,13 @@
 #include "paceline/base/mutex.h"
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/coordinator.h"
-#include "paceline/core/decision_json.h"
-#include "paceline/core/push/model_trainer.h"
-#include "paceline/core/push/sample_order.h"
-#include "paceline/core/server/server.h"
-#include "paceline/core/worker/evaluator.h"
-#include "paceline/core/worker/worker.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
+#include "paceline/core/ps/decision_json.h"
+#include "paceline/core/ps/push/model_trainer.h"
+#include "paceline/core/ps/server/server.h"
+#include "paceline/core/ps/worker/evaluator.h"
+#include "paceline/core/ps/worker/worker.h"
+#include "paceline/core/sample_order.h"
 #include "paceline/net/pool.h"
 #include "paceline/net/test_node.h"
 
@@ -105,7 +105,7 @@ class Fit final : public core::GradientSource {
     return core::GradientResult{loss};
   }
 
-  core::ModelTrainer trainer{*this, kSamples};
+  core::ps::ModelTrainer trainer{*this, kSamples};
 
  private:
   std::shared_future<void> latch_;
@@ -225,7 +225,7 @@ class Cluster {
                                       : options.decisions_file;
     recorder_.emplace(decisions, (folder_ / "metrics.jsonl").string(),
                       (folder_ / "trace.json").string());
-    core::CoordinatorOptions wanted;
+    core::ps::CoordinatorOptions wanted;
     wanted.workers = options.workers;
     wanted.servers = options.servers;
     wanted.evaluation.enabled = options.evaluator;
@@ -234,7 +234,7 @@ class Cluster {
     wanted.lr = 0.1;
     wanted.evaluation.every_samples = 200;
     coordinator_ = std::make_unique<Live>(kCoordinator, Effects{.recorder = &*recorder_});
-    auto role = std::make_unique<core::Coordinator>(wanted, *sync::make_policy(options.policy));
+    auto role = std::make_unique<core::ps::Coordinator>(wanted, *sync::make_policy(options.policy));
     stats_of_ = role.get();
     address_ = coordinator_->listen(folder_);
     coordinator_->start(std::move(role));
@@ -275,24 +275,24 @@ class Cluster {
   void start_server(std::uint32_t s) {
     auto& live = servers_.emplace_back(std::make_unique<Live>(server_node(s), Effects{}));
     const std::string address = live->listen(folder_);
-    core::ServerOptions options{
+    core::ps::ServerOptions options{
         .index = s, .coordinator = address_, .address = address, .process_id = s + 1};
-    live->start(std::make_unique<core::Server>(options, live->pool()));
+    live->start(std::make_unique<core::ps::Server>(options, live->pool()));
   }
   void start_worker(std::uint32_t w) {
     sources_.push_back(std::make_unique<Fit>(options_.latch));
     auto& live = workers_.emplace_back(
         std::make_unique<Live>(worker_node({w}), Effects{.trainer = &sources_.back()->trainer}));
-    core::WorkerOptions options{.id = {w},
-                                .coordinator = address_,
-                                .process_id = w + 1,
-                                .trainer = sources_.back()->trainer.info()};
-    live->start(std::make_unique<core::Worker>(options, live->pool()));
+    core::ps::WorkerOptions options{.id = {w},
+                                    .coordinator = address_,
+                                    .process_id = w + 1,
+                                    .trainer = sources_.back()->trainer.info()};
+    live->start(std::make_unique<core::ps::Worker>(options, live->pool()));
   }
   void start_evaluator() {
     evaluator_ = std::make_unique<Live>(kEvaluator, Effects{.evaluation = &distance_});
-    core::EvaluatorOptions options{.coordinator = address_, .parameter_count = kParameters};
-    evaluator_->start(std::make_unique<core::Evaluator>(options));
+    core::ps::EvaluatorOptions options{.coordinator = address_, .parameter_count = kParameters};
+    evaluator_->start(std::make_unique<core::ps::Evaluator>(options));
   }
 
   RunOptions options_;
@@ -305,7 +305,7 @@ class Cluster {
   std::vector<std::unique_ptr<Live>> servers_;
   std::vector<std::unique_ptr<Live>> workers_;
   std::unique_ptr<Live> evaluator_;
-  const core::Coordinator* stats_of_ = nullptr;
+  const core::ps::Coordinator* stats_of_ = nullptr;
 };
 
 class EveryPolicy : public ::testing::TestWithParam<std::string> {};
@@ -369,7 +369,7 @@ TEST(Driver, TheRunsFilesAreWholeWhenItEnds) {
   ASSERT_EQ(run.end().exit_code, ExitCode::Ok);
   std::uint64_t applied = 0;
   for (const std::string& line : run.lines("decisions.jsonl")) {
-    const auto decision = core::parse_decision(line);
+    const auto decision = core::ps::parse_decision(line);
     ASSERT_TRUE(decision) << line;
     for (const auto& apply : decision->decision.apply) applied += apply.pushes.size();
   }
@@ -429,7 +429,7 @@ core::Compute compute_of(Step step, BufferPool& pool) {
   return {.step = step,
           .count = 4,
           .batch = 4,
-          .maker = *core::make_push_maker({.pool = &pool}, nullptr)};
+          .maker = *core::ps::make_push_maker({.pool = &pool}, nullptr)};
 }
 
 TEST(Driver, NothingReentersAndNothingFollowsAStop) {

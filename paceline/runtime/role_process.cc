@@ -12,12 +12,12 @@
 #include "paceline/core/leased.h"
 #include "paceline/core/lockstep/aggregator.h"
 #include "paceline/core/lockstep/replica.h"
-#include "paceline/core/push/coded/library.h"
-#include "paceline/core/push/model_trainer.h"
-#include "paceline/core/server/replicated_server.h"
-#include "paceline/core/worker/cached_model.h"
-#include "paceline/core/worker/evaluator.h"
-#include "paceline/core/worker/worker.h"
+#include "paceline/core/ps/push/coded/library.h"
+#include "paceline/core/ps/push/model_trainer.h"
+#include "paceline/core/ps/server/replicated_server.h"
+#include "paceline/core/ps/worker/cached_model.h"
+#include "paceline/core/ps/worker/evaluator.h"
+#include "paceline/core/ps/worker/worker.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/backend.h"
@@ -162,12 +162,12 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
   if (!backend && *checkpoint) {  // A resumed run keeps its back end.
     backend = core::lockstep::holds_replica(**checkpoint) ? Backend::Lockstep : Backend::Policy;
   }
-  core::CoordinatorOptions options = store::coordinator_options(config);
+  core::ps::CoordinatorOptions options = store::coordinator_options(config);
   const core::agent::CoordinatorStart& start = process.job().start;
   if (start.has_trained) options.quorum = {};
   if (start.servers > 0) options.servers = start.servers;
   options.machines = start.machines;
-  options.codes = &core::coded::library();
+  options.codes = &core::ps::coded::library();
   options.make_draft = [&process](std::size_t size) { return process.pool().draft(size); };
   options.history = {.resume = std::move(*checkpoint),
                      .term = start.term,
@@ -277,10 +277,10 @@ Result<int> coordinate(RunProcess& process) {
 
 // This wraps a worker. It caches the model, and shows messages and leases to a script's side.
 struct Watched {
-  core::Worker& worker;
+  core::ps::Worker& worker;
   RunProcess& process;
-  const EmbeddedWorker* embedded;           // It is null for a C++ worker.
-  std::optional<core::CachedModel> cached;  // See Job::caches_model.
+  const EmbeddedWorker* embedded;               // It is null for a C++ worker.
+  std::optional<core::ps::CachedModel> cached;  // See Job::caches_model.
   protocol::Lease known = {};
 
   core::Outputs step(Time now, const core::Input& input) {
@@ -333,14 +333,14 @@ Result<int> serve(RunProcess& process) {
   const std::string& follows = process.job().follows;
   auto address = follows.empty() ? process.listen() : Result<std::string>(follows);
   if (!address) return fail(address.error());
-  core::ReplicatedServer server({.index = process.self().index,
-                                 .coordinator = process.job().coordinator,
-                                 .address = *address,
-                                 .process_id = process_id,
-                                 .codes = &core::coded::library(),
-                                 .keeps_journal = journal.has_value(),
-                                 .generation = process.job().generation},
-                                process.pool(), follows);
+  core::ps::ReplicatedServer server({.index = process.self().index,
+                                     .coordinator = process.job().coordinator,
+                                     .address = *address,
+                                     .process_id = process_id,
+                                     .codes = &core::ps::coded::library(),
+                                     .keeps_journal = journal.has_value(),
+                                     .generation = process.job().generation},
+                                    process.pool(), follows);
   const core::Stop stop = process.run(server);
   if (follows.empty() || server.follows()) return process.end(stop);
   process.become(server_node(process.self().index));  // The server has died.
@@ -349,22 +349,22 @@ Result<int> serve(RunProcess& process) {
   return process.end(process.run(server));
 }
 
-Result<int> work(RunProcess& process, core::Trainer& trainer,
+Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
                  const EmbeddedWorker* embedded = nullptr) {
-  const core::TrainerInfo& info = trainer.info();
+  const core::ps::TrainerInfo& info = trainer.info();
   if (const Status fits = process.check_memory(load_of(info, process.config())); !fits) {
     if (embedded != nullptr) embedded->on_end({ExitCode::Refused, to_string(fits.error())});
     return fail(fits.error());
   }
   const bool caches_model = process.job().caches_model;
-  core::OptimizerStart start = trainer.optimizer_start();
+  core::ps::OptimizerStart start = trainer.optimizer_start();
   const std::size_t state_vectors =
       floats(start.vectors).size() / std::max<std::uint64_t>(info.parameter_count(), 1);
   Effects effects{
       .trainer = &trainer, .optimizer = std::move(start.vectors), .save = process.model_cache()};
   process.make_driver(std::move(effects));
   const WorkerId id{process.self().index};
-  core::Worker worker(
+  core::ps::Worker worker(
       {.id = id,
        .coordinator = process.job().coordinator,
        .process_id = draw_process_id(),
@@ -372,7 +372,7 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
        .caches_model = caches_model,
-       .codes = &core::coded::library(),
+       .codes = &core::ps::coded::library(),
        .step_floor = store::step_floor(process.config(), {process.job().local}),
        .whole_batch =
            store::servers_split_batches(process.config()) ? process.config().train.batch_size : 0},
@@ -386,17 +386,17 @@ Result<int> work(RunProcess& process, core::Trainer& trainer,
 
 Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
   process.make_driver({.evaluation = &evaluation});
-  core::Evaluator evaluator({.coordinator = process.job().coordinator,
-                             .process_id = draw_process_id(),
-                             .parameter_count = evaluation.parameter_count()});
+  core::ps::Evaluator evaluator({.coordinator = process.job().coordinator,
+                                 .process_id = draw_process_id(),
+                                 .parameter_count = evaluation.parameter_count()});
   return process.end(process.run(evaluator));
 }
 
 }  // namespace
 
-core::HostLoad load_of(const core::TrainerInfo& info, const store::RunSpec& config) {
+core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config) {
   const std::uint64_t local_steps = info.local_steps.value_or(config.sync.local_steps.count);
-  protocol::OptimizerConfig servers = core::to_protocol(config.optimizer.config);
+  protocol::OptimizerConfig servers = core::ps::to_protocol(config.optimizer.config);
   if (!info.optimizer_configs.empty()) servers = info.optimizer_configs.front();
   if (local_steps != 1)
     servers = {.name = "sgd",
@@ -427,12 +427,12 @@ int run_worker(const std::string& folder, std::uint32_t index,
   return as_process({worker_node({index}), folder}, [&](RunProcess& process) -> Result<int> {
     auto parts = make(process.config());
     if (!parts) return fail(parts.error());
-    core::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs);
+    core::ps::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs);
     return work(process, trainer);
   });
 }
 
-void run_embedded_worker(const EmbeddedWorker& embedded, core::Trainer& trainer) {
+void run_embedded_worker(const EmbeddedWorker& embedded, core::ps::Trainer& trainer) {
   const std::string log =
       store::RunFolder{embedded.folder}.log(worker_node({embedded.index})).string();
   bool has_ended = false;

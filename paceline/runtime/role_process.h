@@ -11,9 +11,9 @@
 #include "paceline/base/mutex.h"
 #include "paceline/base/result.h"
 #include "paceline/core/agent/io.h"
+#include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
-#include "paceline/core/push/trainer.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/ps/push/trainer.h"
 #include "paceline/os/events.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_spec.h"
@@ -24,7 +24,7 @@
 namespace paceline::runtime {
 
 // Describes a run under a policy for the memory formula. The caller adds the workers and the hosts.
-core::HostLoad load_of(const core::TrainerInfo& info, const store::RunSpec& config);
+core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config);
 
 // `folder` is the run's folder, which holds the completed config.toml.
 int run_coordinator(const std::string& folder);
@@ -77,7 +77,7 @@ struct EmbeddedWorker {
   std::function<void(const core::Stop&)> on_end;
 };
 // Returns when the worker has ended.
-void run_embedded_worker(const EmbeddedWorker& embedded, core::Trainer& trainer);
+void run_embedded_worker(const EmbeddedWorker& embedded, core::ps::Trainer& trainer);
 
 int run_evaluator(
     const std::string& folder,

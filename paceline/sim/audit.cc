@@ -19,8 +19,8 @@ std::shared_ptr<const CheckedCode> code_of(const protocol::Coding& coding) {
   return coding.spec.empty() ? nullptr : std::make_shared<const CheckedCode>(coding);
 }
 
-const core::Server& server_of(const Process& process) {
-  return std::get<std::unique_ptr<core::ReplicatedServer>>(process.role)->server();
+const core::ps::Server& server_of(const Process& process) {
+  return std::get<std::unique_ptr<core::ps::ReplicatedServer>>(process.role)->server();
 }
 
 }  // namespace
@@ -216,7 +216,7 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
   } else if (const auto* welcome = std::get_if<protocol::Welcome>(&send.message)) {
     if (send.to.role == Role::Worker) follow_code(welcome->coding);
     if (welcome->incarnation == 0 ||
-        welcome->incarnation > core::first_incarnation(scenario_.run.history.term))
+        welcome->incarnation > core::ps::first_incarnation(scenario_.run.history.term))
       return {};
     const auto said = in_flight_.find({send.to, welcome->attempt});
     if (said == in_flight_.end()) return "promise 2: a worker is given an incarnation that is over";
@@ -268,7 +268,7 @@ std::string Audit::see_compute(Pid pid, const core::Compute& compute, bool had_l
 std::string Audit::see_decision(const std::string& text) {
   fold(text);
   if (hosts_.is_forked()) return {};
-  const auto line = core::parse_decision(text);
+  const auto line = core::ps::parse_decision(text);
   if (!line) return cat("decisions.jsonl: ", to_string(line.error()));
   if (to_json(*line) != text) return "decisions.jsonl: not read as it was written";
   const auto& event = line->event.what;
@@ -285,7 +285,7 @@ std::string Audit::see_decision(const std::string& text) {
   return "promise 1: a policy is told what makes no sense";
 }
 
-std::string Audit::check_progress(const core::Coordinator& coordinator, Pid coordinator_pid,
+std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
                                   std::optional<Time> ended) {
   const Time now = world_.now();
   if (ended) {
@@ -352,7 +352,8 @@ std::string Audit::check_progress(const core::Coordinator& coordinator, Pid coor
   return {};
 }
 
-std::string Audit::check_end(const core::Coordinator& coordinator, const SimResult& result) const {
+std::string Audit::check_end(const core::ps::Coordinator& coordinator,
+                             const SimResult& result) const {
   for (const core::Alert& alert : coordinator.stats().alerts) {
     const bool is_true = scenario_.bad_worker && alert.worker == scenario_.bad_worker->worker;
     if (alert.kind == core::AlertKind::Outlier && !is_true && !is_ruined_) {

@@ -50,9 +50,9 @@ class Audit {
   void see_end(Pid pid) { told(processes_[pid], processes_[pid].incarnation); }
 
   // `ended` is the time at which the run's last coordinator ended, if it has.
-  std::string check_progress(const core::Coordinator& coordinator, Pid coordinator_pid,
+  std::string check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
                              std::optional<Time> ended);
-  std::string check_end(const core::Coordinator& coordinator, const SimResult& result) const;
+  std::string check_end(const core::ps::Coordinator& coordinator, const SimResult& result) const;
   std::uint64_t final_hash();
 
  private:

@@ -11,10 +11,10 @@
 
 #include "paceline/algo/coding/code.h"
 #include "paceline/algo/optim/optimizer.h"
-#include "paceline/core/decision_json.h"
+#include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
-#include "paceline/core/server/server.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/ps/decision_json.h"
+#include "paceline/core/ps/server/server.h"
 #include "paceline/sim/scenario.h"
 
 // The checkers recompute a run's promises (ARCHITECTURE.md) from its messages, decisions and
@@ -38,7 +38,7 @@ class SyncChecker {
   explicit SyncChecker(const std::string& spec, std::shared_ptr<const CheckedCode> code = nullptr,
                        std::uint64_t local_steps = 1);
   void recode(std::shared_ptr<const CheckedCode> code) { code_ = std::move(code); }
-  std::string check(const core::DecisionLine& line);
+  std::string check(const core::ps::DecisionLine& line);
 
  private:
   struct Worker {
@@ -52,16 +52,16 @@ class SyncChecker {
     bool flushed = false;         // It was asked to push since its release.
   };
 
-  std::string check_event(const core::DecisionLine& line);
+  std::string check_event(const core::ps::DecisionLine& line);
   std::string check_barrier(const sync::Decision& decision);
-  std::string check_bsp(const core::DecisionLine& line);
-  std::string check_coded(const core::DecisionLine& line);
-  std::string check_quorum(const core::DecisionLine& line);
+  std::string check_bsp(const core::ps::DecisionLine& line);
+  std::string check_coded(const core::ps::DecisionLine& line);
+  std::string check_quorum(const core::ps::DecisionLine& line);
   std::string check_cancel(const sync::Decision& decision);
   bool can_decode(const std::set<PushId>& pushes) const;
-  std::string check_elastic(const core::DecisionLine& line);
-  std::string check_rounds(const core::DecisionLine& line);
-  std::string check_gap(const core::DecisionLine& line);
+  std::string check_elastic(const core::ps::DecisionLine& line);
+  std::string check_rounds(const core::ps::DecisionLine& line);
+  std::string check_gap(const core::ps::DecisionLine& line);
   std::string take_plan(const std::vector<std::uint32_t>& plan);
   Step min_clock() const;
 
@@ -103,7 +103,7 @@ class UpdateChecker {
   void lost_a_worker() { is_calm_ = false; }       // A lost answer also counts as a lost worker.
   std::string served(std::uint32_t server, const protocol::Parameters& head,
                      const Payload& payload);
-  std::string stepped(const core::Server& server, std::uint32_t index);
+  std::string stepped(const core::ps::Server& server, std::uint32_t index);
   // The server's backup has taken over, and may be one decision behind.
   void replaced(std::uint32_t server) { decided_[server] = 0; }
   // Another coordinator leads the run. A decision that no server has carried out is void. A worker
@@ -182,7 +182,7 @@ class UpdateChecker {
   std::string check_rate(const protocol::Update& update) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
-  std::string adopt(const core::Server& server, std::uint32_t index, Moment& moment);
+  std::string adopt(const core::ps::Server& server, std::uint32_t index, Moment& moment);
   void move(const std::vector<float>& mean, const protocol::Update& update);
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
   // Counts the samples of the first `workers` workers in a superstep.

@@ -8,8 +8,8 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
-#include "paceline/core/push/coded/library.h"
-#include "paceline/core/push/push.h"
+#include "paceline/core/ps/push/coded/library.h"
+#include "paceline/core/ps/push/push.h"
 #include "paceline/protocol/codec.h"
 
 namespace paceline::sim {
@@ -46,7 +46,7 @@ Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::Grad
       network_(world_, *this, topology_, scenario_, options.check),
       hosts_(world_, scenario_, agent_options(scenario), topology_, network_, *this) {
   const std::uint32_t workers = scenario_.run.workers;
-  scenario_.run.codes = &core::coded::library();
+  scenario_.run.codes = &core::ps::coded::library();
   if (options_.policy) scenario_.policy.clear();
   if (options_.observer != nullptr) watch_.emplace(*options_.observer, workers);
   if (options_.check) {
@@ -274,7 +274,7 @@ void Cluster::perform(Pid pid, const core::Input& input) {
     options_.tap(world_.now(), input, outputs_, coordinator().stats());
   }
   if (process.node == kCoordinator) {
-    using Leased = std::unique_ptr<core::Leased<core::Coordinator>>;
+    using Leased = std::unique_ptr<core::Leased<core::ps::Coordinator>>;
     hosts_.stepped(pid, std::get<Leased>(process.role)->inner().stats());
   }
   if (audit_ && process.node.role == Role::Server) fail(audit_->see_step(pid));
@@ -315,11 +315,11 @@ void Cluster::carry_out(Pid pid, core::Output& output) {
   } else if (auto* save = std::get_if<core::Save>(&output)) {
     carry_out(pid, *save);
   } else if (auto* read = std::get_if<core::ReadOptimizer>(&output)) {
-    deliver(pid, core::carry_out(*read, *processes_[pid].thread.trainer));
+    deliver(pid, core::ps::carry_out(*read, *processes_[pid].thread.trainer));
   } else if (auto* write = std::get_if<core::WriteOptimizer>(&output)) {
     ComputeThread& thread = processes_[pid].thread;
     if (thread.job) thread.then_write = *write;
-    if (!thread.job) core::carry_out(*write, *thread.trainer);
+    if (!thread.job) core::ps::carry_out(*write, *thread.trainer);
   } else if (const auto* replicated = std::get_if<core::Replicated>(&output)) {
     hosts_.say(pid, *replicated);
   } else if (auto* stop = std::get_if<core::Stop>(&output)) {
@@ -380,7 +380,7 @@ bool Cluster::script_blocks(Pid pid) {
   if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
   if (script->has_ended()) return scenario_.run.local_steps == 1;
   return !script->can_begin(job.begin,
-                            std::get<std::unique_ptr<core::Worker>>(process.role)->samples());
+                            std::get<std::unique_ptr<core::ps::Worker>>(process.role)->samples());
 }
 
 void Cluster::begin_compute(Pid pid) {
@@ -392,7 +392,7 @@ void Cluster::begin_compute(Pid pid) {
   const Step step = slot.computed;
   if (is_batch) ++slot.computed;
   // A partition takes as long as a batch. A slow step is slow for all its partitions.
-  const core::CoordinatorOptions& run = scenario_.run;
+  const core::ps::CoordinatorOptions& run = scenario_.run;
   const double part = run.split_batches ? static_cast<double>(thread.job->count) /
                                               static_cast<double>(run.batch_size)
                                         : 1;
@@ -412,10 +412,11 @@ void Cluster::begin_compute(Pid pid) {
 void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
   const ComputeThread& thread = processes_[pid].thread;
   if (thread.job) return fail("a worker is asked for more while it computes");
-  world_.plan(world_.now() + thread.batch_takes / 16, [this, pid, made = core::carry_out(more)] {
-    core::Input input = made;
-    take_in(pid, input);
-  });
+  world_.plan(world_.now() + thread.batch_takes / 16,
+              [this, pid, made = core::ps::carry_out(more)] {
+                core::Input input = made;
+                take_in(pid, input);
+              });
 }
 
 // A real trainer stops between two layers, which takes no virtual time. A script that waits for its
@@ -441,10 +442,10 @@ void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
     source_.set_factor(is_bad ? bad->factor : 1);
   }
   core::GradientComputed computed =
-      core::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
+      core::ps::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
   thread.job.reset();
   if (const auto write = std::exchange(thread.then_write, std::nullopt))
-    core::carry_out(*write, *thread.trainer);
+    core::ps::carry_out(*write, *thread.trainer);
   const std::string& problem = computed.error.empty() ? computed.problem : computed.error;
   if (!problem.empty() && !thread.is_cancelled) {
     source_failed(pid, cat("no gradient: ", problem));
@@ -550,7 +551,8 @@ void Cluster::save_cache(Pid pid) {
 }
 
 void Cluster::carry_out(Pid pid, const core::Stop& stop) {
-  const auto* server = std::get_if<std::unique_ptr<core::ReplicatedServer>>(&processes_[pid].role);
+  const auto* server =
+      std::get_if<std::unique_ptr<core::ps::ReplicatedServer>>(&processes_[pid].role);
   const bool is_backup = processes_[pid].node.role == Role::Backup;
   if (is_backup && !(*server)->follows()) return promote(pid);
   if (pid == coordinator_pid_) result_.why = stop.why;

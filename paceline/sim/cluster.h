@@ -94,7 +94,7 @@ class Cluster final : public Children {
   Time since_release() { return world_.now() - coordinator().stats().started; }
   NodeId node_of(Pid pid) const { return processes_[pid].node; }
   Slot& slot_of(std::uint32_t rank);
-  core::Coordinator& coordinator() { return *coordinator_; }
+  core::ps::Coordinator& coordinator() { return *coordinator_; }
 
   // cluster_processes.cc starts and ends the processes.
   Pid start(NodeId node, Site site);
@@ -123,7 +123,7 @@ class Cluster final : public Children {
   World world_;
   Rng rng_;
   std::vector<Process> processes_;
-  core::Coordinator* coordinator_ = nullptr;  // This is the newest coordinator.
+  core::ps::Coordinator* coordinator_ = nullptr;  // This is the newest coordinator.
   Pid coordinator_pid_ = 0;
   std::optional<Time> coordinator_ended_;  // The run has ended then.
   core::Outputs outputs_;                  // All steps reuse this memory.

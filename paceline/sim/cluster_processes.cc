@@ -2,7 +2,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/push/model_trainer.h"
+#include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/sim/cluster.h"
 
 // This file starts and ends the simulated processes, and injects their faults.
@@ -35,22 +35,22 @@ std::optional<Pid> Cluster::spawn(Site site, const core::agent::Spawn& spawn) {
   } else if (node.role == Role::Worker) {
     start_worker(pid, spawn.local == 0);
   } else if (node == kEvaluator) {
-    process.role = std::make_unique<core::Evaluator>(
-        core::EvaluatorOptions{.coordinator = to_string(kCoordinator),
-                               .process_id = pid + 1,
-                               .parameter_count = scenario_.parameter_count,
-                               .retry = scenario_.retry});
+    process.role = std::make_unique<core::ps::Evaluator>(
+        core::ps::EvaluatorOptions{.coordinator = to_string(kCoordinator),
+                                   .process_id = pid + 1,
+                                   .parameter_count = scenario_.parameter_count,
+                                   .retry = scenario_.retry});
   } else {
     const std::string address = to_string(server_node(node.index));
-    process.role = std::make_unique<core::ReplicatedServer>(
-        core::ServerOptions{.index = node.index,
-                            .coordinator = to_string(kCoordinator),
-                            .address = address,
-                            .process_id = pid + 1,
-                            .codes = scenario_.run.codes,
-                            .retry = scenario_.retry,
-                            .give_up = scenario_.give_up,
-                            .generation = spawn.generation},
+    process.role = std::make_unique<core::ps::ReplicatedServer>(
+        core::ps::ServerOptions{.index = node.index,
+                                .coordinator = to_string(kCoordinator),
+                                .address = address,
+                                .process_id = pid + 1,
+                                .codes = scenario_.run.codes,
+                                .retry = scenario_.retry,
+                                .give_up = scenario_.give_up,
+                                .generation = spawn.generation},
         pool_, node.role == Role::Backup ? address : "");
   }
   if (const Duration boots = pid == 0 ? Duration{} : boot_time(); boots > Duration{}) {
@@ -77,7 +77,7 @@ Pid Cluster::start(NodeId node, Site site) {
 void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
   const core::agent::CoordinatorStart& start = spawn.coordinator;
   const Disk& disk = hosts_.disk(topology_.site_of(pid));
-  core::CoordinatorOptions options = scenario_.run;
+  core::ps::CoordinatorOptions options = scenario_.run;
   options.servers = start.servers;
   options.machines = start.machines;
   options.history = disk.history(spawn, start.rolls_back || coordinator_ == nullptr);
@@ -88,8 +88,8 @@ void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
     return make_policy();
   };
   auto role =
-      std::make_unique<core::Leased<core::Coordinator>>(start.lease, options, make_policy());
-  core::Coordinator& inner = role->inner();
+      std::make_unique<core::Leased<core::ps::Coordinator>>(start.lease, options, make_policy());
+  core::ps::Coordinator& inner = role->inner();
   processes_[pid].role = std::move(role);
   hosts_.watch(pid, inner.stats(), options_.check ? kStatsEvery : kStatsRarely);
   const bool is_first = coordinator_ == nullptr;
@@ -116,23 +116,24 @@ void Cluster::start_worker(Pid pid, bool caches_model) {
     thread.script = script.get();
     thread.trainer = std::move(script);
   } else {
-    thread.trainer = std::make_unique<core::ModelTrainer>(source_, scenario_.dataset_size);
+    thread.trainer = std::make_unique<core::ps::ModelTrainer>(source_, scenario_.dataset_size);
   }
-  const core::TrainerInfo& info = thread.trainer->info();
+  const core::ps::TrainerInfo& info = thread.trainer->info();
   if (caches_model)
     process.cached =
-        std::make_unique<core::CachedModel>(info.tensors, info.dataset_size, info.inputs);
-  process.role = std::make_unique<core::Worker>(
-      core::WorkerOptions{.id = {process.node.index},
-                          .coordinator = to_string(kCoordinator),
-                          .process_id = pid + 1,
-                          .trainer = info,
-                          .caches_model = caches_model,
-                          .codes = scenario_.run.codes,
-                          .step_floor = scenario_.step_floor,
-                          .whole_batch = scenario_.run.split_batches ? scenario_.run.batch_size : 0,
-                          .retry = scenario_.retry,
-                          .give_up = scenario_.give_up},
+        std::make_unique<core::ps::CachedModel>(info.tensors, info.dataset_size, info.inputs);
+  process.role = std::make_unique<core::ps::Worker>(
+      core::ps::WorkerOptions{
+          .id = {process.node.index},
+          .coordinator = to_string(kCoordinator),
+          .process_id = pid + 1,
+          .trainer = info,
+          .caches_model = caches_model,
+          .codes = scenario_.run.codes,
+          .step_floor = scenario_.step_floor,
+          .whole_batch = scenario_.run.split_batches ? scenario_.run.batch_size : 0,
+          .retry = scenario_.retry,
+          .give_up = scenario_.give_up},
       pool_);
 }
 

@@ -46,7 +46,7 @@ class Drawer {
   }
 
   void draw_sizes() {
-    core::CoordinatorOptions& run = scenario_.run;
+    core::ps::CoordinatorOptions& run = scenario_.run;
     run.workers = static_cast<std::uint32_t>(1 + rng_.below(one_in(8) ? 8 : 6));
     run.servers = static_cast<std::uint32_t>(1 + rng_.below(4));
     run.seed = rng_.next();
@@ -67,7 +67,7 @@ class Drawer {
   }
 
   void draw_policy() {
-    core::CoordinatorOptions& run = scenario_.run;
+    core::ps::CoordinatorOptions& run = scenario_.run;
     const std::uint64_t low = rng_.below(5);
     const std::uint64_t high = low + rng_.below(8);
     const std::uint64_t few = rng_.below(run.workers + 1);
@@ -87,7 +87,7 @@ class Drawer {
 
   // Draws a code that fits the number of workers.
   void draw_code() {
-    core::CoordinatorOptions& run = scenario_.run;
+    core::ps::CoordinatorOptions& run = scenario_.run;
     const std::uint64_t s = rng_.below(run.workers);
     const std::uint64_t d = s + 1 + rng_.below(run.workers - s);
     std::string speeds = "1";
@@ -106,7 +106,7 @@ class Drawer {
   }
 
   void draw_optimizer() {
-    core::CoordinatorOptions& run = scenario_.run;
+    core::ps::CoordinatorOptions& run = scenario_.run;
     run.lr = 0.01 + rng_.unit() * 0.2;
     if (one_in(3)) run.optimizer.momentum = 0.9;
     if (run.optimizer.momentum > 0 && one_in(2)) run.optimizer.nesterov = true;
@@ -125,7 +125,7 @@ class Drawer {
 
   // Sometimes wraps the drawn code in low-rank sketches.
   void draw_layers() {
-    core::CoordinatorOptions& run = scenario_.run;
+    core::ps::CoordinatorOptions& run = scenario_.run;
     if (run.code.empty() || run.code.starts_with("approximate") || rng_.chance(1, 2)) return;
     constexpr const char* kOptions[] = {"rank=auto", "rank=1", "rank=2"};
     run.code = cat("lowrank(", run.code, "),", kOptions[rng_.below(std::size(kOptions))]);
@@ -397,7 +397,7 @@ Scenario draw_scenario(std::uint64_t seed) {
 }
 
 void split_batches(Scenario& scenario, Rng& rng) {
-  core::CoordinatorOptions& run = scenario.run;
+  core::ps::CoordinatorOptions& run = scenario.run;
   scenario.policy = "bsp";
   run.code.clear();
   run.use_split_batches();
@@ -413,7 +413,7 @@ void split_batches(Scenario& scenario, Rng& rng) {
 }
 
 std::string describe(const Scenario& scenario) {
-  const core::CoordinatorOptions& run = scenario.run;
+  const core::ps::CoordinatorOptions& run = scenario.run;
   const std::string script =
       !scenario.script ? ""
                        : cat("scripts that read ", scenario.script->reads_ahead,

@@ -151,7 +151,7 @@ Scenario draw_hosts(std::uint64_t seed) {
   const Duration length = seconds(5) + Duration{rng.between(0, Duration(seconds(20)).count())};
   add_hosts(scenario, length);
   scenario.limit = std::chrono::minutes(30);
-  core::CoordinatorOptions& run = scenario.run;
+  core::ps::CoordinatorOptions& run = scenario.run;
   const std::uint64_t steps = 8 + rng.below(25);  // Each worker makes about so many.
   run.code.clear();
   run.servers = static_cast<std::uint32_t>(1 + rng.below(3));

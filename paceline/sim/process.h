@@ -7,12 +7,12 @@
 #include <variant>
 #include <vector>
 
-#include "paceline/core/coordinator/coordinator.h"
 #include "paceline/core/leased.h"
-#include "paceline/core/server/replicated_server.h"
-#include "paceline/core/worker/cached_model.h"
-#include "paceline/core/worker/evaluator.h"
-#include "paceline/core/worker/worker.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
+#include "paceline/core/ps/server/replicated_server.h"
+#include "paceline/core/ps/worker/cached_model.h"
+#include "paceline/core/ps/worker/evaluator.h"
+#include "paceline/core/ps/worker/worker.h"
 #include "paceline/sim/script.h"
 
 namespace paceline::sim {
@@ -23,7 +23,7 @@ struct ComputeThread {
   bool is_cancelled = false;
   bool is_blocked = false;  // The script does not begin the batch yet.
   Duration batch_takes{};
-  std::unique_ptr<core::Trainer> trainer;
+  std::unique_ptr<core::ps::Trainer> trainer;
   Script* script = nullptr;  // It points to the trainer if that is a script.
   std::optional<core::Compute> job;
   std::optional<core::WriteOptimizer> then_write;  // It waits for the job, as on a real thread.
@@ -36,16 +36,16 @@ struct alignas(64) Process {
   NodeId node;
   bool is_alive = true;
   bool is_paused = false;
-  std::variant<std::monostate, std::unique_ptr<core::Leased<core::Coordinator>>,
-               std::unique_ptr<core::ReplicatedServer>, std::unique_ptr<core::Worker>,
-               std::unique_ptr<core::Evaluator>>
+  std::variant<std::monostate, std::unique_ptr<core::Leased<core::ps::Coordinator>>,
+               std::unique_ptr<core::ps::ReplicatedServer>, std::unique_ptr<core::ps::Worker>,
+               std::unique_ptr<core::ps::Evaluator>>
       role;
   std::array<std::uint32_t, core::kTimers> timers{};  // Each counts how often it was set.
   ComputeThread thread;
   std::vector<core::Input> inbox;  // Inputs wait here while the process is paused.
   Time paused_until{};
   bool is_main = false;
-  std::unique_ptr<core::CachedModel> cached;  // The first worker of a host has one.
+  std::unique_ptr<core::ps::CachedModel> cached;  // The first worker of a host has one.
 
   // Only the Audit uses these.
   std::uint64_t generation = 0;  // A server or a backup belongs to this one.

@@ -5,7 +5,7 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/gradient_source.h"
 
 namespace paceline::sim {
 

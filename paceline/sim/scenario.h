@@ -10,7 +10,7 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
 #include "paceline/core/agent/agent.h"
-#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/sim/speed.h"
 
 namespace paceline::sim {
@@ -148,7 +148,7 @@ struct ScriptOptions {
 struct Scenario {
   std::uint64_t seed = 1;  // The network and the workers' speeds draw from it.
   std::string policy = "bsp";
-  core::CoordinatorOptions run;
+  core::ps::CoordinatorOptions run;
   std::uint32_t backups = 0;  // Each server has this many.
   std::uint64_t parameter_count = 24;
   std::vector<TensorShape> tensors;  // Without tensors, the model is one vector.

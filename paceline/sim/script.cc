@@ -4,16 +4,16 @@
 #include <utility>
 
 #include "paceline/base/check.h"
-#include "paceline/core/push/push.h"
+#include "paceline/core/ps/push/push.h"
 
 namespace paceline::sim {
 
 void run_as_script(Scenario& scenario, ScriptOptions script) {
-  core::CoordinatorOptions& run = scenario.run;
+  core::ps::CoordinatorOptions& run = scenario.run;
   script.lr = static_cast<float>(run.lr);
   script.optimizer = std::exchange(run.optimizer, {});
   scenario.script = std::move(script);
-  run.stream_unit = core::StreamUnit::Batches;
+  run.stream_unit = core::ps::StreamUnit::Batches;
   run.tuning.first_guess = 8;
   run.outer.min_workers = 2;
   run.samples = 0;
@@ -34,7 +34,7 @@ Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSourc
       info_(trainer_.info()),
       model_(source.parameter_count()) {
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
-  const protocol::OptimizerConfig optimizer = core::to_protocol(options_.optimizer);
+  const protocol::OptimizerConfig optimizer = core::ps::to_protocol(options_.optimizer);
   info_.reads_ahead = options_.reads_ahead;
   if (scenario.run.local_steps == 1) info_.optimizer_configs = {optimizer};
   info_.start = R"({"epoch": 0, "step": 0, "schedules": [], "batch_size": null})";
@@ -69,30 +69,30 @@ void Script::initial_parameters(std::span<float> parameters) {
   trainer_.initial_parameters(parameters);
 }
 
-Result<core::BatchResult> Script::compute_gradient(const core::BatchRequest& batch,
-                                                   core::ConstShards parameters,
-                                                   core::Shards gradient) {
+Result<core::ps::BatchResult> Script::compute_gradient(const core::ps::BatchRequest& batch,
+                                                       core::ps::ConstShards parameters,
+                                                       core::ps::Shards gradient) {
   PACELINE_CHECK(batch.count == 1, "a script trains one batch at a time");
-  if (has_ended_) return core::BatchResult{.is_declined = true};
+  if (has_ended_) return core::ps::BatchResult{.is_declined = true};
   ++trained_;
   auto result = trainer_.compute_gradient(batch, parameters, gradient);
   if (result) result->rates = {options_.lr};
   return result;
 }
 
-void Script::load_model(core::Shards model) {
+void Script::load_model(core::ps::Shards model) {
   auto to = model_.begin();
   for (const std::span<float> shard : model) to = std::ranges::copy(shard, to).out;
 }
 
-Result<core::BatchResult> Script::local_step(const core::BatchRequest& batch, float) {
+Result<core::ps::BatchResult> Script::local_step(const core::ps::BatchRequest& batch, float) {
   PACELINE_CHECK(batch.count == 1, "a script trains one batch at a time");
-  if (has_ended_) return core::BatchResult{.is_declined = true};
+  if (has_ended_) return core::ps::BatchResult{.is_declined = true};
   ++trained_;
   return trainer_.local_step(batch, options_.lr);
 }
 
-void Script::read_model(core::Shards model) {
+void Script::read_model(core::ps::Shards model) {
   std::span<const float> rest = model_;
   for (const std::span<float> shard : model) {
     std::ranges::copy(rest.first(shard.size()), shard.begin());

@@ -5,7 +5,7 @@
 #include <span>
 #include <vector>
 
-#include "paceline/core/push/model_trainer.h"
+#include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/sim/scenario.h"
 
 namespace paceline::sim {
@@ -17,7 +17,7 @@ namespace paceline::sim {
 //   (4) it ends by itself, and declines every batch from then on.
 // A real script blocks inside the Trainer's calls. Virtual time cannot block, so the cluster asks
 // can_begin() and ends_before() first.
-class Script final : public core::Trainer {
+class Script final : public core::ps::Trainer {
  public:
   // The scenario has a script. The scenario and the source outlive this object.
   Script(const Scenario& scenario, std::uint32_t rank, core::GradientSource& source);
@@ -28,23 +28,23 @@ class Script final : public core::Trainer {
   void end() { has_ended_ = true; }
   bool has_ended() const { return has_ended_; }
 
-  const core::TrainerInfo& info() const override { return info_; }
+  const core::ps::TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> parameters) override;
-  Result<core::BatchResult> compute_gradient(const core::BatchRequest& batch,
-                                             core::ConstShards parameters,
-                                             core::Shards gradient) override;
-  Status reset_optimizer(const core::LocalOptimizer&) override { return {}; }
-  void load_model(core::Shards model) override;
-  Result<core::BatchResult> local_step(const core::BatchRequest& batch, float lr) override;
-  void read_model(core::Shards model) override;
+  Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
+                                                 core::ps::ConstShards parameters,
+                                                 core::ps::Shards gradient) override;
+  Status reset_optimizer(const core::ps::LocalOptimizer&) override { return {}; }
+  void load_model(core::ps::Shards model) override;
+  Result<core::ps::BatchResult> local_step(const core::ps::BatchRequest& batch, float lr) override;
+  void read_model(core::ps::Shards model) override;
   Payload read_optimizer() override { return trainer_.read_optimizer(); }
   void write_optimizer(const Payload& state) override { trainer_.write_optimizer(state); }
 
  private:
   const ScriptOptions& options_;
   std::optional<std::uint64_t> breaks_after_;
-  core::ModelTrainer trainer_;
-  core::TrainerInfo info_;
+  core::ps::ModelTrainer trainer_;
+  core::ps::TrainerInfo info_;
   std::vector<float> model_;
   std::uint64_t trained_ = 0;  // batches
   bool has_ended_ = false;

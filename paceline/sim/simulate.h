@@ -9,9 +9,9 @@
 #include <vector>
 
 #include "paceline/algo/sync/policy.h"
+#include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/core/worker/gradient_source.h"
 #include "paceline/sim/scenario.h"
 
 namespace paceline::sim {

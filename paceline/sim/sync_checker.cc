@@ -22,7 +22,7 @@ SyncChecker::SyncChecker(const std::string& spec, std::shared_ptr<const CheckedC
   is_bounded_ = name_ != "dssp_literal";
 }
 
-std::string SyncChecker::check(const core::DecisionLine& line) {
+std::string SyncChecker::check(const core::ps::DecisionLine& line) {
   std::string wrong = check_event(line);
   const bool is_quorum = name_ == "k_sync" || name_ == "backup";
   if (wrong.empty() && code_) {
@@ -66,7 +66,7 @@ std::string SyncChecker::check_cancel(const sync::Decision& decision) {
 
 // Checks k_sync and backup. The superstep's pushes become one update as soon as there are enough.
 // k_sync cancels the late workers, and backup drops their pushes.
-std::string SyncChecker::check_quorum(const core::DecisionLine& line) {
+std::string SyncChecker::check_quorum(const core::ps::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed != nullptr && workers_.at(pushed->push.worker).superstep < superstep_) {
@@ -102,7 +102,7 @@ bool SyncChecker::can_decode(const std::set<PushId>& pushes) const {
 }
 
 // A superstep closes with the push that makes it decodable. The late workers are cancelled.
-std::string SyncChecker::check_coded(const core::DecisionLine& line) {
+std::string SyncChecker::check_coded(const core::ps::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed == nullptr) {
@@ -131,7 +131,7 @@ std::string SyncChecker::check_coded(const core::DecisionLine& line) {
   return {};
 }
 
-std::string SyncChecker::check_event(const core::DecisionLine& line) {
+std::string SyncChecker::check_event(const core::ps::DecisionLine& line) {
   if (const auto* joined = std::get_if<sync::Joined>(&line.event.what)) {
     if (workers_.contains(joined->worker)) return cat("worker ", joined->worker, " joins twice");
     const Step clock = workers_.empty() ? 0 : min_clock();
@@ -197,7 +197,7 @@ std::string SyncChecker::check_barrier(const sync::Decision& decision) {
 // A superstep has a batch for each worker that is in the run or may come back. A waiting worker
 // takes a missing batch. When no batch is missing and nobody computes, the pushes become one update
 // and every worker goes on.
-std::string SyncChecker::check_bsp(const core::DecisionLine& line) {
+std::string SyncChecker::check_bsp(const core::ps::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what))
     buffer_.insert(pushed->push);
@@ -231,7 +231,7 @@ std::string SyncChecker::check_bsp(const core::DecisionLine& line) {
   return decision.release == waiting ? std::string() : "others go on than those who should";
 }
 
-std::string SyncChecker::check_elastic(const core::DecisionLine& line) {
+std::string SyncChecker::check_elastic(const core::ps::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what)) {
     Worker& worker = workers_.at(pushed->push.worker);
@@ -267,7 +267,7 @@ std::string SyncChecker::check_elastic(const core::DecisionLine& line) {
 
 // Checks local steps under elastic_bsp. A push waits for the other pushes and is applied with them.
 // A push that arrives after the round for which its worker was flushed is applied alone.
-std::string SyncChecker::check_rounds(const core::DecisionLine& line) {
+std::string SyncChecker::check_rounds(const core::ps::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   for (const WorkerId id : decision.flush) {
     const auto worker = workers_.find(id);
@@ -318,7 +318,7 @@ std::string SyncChecker::take_plan(const std::vector<std::uint32_t>& plan) {
 
 // Under asp, ssp and dssp, each push is its own update. The gap to the slowest worker decides who
 // may go on.
-std::string SyncChecker::check_gap(const core::DecisionLine& line) {
+std::string SyncChecker::check_gap(const core::ps::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed == nullptr && !decision.apply.empty()) return "an update without a push";

@@ -7,9 +7,9 @@
 #include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/core/push/sample_order.h"
-#include "paceline/core/sample_stream.h"
-#include "paceline/core/shards.h"
+#include "paceline/core/ps/sample_stream.h"
+#include "paceline/core/ps/shards.h"
+#include "paceline/core/sample_order.h"
 #include "paceline/sim/checkers.h"
 
 namespace paceline::sim {
@@ -50,8 +50,8 @@ UpdateChecker::UpdateChecker(const Scenario& scenario, core::GradientSource& sou
 
 void UpdateChecker::cut_shards() {
   const std::uint32_t servers = scenario_.run.servers;
-  cuts_ = is_low_rank_ ? core::cut_between(source_.tensors(), servers)
-                       : core::cut_anywhere(scenario_.parameter_count, servers);
+  cuts_ = is_low_rank_ ? core::ps::cut_between(source_.tensors(), servers)
+                       : core::ps::cut_anywhere(scenario_.parameter_count, servers);
   decided_.assign(servers, 0);
 }
 
@@ -363,7 +363,7 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
       if (push.worker == worker && push >= open) open = {worker, push.incarnation, push.step + 1};
     }
     for (const protocol::Recipient& recipient : decide.recipients) {
-      if (recipient.node == worker_node(worker)) open = core::push_of(recipient);
+      if (recipient.node == worker_node(worker)) open = core::ps::push_of(recipient);
     }
   }
   if (steps_.contains(open) && steps_.at(open).applied_in > 0) ++open.step;
@@ -381,7 +381,7 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
   Step& step = steps_.at(open);
   if (code_) return {};
   Stream& stream = streams_.at({worker, incarnation});
-  const std::uint64_t end = core::end_of(in_flight.samples);
+  const std::uint64_t end = core::ps::end_of(in_flight.samples);
   if (end > stream.positions.size())
     return cat("promise 6: worker ", worker, " has samples of nobody");
   stream.positions.resize(end);
@@ -503,7 +503,7 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
 
 // An update is exact if it completes the next batch of one worker alone.
 std::string UpdateChecker::check_split(std::uint64_t samples) {
-  const core::CoordinatorOptions& run = scenario_.run;
+  const core::ps::CoordinatorOptions& run = scenario_.run;
   // A new coordinator may adopt the batches of a calibration, which can be more.
   if (!has_local_steps() && !had_takeover_ && samples > run.batch_size) {
     return cat("promise 6: a step has ", samples, " samples, and a batch has ", run.batch_size);
@@ -649,7 +649,7 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
   return {};
 }
 
-std::string UpdateChecker::stepped(const core::Server& server, std::uint32_t index) {
+std::string UpdateChecker::stepped(const core::ps::Server& server, std::uint32_t index) {
   const std::uint64_t decided = server.decided();
   if (decided == decided_[index]) return {};
   if (decided < decided_[index]) return cat("promise 2: server ", index, " goes back");
@@ -670,7 +670,8 @@ std::string UpdateChecker::stepped(const core::Server& server, std::uint32_t ind
 
 // Checks promise 7 for sketches: the server's parameters must be close to the result of the plain
 // sum. The checker then continues from the server's parameters.
-std::string UpdateChecker::adopt(const core::Server& server, std::uint32_t index, Moment& moment) {
+std::string UpdateChecker::adopt(const core::ps::Server& server, std::uint32_t index,
+                                 Moment& moment) {
   const auto there = server.parameters();
   const auto here = shard_of(moment.parameters, index);
   if (there.size() != here.size()) return cat("promise 2: server ", index, " has another shard");

@@ -31,7 +31,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
-#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/store/key_table.h"
 
 namespace paceline::store {
@@ -630,10 +630,10 @@ std::string to_toml(const RunSpec& config) {
   return out;
 }
 
-core::CoordinatorOptions coordinator_options(const RunSpec& config) {
+core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   PACELINE_CHECK(config.train.samples.has_value(), "the configuration is completed");
   const RunSpec::Cluster& cluster = config.cluster;
-  core::CoordinatorOptions options;
+  core::ps::CoordinatorOptions options;
   options.workers = cluster.workers;
   options.servers = cluster.servers;
   options.evaluation.enabled = config.train.evaluate;
@@ -671,7 +671,7 @@ core::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;
   if (servers_split_batches(config)) options.use_split_batches();
   if (config.is_script()) {
-    options.stream_unit = core::StreamUnit::Batches;
+    options.stream_unit = core::ps::StreamUnit::Batches;
     options.tuning.first_guess =
         8;  // A script cannot compute a gradient before its training begins.
     options.outer.min_workers = 2;  // A script that is alone trains as it does without Paceline.

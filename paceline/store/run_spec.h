@@ -16,7 +16,7 @@
 #include "paceline/base/time.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core {
+namespace paceline::core::ps {
 struct CoordinatorOptions;
 }
 
@@ -186,7 +186,7 @@ void complete(RunSpec& config, std::uint64_t dataset_size);
 std::string to_toml(const RunSpec& config);
 
 // Derives the coordinator's options from a completed spec.
-core::CoordinatorOptions coordinator_options(const RunSpec& config);
+core::ps::CoordinatorOptions coordinator_options(const RunSpec& config);
 // Returns the least time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
 // Says whether a C++ model trains with split batches. Scripts split them without servers.

@@ -9,7 +9,7 @@
 #include "paceline/base/corpus_testing.h"
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/coordinator.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/store/run_spec_fuzz_target.h"
 
 namespace paceline::store {
@@ -377,7 +377,7 @@ TEST(RunSpecTest, BrokenFilesAreErrorsWithAPlace) {
 
 TEST(RunSpecTest, TheCoordinatorGetsWhatIsConfigured) {
   const RunSpec config = parse(kContract).value();
-  const core::CoordinatorOptions options = coordinator_options(config);
+  const core::ps::CoordinatorOptions options = coordinator_options(config);
   EXPECT_EQ(options.workers, 4U);
   EXPECT_EQ(options.servers, 2U);
   EXPECT_EQ(options.samples, 150000U);

@@ -15,7 +15,7 @@
 #include "paceline/algo/optim/schedule.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/core/push/sample_order.h"
+#include "paceline/core/sample_order.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/libtorch/builtin.h"
 #include "paceline/trainers/libtorch/worker_program.h"

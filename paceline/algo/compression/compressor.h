@@ -38,7 +38,7 @@ Compression parameters_beside(Compression pushes);
 bool needs_matrices(Compression compression);
 
 // Makes the compressor of a shard of `count` floats. `matrices` lists the shard's matrices
-// (core/shards.h) if the compression needs them.
+// (core/ps/shards.h) if the compression needs them.
 std::unique_ptr<Compressor> make_compressor(Compression compression, std::uint64_t count,
                                             const std::vector<TensorShape>& matrices);
 

@@ -11,7 +11,7 @@ namespace paceline::compression {
 //
 // One power iteration finds the two. It begins with the directions of the push before, because
 // what changes a matrix is much the same from one push to the next. What is left out comes with
-// later pushes (core/push/compressed_push.h).
+// later pushes (core/ps/push/compressed_push.h).
 //
 // Source: Vogels et al., "PowerSGD", NeurIPS 2019.
 //

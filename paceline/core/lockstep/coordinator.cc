@@ -7,9 +7,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
-#include "paceline/core/coordinator/failure_detector.h"
-#include "paceline/core/coordinator/failure_log.h"
-#include "paceline/core/coordinator/shutdown.h"
+#include "paceline/core/failures.h"
 #include "paceline/protocol/codec.h"
 
 namespace paceline::core::lockstep {

@@ -4,7 +4,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/failure_log.h"
+#include "paceline/core/failures.h"
 #include "paceline/core/memory_limit.h"
 
 namespace paceline::core::lockstep {

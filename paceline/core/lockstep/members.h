@@ -5,10 +5,11 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/coordinator/options.h"
 #include "paceline/core/lockstep/choice.h"
 #include "paceline/core/machines.h"
+#include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
+#include "paceline/core/run_stats.h"
 #include "paceline/core/transfer.h"
 
 namespace paceline::core::lockstep {

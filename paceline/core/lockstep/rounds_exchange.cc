@@ -3,7 +3,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/failure_detector.h"
 #include "paceline/core/lockstep/rounds.h"
 #include "paceline/core/lockstep/stepper.h"
 

@@ -3,9 +3,10 @@
 #include <cstdint>
 #include <optional>
 
-#include "paceline/core/coordinator/options.h"
 #include "paceline/core/lockstep/replica.h"
+#include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
+#include "paceline/core/run_stats.h"
 
 namespace paceline::core::lockstep {
 

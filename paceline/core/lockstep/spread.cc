@@ -5,7 +5,6 @@
 #include <numeric>
 
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/failure_detector.h"
 #include "paceline/core/lockstep/aggregator.h"
 #include "paceline/protocol/validate.h"
 

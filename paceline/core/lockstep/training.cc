@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/coordinator/failure_log.h"
+#include "paceline/core/failures.h"
 #include "paceline/core/lockstep/stepper.h"
 #include "paceline/protocol/validate.h"
 

@@ -52,7 +52,8 @@ double steps_of_all(const core::RunStats& stats) {
   return steps;
 }
 
-// A C++ model names its loss only in words if its gradient is not finite (core/push/model_trainer).
+// A C++ model names its loss only in words if its gradient is not finite
+// (core/ps/push/model_trainer).
 std::optional<double> diverged_loss(const protocol::Message& message) {
   const auto* progress = std::get_if<protocol::Progress>(&message);
   if (progress == nullptr || progress->problem.find("(loss ") == std::string::npos) return {};

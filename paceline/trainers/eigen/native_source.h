@@ -6,7 +6,7 @@
 #include <string_view>
 
 #include "paceline/base/result.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/gradient_source.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 

@@ -10,7 +10,7 @@ constexpr auto kLongestWait = std::chrono::milliseconds(100);
 
 }  // namespace
 
-Exchange::Exchange(core::TrainerInfo info, core::OptimizerStart start)
+Exchange::Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start)
     : info_(std::move(info)), optimizer_start_(std::move(start)) {}
 
 // ---- the script's thread ----
@@ -170,25 +170,25 @@ void Exchange::ask(Task task) {
   while ((!over_ && task_ != Task::None) || is_copying_) changed_.wait(mutex_);
 }
 
-Result<core::BatchResult> Exchange::step(const core::BatchRequest& batch) {
+Result<core::ps::BatchResult> Exchange::step(const core::ps::BatchRequest& batch) {
   const MutexLock lock(mutex_);
-  if (declines_) return core::BatchResult{.is_declined = true};
+  if (declines_) return core::ps::BatchResult{.is_declined = true};
   position_ = batch.begin;
   ask(Task::Step);
   if (over_) return fail(Code::Cancelled, "the script has ended");
   return last_;
 }
 
-void Exchange::copy(Task task, core::Shards views) {
+void Exchange::copy(Task task, core::ps::Shards views) {
   const MutexLock lock(mutex_);
   views_.assign(views.begin(), views.end());
   ask(task);
 }
 
 // A step that the script skips has a gradient of zeros.
-Result<core::BatchResult> Exchange::compute_gradient(const core::BatchRequest& batch,
-                                                     core::ConstShards parameters,
-                                                     core::Shards gradient) {
+Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRequest& batch,
+                                                         core::ps::ConstShards parameters,
+                                                         core::ps::Shards gradient) {
   std::vector<std::span<float>> model;
   for (const std::span<const float> shard : parameters) {
     model.emplace_back(const_cast<float*>(shard.data()), shard.size());  // The script only reads.

@@ -10,7 +10,7 @@
 
 #include "paceline/base/mutex.h"
 #include "paceline/core/io.h"
-#include "paceline/core/push/trainer.h"
+#include "paceline/core/ps/push/trainer.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::script {
@@ -25,11 +25,11 @@ namespace paceline::script {
 //   (1) the model is read and written only while the script's thread is inside a call here;
 //   (2) neither thread waits for the other after that one has ended;
 //   (3) the worker's memory stays valid while the script copies.
-class Exchange final : public core::Trainer {
+class Exchange final : public core::ps::Trainer {
  public:
   // info.dataset_size counts the batches of an epoch. `start` is the state of the script's
   // optimizer, if the servers apply that optimizer.
-  explicit Exchange(core::TrainerInfo info, core::OptimizerStart start = {});
+  explicit Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start = {});
 
   // ---- for the script's thread ----
 
@@ -82,18 +82,20 @@ class Exchange final : public core::Trainer {
   void heard(const protocol::Message& message) PACELINE_EXCLUDES(mutex_);
   void end(const core::Stop& stop) PACELINE_EXCLUDES(mutex_);
 
-  const core::TrainerInfo& info() const override { return info_; }
+  const core::ps::TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> parameters) override;
-  core::OptimizerStart optimizer_start() override { return std::exchange(optimizer_start_, {}); }
-  Result<core::BatchResult> compute_gradient(const core::BatchRequest& batch,
-                                             core::ConstShards parameters,
-                                             core::Shards gradient) override;
-  Status reset_optimizer(const core::LocalOptimizer&) override { return {}; }
-  void load_model(core::Shards model) override { copy(Task::Write, model); }
-  Result<core::BatchResult> local_step(const core::BatchRequest& batch, float) override {
+  core::ps::OptimizerStart optimizer_start() override {
+    return std::exchange(optimizer_start_, {});
+  }
+  Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
+                                                 core::ps::ConstShards parameters,
+                                                 core::ps::Shards gradient) override;
+  Status reset_optimizer(const core::ps::LocalOptimizer&) override { return {}; }
+  void load_model(core::ps::Shards model) override { copy(Task::Write, model); }
+  Result<core::ps::BatchResult> local_step(const core::ps::BatchRequest& batch, float) override {
     return step(batch);
   }
-  void read_model(core::Shards model) override { copy(Task::Read, model); }
+  void read_model(core::ps::Shards model) override { copy(Task::Read, model); }
   Payload read_optimizer() override;
   void write_optimizer(const Payload& state) override;
 
@@ -105,12 +107,12 @@ class Exchange final : public core::Trainer {
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);
   // Waits until the script has done the task.
   void ask(Task task) PACELINE_REQUIRES(mutex_);
-  Result<core::BatchResult> step(const core::BatchRequest& batch) PACELINE_EXCLUDES(mutex_);
-  void copy(Task task, core::Shards views) PACELINE_EXCLUDES(mutex_);
+  Result<core::ps::BatchResult> step(const core::ps::BatchRequest& batch) PACELINE_EXCLUDES(mutex_);
+  void copy(Task task, core::ps::Shards views) PACELINE_EXCLUDES(mutex_);
   void finish(Task task) PACELINE_REQUIRES(mutex_);
 
-  const core::TrainerInfo info_;
-  core::OptimizerStart optimizer_start_;
+  const core::ps::TrainerInfo info_;
+  core::ps::OptimizerStart optimizer_start_;
 
   Mutex mutex_;
   Condition changed_;
@@ -131,7 +133,7 @@ class Exchange final : public core::Trainer {
   std::optional<Clock::time_point> began_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Clock::time_point> waits_since_ PACELINE_GUARDED_BY(mutex_);
   Duration waited_ PACELINE_GUARDED_BY(mutex_){};  // The script waited this long since began_.
-  core::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
+  core::ps::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
 };
 
 }  // namespace paceline::script

@@ -41,7 +41,7 @@ class ExchangeTest : public testing::Test {
     }
   }
 
-  Result<core::BatchResult> step(std::uint64_t position) {
+  Result<core::ps::BatchResult> step(std::uint64_t position) {
     return exchange_.local_step({0, position, 1, cancelled_}, 0);
   }
 

@@ -18,7 +18,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
-#include "paceline/core/push/push.h"
+#include "paceline/core/ps/push/push.h"
 #include "paceline/report/json_field.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/role_process.h"
@@ -35,15 +35,15 @@ using runtime::Watchdog;
 using script::put;
 
 // Throws if the description is wrong.
-core::TrainerInfo info_of(const nlohmann::json& description) {
-  core::TrainerInfo info{.tensors = script::tensors_of(description),
-                         .dataset_size = description.at("epoch_steps"),
-                         .reads_ahead = description.at("reads_ahead"),
-                         .untrained = description.at("untrained"),
-                         .policy = description.at("policy"),
-                         .start = description.at("start").dump(),
-                         .max_steps = description.at("last_step"),
-                         .keeps_optimizer = true};
+core::ps::TrainerInfo info_of(const nlohmann::json& description) {
+  core::ps::TrainerInfo info{.tensors = script::tensors_of(description),
+                             .dataset_size = description.at("epoch_steps"),
+                             .reads_ahead = description.at("reads_ahead"),
+                             .untrained = description.at("untrained"),
+                             .policy = description.at("policy"),
+                             .start = description.at("start").dump(),
+                             .max_steps = description.at("last_step"),
+                             .keeps_optimizer = true};
   info.profile = script::profile_of(description);
   info.memory = script::memory_of(description);
   if (const nlohmann::json& steps = description.at("local_steps"); !steps.is_null()) {
@@ -52,13 +52,13 @@ core::TrainerInfo info_of(const nlohmann::json& description) {
   for (const nlohmann::json& each : description.at("optimizers")) {
     const optim::OptimizerConfig usual;
     info.optimizer_configs.push_back(
-        core::to_protocol({.name = each.at("name"),
-                           .momentum = each.value("momentum", usual.momentum),
-                           .nesterov = each.value("nesterov", usual.nesterov),
-                           .weight_decay = each.value("weight_decay", usual.weight_decay),
-                           .beta1 = each.value("beta1", usual.beta1),
-                           .beta2 = each.value("beta2", usual.beta2),
-                           .eps = each.value("eps", usual.eps)}));
+        core::ps::to_protocol({.name = each.at("name"),
+                               .momentum = each.value("momentum", usual.momentum),
+                               .nesterov = each.value("nesterov", usual.nesterov),
+                               .weight_decay = each.value("weight_decay", usual.weight_decay),
+                               .beta1 = each.value("beta1", usual.beta1),
+                               .beta2 = each.value("beta2", usual.beta2),
+                               .eps = each.value("eps", usual.eps)}));
   }
   return info;
 }
@@ -133,7 +133,8 @@ int paceline_policy_join(const char* description, const float* vectors, std::siz
   try {
     const nlohmann::json given = parse_json<nlohmann::json>(description, kLocalJson).value();
     const auto exchange = std::make_shared<script::Exchange>(
-        info_of(given), core::OptimizerStart{payload_of({vectors, count}), given.at("scalars")});
+        info_of(given),
+        core::ps::OptimizerStart{payload_of({vectors, count}), given.at("scalars")});
     member = std::make_unique<Member>(runtime::EmbeddedWorker{.folder = given.at("folder"),
                                                               .index = given.at("rank"),
                                                               .local = given.at("local"),

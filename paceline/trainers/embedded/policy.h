@@ -5,7 +5,7 @@
 
 #include "paceline/trainers/embedded/parcel.h"
 
-// The Python package reaches a core::Worker through these functions, for whole batches under a
+// The Python package reaches a core::ps::Worker through these functions, for whole batches under a
 // policy. exchange.h explains them, and Exchange::Answer gives the numbers. One thread calls them
 // at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python can look for
 // signals in between.
@@ -19,9 +19,9 @@ extern "C" {
 //    "local_steps": null, "start": {"step": 0, "batch_size": 32},
 //    "optimizers": [{"name": "sgd", "momentum": 0.9}], "scalars": []}
 //
-// core::TrainerInfo explains most keys. `optimizers` has an entry for each parameter group if the
-// servers apply the gradients, and is empty otherwise. `vectors` and `scalars` are the state that
-// the servers begin with (core::OptimizerStart).
+// core::ps::TrainerInfo explains most keys. `optimizers` has an entry for each parameter group if
+// the servers apply the gradients, and is empty otherwise. `vectors` and `scalars` are the state
+// that the servers begin with (core::ps::OptimizerStart).
 int paceline_policy_join(const char* description, const float* vectors, std::size_t count,
                          char* error, std::size_t size);
 

@@ -5,7 +5,7 @@
 #include <string>
 
 #include "paceline/base/result.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/gradient_source.h"
 
 // The catalogue's models on its data sets, computed by LibTorch, which is not in this header.
 namespace paceline::train {

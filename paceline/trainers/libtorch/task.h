@@ -9,7 +9,7 @@
 #include <ATen/core/Tensor.h>
 
 #include "paceline/base/result.h"
-#include "paceline/core/worker/gradient_source.h"
+#include "paceline/core/gradient_source.h"
 
 // What a worker trains. Whoever writes a worker includes worker_main.h. This header sees only
 // LibTorch's tensors, because torch/torch.h takes half a minute to compile.

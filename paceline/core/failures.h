@@ -1,0 +1,25 @@
+#pragma once
+
+#include <cstddef>
+#include <string_view>
+
+#include "paceline/core/io.h"
+#include "paceline/core/run_stats.h"
+
+namespace paceline::core {
+
+inline constexpr std::size_t kMaxFailures = 1000;
+inline constexpr std::size_t kMaxFailureText = 2000;  // bytes
+
+Failure failure_of(NodeId node, FailureCause cause, std::string_view text);
+Failure failure_of(const ProcessDied& died);
+// Adds the failure to the list, which keeps only the first and the last ones of a long run.
+void add_failure(RunStats& stats, Failure failure);
+// The run itself ends a process that hangs. True: this is that death, and `known` has noted it.
+bool absorbs(Failure& known, const Failure& death);
+
+// True: the user has pressed Ctrl+C twice, and does not wait for the model.
+bool is_impatient(const Stop& first, const Stop& second);
+Stop impatient_stop();
+
+}  // namespace paceline::core

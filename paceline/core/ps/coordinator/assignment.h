@@ -1,0 +1,81 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/core/ps/coordinator/push_tracker.h"
+#include "paceline/core/ps/coordinator/strategy.h"
+#include "paceline/core/ps/coordinator/worker_slots.h"
+
+namespace paceline::core::ps {
+
+// These weights of one update's pushes go into its protocol::Update.
+struct Weights {
+  std::uint64_t total = 0;
+  std::uint64_t largest = 0;
+  double share = 0;  // of a whole superstep; it may be above 1
+  std::vector<std::uint64_t> each = {};
+
+  void add(std::uint64_t weight) {
+    each.push_back(weight);
+    total += weight;
+    largest = std::max(largest, weight);
+  }
+};
+
+// What an update has done to the ledger.
+struct Settlement {
+  struct Applied {
+    WorkerId worker;
+    std::uint64_t samples = 0;
+  };
+  struct Skipped {
+    PushId push;  // the second one that failed on the batch
+    Batch batch;
+  };
+  std::vector<Applied> applied;
+  std::vector<Skipped> skipped;
+};
+
+// Which worker computes which samples of the ledger. Without a gradient code each sample goes to
+// one worker. With a code all workers get the same superstep, and the code picks their partitions.
+// With split batches the workers divide one batch (split_batches.h).
+class Assignment {
+ public:
+  virtual ~Assignment() = default;
+
+  virtual std::uint64_t step_size(WorkerId worker) const = 0;  // samples
+  // The samples of one step of every worker that takes part.
+  virtual std::uint64_t superstep_size() const = 0;
+
+  // False: the step goes on without a lost worker's samples, even if the policy could wait.
+  virtual bool replaces_lost_workers() const { return true; }
+  // The worker has computed one step on so many samples.
+  virtual void observe(WorkerId, std::uint64_t /*samples*/, Duration /*took*/) {}
+
+  // False: the worker gets no samples now, even if the ledger has some for it.
+  virtual bool has_samples_for(WorkerId) { return true; }
+  // The samples of one step, or fewer. Null: the ledger has none for this worker.
+  virtual std::optional<Batch> lease(WorkerId worker) = 0;
+  // No push of the worker that had these samples will be applied.
+  virtual void give_back(std::span<const Batch> batches) = 0;
+
+  // Both take the complete pushes of one update, in the update's order.
+  virtual Weights weigh(std::span<const PendingPush> pushes) const = 0;
+  virtual Settlement settle(std::span<const PendingPush> pushes) = 0;
+};
+
+// Settles pushes whose samples belong to them alone.
+Settlement settle_each(Ledger& ledger, std::span<const PendingPush> pushes);
+
+// All references must outlive the result. superstep: under a code, the samples that are leased.
+std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
+                                            const Strategy& strategy, const Roster& roster,
+                                            const WorkerSlots& slots, Ledger& ledger,
+                                            std::optional<Batch> superstep);
+
+}  // namespace paceline::core::ps

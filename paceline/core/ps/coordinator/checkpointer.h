@@ -1,0 +1,83 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+
+#include "paceline/core/outbox.h"
+#include "paceline/core/ps/coordinator/decision_log.h"
+#include "paceline/core/ps/coordinator/strategy.h"
+
+namespace paceline::core::ps {
+
+// Collects checkpoints, and has them written. A checkpoint is the state after one numbered
+// decision. Each server sends its shard when it has carried out that decision, while the run trains
+// on. With local steps one worker adds the state of its optimizer.
+//
+// Invariants: (1) all shards of a checkpoint have the same version; (2) only the worker that was
+// asked can change the optimizer's state; (3) periodic checkpoints take a twentieth of the time at
+// most.
+class Checkpointer {
+ public:
+  Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+               const Strategy& strategy, const DecisionLog& log, RunStats& stats);
+
+  // Training begins after so many samples.
+  void start(std::uint64_t samples);
+
+  bool is_writing() const { return writing_ > 0; }
+  bool is_idle() const { return !collection_ && !is_writing(); }
+  bool is_due(std::uint64_t samples) const;
+
+  // Adds the request for the shards to `decide`, which must be the next decision. The optimizer's
+  // state comes from a ready worker other than `except`.
+  void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress,
+             std::optional<WorkerId> except = {});
+  // True: the message belongs to the checkpoint that is being collected.
+  bool take(std::uint32_t server, const protocol::ShardState& state, const Payload& payload);
+  bool take(WorkerId worker, const protocol::OptimizerState& state, const Payload& payload);
+  // The server has answered a ping. True: its shard was lost on the way, and the collection ends.
+  bool abandon_if_lost(std::uint32_t server);
+  std::optional<std::uint32_t> missing_server() const;
+  // Null: a part is missing. A worker that does not answer is waited for only a short time.
+  std::optional<Checkpoint> finish();
+
+  void write(Save::When when, Checkpoint checkpoint);
+  // is_periodic: the run goes on training.
+  void written(const Saved& saved, bool is_periodic);
+
+  // The newest known state of a worker's optimizer, for workers that join. Null: none is known.
+  const Payload& worker_optimizer() const { return optimizer_; }
+  // True: that state was read from disk, so a worker that has trained has a newer one.
+  bool is_optimizer_old() const {
+    return optimizer_ && optimizer_ == options_.history.saved_optimizer;
+  }
+
+ private:
+  struct Collection {
+    std::uint64_t number = 0;
+    std::uint64_t decision = 0;  // The checkpoint is the state after it.
+    Time since{};
+    std::optional<WorkerId> asked;  // for the state of its optimizer; null: nobody is awaited
+    Checkpoint checkpoint;
+  };
+  struct Last {
+    Time at{};
+    std::uint64_t samples = 0;
+    Duration collecting{};
+    Duration took{};  // to collect and write it
+  };
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  const Roster& roster_;
+  const Strategy& strategy_;
+  const DecisionLog& log_;
+  RunStats& stats_;
+  std::optional<Collection> collection_;
+  std::uint64_t number_ = 0;
+  std::uint32_t writing_ = 0;  // checkpoints
+  Last last_;
+  Payload optimizer_;
+};
+
+}  // namespace paceline::core::ps

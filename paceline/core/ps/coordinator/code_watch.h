@@ -1,0 +1,38 @@
+#pragma once
+
+#include <optional>
+#include <vector>
+
+#include "paceline/core/outbox.h"
+#include "paceline/core/ps/coordinator/strategy.h"
+
+namespace paceline::core::ps {
+
+// Says when a run that trains needs another gradient code: it has lost more workers than the code
+// tolerates, or it could employ spare ones. The next coordinator makes that code.
+//
+// Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers.
+class CodeWatch {
+ public:
+  CodeWatch(const CoordinatorOptions& options, const Outbox& out, const Roster& roster,
+            const CodeGroup& group)
+      : options_(options), out_(out), roster_(roster), group_(group), owed_at_(out.now()) {}
+
+  // Call it on each tick. expects_push: some worker has a step. Null: the code stays.
+  std::optional<Stop> tick(bool expects_push);
+  void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen so long.
+
+ private:
+  bool could_grow();
+
+  const CoordinatorOptions& options_;
+  const Outbox& out_;
+  const Roster& roster_;
+  const CodeGroup& group_;
+  Time owed_at_;                 // A worker last owed a push then.
+  std::vector<WorkerId> ready_;  // These workers have been ready,
+  Time ready_since_{};           // since then.
+  bool is_examined_ = false;     // They give no better code.
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,60 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <span>
+#include <vector>
+
+#include "paceline/base/time.h"
+#include "paceline/core/outbox.h"
+
+namespace paceline::core::ps {
+
+// The log numbers a run's decisions, and holds each until every server has carried it out.
+//
+// Invariants: (1) a decision once numbered never changes; (2) a server that lacks one gets it
+// again, kRepeat after it was sent, whatever new ones come meanwhile.
+class DecisionLog {
+ public:
+  static constexpr Duration kRepeat = std::chrono::milliseconds(1500);
+
+  explicit DecisionLog(std::uint32_t servers) : servers_(servers) {}
+
+  // Numbers the decision. The caller must send it to all servers now.
+  const protocol::Decide& add(protocol::Decide decide, Time now);
+  std::uint64_t last() const { return last_; }  // It is 0 before the first decision.
+
+  // An earlier coordinator has numbered the decisions up to `last`. `done` has the last decision of
+  // each server, and `missing` has the decisions that some server has not carried out.
+  void take_over(std::uint64_t last, const std::vector<std::uint64_t>& done,
+                 std::vector<protocol::Decide> missing, Time now);
+
+  // The server has carried out all decisions up to `number`, and seen `repeated` pushes twice.
+  void done(std::uint32_t server, std::uint64_t number, std::uint64_t repeated, Time now);
+  std::uint64_t done(std::uint32_t server) const { return servers_[server].done; }
+  std::uint64_t done() const;      // All servers have carried out this one.
+  std::uint64_t repeated() const;  // This counts the pushes that servers saw twice.
+
+  // Both return the decisions that the server lacks. overdue() does so only when it is time to
+  // repeat them. Use missing() for a server that has just connected.
+  std::span<const protocol::Decide> overdue(std::uint32_t server, Time now);
+  std::span<const protocol::Decide> missing(std::uint32_t server, Time now);
+
+  // These do the same as add(), overdue() and missing(), and send the result.
+  const protocol::Decide& publish(protocol::Decide decide, Outbox& out);
+  void send_overdue(std::uint32_t server, Outbox& out);
+  void send_missing(std::uint32_t server, Outbox& out);
+
+ private:
+  struct Server {
+    std::uint64_t done = 0;
+    std::uint64_t repeated = 0;
+    Time sent{};  // It last got its missing decisions, or carried one out, then.
+  };
+  std::vector<Server> servers_;
+  std::vector<protocol::Decide> kept_;  // These are the newest decisions.
+  std::size_t forgotten_ = 0;           // So many at the front of kept_ are already cleared.
+  std::uint64_t last_ = 0;
+};
+
+}  // namespace paceline::core::ps

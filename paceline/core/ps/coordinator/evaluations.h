@@ -1,0 +1,52 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <optional>
+#include <vector>
+
+#include "paceline/core/run_stats.h"
+#include "paceline/protocol/messages.h"
+
+namespace paceline::core::ps {
+
+// This class decides which versions the evaluator measures, and tracks the open requests.
+//
+// Invariant: at most kWaitingMax are open, and the last one of the run is always among them.
+class Evaluations {
+ public:
+  static constexpr std::size_t kWaitingMax = 4;
+
+  // An evaluation is due after each `every` samples. With 0 only the final model is measured.
+  explicit Evaluations(std::uint64_t every) : every_(every), next_at_(every) {}
+
+  // The numbers of requests come after this one.
+  void begin_after(std::uint64_t number) { number_ = number; }
+
+  // Returns true once for each `every` applied samples.
+  bool is_due(std::uint64_t samples);
+  bool is_full() const { return open_.size() >= kWaitingMax; }
+
+  // `what` has no results yet. If `last` is set, the requests that still wait are skipped.
+  protocol::Evaluate ask(const EvaluationStats& what, bool last = false);
+  // Returns null if the request is unknown or answered, or if the answer has another version.
+  std::optional<EvaluationStats> answered(const protocol::Evaluated& answer);
+  // Call it when the evaluator is gone, because its open requests are lost.
+  void forget() { open_.clear(); }
+  // Returns the requests to repeat, because requests and answers may be lost.
+  std::vector<protocol::Evaluate> open() const;
+  // If a request for this version is open, this makes it the last one and returns it.
+  std::optional<protocol::Evaluate> make_last(Version version);
+
+ private:
+  struct Open {
+    protocol::Evaluate question;
+    EvaluationStats stats;
+  };
+  std::uint64_t every_;
+  std::uint64_t next_at_;  // samples
+  std::uint64_t number_ = 0;
+  std::deque<Open> open_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,104 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <vector>
+
+#include "paceline/base/ids.h"
+#include "paceline/protocol/messages.h"
+
+namespace paceline::core::ps {
+
+// A batch is a range of positions of the run's stream (sample_order.h) that are computed together.
+struct Batch {
+  std::uint64_t begin = 0;
+  std::uint64_t count = 0;
+  std::uint64_t planned = 0;       // Its superstep was planned to have so many samples.
+  std::uint64_t superstep = 0;     // This numbers its superstep.
+  std::optional<WorkerId> failed;  // This worker could not compute the batch.
+  bool operator==(const Batch&) const = default;
+};
+
+// A run without a budget stops at the end of each epoch until all samples so far are applied. So
+// all workers have the same model there.
+struct Epochs {
+  std::uint64_t size = 0;  // An epoch has so many samples. It is 0 if the run has a budget.
+  std::uint64_t last = 0;  // The run also stops at this position. 0: nobody has named one.
+};
+
+// The ledger knows whether each sample of the run's stream is free, leased, applied or skipped
+// (promise 6).
+//
+// Invariants:
+//   (1) a sample is in one lease at most, and ends applied or skipped, once;
+//   (2) what came back is given out before anything new, the lowest first;
+//   (3) a batch on which a worker failed goes to another one, if there is one; the second failure
+//       skips it.
+//
+// Supersteps: the planned size M of a superstep is the sum of the batch sizes of all workers, or
+// what is left of the budget. An update of m samples moves the model by m/M of a full step. A
+// superstep begins when the one before is leased, and whenever begin_superstep() says so.
+class Ledger {
+ public:
+  explicit Ledger(std::uint64_t samples) : samples_(samples) {}
+
+  // Leases at most `size` consecutive samples. All workers together take `whole` samples at once.
+  // `others` says whether another worker could take a batch on which this one has failed.
+  std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
+  std::uint64_t free_count() const { return samples_ - next_ + returned_count_; }
+  bool has_free() const { return next_ < samples_ || !returned_.empty(); }
+  bool has_free_for(WorkerId worker, bool others) const;
+  void begin_superstep() { plan_left_ = 0, ++superstep_; }
+
+  // Adds the samples up to the next stop.
+  void extend(const Epochs& epochs);
+
+  // Every lease ends with one of the next three calls. This one frees the batch for another worker,
+  // because its push will never be applied.
+  void give_back(const Batch& batch);
+  // The batch is in the model.
+  void applied(const Batch& batch);
+  // The worker could not compute the batch. Returns true if this second failure skips the batch.
+  bool failed(const Batch& batch, WorkerId worker);
+
+  // Returns what is applied or skipped. A run that goes on from there trains all other samples.
+  protocol::RunProgress progress(const protocol::PolicyState& policy) const;
+  // The ledger must be new.
+  void restore(const protocol::RunProgress& progress, const Epochs& epochs);
+  // Leases the samples that a worker got from an earlier coordinator. If some are not free, it
+  // returns false and changes nothing.
+  bool lease_these(const std::vector<protocol::Range>& ranges);
+  // Begins a superstep that has all samples which are leased. Returns an empty batch of it.
+  Batch plan_with_the_leased(std::uint64_t whole);
+
+  std::uint64_t samples() const { return samples_; }
+  std::uint64_t applied_count() const { return applied_; }
+  std::uint64_t leased_count() const { return leased_; }
+  std::uint64_t skipped_count() const { return skipped_; }
+  bool is_settled(const Batch& batch) const;  // All its samples are applied or skipped.
+  bool is_done() const { return applied_ + skipped_ == samples_; }
+
+ private:
+  using Returned = std::map<std::uint64_t, Batch>;  // by first position
+  Returned::const_iterator returned_for(WorkerId worker, bool others) const;
+  bool take_out(protocol::Range range);
+  void end_lease(const Batch& batch);
+  void put_back(const Batch& batch);
+  void settle(std::uint64_t begin, std::uint64_t count);
+
+  std::uint64_t samples_;
+  std::uint64_t next_ = 0;  // No sample from here on was ever leased.
+  Returned returned_;
+  std::uint64_t returned_count_ = 0;  // samples
+  // The ranges are sorted and do not touch. Each decision copies them all, so they are not a tree.
+  std::vector<protocol::Range> settled_;
+  std::uint64_t leased_ = 0;
+  std::uint64_t applied_ = 0;
+  std::uint64_t skipped_ = 0;
+  std::uint64_t superstep_ = 0;
+  std::uint64_t planned_ = 0;    // The current superstep has so many samples.
+  std::uint64_t plan_left_ = 0;  // So many of them are not leased yet.
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,67 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <utility>
+#include <vector>
+
+#include "paceline/core/guard.h"
+#include "paceline/core/ps/coordinator/push_tracker.h"
+#include "paceline/core/ps/coordinator/roster.h"
+
+namespace paceline::core::ps {
+
+// Applies the Guard's decisions to the roles with servers. A worker whose push is left out begins a
+// new incarnation, which discards its local steps and what compression has kept back. It then waits
+// until other workers have trained the samples of that push.
+//
+// A script's main worker cannot be removed, because the run ends with it. Once it is banned, it
+// gets one round in each epoch, so that its loop goes on. That round is left out.
+//
+// Invariant: a worker that is held back has no samples, so nobody waits for it.
+class Quarantine {
+ public:
+  struct Parts {
+    Outbox& out;
+    RunStats& stats;
+    const Roster& roster;
+    const Ledger& ledger;
+  };
+  Quarantine(Parts parts, bool has_main_worker);
+
+  // Takes the pushes of one update. Moves those that must be left out to the result.
+  std::vector<PendingPush> screen(Guard::Measure measure, std::vector<PendingPush>& pushes);
+  // The ledger has settled these pushes.
+  void settled(std::span<const PendingPush> pushes);
+  // No worker trains, so nobody may be held back. False: only a banned worker is left.
+  bool release_all();
+
+  void forget(WorkerId worker) { guard_.forget(worker); }  // A new host has its rank.
+
+  bool holds_back(WorkerId worker) const;
+  bool is_removed(WorkerId worker) const { return guard_.is_banned(worker) && !is_main(worker); }
+  // The caller must end the incarnations of these workers.
+  std::vector<WorkerId> take_expelled() { return std::exchange(expelled_, {}); }
+
+ private:
+  bool is_main(WorkerId worker) const {
+    return has_main_worker_ && worker == roster_.machines().main();
+  }
+  std::optional<WorkerId> find_outlier(Guard::Measure measure, std::span<const PendingPush> pushes);
+  void count_failures(std::span<const PendingPush> pushes);
+
+  const Roster& roster_;
+  const Ledger& ledger_;
+  const bool has_main_worker_;
+  Guard guard_;
+  std::vector<Batch> doubted_;                // The suspect's push had these samples.
+  std::map<WorkerId, std::uint64_t> failed_;  // So many pushes in a row had no gradient.
+  std::vector<WorkerId> expelled_;
+  // These are values of Ledger::samples(), which grows with each epoch.
+  std::optional<std::uint64_t> main_waits_in_;
+  std::optional<std::uint64_t> main_was_alone_in_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,375 @@
+#include "paceline/core/ps/coordinator/roster.h"
+
+#include <algorithm>
+#include <limits>
+#include <utility>
+
+#include "paceline/algo/compression/compressor.h"
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
+#include "paceline/core/ps/shards.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr std::uint64_t kMaxDatasetSize = std::uint64_t{1} << 48U;  // No data set is larger.
+
+constexpr std::uint64_t kMaxReadAhead = 1U << 20U;  // samples
+
+// `start` is the JSON text of protocol::Join::start.
+std::uint64_t first_step(const std::string& start) {
+  const auto said = parse_json_or_null(start, kPeerJson);
+  const auto step = said.find("step");
+  return step != said.end() && step->is_number_unsigned() ? step->get<std::uint64_t>() : 0;
+}
+
+tl::unexpected<Error> misfit(std::string why) {
+  return fail(Code::InvalidArgument, std::move(why),
+              "do all processes read the same configuration and the same files?");
+}
+
+}  // namespace
+
+Roster::Roster(RosterOptions options)
+    : options_(std::move(options)),
+      machines_(options_.machines, options_.workers),
+      workers_(machines_.ranks()),
+      servers_(options_.servers) {
+  members_.begin_after(options_.after);
+  for (WorkerId id{0}; id.value < slots(); ++id.value) {
+    workers_[id.value].is_dead = !machines_.is_present(id);
+    await(id, !is_remote(id) || options_.after > 0);
+  }
+}
+
+// ---- machines ----
+
+Machines::Change Roster::update(std::vector<Machine> machines) {
+  Machines::Change change = machines_.update(std::move(machines));
+  workers_.resize(machines_.ranks(), Worker{.is_dead = true});
+  return change;
+}
+
+void Roster::settle(const Machines::Change& change) {
+  for (const WorkerId worker : change.gone) ended(worker);
+  for (const WorkerId worker : change.come) workers_[worker.value].is_dead = false;
+}
+
+Duration Roster::transfer_time() const {
+  constexpr double kBytesOfAParameter = 3 * sizeof(float);  // AdamW has two vectors.
+  constexpr double kUnknownLink = 1e6;                      // bytes per second
+  double slowest = std::numeric_limits<double>::infinity();
+  bool are_spread = false;
+  for (const Machine& machine : machines_.all()) {
+    if (!machine.is_local && machine.servers.empty()) continue;
+    are_spread = are_spread || !machine.is_local;
+    const auto known = static_cast<double>(machine.bytes_per_second);
+    if (known > 0 || !machine.is_local)
+      slowest = std::min(slowest, known > 0 ? known : kUnknownLink);
+  }
+  const double bytes = kBytesOfAParameter * static_cast<double>(parameter_count_);
+  return are_spread ? from_seconds(std::min(2 * bytes / slowest, 3600.0)) : Duration{};
+}
+
+// ---- links ----
+
+bool Roster::has(NodeId node) const {
+  return (node.role == Role::Worker && node.index < workers_.size()) ||
+         (node.role == Role::Server && node.index < servers_.size()) || node == kEvaluator;
+}
+
+void Roster::connected(NodeId node, Time now) {
+  if (!has(node)) return;
+  if (node.role == Role::Worker) workers_[node.index].up = true;
+  if (node.role == Role::Evaluator) evaluator_.up = true;
+  if (node.role == Role::Server) {
+    servers_[node.index].up = true;
+    servers_[node.index].is_foreign = options_.after > 0;
+    servers_[node.index].since = now;
+  }
+  // A server of another generation may link again and again. That is no sign of life.
+  if (node.role != Role::Server || !servers_[node.index].is_foreign) heard(node, now);
+}
+
+void Roster::disconnected(NodeId node, Time now) {
+  if (!has(node)) return;
+  if (node.role == Role::Worker) workers_[node.index].up = false;
+  if (node.role == Role::Evaluator) evaluator_.up = false;
+  if (node.role == Role::Server) {
+    servers_[node.index].up = false;
+    servers_[node.index].since = now;
+  }
+}
+
+void Roster::heard(NodeId node, Time now) {
+  if (!has(node)) return;
+  if (node.role == Role::Worker) members_.heard(WorkerId{node.index}, now);
+  if (node.role == Role::Server) servers_[node.index].heard = now;
+  if (node.role == Role::Evaluator) evaluator_.heard = now;
+}
+
+void Roster::forgive_silence(Time now) {
+  for (const WorkerId worker : members_.members()) members_.heard(worker, now);
+  for (Server& server : servers_) server.since = server.heard = now;
+  evaluator_.heard = empty_since_ = now;
+}
+
+bool Roster::is_up(NodeId node) const {
+  if (!has(node)) return false;
+  if (node.role == Role::Worker) return workers_[node.index].up;
+  return node.role == Role::Server ? servers_[node.index].up : evaluator_.up;
+}
+
+// ---- the model ----
+
+Status Roster::fits(NodeId from, const protocol::Join& join) {
+  if (join.parameter_count < options_.servers) {
+    return misfit(cat("a model of ", join.parameter_count, " parameters cannot be cut over ",
+                      options_.servers, " servers"));
+  }
+  if (parameter_count_ != 0 && join.parameter_count != parameter_count_) {
+    return misfit(cat("its model has ", join.parameter_count, " parameters, the run's has ",
+                      parameter_count_));
+  }
+  if (from.role == Role::Evaluator) {
+    parameter_count_ = join.parameter_count;
+    return {};
+  }
+  std::uint64_t floats = 0;
+  for (const Tensor& tensor : join.tensors) {
+    floats += std::min(tensor.size(), join.parameter_count + 1);
+  }
+  if (floats != join.parameter_count) {
+    return misfit(cat("its ", join.tensors.size(), " tensors have ", floats, " numbers, not ",
+                      join.parameter_count));
+  }
+  if (auto ok = has_model() ? check_agreement(join, first_) : fits(join.tensors); !ok) return ok;
+  if (join.dataset_size == 0 || join.dataset_size > kMaxDatasetSize ||
+      (first_.dataset_size != 0 && join.dataset_size != first_.dataset_size)) {
+    return misfit(
+        cat("its training set has ", join.dataset_size, " samples",
+            first_.dataset_size == 0 ? "" : cat(", the run's has ", first_.dataset_size)));
+  }
+  if (options_.code && join.reads_ahead > 0) {
+    return fail(Code::InvalidArgument,
+                "it reads ahead, but a gradient code leases one step at a time");
+  }
+  for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
+    if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
+  }
+  if (has_model()) return {};
+  first_ = join;
+  start_ = options_.start.empty() ? join.start : options_.start;
+  last_position_ = join.max_steps - std::min(join.max_steps, first_step(start_));
+  parameter_count_ = join.parameter_count;
+  return {};
+}
+
+Status Roster::fits(const std::vector<Tensor>& tensors) const {
+  if (!options_.code) return {};
+  if (options_.code->needs_whole_tensors() && tensors.size() < options_.servers) {
+    return misfit(cat("a model of ", tensors.size(), " tensors cannot be cut between them over ",
+                      options_.servers, " servers, as ", options_.code->spec(), " wants"));
+  }
+  return options_.code->check(tensors);
+}
+
+std::vector<std::uint64_t> Roster::cuts() const {
+  return options_.code && options_.code->needs_whole_tensors()
+             ? cut_between(first_.tensors, options_.servers)
+             : cut_anywhere(parameter_count_, options_.servers);
+}
+
+std::vector<protocol::OptimizerConfig> Roster::optimizer_configs() const {
+  return first_.optimizer_configs.empty() ? std::vector{to_protocol(options_.optimizers.servers)}
+                                          : first_.optimizer_configs;
+}
+
+std::uint64_t Roster::shard_size(std::uint32_t server) const {
+  const auto cut = cuts();
+  return cut[server + 1] - cut[server];
+}
+
+// ---- servers ----
+
+bool Roster::registered(std::uint32_t index, const protocol::Register& message) {
+  Server& server = servers_[index];
+  const bool is_other = server.process_id != 0 && server.process_id != message.process_id;
+  if (is_other) server.initialised = false;
+  server.process_id = message.process_id;
+  server.address = message.address;
+  server.is_foreign = false;
+  return !is_other;
+}
+
+bool Roster::all_registered() const {
+  return std::ranges::all_of(servers_, [](const Server& server) { return server.process_id != 0; });
+}
+
+bool Roster::all_have_parameters() const {
+  return std::ranges::all_of(servers_, &Server::initialised);
+}
+
+bool Roster::all_initialised() const {
+  return all_have_parameters() && std::ranges::none_of(servers_, &Server::changes_optimizer);
+}
+
+std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const {
+  if (first_.tensors.empty() || servers_[index].process_id == 0) return {};
+  if (servers_[index].initialised && !servers_[index].changes_optimizer) return {};
+  const auto cut = cuts();
+  const std::uint64_t begin = cut[index];
+  const std::uint64_t end = cut[index + 1];
+  protocol::Configure configure{.begin = begin,
+                                .count = end - begin,
+                                .optimizer_configs = optimizer_configs(),
+                                .parts = parts_in(first_.tensors, begin, end),
+                                .compression = options_.compression,
+                                .is_resumed = options_.is_resumed};
+  if (compression::needs_matrices(options_.compression)) {
+    configure.tensors = matrices_in(first_.tensors, begin, end);
+  }
+  if (!options_.code) return configure;
+  configure.coding = options_.coding;
+  if (options_.code->needs_whole_tensors()) {
+    TensorRange range = tensors_in(first_.tensors, begin, end);
+    configure.tensors = std::move(range.tensors);
+    configure.first_tensor = range.first;
+  }
+  return configure;
+}
+
+bool Roster::initialised(std::uint32_t index) {
+  Server& server = servers_[index];
+  const bool is_news = !server.initialised || server.changes_optimizer;
+  server.initialised = true;
+  server.changes_optimizer = false;
+  return is_news;
+}
+
+void Roster::use(const Optimizers& optimizers) {
+  options_.optimizers = optimizers;
+  for (Server& server : servers_) server.changes_optimizer = true;
+}
+
+void Roster::use(std::shared_ptr<const GradientCode> code, protocol::Coding coding) {
+  options_.code = std::move(code);
+  options_.coding = std::move(coding);
+}
+
+// ---- workers ----
+
+void Roster::set_state(Worker& worker, bool ready, bool ended) {
+  if (worker.ready) --ready_;
+  if (!worker.ready && !worker.ended) --awaited_;
+  worker.ready = ready;
+  worker.ended = ended;
+  if (worker.ready) ++ready_;
+  if (!worker.ready && !worker.ended) ++awaited_;
+}
+
+Membership::Admission Roster::admit(WorkerId id, const protocol::Join& join, Time now) {
+  const auto admission = members_.admit(id, join.process_id, join.attempt, now);
+  if (admission.verdict == Verdict::Admitted) {
+    Worker& worker = workers_[id.value];
+    set_state(worker, false, false);
+    worker.is_dead = false;
+    worker.attempt = join.attempt;
+    worker.caches_model = join.caches_model;
+    worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
+  }
+  return admission;
+}
+
+void Roster::adopt(WorkerId worker, Incarnation earlier) {
+  members_.adopt(worker, earlier);
+  ready(worker);
+}
+
+bool Roster::leave(WorkerId worker, Time now) {
+  Worker& state = workers_[worker.value];
+  set_state(state, false, state.ended || is_remote(worker));  // Nobody waits for its return.
+  if (!members_.leave(worker)) return false;
+  empty_since_ = now;
+  return true;
+}
+
+void Roster::ended(WorkerId worker) {
+  Worker& state = workers_[worker.value];
+  set_state(state, state.ready, true);
+  state.is_dead = true;
+}
+
+void Roster::await(WorkerId worker, bool is_awaited) {
+  Worker& state = workers_[worker.value];
+  if (!state.is_dead) set_state(state, state.ready, !is_awaited);
+}
+
+std::vector<WorkerId> Roster::ready_workers() const {
+  std::vector<WorkerId> found = members();
+  std::erase_if(found, [&](WorkerId worker) { return !is_ready(worker); });
+  return found;
+}
+
+void Roster::ready(WorkerId worker) {
+  Worker& state = workers_[worker.value];
+  set_state(state, true, state.ended);
+}
+
+// Workers of other hosts cannot begin a run, but they can go on with one.
+bool Roster::all_ended() const {
+  return std::ranges::all_of(workers_, has_model() ? &Worker::is_dead : &Worker::ended);
+}
+
+std::vector<WorkerId> Roster::silent(Time now, Duration limit) {
+  if (now - oldest_heard_ <= limit) return {};
+  std::vector<WorkerId> silent = members_.silent(now, limit);
+  oldest_heard_ = members_.oldest_heard(now);
+  return silent;
+}
+
+// ---- joining ----
+
+std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
+  if (!all_registered() || first_.tensors.empty()) return {};  // The node gets its answer later.
+  const bool is_worker = node.role == Role::Worker;
+  protocol::Welcome welcome{
+      .attempt = is_worker ? workers_[node.index].attempt : evaluator_.attempt,
+      .incarnation = is_worker ? members_.incarnation(WorkerId{node.index}) : 0,
+      .initialise = is_worker && initialiser_ == WorkerId{node.index} && !all_have_parameters(),
+      .seed = options_.seed,
+      .compression = options_.compression,
+      .start = start_};
+  welcome.coding = options_.coding;
+  if (options_.optimizers.workers) welcome.local = to_protocol(*options_.optimizers.workers);
+  const auto cut = cuts();
+  for (std::uint32_t s = 0; s < options_.servers; ++s) {
+    welcome.shards.push_back({s, servers_[s].address, cut[s], cut[s + 1] - cut[s]});
+  }
+  return welcome;
+}
+
+// All models begin alike, so any worker will do. This prefers one of this host.
+std::optional<WorkerId> Roster::choose_initialiser() {
+  if (all_have_parameters() || !all_registered() || options_.is_resumed) return {};
+  if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
+  auto members = members_.members();
+  std::stable_partition(members.begin(), members.end(),
+                        [&](WorkerId id) { return !is_remote(id); });
+  initialiser_ = members.empty() ? std::nullopt : std::optional(members.front());
+  return initialiser_;
+}
+
+std::string Roster::missing() const {
+  std::vector<std::string> names;
+  for (std::uint32_t s = 0; s < servers_.size(); ++s) {
+    if (servers_[s].process_id == 0) names.push_back(to_string(server_node(s)));
+  }
+  for (std::uint32_t w = 0; w < workers_.size(); ++w) {
+    if (!workers_[w].ready && !workers_[w].ended) names.push_back(to_string(worker_node({w})));
+  }
+  return join(names);
+}
+
+}  // namespace paceline::core::ps

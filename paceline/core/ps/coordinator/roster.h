@@ -1,0 +1,191 @@
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/algo/optim/optimizer.h"
+#include "paceline/core/machines.h"
+#include "paceline/core/ps/coordinator/ledger.h"
+#include "paceline/core/ps/coordinator/membership.h"
+#include "paceline/core/ps/push/codes.h"
+#include "paceline/protocol/messages.h"
+
+namespace paceline::core::ps {
+
+struct Optimizers {
+  optim::OptimizerConfig servers;
+  std::optional<optim::OptimizerConfig> workers = {};  // It is null without local steps.
+};
+
+struct RosterOptions {
+  std::uint32_t workers = 1;  // Without `machines`, the run has so many workers on this host.
+  std::uint32_t servers = 1;
+  std::uint64_t seed = 1;
+  Optimizers optimizers;
+  std::shared_ptr<const GradientCode> code;  // It is null without a code.
+  Compression compression = Compression::Float32;
+  bool is_resumed = false;  // The first parameters come from a checkpoint, not from a worker.
+  Incarnation after = 0;    // Earlier coordinators have numbered the incarnations up to this one.
+  std::string start = {};   // The run began here (Join::start). If empty, the first worker sets it.
+  protocol::Coding coding = {};
+  std::vector<Machine> machines = {};
+};
+
+// The roster tracks the link, the process id and the silence of every process of the run. It also
+// knows their common model, and how it is cut over the servers.
+//
+// Invariants: (1) the first worker's model and data are the run's, and whoever has others is
+// refused; (2) one worker at a time is asked to give the servers their first parameters.
+class Roster {
+ public:
+  struct Server {
+    bool up = false;               // Its link is up.
+    std::uint64_t process_id = 0;  // It is 0 until the server registers.
+    std::string address;
+    Time since{};  // The link has been up, or down, since then.
+    Time heard{};
+    bool is_foreign = false;  // It has not shown on this link that it obeys this coordinator.
+    bool initialised = false;
+    bool changes_optimizer = false;  // It has parameters, but its optimizer is out of date.
+  };
+  struct Evaluator {
+    bool up = false;
+    bool in = false;
+    bool is_gone = false;       // Nobody waits for it any more.
+    std::uint64_t attempt = 0;  // It joined with this Join::attempt.
+    Time heard{};
+  };
+  using Verdict = Membership::Verdict;
+
+  explicit Roster(RosterOptions options);
+
+  // ---- machines
+  const Machines& machines() const { return machines_; }
+  // The caller must remove the workers that are gone, and then call settle().
+  Machines::Change update(std::vector<Machine> machines);
+  void settle(const Machines::Change& change);
+  // The shards with their optimizer's state may need so long between here and their servers.
+  Duration transfer_time() const;
+
+  // ---- links. The roster ignores nodes that this run does not have.
+  bool has(NodeId node) const;  // A worker counts also if its machine is absent.
+  void connected(NodeId node, Time now);
+  void disconnected(NodeId node, Time now);
+  void heard(NodeId node, Time now);
+  void forgive_silence(Time now);  // Call it after this process was frozen.
+  bool is_up(NodeId node) const;
+
+  // ---- the model
+  // The error says why the process does not fit into the run. The first worker that fits defines
+  // the run's model and data.
+  Status fits(NodeId from, const protocol::Join& join);
+  bool has_model() const { return !first_.tensors.empty(); }
+  bool has_workers_optimizers() const {
+    return !first_.optimizer_configs.empty();
+  }  // The servers apply these.
+  Epochs epochs() const { return {first_.dataset_size, last_position_}; }
+  std::uint64_t parameter_count() const { return parameter_count_; }
+  std::uint64_t dataset_size() const { return first_.dataset_size; }
+  const std::vector<Tensor>& tensors() const { return first_.tensors; }
+  const protocol::Profile& profile() const { return first_.profile; }
+  const std::string& inputs() const { return first_.inputs; }
+  const std::string& start() const { return start_; }                // See protocol::Join::start.
+  std::vector<protocol::OptimizerConfig> optimizer_configs() const;  // The servers apply these.
+  std::uint64_t shard_size(std::uint32_t server) const;              // floats
+
+  // ---- servers
+  // Returns false if a new process has replaced the server, and so lacks its shard.
+  bool registered(std::uint32_t server, const protocol::Register& message);
+  void distrust(std::uint32_t server) { servers_[server].is_foreign = true; }
+  bool initialised(std::uint32_t server);  // Returns false if that was known.
+  const std::vector<Server>& servers() const { return servers_; }
+  bool all_registered() const;
+  bool all_initialised() const;  // All have parameters and the run's optimizer.
+  // Returns null if the server is up to date, or if the model is not known yet.
+  std::optional<protocol::Configure> configure(std::uint32_t server) const;
+
+  // The servers must be configured anew.
+  void use(const Optimizers& optimizers);
+  void use(std::shared_ptr<const GradientCode> code, protocol::Coding coding);
+  void forget_checkpoint() { options_.is_resumed = false; }  // The servers have a newer state.
+
+  // ---- workers
+  Membership::Admission admit(WorkerId worker, const protocol::Join& join, Time now);
+  // The worker was just admitted, and goes on in an incarnation of an earlier coordinator.
+  void adopt(WorkerId worker, Incarnation earlier);
+  bool leave(WorkerId worker, Time now);         // Returns false if it was not in.
+  void ended(WorkerId worker);                   // Its process has ended for good.
+  void await(WorkerId worker, bool is_awaited);  // This has no effect once the worker has ended.
+  bool has_ended(WorkerId worker) const { return workers_[worker.value].is_dead; }
+  std::vector<WorkerId> ready_workers() const;
+  std::uint32_t slots() const { return static_cast<std::uint32_t>(workers_.size()); }
+  std::uint64_t reads_ahead(WorkerId worker) const { return workers_[worker.value].reads_ahead; }
+  bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
+  Time empty_since() const { return empty_since_; }  // It is valid if count() is 0.
+  void ready(WorkerId worker);
+  bool is_in(WorkerId worker) const { return members_.is_in(worker); }
+  bool is_ready(WorkerId worker) const { return workers_[worker.value].ready; }
+  bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
+  // It is not ready yet, and the run expects it.
+  bool is_awaited(WorkerId worker) const {
+    return !workers_[worker.value].ready && !workers_[worker.value].ended;
+  }
+  bool is_current(WorkerId worker, Incarnation incarnation) const {
+    return members_.is_current(worker, incarnation);
+  }
+  Incarnation incarnation(WorkerId worker) const { return members_.incarnation(worker); }
+  std::vector<WorkerId> members() const { return members_.members(); }
+  std::size_t count() const { return members_.count(); }
+  std::uint32_t ready_count() const { return ready_; }
+  std::uint32_t awaited_count() const { return awaited_; }  // See is_awaited().
+  bool all_ended() const;
+  std::vector<WorkerId> silent(Time now, Duration limit);
+
+  // ---- the evaluator
+  Evaluator& evaluator() { return evaluator_; }
+
+  // Returns the answer to a Join, or null while servers are missing or the model is not known.
+  std::optional<protocol::Welcome> welcome(NodeId node);
+  // Returns the worker to ask for the first parameters, or null if nobody is to be asked now. It
+  // chooses another worker if the last one is gone.
+  std::optional<WorkerId> choose_initialiser();
+
+  std::string missing() const;  // Names the servers and workers that have not come yet.
+
+ private:
+  struct Worker {
+    bool up = false;
+    bool ended = true;     // Nobody waits for it.
+    bool is_dead = false;  // Its process has ended for good, or its machine is absent.
+    bool ready = false;
+    bool caches_model = false;
+    std::uint64_t attempt = 0;  // This incarnation began with this Join::attempt.
+    std::uint64_t reads_ahead = 0;
+  };
+  void set_state(Worker& worker, bool ready, bool ended);
+  bool all_have_parameters() const;
+  std::vector<std::uint64_t> cuts() const;
+  Status fits(const std::vector<Tensor>& tensors) const;
+
+  RosterOptions options_;
+  Machines machines_;
+  Membership members_;
+  std::vector<Worker> workers_;
+  std::vector<Server> servers_;
+  Evaluator evaluator_;
+  std::uint32_t ready_ = 0;
+  std::uint32_t awaited_ = 0;
+  Time oldest_heard_{};  // Every member has sent something since then.
+  Time empty_since_{};
+  std::optional<WorkerId> initialiser_;
+
+  std::uint64_t parameter_count_ = 0;  // This counts floats. It is 0 until a worker has joined.
+  std::uint64_t last_position_ = 0;    // This becomes Epochs::last.
+  protocol::Join first_;  // This is the request of the first worker. It is empty until then.
+  std::string start_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,108 @@
+#include "paceline/core/ps/coordinator/testing.h"
+
+namespace paceline::core::ps::coordinator_test {
+
+using UpdateRuleTest = CoordinatorTest;
+
+// Rates of a half, as each push is one of two workers'; the second comes one push late.
+TEST_F(UpdateRuleTest, AnUpdateSaysWhatBecomesOfTheMomentum) {
+  options_.optimizer.momentum = 0.9;
+  for (const auto scale : {optim::MomentumScale::None, optim::MomentumScale::Backdated}) {
+    options_.momentum_scale = scale;
+    make("asp", 2);
+    start();
+    const auto momentum_of = [&](const PushId& push) {
+      return sent<protocol::Decide>(held(push)).at(0).updates.at(0).momentum;
+    };
+    const auto first = momentum_of({{0}, 1, 0});
+    const auto second = momentum_of({{1}, 2, 0});
+    if (scale == optim::MomentumScale::None) {
+      EXPECT_EQ(first, std::nullopt);
+      EXPECT_EQ(second, std::nullopt);
+      continue;
+    }
+    EXPECT_FLOAT_EQ(first->kept, 0.9486833F);
+    EXPECT_FLOAT_EQ(first->entered, 0.9486833F / 0.9F / 2);
+    // Half a push behind in the mean, of two workers, threefold: 0.9^(3/4).
+    EXPECT_FLOAT_EQ(second->entered, 0.9486833F / 0.9F / 2 * 0.9240211F);
+  }
+}
+
+TEST_F(UpdateRuleTest, UnderBspTheMomentumIsTheConfiguredOne) {
+  options_.optimizer.momentum = 0.9;
+  options_.momentum_scale = optim::MomentumScale::Backdated;
+  make("bsp", 2);
+  start();
+  held({{0}, 1, 0});
+  const auto decides = sent<protocol::Decide>(held({{1}, 2, 0}));
+  ASSERT_EQ(decides.at(0).updates.at(0).pushes.size(), 2U);
+  EXPECT_EQ(decides[0].updates[0].momentum, std::nullopt);
+}
+
+// An update of m samples moves by m/M of a step, M being what its superstep was planned to have.
+TEST_F(UpdateRuleTest, AShortLastBatchMovesAsItsSamplesDo) {
+  make("bsp", 2, 7);  // 2 + 2, then 2 + 1
+  start();
+  held({{0}, 1, 0});
+  const auto whole = sent<protocol::Decide>(held({{1}, 2, 0})).at(0).updates.at(0);
+  EXPECT_EQ(whole.lr, 0.1F);
+  EXPECT_EQ(whole.weight, 4U);
+  held({{0}, 1, 1});
+  const auto last = sent<protocol::Decide>(held({{1}, 2, 1}, 1)).at(0).updates.at(0);
+  EXPECT_EQ(last.weight, 3U);
+  EXPECT_EQ(last.largest, 2U);
+  EXPECT_EQ(last.lr, 0.1F) << "one process with the global batch does the same";
+  EXPECT_EQ(last.share, 1.0F);
+}
+
+TEST_F(UpdateRuleTest, APushAloneMovesAsItsShareOfAllBatchSizes) {
+  options_.batch_sizes = {6, 2};
+  make("asp", 2, 100);
+  const auto leases = sent<protocol::Lease>(start());
+  EXPECT_EQ(first_range(leases.at(0)).count, 6U);
+  EXPECT_EQ(first_range(leases.at(1)).count, 2U);
+  EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{0}, 1, 0}, 6)).at(0).updates.at(0).lr, 0.075F);
+  EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{1}, 2, 0}, 2)).at(0).updates.at(0).lr, 0.025F);
+}
+
+// Three of four push and all die: once they had moved the model four times too far.
+TEST_F(UpdateRuleTest, NoUpdateMovesFurtherThanAWholeSuperstep) {
+  make("bsp", 4, 100);
+  start();
+  for (std::uint32_t w = 0; w < 3; ++w) held({{w}, w + 1, 0});
+  std::vector<protocol::Decide> decides;
+  const auto note = [&](const Outputs& outputs) {
+    for (const auto& decide : sent<protocol::Decide>(outputs)) decides.push_back(decide);
+  };
+  for (std::uint32_t w = 0; w < 4; ++w) note(step(PeerDown{worker_node({w}), "reset"}));
+  for (int i = 0; i < 60; ++i) {
+    now_ += seconds(1);
+    for (const std::uint32_t s : {0U, 1U}) say(server_node(s), protocol::Pong{});
+    note(step(TimerFired{TimerId::Tick}));
+  }
+  int updates = 0;
+  for (const auto& decide : decides) {
+    for (const auto& update : decide.updates) {
+      ++updates;
+      EXPECT_FLOAT_EQ(update.lr, 0.075F);
+    }
+  }
+  EXPECT_GT(updates, 0);
+}
+
+// Whoever makes larger steps does not get more say for it: a change weighs as one batch.
+TEST_F(UpdateRuleTest, AChangeWeighsAsMuchAsOneBatchOfItsWorker) {
+  options_.local_steps = 3;
+  options_.batch_sizes = {2, 6};
+  make("bsp", 2, 100);
+  const auto leases = sent<protocol::Lease>(start());
+  ASSERT_THAT(leases, SizeIs(2));
+  EXPECT_EQ(first_range(leases[1]).count, 18U);
+  held({{0}, 1, 0}, 6);
+  const auto update = sent<protocol::Decide>(held({{1}, 2, 0}, 18)).at(0).updates.at(0);
+  EXPECT_EQ(update.weight, 8U);
+  EXPECT_EQ(update.largest, 6U);
+  EXPECT_EQ(stats().samples.applied, 24U);
+}
+
+}  // namespace paceline::core::ps::coordinator_test

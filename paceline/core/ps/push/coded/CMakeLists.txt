@@ -1,0 +1,1 @@
+paceline_module(coded DEPS ps coding)

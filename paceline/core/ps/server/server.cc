@@ -1,0 +1,514 @@
+#include "paceline/core/ps/server/server.h"
+
+#include <algorithm>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+
+namespace paceline::core::ps {
+namespace {
+
+constexpr Duration kServerTick = std::chrono::milliseconds(500);
+constexpr Duration kMaxReportWait = std::chrono::seconds(8);
+
+}  // namespace
+
+Server::Server(ServerOptions options, BufferPool& pool)
+    : options_(std::move(options)), pool_(pool), shard_(pool) {}
+
+Outputs Server::step(Time now, const Input& input) {
+  Outputs outputs;
+  step(now, input, outputs);
+  return outputs;
+}
+
+void Server::step(Time now, const Input& input, Outputs& outputs) {
+  out_.swap(outputs);
+  now_ = now;
+  if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
+  out_.swap(outputs);
+}
+
+void Server::send(NodeId to, protocol::Message message, Payload payload) {
+  out_.emplace_back(Send{to, std::move(message), std::move(payload)});
+}
+
+void Server::fail(ExitCode exit_code, const std::string& why) {
+  if (coordinator_.is_up) {
+    send(kCoordinator, protocol::Failed{exit_code, why});
+  }
+  out_.emplace_back(Stop{exit_code, why});
+  stopped_ = true;
+}
+
+void Server::on(const Started&) {
+  out_.emplace_back(Connect{kCoordinator, options_.coordinator});
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
+}
+
+void Server::on(const PeerUp& up) {
+  if (bool* const is_served = served_flag(up.node)) *is_served = false;
+  if (up.node != kCoordinator) return;
+  coordinator_ = {.is_up = true, .heard = now_, .steady_since = now_};
+  introduce();
+}
+
+bool Server::ignores(const Received& received) const {
+  if (received.from != kCoordinator) return false;
+  const auto* lead = std::get_if<protocol::Lead>(&received.message);
+  if (lead == nullptr) return coordinator_.term != term_;
+  return lead->term < term_ || lead->generation != options_.generation;
+}
+
+void Server::take(NodeId from, const protocol::Lead& lead) {
+  if (from != kCoordinator) return;
+  term_ = coordinator_.term = lead.term;
+  introduce();
+}
+
+// Workers cannot answer while the run stands still, so that time does not count.
+ServerView Server::view() const {
+  const bool is_steady = now_ - coordinator_.heard <= kFrozen;
+  return {now_,           version_,         workers_,
+          options_.retry, options_.give_up, is_steady ? coordinator_.steady_since : now_};
+}
+
+void Server::on(const PeerDown& down) {
+  if (down.node != kCoordinator) return;
+  coordinator_.is_up = false;
+  out_.emplace_back(Log{Level::Warning, cat("lost the coordinator: ", down.why)});
+}
+
+void Server::take(NodeId from, const protocol::Configure& configure) {
+  if (from != kCoordinator) return;
+  // The optimizer may change before training begins. The parameters stay.
+  const bool is_known =
+      shard_.is_configured() &&
+      (configure.optimizer_configs == configure_.optimizer_configs || version_ > 0);
+  if (is_known && initialised_) send(kCoordinator, protocol::Initialised{});
+  if (!initialised_) configure_.is_resumed = configure.is_resumed;
+  if (is_known) return;
+  std::uint64_t floats = 0;
+  for (const ShardPart& part : configure.parts) floats += part.count;
+  if (!configure.parts.empty() && floats != configure.count) {
+    return fail(ExitCode::Bug,
+                cat("the parts of a shard of ", configure.count, " floats have ", floats));
+  }
+  if (configure.compression != Compression::Float32 && !configure.coding.spec.empty()) {
+    return fail(ExitCode::Bug, "a gradient code sends float32");
+  }
+  auto merger = make_push_merger(configure, options_.codes);
+  if (!merger) return fail(ExitCode::Usage, to_string(merger.error()));
+  if (const Status configured = shard_.configure(configure); !configured) {
+    return fail(ExitCode::Usage, to_string(configured.error()));
+  }
+  merger_ = std::move(*merger);
+  configure_ = configure;
+  if (initialised_) send(kCoordinator, protocol::Initialised{});
+}
+
+void Server::take(NodeId from, const protocol::Initialise& initialise, const Payload& payload) {
+  const bool is_checkpoint = from == kCoordinator;
+  if (!is_checkpoint && from.role != Role::Worker) return;
+  if (!shard_.is_configured()) return;  // The sender will repeat it.
+  if (initialised_ && is_checkpoint && decided_ == 0 && initialise.version != version_) {
+    return fail(ExitCode::Failed, "it has other first parameters than the run's checkpoint");
+  }
+  if (!initialised_ && !is_checkpoint && configure_.is_resumed) return;
+  if (!initialised_) {
+    const std::size_t size = shard_.parameters().size();
+    const auto values = floats(payload);
+    const auto state = values.subspan(std::min(size, values.size()));
+    const bool fits = state.empty() || shard_.set_state(state, initialise.scalars);
+    if (!fits && !is_checkpoint) {  // The parameters are still good.
+      out_.emplace_back(
+          Log{Level::Warning, cat(to_string(from), " sent another optimizer's state")});
+    }
+    if (values.size() < size || (!fits && is_checkpoint)) {
+      out_.emplace_back(Log{Level::Warning, cat(to_string(from), " sent first parameters of ",
+                                                size_of(payload), " bytes for ", size, " floats")});
+      return;
+    }
+    shard_.set_parameters(values);
+    if (is_checkpoint) {
+      version_ = initialise.version;
+      first_progress_ = initialise.progress;
+    }
+    initialised_ = true;
+  }
+  if (!is_checkpoint) send(from, protocol::Initialised{});
+  send(kCoordinator, protocol::Initialised{});
+}
+
+// ---- pushes ----
+
+HeldPush* Server::find(const PushId& push) {
+  WorkerPushes* const worker = workers_.find(push.worker);
+  return worker == nullptr ? nullptr : worker->find(push);
+}
+
+// The push is decided, so the server will never hold it again.
+void Server::forget(const PushId& push) {
+  WorkerPushes& worker = workers_[push.worker];
+  held_count_ -= std::erase_if(worker.held, [&](const HeldPush& h) { return h.push == push; });
+  worker.last_decided = std::max(worker.last_decided.value_or(push), push);
+  worker.is_over = worker.is_over || (worker.released && push > push_of(*worker.released));
+}
+
+// Writes pushes to the journal. The server must still hold them.
+void Server::note(std::string_view what, const std::vector<PushId>& pushes) {
+  if (!options_.keeps_journal || pushes.empty()) return;
+  std::uint64_t samples = 0;
+  nlohmann::ordered_json line;
+  for (const PushId& push : pushes) {
+    line[what].push_back({push.worker.value, push.incarnation, push.step});
+    if (const HeldPush* const held = find(push)) samples += held->samples;
+  }
+  line["samples"] = samples;
+  line["version"] = version_;
+  out_.emplace_back(Record{Record::File::Journal, line.dump()});
+}
+
+std::vector<HeldPush*> Server::held_in_order() {
+  std::vector<HeldPush*> all;
+  all.reserve(held_count_);
+  workers_.for_each([&](WorkerPushes& worker) {
+    for (HeldPush& held : worker.held) all.push_back(&held);
+  });
+  std::ranges::sort(all, {}, [](const HeldPush* held) { return held->push; });
+  return all;
+}
+
+void Server::take(NodeId from, const protocol::Push& message, const Payload& payload) {
+  const PushId& push = message.push;
+  WorkerPushes* const worker = workers_.find(push.worker);
+  if (from != worker_node(push.worker) || worker == nullptr || !worker->released) return;
+  if (push <= worker->last_come) {
+    ++repeated_;
+    return;
+  }
+  // The server ignores a push of another incarnation, or of a step that it never released.
+  if (push != push_of(*worker->released)) return;
+  worker->last_come = push;
+  if (worker->is_decided(push)) return;  // It was cancelled while it travelled.
+  if (const Status fits = merger_->check(message, size_of(payload), version_); !fits) {
+    return send(from, protocol::PushRefused{push, to_string(fits.error())});
+  }
+  worker->held.push_back({push, message.samples, payload, message.rates, message.failed,
+                          message.norm, worker->version});
+  ++held_count_;
+  if (options_.keeps_journal) note("held", {push});
+  unreported_.push_back(push);
+  follow();
+}
+
+// Lets the merger act, and reports the new pushes unless the merger holds them back.
+void Server::follow() {
+  if (const Status going = merger_->follow(view(), out_); !going) {
+    return fail(ExitCode::Failed, to_string(going.error()));
+  }
+  if (unreported_.empty() || merger_->holds_back()) return;
+  for (const PushId& push : unreported_) {
+    if (HeldPush* const held = find(push)) report(*held);
+  }
+  unreported_.clear();
+}
+
+void Server::report(HeldPush& held) {
+  held.reported = now_;
+  held.wait =
+      held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
+  report_due_ = std::min(report_due_, now_ + held.wait);
+  told_ = decided_;
+  send(kCoordinator,
+       protocol::Held{held.push, held.samples, decided_, repeated_, held.failed, held.norm});
+}
+
+void Server::report_again() {
+  if (now_ < report_due_) return;
+  report_due_ = Time::max();
+  for (HeldPush* held : held_in_order()) {
+    if (held->wait == Duration::zero()) continue;
+    if (now_ - held->reported >= held->wait) report(*held);
+    report_due_ = std::min(report_due_, held->reported + held->wait);
+  }
+}
+
+void Server::take(NodeId from, const protocol::PushQuery& query) {
+  if (from != worker_node(query.push.worker)) return;
+  const WorkerPushes* const worker = workers_.find(query.push.worker);
+  const bool is_here =
+      worker != nullptr && (worker->find(query.push) != nullptr || worker->is_decided(query.push));
+  if (is_here) {
+    send(from, protocol::PushAck{query.push});
+  } else {
+    send(from, protocol::PushMissing{query.push});
+  }
+}
+
+void Server::take(NodeId from, const protocol::Extension& extension, const Payload& payload) {
+  if (from != worker_node(extension.push.worker) || !initialised_) return;
+  if (const Status taken = merger_->take(view(), extension, payload); !taken) {
+    out_.emplace_back(Log{Level::Warning, cat(to_string(from), ": ", to_string(taken.error()))});
+  }
+  follow();
+}
+
+// ---- decisions ----
+
+void Server::take(NodeId from, const protocol::Decide& decide) {
+  if (from != kCoordinator || !initialised_ || decide.number > decided_ + 1) return;
+  coordinator_.is_led = true;
+  if (decide.number <= decided_) return tell_decided();  // The answer was lost.
+  if (carry_out(decide)) follow();
+}
+
+// A Held message carries the same news.
+void Server::tell_decided() {
+  told_ = decided_;
+  send(kCoordinator, protocol::Decided{decided_, repeated_});
+}
+
+// Returns false if the server has failed.
+bool Server::carry_out(const protocol::Decide& decide) {
+  for (std::size_t i = 0; i < decide.updates.size(); ++i) {
+    const bool is_sent = i + 1 == decide.updates.size() && !decide.recipients.empty();
+    if (!apply(decide.updates[i], is_sent)) return false;
+  }
+  note("dropped", decide.drop);
+  for (const PushId& push : decide.drop) forget(push);
+  if (decide.recode && !recode(*decide.recode)) return false;
+  for (const protocol::Recipient& recipient : decide.recipients) {
+    if (recipient.node.role == Role::Worker) {
+      WorkerPushes& worker = workers_[{recipient.node.index}];
+      worker.released = recipient;
+      worker.version = version_;
+      worker.is_over = false;
+    } else {
+      readers_[recipient.node].recipient = recipient;
+    }
+    serve(recipient);
+  }
+  decided_ = decide.number;
+  last_.push_back(decide);
+  while (last_.size() > 1 && last_.front().number <= decide.done) last_.pop_front();
+  return true;
+}
+
+// Pushes under the old code are of no use. Returns false if the server has failed.
+bool Server::recode(const protocol::Coding& coding) {
+  std::vector<PushId> pushes;
+  for (const HeldPush* held : held_in_order()) pushes.push_back(held->push);
+  note("dropped", pushes);
+  for (const PushId& push : pushes) forget(push);
+  workers_.for_each([](WorkerPushes& worker) { worker.released.reset(); });
+  configure_.coding = coding;
+  auto merger = make_push_merger(configure_, options_.codes);
+  if (merger) merger_ = std::move(*merger);
+  if (!merger) fail(ExitCode::Usage, to_string(merger.error()));
+  return merger.has_value();
+}
+
+// A coordinator that takes over needs all of this.
+void Server::introduce() {
+  introduce_state();
+  for (HeldPush* held : held_in_order()) {
+    if (held->wait > Duration::zero()) report(*held);
+  }
+}
+
+void Server::introduce_state() {
+  send(kCoordinator, registration());
+  for (const protocol::Decide& decide : last_) send(kCoordinator, decide);
+}
+
+protocol::Register Server::registration() const {
+  protocol::Register server{.process_id = options_.process_id,
+                            .address = options_.address,
+                            .decided = decided_,
+                            .version = version_,
+                            .progress = last_.empty() ? first_progress_ : last_.back().progress,
+                            .generation = options_.generation,
+                            .term = coordinator_.term,
+                            .coding = configure_.coding,
+                            .has_parameters = initialised_};
+  workers_.for_each([&](const WorkerPushes& worker) {
+    if (!worker.released) return;
+    server.grants.push_back({*worker.released, worker.version,
+                             worker.is_decided(push_of(*worker.released)), worker.is_over});
+  });
+  for (const auto& [node, reader] : readers_) server.grants.push_back({reader.recipient});
+  return server;
+}
+
+// Returns false if the server has failed.
+bool Server::apply(const protocol::Update& update, bool is_sent) {
+  std::vector<const HeldPush*> pushes;
+  for (const PushId& push : update.pushes) {
+    pushes.push_back(find(push));
+    if (pushes.back() == nullptr) {
+      fail(ExitCode::Bug, cat("told to apply a push that is not here: ", to_string(push)));
+      return false;
+    }
+  }
+  ++version_;
+  if (const Status applied = shard_.apply(update, pushes, *merger_, is_sent); !applied) {
+    fail(ExitCode::Bug, to_string(applied.error()));
+    return false;
+  }
+  note("applied", update.pushes);
+  for (const PushId& push : update.pushes) forget(push);
+  return true;
+}
+
+void Server::serve(const protocol::Recipient& recipient) {
+  if (recipient.node == kCoordinator) return give_checkpoint(recipient.step);
+  *served_flag(recipient.node) = true;
+  send(recipient.node,
+       protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
+       recipient.node.role == Role::Worker ? shard_.snapshot_for_workers() : shard_.snapshot());
+}
+
+// Returns null for a node that never got parameters.
+bool* Server::served_flag(NodeId node) {
+  if (node.role == Role::Worker) {
+    WorkerPushes* const worker = workers_.find({node.index});
+    return worker == nullptr ? nullptr : &worker->is_served;
+  }
+  const auto reader = readers_.find(node);
+  return reader == readers_.end() ? nullptr : &reader->second.is_served;
+}
+
+void Server::give_checkpoint(Step number) {
+  if (!coordinator_.is_up) return;  // A backup would build the copy, and throw it away.
+  send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
+       shard_.parameters_and_state());
+}
+
+// ---- for a backup ----
+
+bool Server::can_be_copied() const {
+  bool is_possible = initialised_;
+  workers_.for_each([&](const WorkerPushes& worker) {
+    for (const HeldPush& held : worker.held) {
+      is_possible = is_possible && worker.released && held.push == push_of(*worker.released);
+    }
+  });
+  return is_possible;
+}
+
+std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
+  std::vector<std::pair<protocol::Push, Payload>> all;
+  for (const HeldPush* held : held_in_order()) {
+    all.push_back({{.push = held->push,
+                    .samples = held->samples,
+                    .rates = held->rates,
+                    .failed = held->failed,
+                    .norm = held->norm},
+                   held->payload});
+  }
+  return all;
+}
+
+std::pair<protocol::Copy, Payload> Server::copy() {
+  protocol::Copy copy{.server = registration(),
+                      .configure = configure_,
+                      .scalars = shard_.scalars(),
+                      .last = {last_.begin(), last_.end()}};
+  copy.server.term = term_;
+  return {std::move(copy), shard_.parameters_and_state()};
+}
+
+// The copy comes from the server that this process replicates.
+void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payload) {
+  if (from != server_node(options_.index)) return;
+  shard_ = ParameterShard(pool_);
+  initialised_ = false;
+  version_ = 0;
+  workers_ = {};
+  held_count_ = 0;
+  unreported_.clear();
+  readers_.clear();
+  take(kCoordinator, copy.configure);
+  take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.progress},
+       payload);
+  if (!initialised_) return fail(ExitCode::Bug, "the copy of its server does not fit together");
+  options_.process_id = copy.server.process_id;
+  options_.address = copy.server.address;
+  options_.generation = copy.server.generation;
+  term_ = coordinator_.term = copy.server.term;
+  decided_ = told_ = copy.server.decided;
+  last_ = {copy.last.begin(), copy.last.end()};
+  for (const protocol::Grant& grant : copy.server.grants) {
+    const protocol::Recipient& recipient = grant.recipient;
+    if (recipient.node.role != Role::Worker) {
+      readers_[recipient.node].recipient = recipient;
+      continue;
+    }
+    WorkerPushes& worker = workers_[{recipient.node.index}];
+    worker.released = recipient;
+    worker.version = grant.version;
+    worker.is_over = grant.is_over;
+    if (grant.is_decided) worker.last_decided = push_of(recipient);
+  }
+}
+
+// The sender lacked parameters when it got the last Pong. Parameters that the server sent after
+// that Pong are still on their way.
+void Server::take(NodeId from, const protocol::Pull& pull) {
+  const bool* const is_served = served_flag(from);
+  if (is_served == nullptr || *is_served) return;
+  const std::optional<protocol::Recipient> recipient =
+      from.role == Role::Worker ? workers_[{from.index}].released : readers_.at(from).recipient;
+  if (!recipient || recipient->incarnation != pull.incarnation || recipient->step != pull.step)
+    return;
+  serve(*recipient);
+}
+
+// ---- liveness and the end ----
+
+void Server::on(const TimerFired& fired) {
+  if (fired.id != TimerId::Tick) return;
+  out_.emplace_back(SetTimer{TimerId::Tick, now_ + kServerTick});
+  if (initialised_) follow();
+  if (!coordinator_.is_up || stopped_) return;
+  if (!coordinator_.is_led) introduce_state();
+  report_again();
+  if (told_ < decided_) tell_decided();
+}
+
+void Server::take(NodeId from, const protocol::Ping& ping) {
+  if (bool* const is_served = served_flag(from)) *is_served = false;
+  send(from, protocol::Pong{ping.number});
+}
+
+void Server::take(NodeId from, const protocol::Finish& finish) {
+  if (from != kCoordinator) return;
+  out_.emplace_back(Stop{ExitCode::Ok, finish.why});
+  stopped_ = true;
+}
+
+void Server::on(const StopRequested& stop) {
+  out_.emplace_back(Stop{stop.exit_code, stop.why});
+  stopped_ = true;
+}
+
+void Server::on(const Received& received) {
+  if (ignores(received)) return;
+  if (received.from == kCoordinator && now_ - std::exchange(coordinator_.heard, now_) > kFrozen) {
+    coordinator_.steady_since = now_;
+  }
+  std::visit(
+      [&](const auto& message) {
+        if constexpr (requires { take(received.from, message, received.payload); }) {
+          take(received.from, message, received.payload);
+        } else if constexpr (requires { take(received.from, message); }) {
+          take(received.from, message);
+        }
+      },
+      received.message);
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,148 @@
+#pragma once
+
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <memory>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "paceline/base/bytes.h"
+#include "paceline/base/worker_table.h"
+#include "paceline/core/ps/push/push.h"
+#include "paceline/core/ps/server/parameter_shard.h"
+
+namespace paceline::core::ps {
+
+struct ServerOptions {
+  std::uint32_t index = 0;
+  std::string coordinator;             // This is the coordinator's address.
+  std::string address;                 // Others reach this server here.
+  std::uint64_t process_id = 1;        // Each process draws this id, which is not 0.
+  const CodeLibrary* codes = nullptr;  // With null, the server refuses a run with a code.
+  Duration retry = std::chrono::seconds(1);
+  Duration give_up = std::chrono::seconds(30);  // It waits this long for more of a sketch.
+  bool keeps_journal = false;    // It records each push that it holds, applies or drops.
+  std::uint64_t generation = 0;  // See RunHistory::generation. A backup takes its server's.
+};
+
+// A server owns a shard of the model and its optimizer state. It holds each push until the
+// coordinator has decided about it.
+//
+// Invariants:
+//   (1) the server carries out decisions in the order of their numbers, each once;
+//   (2) a push is held, decided or unknown, and a decided push is never held again;
+//   (3) the server holds a push only if it sent the parameters of that step. So it holds at most
+//       one push for each step that the coordinator has begun and not decided;
+//   (4) parameters that were sent never change;
+//   (5) after a Lead, the server ignores every coordinator of an earlier term.
+// Memory (promise 9): the shard, the optimizer's state, one snapshot and the held pushes. While a
+// checkpoint travels, the shard and the state exist twice.
+class Server {
+ public:
+  // `pool` and options.codes outlive the server.
+  Server(ServerOptions options, BufferPool& pool);
+
+  Outputs step(Time now, const Input& input);
+  void step(Time now, const Input& input, Outputs& outputs);  // It appends to `outputs`.
+
+  // Checkers and tests read these.
+  std::span<const float> parameters() const { return shard_.parameters(); }
+  Version version() const { return version_; }
+  std::uint64_t decided() const { return decided_; }
+  std::size_t held() const { return held_count_; }
+
+  bool ignores(const Received& received) const;  // It comes from an outdated coordinator.
+
+  // A new backup gets copy(), and then held_pushes() in order. The server can be copied while it
+  // holds at most the last push of each worker.
+  bool can_be_copied() const;
+  std::pair<protocol::Copy, Payload> copy();
+  std::vector<std::pair<protocol::Push, Payload>> held_pushes();
+
+ private:
+  void on(const Started&);
+  void on(const Received& received);
+  void on(const PeerUp& up);
+  void on(const PeerDown& down);
+  void on(const TimerFired& fired);
+  void on(const StopRequested& stop);
+  template <typename Other>
+  void on(const Other&) {}  // A server ignores all other inputs.
+
+  void take(NodeId from, const protocol::Lead& lead);
+  void take(NodeId from, const protocol::Configure& configure);
+  void take(NodeId from, const protocol::Initialise& initialise, const Payload& payload);
+  void take(NodeId from, const protocol::Push& push, const Payload& payload);
+  void take(NodeId from, const protocol::PushQuery& query);
+  void take(NodeId from, const protocol::Pull& pull);
+  void take(NodeId from, const protocol::Decide& decide);
+  void take(NodeId from, const protocol::Extension& extension, const Payload& payload);
+  void take(NodeId from, const protocol::Ping& ping);
+  void take(NodeId from, const protocol::Finish& finish);
+  void take(NodeId from, const protocol::Copy& copy, const Payload& payload);
+
+  HeldPush* find(const PushId& push);
+  std::vector<HeldPush*> held_in_order();
+  void forget(const PushId& push);
+  bool carry_out(const protocol::Decide& decide);
+  bool recode(const protocol::Coding& coding);
+  bool apply(const protocol::Update& update, bool is_sent);
+  void note(std::string_view what, const std::vector<PushId>& pushes);
+  void serve(const protocol::Recipient& recipient);
+  void give_checkpoint(Step number);
+  bool* served_flag(NodeId node);
+  ServerView view() const;
+  void follow();
+  void report(HeldPush& held);
+  void report_again();
+  void tell_decided();
+  protocol::Register registration() const;
+  void introduce();
+  void introduce_state();
+  void fail(ExitCode exit_code, const std::string& why);
+  void send(NodeId to, protocol::Message message, Payload payload = nullptr);
+
+  ServerOptions options_;
+  BufferPool& pool_;
+  Outputs out_;
+  Time now_{};
+  bool stopped_ = false;
+  struct Link {
+    bool is_up = false;
+    bool is_led = false;     // The coordinator has sent a decision on this link.
+    std::uint64_t term = 0;  // Its Lead had this term.
+    Time heard{};
+    Time steady_since{};  // It has not been silent or frozen since then.
+  };
+  Link coordinator_;
+  std::uint64_t term_ = 0;  // This is the highest term of any Lead.
+
+  ParameterShard shard_;
+  bool initialised_ = false;
+  protocol::Configure configure_;
+  std::unique_ptr<PushMerger> merger_;
+  Version version_ = 0;
+  std::uint64_t decided_ = 0;
+  std::uint64_t told_ = 0;             // The coordinator knows that this many decisions are done.
+  std::deque<protocol::Decide> last_;  // Other servers may not have these decisions yet.
+  protocol::RunProgress first_progress_;  // The run stood here before the first decision.
+  std::uint64_t repeated_ = 0;
+
+  WorkerTable<WorkerPushes> workers_;
+  std::size_t held_count_ = 0;
+  std::vector<PushId> unreported_;  // The coordinator has not heard of these held pushes.
+  Time report_due_ = Time::max();   // No report is repeated before this time.
+  // A reader gets parameters and pushes nothing: the evaluator, or the coordinator.
+  struct Reader {
+    protocol::Recipient recipient;
+    bool is_served = false;  // It got parameters after its last Ping, on its present link.
+  };
+  std::map<NodeId, Reader> readers_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,98 @@
+#include "paceline/core/ps/shards.h"
+
+#include <algorithm>
+
+#include "paceline/base/check.h"
+
+namespace paceline::core::ps {
+
+std::vector<std::uint64_t> cut_anywhere(std::uint64_t count, std::uint32_t servers) {
+  std::vector<std::uint64_t> cuts;
+  for (std::uint32_t s = 0; s <= servers; ++s) cuts.push_back(count * s / servers);
+  return cuts;
+}
+
+std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uint32_t servers) {
+  PACELINE_CHECK(tensors.size() >= servers, "a tensor for each server");
+  std::vector<std::uint64_t> ends{0};  // [i]: where the first i tensors end
+  for (const Tensor& tensor : tensors) ends.push_back(ends.back() + tensor.size());
+  const std::vector<std::uint64_t> even = cut_anywhere(ends.back(), servers);
+  std::vector<std::uint64_t> cuts{0};
+  std::size_t at = 0;
+  for (std::uint32_t s = 1; s < servers; ++s) {
+    const std::size_t least = at + 1;
+    const std::size_t most = tensors.size() - (servers - s);
+    const auto above = std::ranges::lower_bound(ends, even[s]);
+    at = static_cast<std::size_t>(above - ends.begin());
+    if (at > 0 && even[s] - ends[at - 1] < ends[at] - even[s]) --at;  // the nearer one
+    at = std::clamp(at, least, most);
+    cuts.push_back(ends[at]);
+  }
+  cuts.push_back(ends.back());
+  return cuts;
+}
+
+std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                std::uint64_t end) {
+  std::vector<ShardPart> parts;
+  std::uint64_t at = 0;
+  for (const Tensor& tensor : tensors) {
+    const std::uint64_t from = std::max(at, begin);
+    at += tensor.size();
+    const std::uint64_t to = std::min(at, end);
+    if (from >= to) continue;
+    const bool goes_on =
+        !parts.empty() && parts.back().kind == tensor.kind && parts.back().group == tensor.group;
+    if (!goes_on) parts.push_back({0, tensor.kind, tensor.group});
+    parts.back().count += to - from;
+  }
+  return parts;
+}
+
+std::vector<TensorShape> matrices_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                     std::uint64_t end) {
+  std::vector<TensorShape> matrices;
+  const auto add = [&](std::uint64_t rows, std::uint64_t columns) {
+    if (rows == 0) return;
+    const bool goes_on = columns == 1 && !matrices.empty() && matrices.back().columns == 1;
+    if (!goes_on) matrices.push_back({0, columns});
+    matrices.back().rows += rows;
+  };
+  std::uint64_t at = 0;
+  for (const Tensor& tensor : tensors) {
+    const std::uint64_t from = std::max(at, begin);
+    const std::uint64_t to = std::min(at + tensor.size(), end);
+    const bool is_matrix = tensor.kind == TensorKind::Trained && tensor.shape.size() > 1;
+    if (from < to) {
+      const std::uint64_t columns = is_matrix ? tensor.size() / tensor.shape[0] : 1;
+      const std::uint64_t first = at + (from - at + columns - 1) / columns * columns;
+      const std::uint64_t last = at + (to - at) / columns * columns;
+      const std::uint64_t whole = std::min(first, to);  // rows begin there
+      add(whole > from ? 1 : 0, whole - from);
+      add(first < last ? (last - first) / columns : 0, columns);
+      const std::uint64_t rest = std::max(last, whole);
+      add(to > rest ? 1 : 0, to - rest);
+    }
+    at += tensor.size();
+  }
+  return matrices;
+}
+
+TensorRange tensors_in(std::span<const Tensor> tensors, std::uint64_t begin, std::uint64_t end) {
+  TensorRange range;
+  std::uint64_t at = 0;
+  for (const Tensor& tensor : tensors) {
+    const std::uint64_t next = at + tensor.size();
+    if (at < begin) {
+      if (next > begin) return {};
+      ++range.first;
+    } else if (at < end) {
+      if (next > end) return {};
+      range.tensors.push_back(tensor.matrix());
+    }
+    at = next;
+  }
+  return range;
+}
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,37 @@
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <vector>
+
+#include "paceline/base/tensor.h"
+
+namespace paceline::core::ps {
+
+// Cuts a flat vector over the servers as evenly as possible, and returns servers + 1 cuts. Shard s
+// reaches from cuts[s] to cuts[s + 1]. `count` must be at least `servers`.
+std::vector<std::uint64_t> cut_anywhere(std::uint64_t count, std::uint32_t servers);
+
+// Does the same, but cuts only between tensors, because a low-rank code sketches whole matrices.
+// Each server gets at least one tensor, so there must be at least `servers` of them.
+std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uint32_t servers);
+
+// Splits [begin, end) of the flat vector into the parts that the servers' optimizer treats alike.
+std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                std::uint64_t end);
+
+// Splits the range into matrices for a compressor (algo/compression). Each trained matrix is one,
+// and a convolution has a row for each output. A matrix that is cut leaves pieces of rows at the
+// ends. Everything else becomes single columns.
+std::vector<TensorShape> matrices_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                                     std::uint64_t end);
+
+// A TensorRange holds consecutive tensors as matrices. `first` tensors come before them.
+struct TensorRange {
+  std::vector<TensorShape> tensors;
+  std::uint64_t first = 0;
+};
+// The result is empty unless the range begins and ends between tensors.
+TensorRange tensors_in(std::span<const Tensor> tensors, std::uint64_t begin, std::uint64_t end);
+
+}  // namespace paceline::core::ps

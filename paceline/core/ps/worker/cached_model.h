@@ -1,0 +1,49 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "paceline/base/tensor.h"
+#include "paceline/core/checkpoint.h"
+#include "paceline/core/io.h"
+
+namespace paceline::core::ps {
+
+// A worker caches the newest merged model that it has received whole, with the run's progress at
+// that version. So each host has a copy of the model at no cost to the network. The copy lacks the
+// state of the servers' optimizer.
+//
+// It needs memory for one compressed model, and for a second while the next one arrives.
+class CachedModel {
+ public:
+  // The arguments are those of the worker's TrainerInfo.
+  CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size, std::string inputs);
+
+  void note(const Received& received);  // It sees each message that the worker gets.
+  // Returns null before the first whole model.
+  std::optional<Checkpoint> checkpoint() const;
+
+ private:
+  struct Part {
+    Version version = 0;
+    Payload parameters;
+  };
+  struct Whole {
+    protocol::Welcome welcome;  // The model came in this incarnation.
+    protocol::CommitMarker marker;
+    std::vector<Part> parts;
+  };
+
+  const std::vector<Tensor> tensors_;
+  const std::uint64_t dataset_size_;
+  const std::string inputs_;
+  protocol::Welcome welcome_;
+  std::vector<Part> parts_;  // Each server sent its part last.
+  std::map<Version, protocol::CommitMarker> markers_;
+  std::optional<Whole> cached_;
+};
+
+}  // namespace paceline::core::ps

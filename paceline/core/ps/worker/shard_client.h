@@ -1,0 +1,115 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/core/outbox.h"
+
+namespace paceline::core::ps {
+
+// A worker's links to the servers. They outlive its incarnations.
+class ServerLinks {
+ public:
+  struct Link {
+    std::string address;
+    bool is_up = false;
+    Time since{};  // up or down
+  };
+
+  // Connects to the servers of these shards, and keeps the links that it has already.
+  void connect(std::span<const protocol::Shard> shards, Outbox& out);
+  // False: the node is none of the servers, or nothing has changed for a link that was down.
+  bool set(NodeId node, bool is_up, Time now);
+  void forgive(Time now);  // The time until now does not count against a link.
+
+  std::uint32_t size() const { return static_cast<std::uint32_t>(links_.size()); }
+  const Link& operator[](std::uint32_t server) const { return links_[server]; }
+  std::uint64_t next_ping() { return ++pings_; }
+
+ private:
+  std::vector<Link> links_;
+  std::uint64_t pings_ = 0;
+};
+
+// The bytes of the parameters that each server sends. Error: the shards do not tile the model.
+Result<std::vector<std::size_t>> shard_sizes(std::span<const protocol::Shard> shards,
+                                             std::span<const Tensor> tensors,
+                                             Compression compression);
+
+// The traffic of one incarnation with the servers: first parameters and pushes go up, and
+// parameters come down. Any message may be lost.
+//
+// Invariants:
+//   (1) one push is unanswered at most. It is kept until every server has it, or until the next
+//       parameters prove that the run has moved past it;
+//   (2) a large payload is sent again only when it is known to be lost.
+class ShardClient {
+ public:
+  // sizes: from shard_sizes().
+  ShardClient(Outbox& out, ServerLinks& links, Incarnation incarnation,
+              std::span<const protocol::Shard> shards, std::span<const std::size_t> sizes);
+  bool has(NodeId node) const { return node.role == Role::Server && node.index < shards_.size(); }
+
+  // ---- first parameters
+  // Has the trainer make them, and sends them. vectors, scalars: of the optimizer's first state.
+  void initialise(BufferPool& pool, std::size_t vectors, const std::vector<float>& scalars);
+  void initialised(std::uint32_t server);
+  void link_lost(std::uint32_t server) { shards_[server].is_initialised = false; }
+  bool is_prepared() const;
+
+  // ---- parameters
+  // False: they are a repetition, or have the wrong size.
+  bool take(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
+  bool has_parameters() const;
+  void move_parameters_to(Compute& compute);
+  void forget_parameters();
+
+  // ---- the last push
+  void push(protocol::Push head, std::vector<PushPart> parts);
+  bool is_last_push(const PushId& push) const { return push == push_.push; }
+  bool lacks(std::uint32_t server, const PushId& push) const;
+  void send_push(std::uint32_t server);
+  void acknowledge(std::uint32_t server) { shards_[server].part.reset(); }
+  void forget_push();
+  bool holds_push() const;
+  // A server may want more of a push that is not made yet. Then its question waits.
+  void take(std::uint32_t server, const protocol::Extend& question);
+  std::optional<ComputeMore> next_question();  // The caller adds the maker.
+  void answer(const MoreComputed& computed);
+
+  // ---- repetition. awaited: the worker waits for the parameters of that step.
+  void ask_again(std::uint32_t server, bool is_link_new, std::optional<Step> awaited);
+  void take(std::uint32_t server, const protocol::Pong& pong, std::optional<Step> awaited);
+
+  // Moves the count of payload bytes since the last call into the report.
+  void report_traffic(protocol::Progress& progress);
+
+ private:
+  struct Shard {
+    std::uint64_t count = 0;      // floats
+    std::size_t size = 0;         // bytes of its parameters on the wire
+    Payload initial{};            // null: none are unacknowledged
+    bool is_initialised = false;  // The server has said so, over its present link.
+    Payload parameters{};         // null: they are missing
+    protocol::Parameters head{};
+    std::uint64_t ping = 0;          // the number of the last one
+    std::optional<PushPart> part{};  // null: the server has the last push
+    std::optional<protocol::Extend> question{};
+  };
+  void send_lost(std::uint32_t server, std::optional<Step> awaited);
+
+  Outbox& out_;
+  ServerLinks& links_;
+  Incarnation incarnation_;
+  std::vector<Shard> shards_;
+  std::vector<float> scalars_;  // They go with the first parameters.
+  protocol::Push push_;
+  std::uint64_t pushed_bytes_ = 0;
+  std::uint64_t pulled_bytes_ = 0;
+};
+
+}  // namespace paceline::core::ps

@@ -1,1 +1,0 @@
-paceline_module(coded DEPS core coding)
