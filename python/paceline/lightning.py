@@ -22,6 +22,7 @@ from paceline._data.order import can_share
 from paceline._data.stream import is_stream
 from paceline._step import telemetry
 from paceline._step.session import Session, current
+from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
 __all__ = ["Strategy"]
@@ -123,29 +124,29 @@ class _Fit:
         self._trainer, self._session = trainer, session
         self._is_automatic = module.automatic_optimization
         self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
-        self._pass: tuple[Work, int] | None = None
+        self._pass: tuple[Work, int, Step] | None = None
         self._seen = 0  # The loop has passed so many batches of the script's epoch.
         self._epoch_start = self._loop.batches[1]  # So many batches came before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
         self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit, not self._is_automatic)
         trainer.accumulate_grad_batches = self.feeder.accumulation
-        if session.run_batching and not session.stream:
+        if session.setup.run_batching and not session.setup.stream:
             trainer.fit_loop.max_batches = self.feeder.length
             if trainer.val_check_batch is not None and trainer.val_check_batch < float("inf"):
-                trainer.val_check_batch = max(1, int(trainer.val_check_batch) * self.feeder.length // session.own_batching.length)
+                trainer.val_check_batch = max(1, int(trainer.val_check_batch) * self.feeder.length // session.setup.own_batching.length)
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
         session.add(module, *trainer.optimizers, *(each.scheduler for each in trainer.lr_scheduler_configs), *([scaler] if scaler else []))
         # With manual optimization, global_step counts the calls of all optimizers, and a step of the run is a batch.
-        step = trainer.global_step if self._is_automatic else self._epoch_start
-        if session.stream:  # The step does not tell the epoch of a stream.
-            session.start_at(step, trainer.current_epoch, -(-self._loop.batches_of_open_epoch // self.feeder.accumulation))
+        setup, calls = session.setup, trainer.global_step
+        step = calls if self._is_automatic else self._epoch_start
+        if session.setup.stream:  # The step does not tell the epoch of a stream.
+            session.start_at(step, trainer.current_epoch, -(-self._loop.batches_of_open_epoch // self.feeder.accumulation), calls)
         else:
-            session.start_at(step)
-        session.progress.calls = trainer.global_step
-        session.options.optimizer_settings = {"gradient_clip_val": trainer.gradient_clip_val}
-        limits = [0 if session.stream else (trainer.max_epochs or 0) * session.epoch_steps, trainer.max_steps if self._is_automatic else 0]
-        session.options.last_step = min((each for each in limits if each > 0), default=0)
+            session.start_at(step, calls=calls)
+        limits = [0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps, trainer.max_steps if self._is_automatic else 0]
+        last_step = min((each for each in limits if each > 0), default=0)
+        session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
         for each in trainer.lr_scheduler_configs if self._is_automatic else ():
             self.feeder.expect(each.scheduler, each.interval if each.frequency == 1 else "other")
 
@@ -153,9 +154,9 @@ class _Fit:
         """Prepares the backward pass of a micro-batch, and returns its loss."""
         if self._pass is None or not self._is_automatic or self.feeder.accumulation == len(self._pass[0].passes) == 1:
             return loss
-        work, number = self._pass
+        work, number, step = self._pass
         # This undoes a paceline.weight(). Workers have different numbers of micro-batches, so they cannot exchange after each one.
-        self._session.gradients.deferred = 0 if work.passes[number].exchanges else sys.maxsize
+        step.defer_exchange(0 if work.passes[number].exchanges else sys.maxsize)
         self._session.weigh(sum(work.shares))
         return loss * work.factor(number)
 
@@ -170,11 +171,11 @@ class _Fit:
         self._session.recorder.log(telemetry.usable({"val_loss" if name == "loss" else name: value for name, value in metrics.items()}))
 
     def _begin_epoch(self) -> None:
-        session, feeder = self._session, self.feeder
+        session, cursor, feeder = self._session, self._session.cursor, self.feeder
         feeder.begin_epoch()
         if feeder.is_shared:
-            self._loop.set_epoch(session.epoch)
-            self._epoch_start = session.progress.epoch_start * feeder.accumulation if session.stream else session.epoch * feeder.length
+            self._loop.set_epoch(cursor.epoch)
+            self._epoch_start = cursor.progress.epoch_start * feeder.accumulation if session.setup.stream else cursor.epoch * feeder.length
             self._seen = self._trained_batches()
         else:
             self._epoch_start, self._seen = self._loop.batches[1], 0
@@ -184,7 +185,7 @@ class _Fit:
         session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
         end, is_cut = self._seen, False
         while not is_cut and (work := feeder.next_work(own_data)):
-            first = min(work.turn.index, session.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
+            first = min(work.turn.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
             end = min(first + work.window, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
             if not is_cut:
@@ -197,9 +198,9 @@ class _Fit:
         if feeder.is_shared:
             session.leave_epoch()
             end = self._trained_batches()
-            is_complete = end == feeder.length or session.epoch < session.progress.epoch
+            is_complete = end == feeder.length or session.cursor.epoch < session.progress.epoch
         else:
-            is_complete = not is_cut and not session.is_done
+            is_complete = not is_cut and not session.cursor.is_done
             if trainer.should_stop or loop.wants_to_stop or trainer.current_epoch + 1 == trainer.max_epochs:
                 session.leave_epoch()
         if is_complete:
@@ -207,7 +208,7 @@ class _Fit:
         if end > self._seen or is_complete:
             self._end_step(end, is_complete)
         self._set_steps()
-        if session.is_done:
+        if session.cursor.is_done:
             loop.stop()
 
     def _train(self, work: Work, first: int, end: int) -> bool:
@@ -219,10 +220,10 @@ class _Fit:
             is_last = one.exchanges and work.turn.counts and end == (self.feeder.length or self._trainer.num_training_batches)
             self._loop.set_batches(index, self._epoch_start + index, is_last)
             self._set_steps(0 if work.turn.counts or not self._is_automatic else -1)
-            self._session.begin_pass(one)
+            step = self._session.begin_pass(one)
             if one.exchanges and self._is_automatic:
-                self._session.gradients.is_pending = True  # The others wait for this worker even if training_step returns None.
-            self._pass = work, number
+                step.require_exchange()  # The others wait for this worker even if training_step returns None.
+            self._pass = work, number, step
             if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
                 return False
         self._pass = None
@@ -241,8 +242,8 @@ class _Fit:
     def _trained_batches(self) -> int:
         """The run has trained so many batches of this epoch."""
         progress, feeder = self._session.progress, self.feeder
-        if progress.epoch != self._session.epoch:
-            return self._seen if self._session.stream else feeder.length
+        if progress.epoch != self._session.cursor.epoch:
+            return self._seen if self._session.setup.stream else feeder.length
         return min((progress.step - progress.epoch_start) * feeder.accumulation, feeder.length)
 
     def _set_steps(self, shift: int = 0, loggers_shift: int = 0) -> None:

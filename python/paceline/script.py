@@ -35,7 +35,7 @@ from paceline._data.order import can_share
 from paceline._data.stream import is_reading, is_stream
 from paceline._run import saving
 from paceline._step import telemetry
-from paceline._step.session import Options, current
+from paceline._step.session import current
 from paceline.errors import InvalidArgument, Unavailable
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ def is_main() -> bool:
     That is worker 0 at first. If its machine is lost, another worker takes its place, so ask each time.
     It is false while the worker passes through epochs that the others have trained, because it would save today's model as an old one.
     """
-    return not in_run() or ((is_reading() or current().settings.is_main_now) and not current().is_behind)
+    return not in_run() or ((is_reading() or current().settings.is_main_now) and not current().cursor.is_behind)
 
 
 def steps() -> int:
@@ -183,7 +183,7 @@ def epochs(*bounds: int) -> Iterator[int]:
     """
     epoch, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
     if in_run():
-        current().recorder.last_epoch = end
+        current().recorder.expect_epochs(end)
     while epoch < end:
         if isinstance(loop := _script.loop, EpochLoop):
             epoch = loop.enter(epoch)
@@ -228,12 +228,12 @@ def weight(count: float | torch.Tensor) -> None:
     >>> labels = torch.tensor([[5, 2, -100], [7, -100, -100]])
     >>> weight((labels != -100).sum())
     """
-    if in_run() and (session := current()).turn:
+    if in_run() and (step := current().step):
         if not 0 <= (count := float(count)) < float("inf"):
             raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
-        session.weigh(count)
-        session.recorder.weigh(count)
-        session.gradients.deferred = 0
+        step.weigh(count)
+        current().recorder.weigh(count)
+        step.defer_exchange(0)
 
 
 def save(obj: object, path: str | os.PathLike[str]) -> None:
@@ -251,7 +251,7 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
     if not in_run():
         saving.write(obj, pathlib.Path(path))
     elif board := saving.board():
-        board.save(obj, pathlib.Path(path), current().moment, current().is_behind)
+        board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
 
 
 def prepare(
@@ -321,7 +321,10 @@ def prepare(
         session = current()
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
-        session.options = Options(0 if local_steps == "auto" else local_steps, sync, split_batches, loss_reduction, after_refresh)
+        local_steps = 0 if local_steps == "auto" else local_steps
+        session.configure(
+            local_steps=local_steps, sync=sync, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh
+        )
         if is_trainer:
             from paceline._adapters.trainer import attach
 

@@ -34,7 +34,7 @@ for epoch in paceline.epochs(3):
             with open("seen", "a") as file:
                 file.write("".join(f"{each}\\n" for each in batch.tolist()))
     paceline.save(epoch, "epoch.pt")
-    if not session.is_behind and torch.load("epoch.pt") < epoch:
+    if not session.cursor.is_behind and torch.load("epoch.pt") < epoch:
         print("an old file")
 if rank == 0:
     print("steps", paceline.steps())

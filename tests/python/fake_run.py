@@ -12,6 +12,7 @@ from paceline._base.backend import Assignment, Part, Pause, Reason
 from paceline._run.batching import Batching
 from paceline._base.environment import Settings
 from paceline._step.session import Session
+from paceline._step.setup import Setup
 
 
 class FakeRun:
@@ -47,7 +48,7 @@ class FakeRun:
 
     def publish_batching(self, monkeypatch, limit=0):
         """The other workers learn the batches of worker 0, and this limit of their memory."""
-        published, enroll = [], Session._enrollment
+        published, enroll = [], Setup.enrollment
 
         def publish(*arguments):
             enrollment = enroll(*arguments)
@@ -60,8 +61,8 @@ class FakeRun:
             self.wait(lambda: published)
             return Batching.from_json(json.loads(published[0])), limit
 
-        monkeypatch.setattr(Session, "_enrollment", publish)
-        monkeypatch.setattr("paceline._step.session.ask_run", ask_run)
+        monkeypatch.setattr(Setup, "enrollment", publish)
+        monkeypatch.setattr("paceline._step.setup.ask_run", ask_run)
 
     def wait(self, is_ready):
         own = torch.get_rng_state()
@@ -73,8 +74,8 @@ class FakeRun:
 class FakeBackend:
     replicates = True
 
-    def __init__(self, run, settings, options, enrollment, replica):
-        self.run, self.rank, self.replica = run, settings.rank, replica
+    def __init__(self, run, setup, enrollment, replica):
+        self.run, self.rank, self.replica = run, setup.settings.rank, replica
         header = len(replica.model.names) + 1
         self.vector = torch.zeros(header + replica.model.size)
         self.sent, self.unsent = self.vector.clone(), len(self.vector)
@@ -166,7 +167,7 @@ class SparseBackend:
 
 
 def sparse_session(steps, extra_before=None):
-    return Session(Settings(), lambda settings, options, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
+    return Session(Settings(), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
 
 
 class Partitions:
@@ -180,7 +181,7 @@ class Partitions:
     def session(self, rank=0):
         return Session(Settings(rank=rank, code="frc:s=1"), self.connect)
 
-    def connect(self, settings, options, enrollment, replica):
+    def connect(self, setup, enrollment, replica):
         self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
         return self
 

@@ -1,6 +1,5 @@
 """The passes of a script under a gradient code, without processes."""
 
-import dataclasses
 import random
 
 import pytest
@@ -13,7 +12,7 @@ from torch.utils.data import DataLoader
 
 def prepared(run, *objects, rank=0, **options):
     session = run.session(rank)
-    session.options = dataclasses.replace(session.options, **options)
+    session.configure(**options)
     session.add(*objects)
     return session
 

@@ -1,5 +1,6 @@
 """The package as one meets it: what importing it brings, examples in docstrings, errors, types."""
 
+import ast
 import doctest
 import pathlib
 import subprocess
@@ -23,6 +24,18 @@ def test_importing_loads_neither_torch_nor_numpy():
     loaded = python("import sys, paceline.sync, paceline.sim; print(' '.join(sys.modules))").split()
     assert "paceline._paceline" in loaded
     assert not {"torch", "numpy"} & set(loaded)
+
+
+def test_adapters_write_no_field_of_the_session():
+    package = pathlib.Path(script.__file__).parent
+    parts = {"session", "current", "setup", "cursor", "step", "turn", "progress", "gradients", "recorder", "replica", "components"}
+    writes = []
+    for path in [package / "script.py", package / "lightning.py", *package.glob("_adapters/*.py")]:
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, (ast.Attribute, ast.Subscript)) and not isinstance(node.ctx, ast.Load):
+                if parts & {name.strip("_()") for name in ast.unparse(node.value).split(".")}:
+                    writes.append(f"{path.name}:{node.lineno}: {ast.unparse(node)}")
+    assert not writes
 
 
 def test_the_extension_is_not_linked_with_libtorch():

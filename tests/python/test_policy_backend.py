@@ -65,7 +65,7 @@ def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
             optimizer.step()
             scheduler.step()
             seen.append((epoch - run_epoch, only.indices[0], expected, scheduler.last_epoch - 10 * run_epoch))
-        assert session.is_behind == (epoch < run_epoch + 2)
+        assert session.cursor.is_behind == (epoch < run_epoch + 2)
     assert seen == [(2, 3, [7, 4], 24), (2, 7, [4], 28), (2, 4, [], 28), (3, 1, [], 32)]
 
 
@@ -83,7 +83,7 @@ def test_the_main_worker_may_save_the_last_epoch_of_a_resumed_run(monkeypatch):
     for epoch in range(3):
         session.begin_epoch(epoch)
         assert session.next_turn() is None
-        assert session.is_behind == (epoch < 2)
+        assert session.cursor.is_behind == (epoch < 2)
 
 
 def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):

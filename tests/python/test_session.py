@@ -93,7 +93,7 @@ class Script:
         by_step, by_epoch = lr_scheduler.CosineAnnealingLR(optimizer, 4 * len(loader)), lr_scheduler.ExponentialLR(optimizer, 0.7)
         if session:
             session.add(model, optimizer, by_step, by_epoch)
-            session.options.loss_reduction = self.reduction
+            session.configure(loss_reduction=self.reduction)
             loop = self.loop(session, loader, *[self.accumulation if self.is_told else 1] * (self.loop is LoaderLoop))
         epoch = updates = 0
         while (epoch := loop.enter(epoch) if session and self.uses_epochs else epoch) < 3:
@@ -304,7 +304,7 @@ def test_a_look_at_the_loader_and_an_evaluation_train_nothing():
         for batch in loader:
             model(batch).sum().backward()
             optimizer.step()
-        return session.epoch, session.progress.updates, type(copy.deepcopy(loader))
+        return session.cursor.epoch, session.progress.updates, type(copy.deepcopy(loader))
 
     assert FakeRun(shares).train(script, 2) == [(0, 2, DataLoader)] * 2
 

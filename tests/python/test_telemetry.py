@@ -27,7 +27,7 @@ def script(session, heard, accumulation=1, is_told=True, epochs=2):
     session.add(model, optimizer)
     LoaderLoop(session, loader, accumulation if is_told else 1)
     session.recorder.start(heard)
-    session.recorder.last_epoch = epochs
+    session.recorder.expect_epochs(epochs)
     for _ in range(epochs):
         for number, batch in enumerate(loader, 1):
             session.recorder.log(telemetry.checked({"before": batch.mean()}))

@@ -60,7 +60,7 @@ class Feeder:
         self.is_shared = loader is not None
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
-            self.accumulation = session.division.accumulation
+            self.accumulation = session.setup.division.accumulation
         elif session.settings.rank:
             seed_apart(session.settings.rank)
         else:
@@ -71,18 +71,18 @@ class Feeder:
 
     @property
     def length(self) -> int:
-        """This is `Session.epoch_batches`."""
-        return self.session.epoch_batches
+        """Batches in an epoch, as in `Setup.epoch_batches`."""
+        return self.session.setup.epoch_batches
 
     @property
     def is_main(self) -> bool:
         """This worker logs and saves now."""
-        return self.session.settings.is_main_now and not self.session.is_behind
+        return self.session.settings.is_main_now and not self.session.cursor.is_behind
 
     def is_last(self, turn: Turn) -> bool:
         """Says whether this is the last step of an epoch or of the training, or comes after it."""
         session = self.session
-        return _is_added(turn) or turn.index + 1 == session.epoch_steps or turn.step + 1 == session.options.last_step
+        return _is_added(turn) or turn.index + 1 == session.setup.epoch_steps or turn.step + 1 == session.setup.last_step
 
     def expect(self, scheduler: object, interval: str) -> None:
         """The framework steps this scheduler after each "step" or "epoch". This joins the run."""
@@ -91,16 +91,16 @@ class Feeder:
                 each.expect(interval)
 
     def begin_epoch(self) -> None:
-        """Waits for the first turn of the next epoch. Afterwards `session.epoch` is the true one."""
+        """Waits for the first turn of the next epoch. Afterwards `session.cursor.epoch` is the true one."""
         session = self.session
         if not self.is_shared:
-            if session.epoch < 0:
+            if session.cursor.epoch < 0:
                 session.begin_epoch()
             return
         while True:
-            run_epoch = 0 if session.run_epoch == TRAINING_OVER else session.run_epoch
-            session.begin_epoch(max(session.epoch + 1, session.progress.epoch, run_epoch))
-            if session.await_turn() or not session.is_behind:
+            run_epoch = 0 if session.cursor.run_epoch == TRAINING_OVER else session.cursor.run_epoch
+            session.begin_epoch(max(session.cursor.epoch + 1, session.progress.epoch, run_epoch))
+            if session.await_turn() or not session.cursor.is_behind:
                 break
 
     def next_work(self, own_data: Iterator[Any]) -> Work | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import dataclasses
 import threading
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
@@ -17,6 +16,7 @@ from paceline import _compat
 from paceline._base import watchdog
 from paceline._base.process import logger
 from paceline._data import stream
+from paceline._data.division import Division
 from paceline._data.generators import mix_seed, seed_all
 from paceline._data.reader import are_equal
 from paceline._step.session import Pass, Session, Turn
@@ -41,16 +41,16 @@ class EpochLoop:
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from this one on that the run has not left. The next loop trains it."""
         session = self._session
-        if not session.has_joined and not session.stream:  # Joining reads from a stream, which the script may have to set up first.
+        if not session.has_joined and not session.setup.stream:  # Joining reads from a stream, which the script may have to set up first.
             self._begin(epoch)
-        while session.is_behind and not session.is_done:
-            self._look_at(session.run_epoch)
+        while session.cursor.is_behind and not session.cursor.is_done:
+            self._look_at(session.cursor.run_epoch)
         self._next_epoch = max(epoch, session.progress.epoch)
         self._skipped += self._next_epoch - epoch
         return self._next_epoch
 
     def _look_at(self, epoch: int) -> None:
-        if self._session.stream:  # The script has not called `set_epoch` yet.
+        if self._session.setup.stream:  # The script has not called `set_epoch` yet.
             self._session.begin_epoch(epoch)
             self._session.await_turn()
         else:
@@ -63,8 +63,8 @@ class EpochLoop:
             self._error = None
             raise error
         epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
-        if not self._is_looking() or epoch not in (None, session.epoch):
-            if not session.is_awaited or epoch != session.epoch:
+        if not self._is_looking() or epoch not in (None, session.cursor.epoch):
+            if not session.cursor.awaited or epoch != session.cursor.epoch:
                 session.begin_epoch(epoch)
             self._first_turn = session.next_turn(or_dummy=True)
         return self._first_turn
@@ -82,8 +82,10 @@ class LoaderLoop(EpochLoop):
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
         session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation)
         self._accumulation = accumulation
-        if (run := session.run_batching) and not session.stream:  # Scripts compute schedules and the end of an epoch from the length.
-            own, length = len(loader), run.length if run.accumulation == accumulation else session.epoch_steps * accumulation
+        if (
+            run := session.setup.run_batching
+        ) and not session.setup.stream:  # Scripts compute schedules and the end of an epoch from the length.
+            own, length = len(loader), run.length if run.accumulation == accumulation else session.setup.epoch_steps * accumulation
             _compat.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own)
         whole = type(loader).__iter__
         parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
@@ -97,7 +99,7 @@ class LoaderLoop(EpochLoop):
         session, last, passes_left = self._session, None, 0
         device = loader.device if hasattr(loader, "device") else loader.state.device  # The loader of a stream has none.
         loader.begin()
-        if session.stream:
+        if session.setup.stream:
             loader.set_epoch(loader.iteration + self._skipped)
             self._skipped = 0
         try:
@@ -108,10 +110,10 @@ class LoaderLoop(EpochLoop):
                     if turn is not last:
                         last, passes_left = turn, len(turn.passes)
                     passes_left -= 1
-                    ends_early = turn.index + 1 >= session.epoch_steps or len(turn.passes) != self._accumulation
+                    ends_early = turn.index + 1 >= session.setup.epoch_steps or len(turn.passes) != self._accumulation
                     loader.end_of_dataloader = ends_early and passes_left == 0
                     yield batch if device is None else send_to_device(batch, device)
-            loader.iteration += session.stream is not None
+            loader.iteration += session.setup.stream is not None
         finally:
             loader.end()
 
@@ -128,7 +130,7 @@ class LoaderLoop(EpochLoop):
                         return
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a turn that is half trained stays open.
-            is_whole = session.turn is not None and (session.turn.has_updated or not session.has_trained)
+            is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
             if self._loop is loop and is_whole and not self._is_looking():
                 try:
                     session.leave_epoch()
@@ -156,7 +158,7 @@ class LoaderLoop(EpochLoop):
         if not window:
             return max(0, min(missed, progress.open_steps * accumulation))
         # A script finds the end of a short last window by comparing its count with len(loader).
-        return missed if self._session.epoch_batches % window and 0 < missed <= _MAX_DUMMIES else missed % window
+        return missed if self._session.setup.epoch_batches % window and 0 < missed <= _MAX_DUMMIES else missed % window
 
 
 class HiddenLoop(EpochLoop):
@@ -173,7 +175,7 @@ class HiddenLoop(EpochLoop):
         self._given: collections.deque[Any] = collections.deque()  # These batches are read, and not trained.
         self._is_read_out = False
         self._thread = threading.current_thread()
-        session.on_update = self._on_update
+        session.watch_updates(self._on_update)
         _compat.set_sampler(loader, self)
         start = type(loader).__iter__
         _compat.override(loader, "__iter__", lambda own: watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own))
@@ -197,7 +199,7 @@ class HiddenLoop(EpochLoop):
         guesses: Iterator[Pass] = iter(())
         for wanted in self._passes():
             before = session.gradients.backward_passes
-            while not given or not (session.turn is None or session.turn.has_updated or session.gradients.backward_passes > before):
+            while not given or not (session.step is None or session.step.has_updated or session.gradients.backward_passes > before):
                 if any(are_equal(each, wanted.indices) for each in given):
                     given.append(next(guesses, wanted).indices)
                 else:
@@ -244,8 +246,8 @@ class OwnDataLoop:
         self._session = session
         self._is_stale = False  # The gradient belongs to a model that the run has replaced.
         self._draws = 0  # The script has drawn so many batches in this turn.
-        session.division = dataclasses.replace(session.division, accumulation=accumulation)
-        session.on_update = self._on_update
+        session.configure(division=Division(accumulation=accumulation))
+        session.watch_updates(self._on_update)
 
     def batch_size(self, whole: int) -> int:
         """Returns this worker's part of a batch."""
@@ -257,19 +259,19 @@ class OwnDataLoop:
             self._begin()
         if torch.is_grad_enabled():
             self._seed_draw()
-            session.recorder.follows_step = False
+            session.recorder.follow_step(False)
         assert session.turn
-        division = session.division
-        if run := session.run_batching:
-            whole = max(1, whole * run.samples // session.own_batching.samples)
+        division = session.setup.division
+        if run := session.setup.run_batching:
+            whole = max(1, whole * run.samples // session.setup.own_batching.samples)
         parts = session.turn.assignment.parts if session.turn.assignment else []
         size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in parts)
-        return min(whole, max(size, division.least), session.cutter.limit or whole)
+        return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
 
     def _seed_draw(self) -> None:
         """Under a gradient code, all workers of a partition must draw the same batch, whatever one of them has drawn since its step."""
-        session = self._session
-        if session.turn and session.turn.passes[0].seed is not None and session.gradients.backward_passes >= session.division.accumulation:
+        session, accumulation = self._session, self._session.setup.division.accumulation
+        if session.turn and session.turn.passes[0].seed is not None and session.gradients.backward_passes >= accumulation:
             self._next_turn()  # A GradScaler has left out the optimizer's step.
         if session.turn and (seed := session.turn.passes[0].seed) is not None:
             self._draws += 1
@@ -277,31 +279,30 @@ class OwnDataLoop:
 
     def _begin(self) -> None:
         session = self._session
-        if session.settings.rank == 0 and not session.division.batch_size:
+        if session.settings.rank == 0 and not session.setup.division.batch_size:
             logger.warning(
                 "paceline: no loader is shared, so each worker trains whole batches of its own. The global random generators differ "
                 "between the workers. Add paceline.rank() to the seed of others. To split batches, draw paceline.batch_size(n) samples"
             )
         session.begin_epoch()
         self._next_turn()
-        for schedule in session.replica.schedules if session.division.batch_size else ():
+        for schedule in session.replica.schedules if session.setup.division.batch_size else ():
             schedule.complete_step()
 
     def _next_turn(self) -> None:
         session = self._session
         turn = session.next_turn() or session.dummy_turn()
         self._draws = 0
-        session.begin_pass(turn.passes[0])
-        session.gradients.deferred = session.division.accumulation - 1
+        session.begin_pass(turn.passes[0]).defer_exchange(session.setup.division.accumulation - 1)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         session = self._session
         if not session.has_joined:
             self._begin()
-            self._is_stale = session.restores > 0
+            self._is_stale = session.cursor.restores > 0
         if is_after and optimizer is session.components.optimizers[-1]:
             if not self._is_stale:
                 self._next_turn()
-                session.recorder.follows_step = True
+                session.recorder.follow_step(True)
             self._is_stale = False
         return not self._is_stale

@@ -214,14 +214,14 @@ class _Training:
         if self._feeder.is_shared:
             start_lazily(inner)
             # Trainers that generate their samples count their micro-batches, and compare the samples of a step.
-            if hasattr(args, "num_generations") or session.own_batching.batch_size > args.train_batch_size:
-                session.division = dataclasses.replace(session.division, batch_size=0, keeps_passes=True)
-        if run := session.run_batching:
+            if hasattr(args, "num_generations") or session.setup.own_batching.batch_size > args.train_batch_size:
+                session.configure(division=dataclasses.replace(session.setup.division, batch_size=0, keeps_passes=True))
+        if run := session.setup.run_batching:
             max_steps = run.last_step
-            if not session.stream:
-                self._steps_in_epoch, epochs = session.epoch_steps, -(-max_steps // session.epoch_steps)
-        session.options.last_step = max_steps
-        session.options.optimizer_settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
+            if not session.setup.stream:
+                self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
+        settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
+        session.configure(last_step=max_steps, optimizer_settings=settings)
         return epochs, sys.maxsize, examples, samples, batch_size, sys.maxsize, max_steps
 
     def create_optimizer(self, usual: Callable[..., Optimizer], *args: Any, **kwargs: Any) -> Optimizer:
@@ -283,13 +283,13 @@ class _Training:
         return self._hold_back(control)
 
     def on_epoch_end(self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
-        session = self._session
+        session, cursor = self._session, self._session.cursor
         _add_requests(control, self._deferred)
         self._deferred, self._is_in_epoch = TrainerControl(), False
         if self._feeder.is_shared or control.should_training_stop:
             session.leave_epoch()
         control = usual(args, state, self._show_step(control))
-        control.should_training_stop |= session.is_done or (self._feeder.is_shared and session.epoch + 1 >= state.num_train_epochs)
+        control.should_training_stop |= cursor.is_done or (self._feeder.is_shared and cursor.epoch + 1 >= state.num_train_epochs)
         return self._hold_back(control)
 
     # ---- private ----
@@ -302,10 +302,10 @@ class _Training:
                 set_epoch(session.progress.epoch)
             self._feeder.expect(self._trainer.lr_scheduler, "epoch" if self._follows_metric() else "step")
         self._feeder.begin_epoch()
-        if is_first and session.restores:  # An earlier process has evaluated and saved up to here.
+        if is_first and session.cursor.restores:  # An earlier process has evaluated and saved up to here.
             self._shown = session.progress.step - 1
         if set_epoch:
-            set_epoch(session.epoch)
+            set_epoch(session.cursor.epoch)
 
     def _share_by_tokens(self, work: Work) -> None:
         """The model takes the mean over the tokens of each micro-batch. So a part of a micro-batch counts by its share of these tokens."""
@@ -316,7 +316,7 @@ class _Training:
                 work.shares[number] = own / (whole or 1)
 
     def _read(self, indices: Any) -> Any:
-        stream, loader = self._session.stream, self._loader
+        stream, loader = self._session.setup.stream, self._loader
         return stream.read(indices) if stream else loader.collate_fn([loader.dataset[each] for each in indices])
 
     def _show_step(self, control: TrainerControl) -> TrainerControl:
@@ -326,7 +326,7 @@ class _Training:
             transformers.DefaultFlowCallback().on_step_end(args, state, control)
         state.global_step, state.epoch = progress.step, progress.step / self._steps_in_epoch
         if feeder.is_shared:
-            length = self._steps_in_epoch * feeder.accumulation if self._session.stream else feeder.length
+            length = self._steps_in_epoch * feeder.accumulation if self._session.setup.stream else feeder.length
             state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length)
         is_new, self._shown = progress.step > self._shown, progress.step
         return self._trainer.callback_handler.call_event("on_step_end", args, state, control) if is_new else control

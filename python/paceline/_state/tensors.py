@@ -115,6 +115,7 @@ class FlatModel:
             if self.offsets[end] - self.offsets[begin] >= _BUCKET or end == len(self.names):
                 self.buckets.append(range(begin, end))
                 begin = end
+        self._device_event: Any = None
         self._rounding: dict[int, torch.Tensor] = {}  # bfloat16 or float16 has taken this from the merged model.
 
     def view(self, vector: torch.Tensor) -> FlatView:
@@ -177,6 +178,15 @@ class FlatModel:
             _compat.copy_all(list(self.all_buffers().values()), list(buffers.values()))
 
         return bring_back
+
+    def keep_pace_with_device(self) -> None:
+        """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the step before."""
+        device = self.parameters[0].device
+        if device.type != "cpu" and hasattr(module := getattr(torch, device.type, None), "Event"):
+            earlier, self._device_event = self._device_event, module.Event()  # type: ignore[union-attr]
+            self._device_event.record()
+            if earlier is not None:
+                earlier.synchronize()
 
     def check_frozen(self) -> None:
         """Raises InvalidArgument if a parameter has begun to train that does not travel."""

@@ -103,18 +103,11 @@ class Recorder:
 
     A value from inside the loop belongs to the optimizer step that trains its batch, and weighs the samples of its pass. A value from
     outside belongs to the last step, and weighs the samples that this worker has trained since it last logged that name there.
-
-    Attributes
-    ----------
-    last_epoch
-        The script's loop ends before this epoch. It is 0 if the script does not say.
-    follows_step
-        The open turn has begun inside `optimizer.step()`, and the script has drawn no batch since. It still logs for the turn before.
     """
 
     def __init__(self, session: Session) -> None:
-        self.last_epoch = 0
-        self.follows_step = False
+        self._last_epoch = 0  # First epoch after the script's loop, or 0 if the script does not say.
+        self._follows_step = False
         self._session = session
         self._sender: Sender | None = None
         self._process = os.getpid()  # A loader's forked processes must not send.
@@ -132,13 +125,20 @@ class Recorder:
         self._sender = sender
         self._describe()
 
+    def expect_epochs(self, end: int) -> None:
+        self._last_epoch = end
+
+    def follow_step(self, follows: bool) -> None:
+        """While this is on, values belong to the turn before: the open turn has begun inside `optimizer.step()`, and has no batch yet."""
+        self._follows_step = follows
+
     def log(self, values: Values, samples: float | None = None) -> None:
         """Records the values. Inside a turn, `samples` replaces the weight of the pass."""
         session = self._session
         if session.turn is None:
-            if not session.is_behind:
+            if not session.cursor.is_behind:
                 self._log_outside(values)
-        elif self.follows_step and not session.has_trained:
+        elif self._follows_step and not session.has_trained:
             if self._before:
                 self._hold(values, *self._before)
                 self._send(waits=False)
@@ -147,7 +147,7 @@ class Recorder:
 
     def samples_of(self, one: Pass) -> float:
         """A batch of unknown size counts as one sample."""
-        size = self._session.division.batch_size
+        size = self._session.setup.division.batch_size
         return len(one.indices) if one.weight and size and one.indices is not None else one.weight * max(1, size)
 
     def begin_pass(self, one: Pass) -> None:
@@ -159,19 +159,19 @@ class Recorder:
         if self._weight.samples:
             self._weight.samples = tokens
 
-    def end_turn(self, turn: Turn, is_void: bool) -> None:
+    def end_turn(self, turn: Turn, has_updated: bool, is_void: bool) -> None:
         """The session has counted the turn, and has not told the run yet."""
         session, self._before = self._session, None
         if turn.assignment is None:
             return
         if is_void:  # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
             self._open = [each for each in self._open if not math.isfinite(each[1])]
-        is_made = not turn.assignment.is_partial and (turn.has_updated or is_void)
+        is_made = not turn.assignment.is_partial and (has_updated or is_void)
         if not is_void:
             self._before = self._weight, session.progress.updates if is_made else None
         if is_made:
             self._close(session.progress.updates)
-        if turn.index + 1 == session.epoch_steps or turn.step + 1 == session.options.last_step:
+        if turn.index + 1 == session.setup.epoch_steps or turn.step + 1 == session.setup.last_step:
             self.flush()
         else:
             self._send(waits=False)
@@ -184,8 +184,8 @@ class Recorder:
 
     def finish(self) -> None:
         """The script has ended, perhaps inside a step."""
-        turn = self._session.turn
-        self._close(self._session.progress.updates + (turn is None or not turn.has_updated))
+        step = self._session.step
+        self._close(self._session.progress.updates + (step is None or not step.has_updated))
         with contextlib.suppress(RuntimeError):  # A GPU that has failed gives no values.
             self.flush()
 
@@ -236,26 +236,26 @@ class Recorder:
     def _lengths(self) -> tuple[int, int]:
         """Returns the optimizer steps of the training and of an epoch. Each is 0 if it is unknown."""
         session = self._session
-        progress, steps, period = session.progress, session.epoch_steps, session.progress.period
-        if session.options.last_step:  # A framework steps its optimizer in each step of the run.
-            return session.options.last_step, 0 if session.epoch_batches >= ENDLESS else steps
+        progress, steps, period = session.progress, session.setup.epoch_steps, session.progress.period
+        if session.setup.last_step:  # A framework steps its optimizer in each step of the run.
+            return session.setup.last_step, 0 if session.setup.epoch_batches >= ENDLESS else steps
         if not period:  # Only the first update shows whether the script accumulates gradients.
             return 0, 0
-        if not steps or session.epoch_batches >= ENDLESS or steps % period:
+        if not steps or session.setup.epoch_batches >= ENDLESS or steps % period:
             return self._scheduled_steps(), 0
         epoch, start = self._first_epoch = self._first_epoch or (progress.epoch, progress.epoch_start)
         if progress.epoch_start - start != (progress.epoch - epoch) * steps:  # The script leaves its epochs early.
             return self._scheduled_steps(), 0
-        if progress.epoch >= self.last_epoch:
+        if progress.epoch >= self._last_epoch:
             return self._scheduled_steps(), steps // period
-        is_uncounted = session.turn is not None and session.turn.counts and session.turn.has_updated
-        left = progress.epoch_start + (self.last_epoch - progress.epoch) * steps - progress.step - is_uncounted
+        is_uncounted = session.step is not None and session.step.turn.counts and session.step.has_updated
+        left = progress.epoch_start + (self._last_epoch - progress.epoch) * steps - progress.step - is_uncounted
         return progress.updates + max(0, -(-left // period)), steps // period
 
     def _scheduled_steps(self) -> int:
         """OneCycleLR and the schedules of Transformers know their end. The T_max of a cosine may be one of several cycles."""
         updates = self._session.progress.updates
-        for scheduler in () if self._session.run_batching else self._session.components.schedulers:
+        for scheduler in () if self._session.setup.run_batching else self._session.components.schedulers:
             function = next(iter(getattr(scheduler, "lr_lambdas", ())), None)
             total = getattr(scheduler, "total_steps", None) or getattr(function, "keywords", {}).get("num_training_steps")
             follows_steps = updates > 2 and getattr(scheduler, "last_epoch", 0) in (updates - 1, updates)

@@ -1,0 +1,253 @@
+"""Where a worker is in its epochs and its data, and what it trains next."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Pause, Reason
+from paceline._data.division import Pass
+from paceline._data.generators import seed_apart
+from paceline._data.order import Order
+from paceline._data.stream import Stream
+from paceline._state.replica import Progress, Replica
+from paceline._step.setup import Setup
+
+__all__ = ["Cursor", "Turn"]
+
+
+@dataclasses.dataclass(frozen=True)
+class Turn:
+    """This worker's work in one optimizer step.
+
+    Attributes
+    ----------
+    step
+        Number of earlier steps in the script's training.
+    epoch, index
+        The step's epoch, and its index there.
+    passes
+        One pass or more.
+    assignment
+        The run's assignment, or None in a dummy turn, which changes nothing.
+    """
+
+    step: int
+    epoch: int
+    index: int
+    passes: list[Pass]
+    assignment: Assignment | None
+    is_void: bool = False  # Whether an exchange has failed before the first pass.
+
+    @property
+    def counts(self) -> bool:
+        """Whether it moves the step count and the schedulers. Dummy and extra turns and a code's earlier partitions do not."""
+        return self.assignment is not None and not self.assignment.is_extra and not self.assignment.is_partial
+
+    @property
+    def weight(self) -> float:
+        """Samples of all passes, in batches of the script."""
+        return sum(each.weight for each in self.passes)
+
+    def scale(self, one: Pass) -> float:
+        """Returns the factor for a pass's mean loss with which the accumulated gradient is the mean over this turn."""
+        return one.weight / self.weight if self.weight else 1.0
+
+
+class Cursor:
+    """Moves through the epochs and their data, and makes a `Turn` of each assignment. It needs `attach` before the first turn."""
+
+    _setup: Setup
+    _backend: Backend
+    _replica: Replica
+
+    def __init__(self, progress: Progress) -> None:
+        self.progress = progress
+        self.epoch = progress.epoch - 1  # Epoch of the script's loop. The replica may be in another one.
+        self.run_epoch = 0  # Lower bound for the run's epoch.
+        self.restores = 0  # Number of times that the run has replaced this worker's state.
+        self.is_in_epoch = False
+        self.has_had_turn = False  # in this epoch
+        self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
+        self._is_attached = False
+
+    def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the script's loop is in an epoch that the run has left. Its model is then not that of this epoch."""
+        return self.epoch < self.progress.epoch if self.run_epoch == TRAINING_OVER else 0 <= self.epoch < self.run_epoch
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the run makes no more steps."""
+        return self.run_epoch == TRAINING_OVER or (self._is_attached and 0 < self._setup.last_step <= self.progress.step)
+
+    def begin_epoch(self, epoch: int) -> None:
+        if not self._is_attached:
+            self.progress.epoch = epoch
+        elif epoch > self.progress.epoch:
+            self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
+        self.epoch, self.is_in_epoch, self.has_had_turn = epoch, True, False
+
+    def leave_epoch(self) -> None:
+        if self.is_in_epoch and self._is_attached:
+            while (answer := self._backend.flush()).reason is Reason.RESTORED:
+                self._take(answer)
+            self._take(answer)
+            if self._setup.reader:
+                self._setup.reader.end_epoch()
+        self.stop()
+
+    def stop(self) -> None:
+        """Ends the epoch without a word to the run."""
+        self.is_in_epoch, self.awaited = False, None
+
+    def await_turn(self) -> bool:
+        self.awaited = self._ask(may_read=False)
+        return self.awaited is not None
+
+    def next_turn(self) -> Turn | None:
+        while assignment := self._ask(may_read=True):
+            if not self._is_past_stream(assignment):
+                return self._turn(assignment)
+        return None
+
+    def dummy_turn(self, passes: int) -> Turn:
+        order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
+        batch = order.any_batch(self.progress.epoch) if order else None
+        if batch is not None and cutter.limit and division.batch_size:
+            batch = batch[: cutter.limit]
+        passes = passes or ((cutter.window or division.accumulation) if division.keeps_passes else 1)
+        self.has_had_turn = True
+        return Turn(self.progress.step, self.epoch, 0, [Pass(batch, 0.0, updates=False)] * passes, None)
+
+    def passes_after(self, turn: Turn, one: Pass) -> Iterator[Pass]:
+        own = itertools.islice(itertools.dropwhile(lambda each: each is not one, turn.passes), 1, None)
+        later = self._backend.upcoming(turn.assignment) if turn.assignment else iter(())
+        steps = itertools.takewhile(lambda each: each.step < self._until(), later)
+        return itertools.chain(own, itertools.chain.from_iterable(map(self._passes, steps)))
+
+    def _ask(self, may_read: bool) -> Assignment | None:
+        """Waits for the next assignment. Returns None at the end of the epoch."""
+        if awaited := self.awaited:
+            self.awaited = None
+            return awaited
+        while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
+            if may_read:
+                self._catch_up()
+            answer = self._backend.next(self.progress.epoch, self._until())
+            if isinstance(answer, Assignment):
+                return answer
+            self._take(answer)
+            if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
+                self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
+            elif answer.reason is not Reason.RESTORED:
+                break
+        if may_read and self.is_in_epoch:
+            self._catch_up()
+        self.is_in_epoch = False
+        return None
+
+    def _catch_up(self) -> None:
+        """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
+        progress, stream = self.progress, self._setup.stream
+        if stream and progress.step > progress.epoch_start and self.epoch >= progress.epoch and not self.is_done:
+            stream.window(progress.step - progress.epoch_start)
+
+    def _is_past_stream(self, assignment: Assignment) -> bool:
+        """The run does not know where a stream ends. It learns that when the session asks again, with the true end of the epoch."""
+        index = self.progress.run_start + assignment.step - self.progress.epoch_start
+        return self._setup.stream is not None and index > 0 and not assignment.is_extra and not self._setup.stream.window(index)
+
+    def _until(self) -> int:
+        """Returns the run's first step after the replica's epoch."""
+        end = self.progress.epoch_start + self._setup.epoch_steps if self._setup.order else ENDLESS
+        return max(0, min(min(end, self._setup.last_step or end) - self.progress.run_start, ENDLESS))
+
+    def _take(self, pause: Pause) -> None:
+        self._replica.skip_to(self.progress.run_start + pause.step)
+        if pause.reason is Reason.BEHIND:
+            self.run_epoch = pause.run_epoch
+        elif pause.reason is Reason.RESTORED:
+            self.restores += 1
+            self.run_epoch = self.progress.epoch
+            if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
+                seed_apart(pause.step * 1009)
+
+    def _advance_epoch(self, epoch: int, skipped: int) -> None:
+        progress = self.progress
+        # Without replicas all workers share one stream of whole epochs, wherever this script has left its loop.
+        start = progress.step if self._backend.replicates else progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
+        if isinstance(self._setup.order, Stream):
+            start = progress.epoch_start + self._leave_stream(self._setup.order)
+        elif self._setup.order and progress.step > progress.epoch_start:
+            self._setup.order.advance(progress.epoch)
+        progress.epoch, progress.epoch_start = epoch, start
+        for schedule in self._replica.schedules:
+            schedule.skip_epochs(skipped)
+
+    def _leave_stream(self, stream: Stream) -> int:
+        """Returns how many steps the epoch has had. Without replicas only the end of the stream ends it."""
+        steps = self.progress.step - self.progress.epoch_start
+        if steps:
+            stream.look_for_end(steps)
+        if not steps or (steps < self._setup.epoch_steps and not self._backend.replicates):
+            return 0
+        steps = min(steps, self._setup.epoch_steps)
+        stream.advance(steps)
+        return steps
+
+    def _turn(self, assignment: Assignment) -> Turn:
+        progress, order = self.progress, self._setup.order
+        self._replica.model.check_frozen()
+        step = progress.run_start + assignment.step
+        self._replica.skip_to(step)
+        is_void = order is not None and step == progress.epoch_start and not self._agree_on_order(order, assignment)
+        turn = Turn(step, progress.epoch, step - progress.epoch_start, self._passes(assignment), assignment, is_void)
+        if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
+            self._setup.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
+        self.has_had_turn = True
+        return turn
+
+    def _agree_on_order(self, order: Order | Stream, assignment: Assignment) -> bool:
+        """Tells all workers how many seeds the main one has drawn for other loaders. Returns False if the step is void."""
+        exchange = assignment.partition.run if assignment.partition else assignment.exchange
+        if assignment.partition and not exchange:  # The first partition has done it.
+            return True
+        count = order.count_foreign_seeds()
+        if assignment.step == 0 or assignment.is_extra or order.run_seed is not None:
+            return True
+        if assignment.mode == "alone":
+            order.foreign_seeds = count
+        elif exchange and assignment.mode in ("exact", "coded"):
+            # The number travels as the weight of an exchange. With a weight of 0, no vector travels.
+            weight = count if self._setup.settings.is_main_now else 0
+            if weight:
+                exchange.vector.zero_()  # The run would take what is left there for a gradient.
+            exchange.ready(len(exchange.vector) if assignment.partition else 0, weight)
+            total = exchange.await_mean()
+            order.foreign_seeds = round(total or 0)
+            return total is not None
+        return True
+
+    def _passes(self, assignment: Assignment) -> list[Pass]:
+        division, cutter = self._setup.division, self._setup.cutter
+        if self._setup.order:
+            passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
+            return cutter.cut(passes, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else passes
+        weight = sum(each.end - each.begin for each in assignment.parts) / division.units
+        return [Pass(None, weight, seed=assignment.partition.seed if assignment.partition else None)]
+
+    def _window(self, run_step: int) -> Sequence[Any]:
+        assert self._setup.order
+        progress, count = self.progress, self._setup.division.accumulation
+        if isinstance(self._setup.order, Stream):
+            return self._setup.order.window(progress.run_start + run_step - progress.epoch_start)
+        epochs, index = divmod(progress.run_start + run_step - progress.epoch_start, self._setup.epoch_steps)
+        if epochs and self._setup.order.run_seed is None:
+            return []  # The script has left that epoch early.
+        return self._setup.order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]

@@ -1,0 +1,175 @@
+"""What a script has declared before its first step, and how that fits the run."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Literal
+
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader
+
+from paceline._base.backend import ENDLESS, Enrollment
+from paceline._base.environment import Settings
+from paceline._base.process import logger
+from paceline._data.division import Division
+from paceline._data.order import Order, OwnDataOrder
+from paceline._data.reader import Reader
+from paceline._data.stream import Stream, is_stream
+from paceline._run import facts, rates
+from paceline._run.batching import Batching, ask_run, rebatched
+from paceline._state.components import Components
+from paceline._state.replica import Replica
+from paceline._state.tensors import FlatModel
+from paceline._step import updates
+from paceline._step.memory import Cutter, training_bytes
+from paceline.errors import InvalidArgument
+
+__all__ = ["Setup"]
+
+
+@dataclasses.dataclass(frozen=True)
+class Setup:
+    """The options and the data of one worker. The session replaces it with a more complete one until it joins the run."""
+
+    settings: Settings
+    local_steps: int | None = None  # None keeps the setting of `paceline run`. With 0 the run chooses.
+    sync: str | None = None
+    split_batches: bool | None = None
+    loss_reduction: Literal["mean", "sum"] = "mean"
+    after_refresh: Callable[[], object] | None = None
+    last_step: int = 0  # First step after the script's training, or 0 if the script does not say.
+    optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
+    loader: DataLoader[Any] | None = None
+    order: Order | Stream | None = None
+    reader: Reader | Stream | None = None
+    own_batching: Batching = Batching()
+    run_batching: Batching | None = None  # The run's batches, if the script trains them instead of its own.
+    division: Division = Division()  # Division of the run's batches.
+    cutter: Cutter = Cutter()
+    can_cut: bool = False  # Whether the script can compute a part in pieces.
+
+    def splits(self, settings: Settings) -> bool:
+        """Says whether the lockstep back end serves the script."""
+        if settings.code or self.split_batches is not None:
+            return bool(settings.code or self.split_batches)
+        return settings.split_batches == "on" or (settings.split_batches == "auto" and not self.sync)
+
+    @property
+    def stream(self) -> Stream | None:
+        return self.order if isinstance(self.order, Stream) else None
+
+    @property
+    def epoch_batches(self) -> int:
+        """Batches in an epoch. It is 0 without a shared loader, and ENDLESS until the end of a stream is in sight."""
+        return self.order.length if self.order else 0
+
+    @property
+    def epoch_steps(self) -> int:
+        return -(-self.epoch_batches // self.division.accumulation)
+
+    def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_passes: bool, is_hidden: bool, limit: int | None) -> Setup:
+        window = accumulation if keeps_passes else 0
+        if is_stream(loader):
+            stream = Stream(loader, accumulation, limit)
+            setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
+            setup = setup._meet_run(Batching(stream.batch_size, accumulation, limit or ENDLESS), window)
+            if run := setup.run_batching:
+                stream.follow(run.batch_size, run.accumulation, run.length)
+            return setup.with_division(stream.batch_size, stream.accumulation, keeps_passes)
+        size = 0
+        if loader.batch_sampler is not None:
+            size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
+        length = min(len(loader), limit or len(loader))
+        setup = self._meet_run(Batching(size, accumulation, length), window, can_follow=rebatched(loader, 1) is not None)
+        ordered = loader
+        if run := setup.run_batching:
+            ordered, size, accumulation = rebatched(loader, run.batch_size) or loader, run.batch_size, run.accumulation
+            limit = run.length if length < len(loader) or self._has_own_data else None
+        order = (OwnDataOrder if self._has_own_data else Order)(ordered, is_hidden, limit)
+        reader = Reader(loader, is_seeded=bool(self.settings.code))
+        return dataclasses.replace(setup, loader=loader, order=order, reader=reader).with_division(size, accumulation, keeps_passes)
+
+    def with_own_data(self, batch_size: int) -> Setup:
+        accumulation = self.division.accumulation
+        setup = self._meet_run(Batching(batch_size, accumulation), accumulation)
+        return setup.with_division((setup.run_batching or setup.own_batching).batch_size, accumulation)
+
+    def with_division(self, batch_size: int, accumulation: int, keeps_passes: bool = True) -> Setup:
+        return dataclasses.replace(self, division=Division(batch_size, accumulation, keeps_passes or accumulation == 1))
+
+    def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
+        """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
+        division = dataclasses.replace(self.division, least=min(model.least_part(), max(1, self.division.batch_size)))
+        is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
+        can_cut = is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code
+        last_step = self.run_batching.last_step if self.run_batching and self.last_step else self.last_step
+        return dataclasses.replace(self, division=division, can_cut=can_cut, last_step=last_step)
+
+    def profile(self, components: Components, epoch: int) -> dict[str, Any]:
+        """Describes the script as it would train alone."""
+        profile = facts.collect(components, self.loader, epoch, self.optimizer_settings, self.settings.accept_difference.split(","))
+        if self.run_batching:  # `rates.follow` gives this worker the run's schedule.
+            profile["facts"] = [each for each in profile["facts"] if not each["counts_steps"]]
+        return profile | {"batch_size": self.own_batching.samples if self.division.batch_size else self.division.accumulation}
+
+    def enrollment(self, components: Components, profile: dict[str, Any], replica: Replica) -> Enrollment:
+        division = self.division
+        is_even = self.order is None or self.order.has_even_windows(division.accumulation)
+        return Enrollment(
+            units=division.units,
+            least=division.least,
+            grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
+            capacity=self._capacity(),
+            has_passes=self.can_cut,
+            batching=(self.run_batching or self._batching(components)).to_json(),
+            epoch_steps=0 if self.stream else self.epoch_steps,
+            last_step=max(0, self.last_step - replica.progress.run_start),
+            samples=division.batch_size * division.accumulation if is_even else 0,
+            local_steps=self.local_steps,
+            must_split=self.split_batches is True,
+            sync=self.sync or "",
+            profile=profile,
+            weight_bytes=sum(each.nbytes for each in replica.model.parameters if each.is_cpu),
+            training_bytes=training_bytes(replica.model, replica.optimizers),
+            reads_ahead=-(-self.reader.depth // division.accumulation) if self.reader else 0,
+        )
+
+    @property
+    def _has_own_data(self) -> bool:
+        return "data" in self.settings.accept_difference.split(",")
+
+    def _meet_run(self, own: Batching, window: int, can_follow: bool = True) -> Setup:
+        """Learns the run's batches, and how many samples this worker takes at once. `Cutter` explains `window`."""
+        run, limit = ask_run(self.settings)
+        if run and can_follow and run.can_replace(own):
+            limit = min(limit or own.batch_size, own.batch_size)
+            logger.warning(
+                "paceline: a step of the run has %d samples, and one of this script has %d. This worker trains the run's steps with the "
+                "run's learning rate, and takes at most %d samples at once",
+                *(run.samples, own.samples, limit),
+            )
+        elif not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
+            run = None
+        return dataclasses.replace(self, own_batching=own, run_batching=run, cutter=Cutter(limit, window))
+
+    def _batching(self, components: Components) -> Batching:
+        division = self.division
+        schedule = rates.describe(components.optimizers, components.schedulers) if division.batch_size else None
+        return Batching(division.batch_size, division.accumulation, self.own_batching.length, self.last_step, schedule)
+
+    def _capacity(self) -> int:
+        """Returns how many positions of a step the script computes without further runs of its loop."""
+        division, cutter = self.division, self.cutter
+        if not cutter.limit or not division.batch_size or (self.can_cut and not cutter.window):
+            return division.units
+        accumulation = (self.run_batching or self.own_batching).accumulation
+        if self.order and not self.can_cut:
+            is_too_small = cutter.limit < division.batch_size and not self.splits(self.settings)
+            if is_too_small or cutter.window not in (0, accumulation):
+                raise InvalidArgument(
+                    f"this machine takes {cutter.limit} samples at once, and the run's step has {accumulation} x {division.batch_size}. "
+                    "Several passes need one optimizer without a closure, and no gradient code",
+                    "use split batches, and the same gradient accumulation on all machines",
+                )
+        return max(division.least, min(division.units, cutter.limit * (cutter.window or accumulation) // accumulation))
