@@ -22,10 +22,18 @@ BatchNorm = torch.nn.modules.batchnorm._BatchNorm
 GradScaler = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler  # It has moved in PyTorch 2.3.
 
 
+def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
+    """Groups parallel lists by dtype and device. The `_foreach_` kernels of some CUDA builds use a list's first dtype for all of it."""
+    groups: dict[object, list[tuple[torch.Tensor, ...]]] = {}
+    for row in zip(*lists, strict=True):
+        groups.setdefault(tuple((each.dtype, each.device) for each in row), []).append(row)
+    return [list(map(list, zip(*rows))) for rows in groups.values()]
+
+
 def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -> None:
-    """Copies each source to its target, in one call. Gradient mode must be off."""
-    if targets:
-        torch._foreach_copy_(list(targets), list(sources))
+    """Copies each source to its target, in few calls. Gradient mode must be off."""
+    for group_targets, group_sources in _by_type(targets, sources):
+        torch._foreach_copy_(group_targets, group_sources)
 
 
 def total_norm(tensors: list[torch.Tensor]) -> float:
@@ -33,7 +41,7 @@ def total_norm(tensors: list[torch.Tensor]) -> float:
     is_narrow = all(each.dtype in (torch.float16, torch.bfloat16, torch.float32) for each in tensors)
     dtype = torch.float32 if is_narrow else None
     try:
-        norms = list(torch._foreach_norm(tensors, 2, dtype=dtype))
+        norms = [norm for (group,) in _by_type(tensors) for norm in torch._foreach_norm(group, 2, dtype=dtype)]
     except TypeError:  # An older PyTorch has no `dtype` here.
         norms = [torch.linalg.vector_norm(each, dtype=dtype) for each in tensors]
     return torch.linalg.vector_norm(torch.stack([each.float() for each in norms])).item()  # type: ignore[no-any-return]

@@ -19,6 +19,23 @@ def test_copies_count_as_writes():
     assert all(each.all() for each in targets) and _compat.count_writes(targets) == 2
 
 
+@pytest.mark.parametrize("name", ["_foreach_copy_", "_foreach_norm"])
+def test_a_foreach_call_gets_lists_of_one_dtype(monkeypatch, name):
+    """Some CUDA builds read or write all tensors of a list with the dtype of the first one."""
+    usual, lists = getattr(torch, name), []
+
+    def record(*args, **kwargs):
+        lists.extend(each for each in args if isinstance(each, (list, tuple)))
+        return usual(*args, **kwargs)
+
+    monkeypatch.setattr(torch, name, record)
+    narrow, wide = torch.bfloat16, torch.float32
+    targets = [torch.zeros(1, dtype=each) for each in (narrow, wide, wide, narrow)]
+    _compat.copy_all(targets, [torch.tensor([value], dtype=each) for value, each in zip((2, 4, 5, 6), (wide, wide, narrow, wide))])
+    assert [each.item() for each in targets] == [2, 4, 5, 6] and _compat.total_norm(targets) == 9
+    assert {len({tensor.dtype for tensor in each}) for each in lists} == {1}
+
+
 def test_a_callback_waits_for_the_outermost_backward_pass():
     first, last, seen = nn.Linear(2, 2), nn.Linear(2, 2), []
     last.weight.register_post_accumulate_grad_hook(lambda _: _compat.after_backward(lambda: seen.append(first.weight.grad is not None)))
