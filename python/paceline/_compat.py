@@ -137,6 +137,12 @@ def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: objec
     return result
 
 
+def kept_iterators(loader: DataLoader[Any]) -> list[str]:
+    """Returns the attributes in which a subclass keeps an iterator for all epochs, as the loaders of Ultralytics and timm do."""
+    kind = torch.utils.data.dataloader._BaseDataLoaderIter
+    return [name for name, each in vars(loader).items() if isinstance(each, kind) and name != "_iterator"]
+
+
 def find_instances(*kinds: type) -> list[Any]:
     """Returns the objects of these classes that the script has, but has not given to Paceline."""
     objects = gc.get_objects()

@@ -325,6 +325,74 @@ def test_a_sampler_that_draws_from_elsewhere_is_refused():
         FakeRun(shares).train(script, 2)
 
 
+class Endless:
+    def __init__(self, sampler):
+        self.sampler = sampler
+
+    def __iter__(self):
+        for _ in range(100):
+            yield from self.sampler
+        raise MemoryError("something reads the sampler without a bound")
+
+
+class SizedEndless(Endless):
+    def __len__(self):
+        return len(self.sampler)
+
+
+class Restarting(DataLoader):
+    """Only the loader knows where an epoch of its endless batch sampler ends. It also changes each batch."""
+
+    def __init__(self, length=3, **options):
+        super().__init__(range(20), 8, shuffle=True, **options)
+        vars(self).update(batch_sampler=Endless(self.batch_sampler), missing=3 - length)
+
+    def __len__(self):
+        return len(self.batch_sampler.sampler) - self.missing
+
+    def __iter__(self):
+        batches = getattr(self, "kept", None)
+        batches = super().__iter__() if batches is None else batches
+        return (next(batches) + 100 for _ in range(len(self)))
+
+
+class Keeping(Restarting):
+    """One iterator serves all epochs, as in Ultralytics and timm."""
+
+    def __init__(self, **options):
+        super().__init__(**options)
+        self.kept = DataLoader.__iter__(self)
+
+
+def read_two_epochs(make_loader, loop=lambda session, loader: LoaderLoop(session, loader, 1)):
+    def script(session):
+        torch.manual_seed(0)
+        session.add(nn.Linear(1, 1))
+        loop(session, loader := make_loader())
+        return [[each.tolist() for each in loader] for _ in range(2)]
+
+    return FakeRun(lambda _: [6, 2]).train(script, 2)
+
+
+@pytest.mark.parametrize("make_loader", [Restarting, Keeping, lambda: Keeping(num_workers=1)])
+def test_an_endless_sampler_is_read_up_to_the_length_of_its_loader(make_loader):
+    first, second = read_two_epochs(make_loader)
+    assert first[0] != first[1]
+    for own, other in zip(first, second):
+        assert [len(each) for each in own] == [6, 6, 3]
+        assert sorted(itertools.chain(*own, *other)) == list(range(100, 120))
+
+
+@pytest.mark.parametrize("arguments, problem", [
+    ([lambda: DataLoader(range(8), batch_sampler=SizedEndless([range(8)]))], "gives more than 1 batches"),
+    ([lambda: Keeping(length=2)], "keeps one iterator"),
+    ([Keeping, HiddenLoop], "keeps one iterator"),
+])
+def test_an_endless_sampler_without_clear_epochs_is_refused(arguments, problem):
+    with pytest.raises(InvalidArgument, match=problem):
+        read_two_epochs(*arguments)
+
+
 @pytest.mark.parametrize("kind, change", [(torch.optim.AdamW, 0.1 * 2**0.5), (torch.optim.SGD, 0.1)])
 def test_adam_makes_larger_local_steps_on_a_part_and_keeps_its_rate(kind, change):
     session = sparse_session([])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 import zlib
 from collections.abc import Sized
@@ -11,6 +12,7 @@ import numpy
 import torch
 from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 
+from paceline import _compat
 from paceline._data.generators import Generators
 from paceline.errors import InvalidArgument
 
@@ -30,6 +32,14 @@ def can_share(loader: object) -> bool:
         return 0 < len(loader) <= _MAX_BATCHES
     except TypeError:
         raise InvalidArgument("the loader's sampler does not say how many batches an epoch has", "give it a __len__") from None
+
+
+def has_endless_sampler(loader: DataLoader[Any]) -> bool:
+    """Says whether the loader's own `__iter__` ends an epoch, and not its sampler."""
+    sampler = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
+    if _compat.kept_iterators(loader):
+        return type(sampler) is not BatchSampler
+    return not isinstance(sampler, Sized) and type(copy.copy(loader)).__iter__ is not DataLoader.__iter__  # A copy has no overrides.
 
 
 def _draw_seed(generator: torch.Generator) -> None:
@@ -119,12 +129,17 @@ class Order(Seeds):
         self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
         self._generators = Generators(loader)
         self._draws_seed_again = not is_hidden and not loader.persistent_workers
-        self._limit = limit if limit and limit < len(loader) else None
-        self.length = self._own_length = self._limit or len(loader)
+        self.length = self._own_length = min(len(loader), limit or len(loader))
+        is_endless, inner = has_endless_sampler(loader), getattr(self._sampler, "sampler", None)
+        # One more batch runs a sampler to its end, or shows that its length is wrong.
+        self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1
+        # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
+        if is_endless and _compat.kept_iterators(loader) and (is_hidden or not isinstance(inner, Sized) or len(inner) != len(loader)):
+            raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
         self._states: list[Any] = []  # The generators had them before the current epoch.
         self._draws_seed = not is_hidden
         self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
-        self._samplers = [self._sampler, getattr(self._sampler, "sampler", None)]
+        self._samplers = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
         self._attributes: dict[tuple[int, str], Any] = {}  # The samplers had them before the current epoch.
         self._drawn: _Draw | None = None
 
@@ -165,7 +180,10 @@ class Order(Seeds):
             self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
             self._drawn = _Draw(key, batches, states, changed)
             if (count := len(batches)) != self._own_length:
-                raise InvalidArgument(f"the loader's sampler gives {count} batches, and says {self._own_length}", "fix its __len__")
+                given = count if count < self._own_length else f"more than {self._own_length}"
+                raise InvalidArgument(
+                    f"the loader's sampler gives {given} batches, and says {self._own_length}", "fix its __len__, or end it after an epoch"
+                )
             batches.extend(batches[number % count] for number in range(count, self.length))
         return self._drawn.batches
 

@@ -11,8 +11,10 @@ import torch
 from torch.utils.data import DataLoader
 
 from paceline import _compat
+from paceline._base.backend import ENDLESS
 from paceline._data.division import SeededBatch
 from paceline._data.generators import Generators
+from paceline._data.order import has_endless_sampler
 
 __all__ = ["Reader", "are_equal"]
 
@@ -44,6 +46,7 @@ class Reader:
 
     def __init__(self, loader: DataLoader[Any], is_seeded: bool = False) -> None:
         self._original = loader
+        self._is_endless = has_endless_sampler(loader)
         self._is_seeded = is_seeded and loader.batch_sampler is not None
         self._generator: torch.Generator | None = None
         self._loader: DataLoader[Any] | None = None
@@ -97,7 +100,11 @@ class Reader:
             if self._is_seeded:
                 options["dataset"] = _SeededDataset(self._original.dataset)
             self._loader = _compat.with_sampler(self._original, self, **options)
+            if self._is_endless:  # The plan ends the loop. The loader's own `__len__` may need the sampler that it has lost.
+                _compat.override(self._loader, "__len__", lambda _: ENDLESS)
         self._requested.clear()
+        for name in _compat.kept_iterators(self._loader) if self._is_endless else ():
+            setattr(self._loader, name, DataLoader.__iter__(self._loader))
         self._batches = iter(self._loader)
 
 

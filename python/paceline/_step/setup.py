@@ -79,7 +79,7 @@ class Setup:
             return setup.with_division(stream.batch_size, stream.accumulation, keeps_passes)
         size = 0
         if loader.batch_sampler is not None:
-            size = getattr(loader.batch_sampler, "batch_size", None) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
+            size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
         length = min(len(loader), limit or len(loader))
         setup = self._meet_run(Batching(size, accumulation, length), window, can_follow=rebatched(loader, 1) is not None)
         ordered = loader
