@@ -56,4 +56,7 @@ struct RunHistory {
   std::uint64_t generation = 0;         // Only servers of this generation belong to the run.
 };
 
+// The coordinator of this term numbers incarnations after this one. Earlier terms stay below it.
+constexpr Incarnation first_incarnation(std::uint64_t term) { return term << 40U; }
+
 }  // namespace paceline::core

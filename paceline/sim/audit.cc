@@ -216,7 +216,7 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
   } else if (const auto* welcome = std::get_if<protocol::Welcome>(&send.message)) {
     if (send.to.role == Role::Worker) follow_code(welcome->coding);
     if (welcome->incarnation == 0 ||
-        welcome->incarnation > core::ps::first_incarnation(scenario_.run.history.term))
+        welcome->incarnation > core::first_incarnation(scenario_.run.history.term))
       return {};
     const auto said = in_flight_.find({send.to, welcome->attempt});
     if (said == in_flight_.end()) return "promise 2: a worker is given an incarnation that is over";

@@ -106,7 +106,4 @@ struct CoordinatorOptions {
   }
 };
 
-// The coordinator of this term numbers incarnations after this one. Earlier terms stay below it.
-constexpr Incarnation first_incarnation(std::uint64_t term) { return term << 40U; }
-
 }  // namespace paceline::core::ps
