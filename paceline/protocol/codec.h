@@ -18,7 +18,8 @@ namespace paceline::protocol {
 inline std::uint32_t type_of(const Message& message) {
   return static_cast<std::uint32_t>(message.index()) + 1;
 }
-inline constexpr std::uint32_t kTypes = static_cast<std::uint32_t>(std::variant_size_v<Message>);
+inline constexpr std::uint32_t kTypes =
+    static_cast<std::uint32_t>(std::variant_size_v<MessageVariant>);
 
 // These limits on what a peer may send are far above what a run needs.
 inline constexpr std::size_t kMaxText = 4096;              // bytes; encode() cuts a longer text

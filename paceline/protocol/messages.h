@@ -4,6 +4,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <type_traits>
 #include <variant>
 #include <vector>
 
@@ -863,7 +864,7 @@ struct ChunksTaken {
 };
 
 // A message's position in this list, from 1, is its type number on the wire.
-using Message =
+using MessageVariant =
     std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
                  Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
                  Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
@@ -871,6 +872,35 @@ using Message =
                  CommitMarker, Flush, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report,
                  EpochOver, FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer,
                  Gathered, Unreachable, Reroute, Lead, Spare, Chunk, ChunksTaken, ShardState>;
+
+// Returns the position of T in a variant, or the variant's size if T is not in it.
+template <typename T, typename... Types>
+constexpr std::size_t position_in(const std::variant<Types...>*) {
+  std::size_t position = 0;
+  (void)((std::is_same_v<T, Types> || (++position, false)) || ...);
+  return position;
+}
+
+// Any message. Use it like the variant. Its members are compiled once, in messages.cc, because
+// those of the variant cost each unit about 10,000 template instances.
+class Message : public MessageVariant {
+ public:
+  template <typename T, std::size_t kIndex = position_in<T>(static_cast<MessageVariant*>(nullptr))>
+    requires(kIndex < std::variant_size_v<MessageVariant>)
+  Message(T message) : Message(kIndex, &message) {}  // NOLINT: implicit, like the variant's
+
+  Message();
+  Message(const Message&);
+  Message(Message&&) noexcept;
+  Message& operator=(const Message&);
+  Message& operator=(Message&&) noexcept;
+  ~Message();
+  bool operator==(const Message& other) const;
+
+ private:
+  // Moves from `message`, whose type has this index.
+  Message(std::size_t index, void* message);
+};
 
 // Returns the name of the struct, such as "Push".
 std::string_view name_of(const Message& message);

@@ -31,7 +31,7 @@ constexpr std::optional<std::uint64_t> bytes_per_float() {
 
 template <std::size_t... Index>
 constexpr auto bytes_per_float_by_type(std::index_sequence<Index...>) {
-  return std::array{bytes_per_float<std::variant_alternative_t<Index, Message>>()...};
+  return std::array{bytes_per_float<std::variant_alternative_t<Index, MessageVariant>>()...};
 }
 
 std::uint64_t floats_of(const Enroll& enroll) {
