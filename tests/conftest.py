@@ -20,7 +20,7 @@ import time
 from dataclasses import dataclass
 
 import pytest
-from hosts import Hosts
+from hosts import Hosts, is_permitted
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 BIN = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve()
@@ -305,6 +305,18 @@ def hosts(request):
     """Three hosts, or as many as an indirect parameter says."""
     with Hosts(getattr(request, "param", 3)) as made:
         yield made
+
+
+def pytest_collection_modifyitems(config, items):
+    """Leaves out the tests of several hosts where the system forbids them. In CI they fail instead."""
+    if "CI" not in os.environ and not is_permitted():
+        config.hook.pytest_deselected(items=[item for item in items if "hosts" in item.fixturenames])
+        items[:] = [item for item in items if "hosts" not in item.fixturenames]
+
+
+def pytest_terminal_summary(terminalreporter):
+    if not is_permitted():
+        terminalreporter.line("The tests of several hosts could not run. They need root or user namespaces.", yellow=True)
 
 
 def send(run, number=signal.SIGINT):

@@ -1,4 +1,5 @@
-"""Several hosts on one machine: network namespaces on one switch. Tests and benchmarks use it. It needs root and iproute2.
+"""Several hosts on one machine: network namespaces on one switch. Tests and benchmarks use it. It needs iproute2,
+and either root or user namespaces.
 
     with Hosts(5) as hosts:
         hosts.limit(4, megabits=100)
@@ -6,7 +7,9 @@
         hosts.cut([0, 1, 2], [3, 4])
 """
 
+import atexit
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -19,8 +22,28 @@ ENVIRONMENT = os.environ | {"OMP_NUM_THREADS": "1", "PATH": f"{os.path.dirname(s
 _networks = itertools.count()
 
 
+@functools.cache
+def _as_root():
+    """Returns the words that run a command as root. Other users get a user namespace, which lasts as long as this process."""
+    if os.geteuid() == 0:
+        return []
+    hold = "mount -t tmpfs none /run && echo && exec cat"
+    holder = subprocess.Popen(["unshare", "--map-root-user", "--mount", "--net", "sh", "-c", hold],
+                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    atexit.register(holder.kill)
+    if not holder.stdout.readline():
+        raise PermissionError("several hosts on one machine need root or user namespaces")
+    return ["sh", "-c", f'exec nsenter --target {holder.pid} --user --mount --net --preserve-credentials env -C "$PWD" "$@"', "sh"]
+
+
+def is_permitted():
+    """Ubuntu 24.04 forbids user namespaces by default, and most containers forbid all namespaces."""
+    user = ["--map-root-user"] if os.geteuid() else []
+    return subprocess.run(["unshare", *user, "--mount", "--net", "true"], capture_output=True).returncode == 0
+
+
 def _ip(*words):
-    return subprocess.run(["ip", *map(str, words)], check=True, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run([*_as_root(), "ip", *map(str, words)], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 class Hosts:
@@ -59,7 +82,7 @@ class Hosts:
 
     def prefix(self, i):
         """These words run a command on host i."""
-        return ["ip", "netns", "exec", self.names[i]]
+        return [*_as_root(), "ip", "netns", "exec", self.names[i]]
 
     def run(self, i, *command, check=True, **options):
         """Runs a command on host i to its end."""
@@ -127,7 +150,7 @@ class Hosts:
         plugs = [folder / port, folder / f"eth{i}"]
         quiet = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}  # They end with their input.
         for name, device, plug in zip((self._switch, self.names[i]), (port, "eth0"), plugs):
-            switch = self._start(["ip", "netns", "exec", name, "vde_switch", "-s", plug, "-t", device], **quiet)
+            switch = self._start([*_as_root(), "ip", "netns", "exec", name, "vde_switch", "-s", plug, "-t", device], **quiet)
             while f"{device}:" not in _ip("-n", name, "link", "show"):
                 assert switch.poll() is None, "vde_switch has ended"
                 time.sleep(0.02)  # vde_switch does not say when its device exists.
@@ -148,7 +171,7 @@ class Hosts:
             process.kill()
             process.wait()
         for name in [*self.names, self._switch]:
-            subprocess.run(["ip", "netns", "delete", name], check=False)
+            subprocess.run([*_as_root(), "ip", "netns", "delete", name], check=False)
 
     def _configure(self, i):
         _ip("-n", self.names[i], "address", "add", f"{self.address(i)}/24", "dev", "eth0")
