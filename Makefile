@@ -2,6 +2,10 @@
 .DEFAULT_GOAL := help
 JOBS ?= $(shell nproc)
 BUILD = build/release
+# On Ubuntu 22.04, tools/setup puts a newer CMake and compiler there.
+export PATH := $(CURDIR)/.venv/bin:$(PATH)
+# With its default shell, make 4.3 would look for simple commands in the old PATH.
+SHELL = /bin/bash
 # Live tests often wait, so pytest gets one more process than there are cores.
 PYTEST = .venv/bin/python -m pytest -q -n $$(($(JOBS) + 1))
 
@@ -28,7 +32,7 @@ demo pictures:
 
 docs:
 	@tools/setup docs
-	@PATH="$(CURDIR)/.venv/bin:$$PATH" NO_MKDOCS_2_WARNING=1 mkdocs build
+	@NO_MKDOCS_2_WARNING=1 mkdocs build
 	@echo "To read the site at http://localhost:8000, type: python3 -m http.server -b localhost -d build/docs"
 
 CONFIGURE = grep -qs PACELINE_PYTHON:BOOL=ON $(BUILD)/CMakeCache.txt && [ -f $(BUILD)/build.ninja ] || \

@@ -1,10 +1,10 @@
 """check: what a configuration says, completed; and each way it can be wrong."""
 
 import re
-import tomllib
 from pathlib import Path
 
 import pytest
+import tomli
 
 FASHION = Path("/usr/share/datasets/fashion-mnist")
 CONFIG = """[train]
@@ -29,7 +29,7 @@ def config(tmp_path):
 def test_prints_a_configuration_that_says_the_same_again(paceline, config, tmp_path):
     done = paceline("check", config(CONFIG))
     assert done.code == 0, done.err
-    completed = tomllib.loads(done.out)
+    completed = tomli.loads(done.out)
     assert completed["train"]["samples"] == 150000
     assert completed["cluster"]["workers"] == 4
     assert completed["data"]["path"] == str(FASHION)
@@ -44,7 +44,7 @@ def test_json_has_the_plan(paceline, config):
     assert plan["samples"] == 30000 and plan["epochs"] == 0.5 and plan["pushes"] == 938
     assert plan["config"]["sync"]["policy"] == "ssp:3"
     assert plan["config"]["train"]["epochs"] is None
-    assert tomllib.loads(plan["toml"])["sync"] | {"compression": None} == plan["config"]["sync"]
+    assert tomli.loads(plan["toml"])["sync"] | {"compression": None} == plan["config"]["sync"]
     assert plan["processes"] == {"coordinator": 1, "servers": 2, "workers": 4, "evaluator": 1}
     assert plan["policy"]["file"] == "paceline/algo/sync/ssp.cc"
     assert plan["memory_bytes"]["servers"] == 80e6 + 4 * plan["parameters"] * (2 + 4 + 1), "model, snapshot, pushes, checkpoint"

@@ -1,9 +1,9 @@
 """Tests that a run's description is saved and read whole. Shell scripts stand in for the workers."""
 
 import json
-import tomllib
 
 import pytest
+import tomli
 
 # Each key has a value here that is not the default of `train`, and not that of a script.
 SETTINGS = {
@@ -41,7 +41,7 @@ def flatten(table, prefix=""):
 
 
 def newest_spec(runs):
-    return flatten(tomllib.loads((runs / "latest/config.toml").read_text()))
+    return flatten(tomli.loads((runs / "latest/config.toml").read_text()))
 
 
 def test_the_round_trip_covers_every_key(paceline):
@@ -76,4 +76,4 @@ def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, t
         "cluster = { workers = 1, restarts = 0 }\n"
     )
     paceline("train", "run.toml")
-    assert tomllib.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")
+    assert tomli.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")

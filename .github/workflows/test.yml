@@ -1,0 +1,28 @@
+# Runs `make test` as a new user would. This workflow has never run on GitHub.
+name: test
+on:
+  push:
+    branches: [main]
+  pull_request:
+permissions:
+  contents: read
+concurrency:
+  group: test-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-22.04, ubuntu-24.04]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    env:
+      PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu  # The CUDA build has several GB.
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - name: Allow user namespaces, for the tests of several hosts
+        run: sudo sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make test
