@@ -1,5 +1,5 @@
-# The library has what `paceline` shares with the laboratory. All other files belong to the program.
-set(shared app.* completion.* environment.* load_config.* output.* python.*)
+# The library has what `paceline` shares with the laboratory and the tests. All other files belong to the program.
+set(shared app.* completion.* environment.* load_config.* output.* python.* screen.*)
 paceline_module(cli DEPS runtime catalog ONLY ${shared} *.h *_test.cc)
 target_compile_definitions(paceline_cli PRIVATE PACELINE_VERSION="${PROJECT_VERSION}")
 

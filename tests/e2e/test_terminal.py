@@ -71,13 +71,10 @@ def test_the_block_stays_below_a_scripts_output_and_leaves_no_trace(tmp_path, pu
         puppet("inner.close(); outer.close()")
         expected.append("outer:  30")
 
-        # A line goes on in pieces: inside a color's sequence, inside a character, and at the last column.
+        # A line goes on in pieces, also at the last column. screen_test.cc cuts inside sequences and characters.
         puppet("print('a' * 160, end='')")
         above_block(shell, "a" * 160)
-        for piece in (b"\x1b[3", b"1m\xc3"):
-            puppet(f"os.write(1, {piece})")
-            shell.wait_for("the piece", lambda _, piece=piece: shell.bytes.endswith(piece))
-        puppet(r"os.write(1, b'\xa9\x1b[0m' + b'b' * 39)")
+        puppet(r"print('\x1b[31m\xe9\x1b[0m' + 'b' * 39, end='')")
         expected += ["a" * 160 + "é" + "b" * 39]
         above_block(shell, expected[-1])
         puppet("print('wrapped')")
