@@ -4,13 +4,16 @@
 add_executable(try_quorum)
 paceline_sources(try_quorum ../examples/policies/quorum.cc ../examples/policies/try_quorum.cc)
 target_link_libraries(try_quorum PRIVATE paceline_compare)
-set(helpers try_quorum optim_reference)
+set(helpers try_quorum optim_reference quick_worker)
 
 add_executable(optim_reference optim/optim_reference.cc)
 target_link_libraries(optim_reference PRIVATE paceline_optim)
 
+add_executable(quick_worker e2e/quick_worker.cc)
+target_link_libraries(quick_worker PRIVATE paceline_runtime paceline_native)
+
 if(PACELINE_TORCH)
-  foreach(source e2e/recording_worker.cc train/train_dump.cc train/train_serial.cc)
+  foreach(source train/train_dump.cc train/train_serial.cc)
     cmake_path(GET source STEM name)
     add_executable(${name} ${source})
     target_link_libraries(${name} PRIVATE paceline_train)

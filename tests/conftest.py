@@ -1,7 +1,7 @@
 """What all Python tests share: the programs of the build, and live runs to watch, stop and kill.
 
-Nothing here waits for a length of time: it waits for something to be seen in the run's files, with
-a deadline far above what it takes.
+A test may stand still for any time at any line. So it waits only for states that last, and its run
+cannot end before it has acted: the run is ENDLESS or HELD.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ import time
 from dataclasses import dataclass
 
 import pytest
-from hosts import Hosts, is_permitted
+from hosts import ENVIRONMENT, Hosts, is_permitted
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 BIN = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve()
@@ -33,6 +33,7 @@ sys.path.insert(0, str(BUILD / "python"))
 os.environ["BUILD_BIN"] = str(BIN)
 # tools/setup installs no bytecode. If Python could not keep it, each worker would compile its imports again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 # Several tests run at once, so none of them gets a pool of threads.
 os.environ["OMP_NUM_THREADS"] = "1"
@@ -52,6 +53,23 @@ lr = 0.05
 workers = 3
 servers = 2
 """
+# Settings for `train`. The floor keeps a run from taking whole cores.
+QUICK = {"program": BIN / "quick_worker"}
+ENDLESS = {**QUICK, "cluster__step_floor_ms": "[20, 20, 20]", "train__samples": 8_000_000}
+HELD = {**QUICK, "cluster__step_floor_ms": "[20, 20, 20]", "hold": 65}  # A worker has about 80 steps.
+
+_started = []
+
+
+@pytest.fixture(autouse=True)
+def scripts(request, monkeypatch):
+    """Lets the scripts of tests/e2e start quickly, except the examples. Ends the runs that a failed test leaves."""
+    if request.path.parent.name == "e2e" and request.path.name != "test_examples.py":
+        for environment in (os.environ, ENVIRONMENT):
+            monkeypatch.setitem(environment, "PYTHONPATH", str(ROOT / "tests/e2e/quick_start"))
+    yield
+    while _started:
+        _started.pop().kill()
 
 
 def endless_script(metrics=""):
@@ -78,8 +96,9 @@ def start_script(script, *words, options=(), cwd=None, command="run", **environm
     """`paceline run` or `join` of a PyTorch script, with one thread a worker."""
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
     line = [BIN / "paceline", command, *options, script, *words]
-    return subprocess.Popen(list(map(str, line)), env=os.environ | {"PATH": path} | environment,
-                            cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=hear_ctrl_c)
+    _started.append(subprocess.Popen(list(map(str, line)), env=os.environ | {"PATH": path} | environment,
+                                     cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=hear_ctrl_c))
+    return _started[-1]
 
 
 def commands_in(help_text):
@@ -129,11 +148,15 @@ def processes_of(folder):
 class Run:
     """One `paceline train --json`."""
 
-    def __init__(self, base, data, sync="bsp", wrap=(), ignored=(), limits=None, resume=None, **settings):
+    def __init__(self, base, data, sync="bsp", wrap=(), ignored=(), limits=None, resume=None, program=None, hold=None, **settings):
         """wrap: a command around it. ignored: signals, as nohup does it. limits: of resources. resume: a run."""
         self.base = base
         base.mkdir(parents=True, exist_ok=True)
         (base / "run.toml").write_text(CONFIG.format(data=data))
+        if program:
+            settings.setdefault("model__program", program)
+        if hold is not None:
+            self.hold(hold)
         settings.setdefault("run.dir", str(base / "runs"))
         command = [*wrap, str(BIN / "paceline"), "train", "--json", "--sync", sync]
         command += ["--resume", str(resume.folder())] if resume else [str(base / "run.toml")]
@@ -153,6 +176,10 @@ class Run:
         self.process = subprocess.Popen(command, stdout=self.stdout, stderr=self.stderr,
                                         stdin=subprocess.DEVNULL, start_new_session=True,
                                         preexec_fn=prepare)
+
+    def hold(self, gradients):
+        """Lets each quick_worker compute only this number of gradients, until finish()."""
+        (self.base / "hold").write_text(str(gradients))
 
     # ---- what it shows while it runs ----
 
@@ -245,6 +272,7 @@ class Run:
 
     def finish(self):
         """Ends well; returns the summary."""
+        (self.base / "hold").unlink(missing_ok=True)
         code = self.end()
         assert code == 0, self.errors() + self.logs()
         summary = json.loads(self.output())

@@ -1,8 +1,12 @@
-// paceline-worker, and it keeps what it computes: test_codes.py adds the partitions' gradients up
-// and compares the sum with what the servers made of the payloads, update after update.
+// A worker for tests of `paceline train`. It starts quickly, because it computes without LibTorch.
+// The test controls it through two files beside the folder `runs`.
 //
-// A run begins at zeros here: what is trained is the distance from the model's initial parameters.
-// So the parameters' own rounding is as small as the way that they went, and hides nothing.
+// `hold` has a number. A worker that has computed this number of gradients waits until the test
+// raises the number or deletes the file. So the run cannot end before the test has acted.
+//
+// If `record` exists, the worker keeps what it computes. test_codes.py compares the sum of the
+// partitions' gradients with each update. Such a run trains the distance from the model's initial
+// parameters. So it begins at zeros, and the rounding of the parameters hides nothing.
 //
 // In RUN_FOLDER/gradients, once for all workers, little-endian:
 //   P.parameters   int64 time of the first look (ns), float32 [parameters]
@@ -28,9 +32,9 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
+#include "paceline/runtime/role_process.h"
 #include "paceline/trainers/catalog/data.h"
-#include "paceline/trainers/libtorch/builtin.h"
-#include "paceline/trainers/libtorch/worker_program.h"
+#include "paceline/trainers/eigen/native_source.h"
 
 namespace {
 
@@ -106,43 +110,63 @@ class Recorder final : public core::GradientSource {
   std::vector<float> start_;
 };
 
-class Measured final : public core::Evaluation {
+class Held final : public core::GradientSource {
  public:
-  Measured(std::unique_ptr<core::Evaluation> evaluation, std::vector<float> start)
-      : evaluation_(std::move(evaluation)), start_(std::move(start)) {}
+  Held(std::unique_ptr<core::GradientSource> source, std::filesystem::path hold)
+      : source_(std::move(source)), hold_(std::move(hold)) {}
 
-  std::uint64_t parameter_count() const override { return start_.size(); }
-  Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
-    return evaluation_->evaluate(sum(parameters, start_));
+  std::uint64_t parameter_count() const override { return source_->parameter_count(); }
+  std::vector<Tensor> tensors() const override { return source_->tensors(); }
+  void initial_parameters(std::span<float> parameters) override {
+    source_->initial_parameters(parameters);
+  }
+
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
+    while (is_held()) usleep(10'000);
+    ++gradients_;
+    return source_->gradient(task);
   }
 
  private:
-  std::unique_ptr<core::Evaluation> evaluation_;
-  std::vector<float> start_;
+  bool is_held() const {
+    std::ifstream file(hold_);
+    std::uint64_t limit = 0;  // The file is empty while the test writes it.
+    file >> limit;
+    return file.is_open() && gradients_ >= limit;
+  }
+
+  std::unique_ptr<core::GradientSource> source_;
+  std::filesystem::path hold_;
+  std::uint64_t gradients_ = 0;
 };
 
-train::Builtin builtin_of(const store::RunSpec& config) {
-  return {config.model.name, config.data.name, config.data.path, config.run.seed};
+Result<core::Sources> sources_of(const store::RunSpec& config) {
+  const auto factory = train::native_sources(config.model.name, config.data.name, config.data.path);
+  if (!factory) return fail(factory.error());
+  return (*factory)(config.run.seed);
 }
 
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(const store::RunSpec& config) {
-  auto source = train::make_source(builtin_of(config));
-  if (!source) return fail(source.error());
-  auto evaluation = train::make_evaluation(builtin_of(config));
-  if (!evaluation) return fail(evaluation.error());
-  return std::make_unique<Measured>(std::move(*evaluation), start_of(**source));
+  auto sources = sources_of(config);
+  if (!sources) return fail(sources.error());
+  return std::move(sources->evaluation);
 }
 
 }  // namespace
 
+// The arguments are RUN_FOLDER, and then `--evaluate` or `--index N`.
 int main(int argc, char** argv) {
-  const std::filesystem::path folder = argc > 1 ? argv[1] : ".";
+  if (argc < 3) return 2;
+  const std::filesystem::path folder = argv[1];
+  if (argc == 3) return runtime::run_evaluator(folder, make_evaluation);
   const auto make_worker = [&](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
-    auto source = train::make_source(builtin_of(config));
-    if (!source) return fail(source.error());
-    return runtime::WorkerParts{
-        std::make_unique<Recorder>(std::move(*source), folder / "gradients"),
-        train::find_data(config.data.name).value()->train_samples};
+    auto sources = sources_of(config);
+    if (!sources) return fail(sources.error());
+    auto source = std::move(sources->gradients);
+    if (exists(folder / "../../record"))
+      source = std::make_unique<Recorder>(std::move(source), folder / "gradients");
+    return runtime::WorkerParts{std::make_unique<Held>(std::move(source), folder / "../../hold"),
+                                train::find_data(config.data.name).value()->train_samples};
   };
-  return train::run_worker_program(argc, argv, {make_worker, make_evaluation});
+  return runtime::run_worker(folder, static_cast<std::uint32_t>(std::stoul(argv[3])), make_worker);
 }

@@ -1,12 +1,12 @@
 """Whoever does not know the job's secret changes nothing but a counter."""
 
+import contextlib
 import random
 import re
 import socket
 
 import pytest
-
-STEADY = {"cluster__step_floor_ms": "[20, 20, 20]"}
+from conftest import HELD
 
 
 def open_socket(address):
@@ -40,10 +40,10 @@ def unauthenticated_peers(run):
 
 @pytest.mark.parametrize("transport", ["tcp"])
 def test_unauthenticated_peers_at_every_port_change_only_a_counter(train, transport):
-    quiet = train("bsp", **STEADY, cluster__transport=transport)
+    quiet = train("bsp", **HELD, cluster__transport=transport)
     calm = quiet.finish()
     assert unauthenticated_peers(quiet) == 0
-    run = train("bsp", **STEADY, cluster__transport=transport)
+    run = train("bsp", **HELD, cluster__transport=transport)
     run.wait_for_pushes(10)
     held = []
     for role, rank in [("coordinator", 0), ("server", 0), ("server", 1)]:
@@ -57,7 +57,7 @@ def test_unauthenticated_peers_at_every_port_change_only_a_counter(train, transp
 
 
 def test_the_secret_stands_in_no_command_line_environment_or_file(train):
-    run = train("bsp", **STEADY)
+    run = train("bsp", **HELD)
     run.wait_for_pushes(10)
     secret = re.compile(rb"[0-9a-f]{64}")
     for role, rank in [("coordinator", 0), ("server", 1), ("worker", 2), ("evaluator", 0)]:
@@ -69,5 +69,6 @@ def test_the_secret_stands_in_no_command_line_environment_or_file(train):
         if path.name == "owner.key":  # This is another secret, which belongs into the folder.
             assert path.stat().st_mode & 0o077 == 0
         elif path.is_file() and path.name != "decisions.jsonl":
-            assert not secret.search(path.read_bytes()), path
+            with contextlib.suppress(FileNotFoundError):  # The run has renamed a temporary file.
+                assert not secret.search(path.read_bytes()), path
     run.finish()

@@ -1,6 +1,5 @@
 """Runs under a gradient code: exact, whoever answers, and nobody waits for the one that does not."""
 
-import contextlib
 import os
 import shutil
 import signal
@@ -8,13 +7,7 @@ import struct
 
 import numpy
 import pytest
-from conftest import BIN, wait_for
-
-
-
-def start(train, code, workers=6, **settings):
-    settings.setdefault("train__samples", 4800)
-    return train("bsp", cluster__workers=workers, code__scheme=code, **settings)
+from conftest import QUICK, wait_for
 
 
 def parameters_of(checkpoint):
@@ -28,27 +21,15 @@ def updates(run):
     return [d for d in run.decisions() if d["apply"]]
 
 
-def stop_one_after_the_other(run, total, each=20):
-    """Stops a worker until `each` updates are made without it, then the next one, until the run has
-    made all of its updates, at the latest with one stopped. How many were stopped."""
-    stopped = 0
-    while len(updates(run)) < total:
-        worker = stopped % 6
+def stop_for_ten_updates(run, worker, hold):
+    def went_on_without():
+        pushed = "".join("x" if any(push[0] == worker for apply in d["apply"] for push in apply) else "-" for d in updates(run))
+        return "-" * 10 in pushed
 
-        def went_on_without(worker=worker):
-            pushed = [{push[0] for apply in d["apply"] for push in apply} for d in updates(run)]
-            last = max((i for i, workers in enumerate(pushed) if worker in workers), default=-1)
-            return len(pushed) - 1 - last >= each or len(pushed) == total
-
-        pid = run.pid("worker", worker)
-        os.kill(pid, signal.SIGSTOP)
-        try:
-            wait_for(f"{each} updates without worker {worker}", went_on_without)
-        finally:
-            with contextlib.suppress(ProcessLookupError):  # the run is over, and has ended it
-                os.kill(pid, signal.SIGCONT)
-        stopped += 1
-    return stopped
+    os.kill(run.pid("worker", worker), signal.SIGSTOP)
+    run.hold(hold)
+    wait_for(f"ten updates without worker {worker}", went_on_without)
+    os.kill(run.pid("worker", worker), signal.SIGCONT)
 
 
 RATE = 0.125  # a power of two: the parameters move without another rounding
@@ -56,7 +37,7 @@ RATE = 0.125  # a power of two: the parameters move without another rounding
 
 def of_each_update(run):
     """What the servers made of the payloads, and the plain mean of the partitions' gradients at the same
-    parameters, update after update: float64 [parameters] each, from what recording_worker.cc keeps."""
+    parameters, update after update: float64 [parameters] each, from what quick_worker.cc keeps."""
     folder = run.folder()
     looks = sorted((int.from_bytes(path.read_bytes()[:8], "little"), path)
                    for path in (folder / "gradients").glob("*.parameters"))
@@ -70,12 +51,16 @@ def of_each_update(run):
 
 
 @pytest.mark.parametrize("code", ["ye_abbe:s=1,d=3", pytest.param("lowrank(grouped:s=1,d=3),rank=auto", marks=pytest.mark.full)])
-def test_every_decoded_gradient_is_the_plain_sum(train, code):
+def test_every_decoded_gradient_is_the_plain_sum(train, tmp_path, code):
     """Whoever is stopped meanwhile."""
-    run = start(train, code, train__samples=2400, optimizer__lr=RATE, optimizer__momentum=0,
-                cluster__step_floor_ms=str([40] * 6), model__program=BIN / "recording_worker")
+    (tmp_path / "0").mkdir()
+    (tmp_path / "0/record").touch()
+    # A step takes three gradients, so each hold allows 15 more steps.
+    run = train("bsp", **QUICK, hold=15, cluster__workers=6, code__scheme=code, train__samples=2400, train__evaluate="false",
+                optimizer__lr=RATE, optimizer__momentum=0, cluster__step_floor_ms=str([20] * 6))
     run.wait_for_pushes(12)
-    assert stop_one_after_the_other(run, total=50, each=10) >= 2
+    stop_for_ten_updates(run, worker=0, hold=60)
+    stop_for_ten_updates(run, worker=4, hold=105)
     assert run.finish()["samples"] == 2400
     errors = [numpy.linalg.norm(decoded - plain) / numpy.linalg.norm(plain)
               for decoded, plain in of_each_update(run)]

@@ -8,10 +8,7 @@ import subprocess
 import tempfile
 
 import pytest
-from conftest import BIN, processes_of, wait_for
-
-STEADY = {"cluster__step_floor_ms": "[20, 20, 20]"}  # so that there is a middle
-ENDLESS = {**STEADY, "train__samples": 8_000_000}
+from conftest import BIN, ENDLESS, HELD, processes_of, wait_for
 
 
 @pytest.mark.parametrize("number, code", [
@@ -52,7 +49,7 @@ def test_the_last_worker_gone_ends_the_run_with_its_model(train):
 
 @pytest.mark.full
 def test_a_run_under_nohup_outlives_its_terminal(train):
-    run = train("bsp", **STEADY, ignored=[signal.SIGHUP])
+    run = train("bsp", **HELD, ignored=[signal.SIGHUP])
     run.wait_for_pushes(10)
     os.killpg(run.process.pid, signal.SIGHUP)
     assert run.finish()["failures"] == []
@@ -61,7 +58,7 @@ def test_a_run_under_nohup_outlives_its_terminal(train):
 
 def test_a_full_disk_costs_the_diaries_and_not_the_run(train):
     """Here no file may grow beyond 40 kB, as on a disk that is full. The model has 32 kB."""
-    run = train("bsp", **STEADY, model__name="softmax", train__samples=4000,
+    run = train("bsp", **HELD, model__name="softmax", train__samples=4000,
                 limits={resource.RLIMIT_FSIZE: 40_000})
     summary = run.finish()
     assert summary["samples"] == 4000 and run.saved() == "final.safetensors"
@@ -77,7 +74,7 @@ def test_the_older_checkpoint_gives_way_on_a_full_disk(train, tmp_path):
     disk.mkdir(parents=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1400k", "tmpfs", disk], check=True)
     try:
-        run = train("bsp", **STEADY, run__checkpoint_every_samples=240)
+        run = train("bsp", **HELD, run__checkpoint_every_samples=240)
         assert run.finish()["samples"] == 1920 and run.saved() == "final.safetensors"
         assert run.log("coordinator").count("a checkpoint is in") > 3
         assert "cannot" not in run.log("coordinator")
@@ -107,11 +104,11 @@ def test_a_disk_that_is_read_only_for_a_while(train):
 def test_helpers_of_a_worker_end_with_the_run(train, tmp_path):
     """Data loaders, say: also those that left their process group and their parent."""
     program = tmp_path / "with_helpers"
-    program.write_text(f'#!/bin/sh\nsetsid -f tail -f /dev/null "$1"\nexec "{BIN}/paceline-worker" "$@"\n')
+    program.write_text(f'#!/bin/sh\nsetsid -f tail -f /dev/null "$1"\nexec "{BIN}/quick_worker" "$@"\n')
     program.chmod(0o755)
     run = train("bsp", **ENDLESS, model__program=program)
     run.wait_for_pushes(10)
-    assert len(processes_of(run.folder())) == 11  # 7 of the run, and a helper of each worker and evaluator
+    wait_for("7 processes of the run, and a helper of each worker and the evaluator", lambda: len(processes_of(run.folder())) == 11)
     run.process.kill()
     run.process.wait()
     wait_for("all processes to be gone", lambda: not run.left_over())
@@ -131,9 +128,10 @@ def test_what_lies_in_tmp_does_not_keep_a_run_from_starting(train):
 
 @pytest.mark.full
 def test_an_evaluator_that_died_comes_back_and_measures_the_saved_model(train):
-    run = train("bsp", **STEADY)
+    run = train("bsp", **HELD)
     run.wait_for_pushes(10)
     os.kill(run.pid("evaluator"), signal.SIGKILL)
+    wait_for("the run to say so", lambda: "evaluator is lost" in run.errors())
     summary = run.finish()
     assert summary["samples"] == 1920
     assert [f["role"] for f in summary["failures"]] == ["evaluator"]

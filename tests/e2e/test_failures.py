@@ -7,18 +7,13 @@ import signal
 import subprocess
 
 import pytest
-from conftest import BIN, DEADLINE, hear_ctrl_c, send, wait_for
-
-STEADY = {"cluster__step_floor_ms": "[40, 40, 40]"}  # so that there is a middle
-FOR_GOOD = {**STEADY, "cluster__restarts": 0}
-ENDLESS = {**STEADY, "train__samples": 8_000_000}
-MID_STEP = {"model__name": "cnn", "train__batch_size": 6000, "train__samples": 8_000_000}
+from conftest import BIN, DEADLINE, ENDLESS, HELD, QUICK, hear_ctrl_c, send, wait_for
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("policy", ["ssp:3"])
 def test_a_killed_worker_is_missed_at_once_and_the_others_finish(train, policy):
-    run = train(policy, **FOR_GOOD)
+    run = train(policy, **HELD, cluster__restarts=0)
     run.wait_for_pushes(30)
     os.kill(run.pid("worker", 1), signal.SIGKILL)
     summary = run.finish()
@@ -52,8 +47,8 @@ def test_a_killed_worker_is_started_again_and_one_that_is_told_to_leave_is_not(t
 
 @pytest.mark.parametrize("role, sentence", [("coordinator", "another one takes over")])
 def test_a_death_changes_no_bit(train, role, sentence):
-    whole = train("bsp", **STEADY, optimizer__momentum=0.9).finish()
-    run = train("bsp", **STEADY, optimizer__momentum=0.9)
+    whole = train("bsp", **QUICK, optimizer__momentum=0.9).finish()
+    run = train("bsp", **HELD, optimizer__momentum=0.9)
     run.wait_for_pushes(30)
     os.kill(run.pid(role), signal.SIGKILL)
     subprocess.run([BIN / "paceline", "status", run.folder()], stdout=subprocess.DEVNULL, check=True)  # at any moment
@@ -67,7 +62,7 @@ def test_a_death_changes_no_bit(train, role, sentence):
 
 @pytest.mark.parametrize("transport", ["unix", pytest.param("tcp", marks=pytest.mark.full)])
 def test_a_backup_takes_its_servers_place_with_the_same_bits(train, transport):
-    settings = {**STEADY, "optimizer__momentum": 0.9, "cluster__transport": transport}
+    settings = {**HELD, "optimizer__momentum": 0.9, "cluster__transport": transport}
     whole = train("bsp", **settings).finish()
     run = train("bsp", **settings, cluster__backups=1, cluster__journal="true")
     for death in range(4):
@@ -92,10 +87,11 @@ def test_a_backup_takes_its_servers_place_with_the_same_bits(train, transport):
 @pytest.mark.full
 def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
     """It has no backup until then."""
-    whole = train("bsp", optimizer__momentum=0.9).finish()
-    run = train("bsp", cluster__step_floor_ms="[80, 80, 80]", optimizer__momentum=0.9)
+    whole = train("bsp", **QUICK, optimizer__momentum=0.9).finish()
+    run = train("bsp", **HELD, optimizer__momentum=0.9)
     run.wait_for_pushes(10)
     os.kill(run.pid("server", 1), signal.SIGTERM)
+    wait_for("the handover", lambda: "takes its place" in run.errors())
     summary = run.finish()
     assert "server 1 has left: it was told to leave; its backup takes its place" in run.errors()
     assert summary["param_sha256"] == whole["param_sha256"]
@@ -107,7 +103,7 @@ def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
 @pytest.mark.parametrize("role, patience", [("server", "cluster__lost_after"), ("coordinator", "cluster__server_timeout")])
 def test_a_frozen_process_is_replaced(train, role, patience):
     """As one that waits for a disk that does not answer."""
-    run = train("bsp", **STEADY, cluster__backups=1, **{patience: 4})
+    run = train("bsp", **HELD, cluster__backups=1, **{patience: 4})
     run.wait_for_pushes(20)
     wait_for("a whole backup", lambda: run.listed("server")["is_replicated"])
     os.kill(run.pid(role), signal.SIGSTOP)
@@ -117,9 +113,9 @@ def test_a_frozen_process_is_replaced(train, role, patience):
     assert run.left_over() == []
 
 
-@pytest.mark.parametrize("policy", ["elastic_bsp"])
-def test_without_a_server_the_run_goes_on_from_its_newest_checkpoint(train, policy):
-    run = train(policy, **STEADY, run__checkpoint_every_samples=240)
+def test_without_a_server_the_run_goes_on_from_its_newest_checkpoint(train):
+    run = train("bsp", **HELD, run__checkpoint_every_samples=960)
+    run.wait_for_pushes(3 * HELD["hold"])  # These have 1,560 samples.
     wait_for("a checkpoint", lambda: list(run.folder().glob("checkpoints/*.json")))
     os.kill(run.pid("server", 1), signal.SIGKILL)
     summary = run.finish()
@@ -147,7 +143,7 @@ def test_a_server_or_coordinator_that_never_comes_back_ends_the_run_and_is_named
 @pytest.mark.full
 @pytest.mark.parametrize("number, code", [(signal.SIGTERM, 143)])
 def test_a_signal_in_mid_step_ends_all_at_once(train, number, code):
-    run = train("bsp", **MID_STEP)  # a step takes seconds
+    run = train("bsp", **QUICK, hold=0)
     wait_for("training to begin", lambda: "training begins" in run.log("coordinator"))
     send(run, number)
     assert run.end() == code
@@ -184,9 +180,9 @@ def test_ctrl_c_before_training_begins(train, tmp_path):
 @pytest.mark.full
 def test_what_a_program_of_ones_own_prints_goes_to_its_log(train, tmp_path):
     program = tmp_path / "talkative"
-    program.write_text(f'#!/bin/sh\necho hello\nexec "{BIN}/paceline-worker" "$@"\n')
+    program.write_text(f'#!/bin/sh\necho hello\nexec "{BIN}/quick_worker" "$@"\n')
     program.chmod(0o755)
-    run = train("bsp", **STEADY, model__program=program)
+    run = train("bsp", **HELD, model__program=program)
     run.wait_for_pushes(10)
     for role, rank in [("worker", 1), ("evaluator", 0)]:
         files = f"/proc/{run.pid(role, rank)}/fd"

@@ -173,9 +173,8 @@ def test_a_host_with_wrong_settings_never_enters_the_run(hosts, tmp_path):
         ("cluster.election_timeout=1", "the run has decided this"),
     ]:
         run.join(1, "--set", setting)
-        run.wait_for("its answer", lambda: run.errors(1))
-        assert sentence in run.errors(1)
         assert run.exit_codes(1) == [2]
+        assert sentence in run.errors(1)
     assert len(run.machines(0)) == 1
     run.admit(1, "--set", "sync.policy=bsp")  # Under a job scheduler all machines repeat the run's settings.
 

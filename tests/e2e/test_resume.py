@@ -6,9 +6,8 @@ import signal
 import subprocess
 
 import pytest
-from conftest import BIN, run_script, send, wait_for
+from conftest import BIN, HELD, run_script, send, wait_for
 
-STEADY = {"cluster__step_floor_ms": "[20, 20, 20]"}  # so that there is a middle
 MOMENTUM = {"optimizer__momentum": 0.9, "optimizer__schedule__name": "cosine"}
 
 
@@ -18,7 +17,7 @@ def checkpoints(run):
 
 @pytest.mark.parametrize("local_steps", [1, pytest.param(4, marks=pytest.mark.full)])
 def test_a_run_that_was_killed_ends_with_the_same_bits(train, local_steps):
-    settings = {**STEADY, **MOMENTUM, "sync__local_steps": local_steps, "sync__background": "false"}
+    settings = {**HELD, **MOMENTUM, "sync__local_steps": local_steps, "sync__background": "false"}
     whole = train("bsp", **settings).finish()
     killed = train("bsp", **settings, run__checkpoint_every_samples=480)
     wait_for("a checkpoint", lambda: len(checkpoints(killed)) > 0)
@@ -38,16 +37,15 @@ def test_a_run_that_was_killed_ends_with_the_same_bits(train, local_steps):
 @pytest.mark.full
 def test_stopped_and_resumed_three_times_with_other_numbers_of_processes(train):
     chance = random.Random(1)
-    run = train("elastic_bsp", **STEADY, **MOMENTUM, train__samples=12000)
+    run = train("elastic_bsp", **HELD, **MOMENTUM, train__samples=12000)
     for turn in range(3):
-        before = len(run.decisions())
-        wait_for("some pushes", lambda: len(run.decisions()) > before + chance.randrange(1, 40))
+        run.wait_for_pushes(chance.randrange(1, 40))
         send(run, chance.choice([signal.SIGINT, signal.SIGTERM]))
         assert run.end() in (130, 143)
         assert run.saved() == "last.safetensors"
         done = run.summary()["samples"]
         workers = chance.randrange(1, 5)
-        run = train("elastic_bsp", resume=run, cluster__workers=workers, cluster__step_floor_ms="[]" if turn == 2
+        run = train("elastic_bsp", resume=run, hold=65, cluster__workers=workers, cluster__step_floor_ms="[]" if turn == 2
                     else str([20] * workers), cluster__servers=chance.randrange(1, 4))
         wait_for("it to go on", lambda: run.decisions() or run.process.poll() is not None)
         assert f"goes on after {done} samples" in run.log("coordinator")
@@ -62,7 +60,7 @@ def test_the_parameters_move_to_other_servers_while_the_run_trains(train):
     """And no bit changes."""
     settings = {**MOMENTUM, "train__samples": 24_000}  # The run must outlast both requests.
     whole = train("bsp", **settings).finish()
-    run = train("bsp", **STEADY, **settings, cluster__backups=1)
+    run = train("bsp", **HELD, **settings, cluster__backups=1)
     for turn, servers in enumerate([3, 1]):  # each coordinator writes its own file
         decided = run.folder() / ("decisions-1.jsonl" if turn else "decisions.jsonl")
         wait_for("training", lambda path=decided: path.exists() and path.read_text().count("pushed") > 10)

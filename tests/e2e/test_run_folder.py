@@ -9,9 +9,7 @@ import signal
 
 import pytest
 import safetensors.torch
-from conftest import run_script, wait_for
-
-ENDLESS = {"cluster__step_floor_ms": "[20, 20, 20]", "train__samples": 8_000_000, "model__name": "softmax"}
+from conftest import ENDLESS, run_script, wait_for
 
 # The script changes its working directory first, as Hydra does.
 SCRIPT = '''
