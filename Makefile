@@ -6,8 +6,8 @@ BUILD = build/release
 export PATH := $(CURDIR)/.venv/bin:$(PATH)
 # With its default shell, make 4.3 would look for simple commands in the old PATH.
 SHELL = /bin/bash
-# Live tests often wait, so pytest gets one more process than there are cores.
-PYTEST = .venv/bin/python -m pytest -q -n $$(($(JOBS) + 1))
+# Live tests often wait, so pytest gets two processes for each core.
+PYTEST = .venv/bin/python -m pytest -q -n $$((2 * $(JOBS)))
 
 help:
 	@echo "make demo       train one script alone and on four unequal workers, and compare: seven minutes"

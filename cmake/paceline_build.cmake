@@ -5,6 +5,9 @@ if(CCACHE)
   # ccache makes the paths relative, so two clones of the project share their objects.
   set(CMAKE_CXX_COMPILER_LAUNCHER
       ${CMAKE_COMMAND} -E env CCACHE_BASEDIR=${CMAKE_SOURCE_DIR} CCACHE_NOHASHDIR=1 ${CCACHE})
+  if(CMAKE_CXX_COMPILER_ID STREQUAL GNU)  # Otherwise ccache keeps no test, because of test_headers.
+    list(INSERT CMAKE_CXX_COMPILER_LAUNCHER -1 CCACHE_SLOPPINESS=pch_defines,time_macros)
+  endif()
 endif()
 
 # A portable wheel takes its libraries from this folder (tools/wheel-libraries), and brings its own
@@ -49,6 +52,19 @@ if(PACELINE_SANITIZE)
   target_link_options(paceline_options INTERFACE -fsanitize=${PACELINE_SANITIZE})
 endif()
 install(TARGETS paceline_options EXPORT PacelineTargets)
+
+if(CMAKE_CXX_COMPILER_ID STREQUAL GNU)
+  # GCC collects its garbage only above 1 GB, which few units reach.
+  add_compile_options(--param=ggc-min-heapsize=1048576)
+  if(BUILD_TESTING)  # All unit tests share these precompiled headers.
+    add_library(test_headers OBJECT)
+    file(CONFIGURE OUTPUT test_headers.cc CONTENT "")
+    target_sources(test_headers PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/test_headers.cc)
+    target_compile_options(test_headers PRIVATE -O0)
+    target_link_libraries(test_headers PRIVATE paceline_options GTest::gmock nlohmann_json::nlohmann_json)
+    target_precompile_headers(test_headers PRIVATE <chrono> <filesystem> <future> <ranges> <gmock/gmock.h> <nlohmann/json.hpp>)
+  endif()
+endif()
 
 # paceline_sources(target a.cc b.cc ...)
 #
@@ -139,6 +155,9 @@ function(paceline_module name)
     # A test runs once, so optimising it would take longer than running it.
     target_compile_options(${name}_test PRIVATE -O0)
     target_link_libraries(${name}_test PRIVATE paceline_${name} ${ARG_TEST_LINK} ${ARG_LINK} GTest::gmock_main)
+    if(TARGET test_headers)
+      target_precompile_headers(${name}_test REUSE_FROM test_headers)
+    endif()
     add_dependencies(unit_tests ${name}_test)
     add_test(NAME ${name} COMMAND ${name}_test --gtest_brief=1)
     set_tests_properties(${name} PROPERTIES TIMEOUT 1500)

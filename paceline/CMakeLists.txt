@@ -9,4 +9,8 @@ if(PACELINE_SANITIZE)  # These modules compute little, so optimising them takes 
   foreach(name net store report runtime monitor script cli lab)
     target_compile_options(paceline_${name} PRIVATE -O0)
   endforeach()
+elseif(CMAKE_BUILD_TYPE STREQUAL Release)  # No step of a training runs in these, and -O1 compiles sooner.
+  foreach(target paceline paceline_cli paceline_monitor paceline_page paceline_report paceline_store paceline_compare)
+    target_compile_options(${target} PRIVATE -O1)
+  endforeach()
 endif()

@@ -5,7 +5,8 @@ paceline_module(coding DEPS base LINK $<BUILD_INTERFACE:Eigen3::Eigen>)
 target_compile_options(paceline_coding PRIVATE -ffp-contract=off)
 if(TARGET coding_test)
   # The linker prefers the tests' copies of Eigen's functions to the library's, so they must be fast too.
-  target_compile_options(coding_test PRIVATE $<IF:$<CONFIG:Debug>,-O1,-O2>)
+  target_compile_options(coding_test PRIVATE -O1)
+  set_target_properties(coding_test PROPERTIES DISABLE_PRECOMPILE_HEADERS ON)  # They are for -O0.
 endif()
 if(PACELINE_SANITIZE MATCHES undefined)
   # These checks double the time that Eigen takes to compile. The address sanitizer stays on.
