@@ -33,7 +33,8 @@ def _as_root():
     atexit.register(holder.kill)
     if not holder.stdout.readline():
         raise PermissionError("several hosts on one machine need root or user namespaces")
-    return ["sh", "-c", f'exec nsenter --target {holder.pid} --user --mount --net --preserve-credentials env -C "$PWD" "$@"', "sh"]
+    enter = f"nsenter --target {holder.pid} --user --mount --net --preserve-credentials"
+    return ["sh", "-c", f'exec {enter} env -C "$PWD" PATH="$PATH:/usr/sbin" "$@"', "sh"]
 
 
 def is_permitted():
