@@ -103,7 +103,7 @@ def test_only_a_job_in_the_foreground_has_a_block(tmp_path, puppet):
         shell.wait_for("the job to stop", lambda lines: PROMPT in lines and HEADLINE not in lines)
 
         shell.type("bg\n")
-        shell.wait_for_prompt("puppet.py &")
+        shell.wait_for("the job to go on", lambda lines: "puppet.py &" in "".join(lines))  # A notice may follow the prompt.
         before = len(shell.bytes)
         puppet("print('behind')")
         shell.wait_for("the job's output", lambda lines: "behind" in "".join(lines))
