@@ -3,12 +3,11 @@
 
 A PyTorch script trains a model that counts: sample i lowers parameter i by 1, and an update of k pushes lowers it by 1/k. So the
 servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL); the last
-complete copy of a shard is spared. With local steps a push counts 1/n while n workers are in. So only one worker is away at a
-time: else a push of one of two workers would look like a push of one of four that was applied twice.
+complete copy of a shard is spared.
 The servers' journals are a second witness: each push that all servers held is in one update, or was dropped with its worker.
 
     bench/applied_once.py
-    bench/applied_once.py --sync asp asp,4 --kills 100        the second with 4 local steps
+    bench/applied_once.py --sync asp ssp:3 --kills 100
 """
 
 import argparse
@@ -41,9 +40,7 @@ def count(samples):
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     loader = torch.utils.data.DataLoader(range(samples), shuffle=True)
     model, optimizer, loader = paceline.prepare(model, optimizer, loader)
-    for number, rows in enumerate(loader):
-        if number == 0:
-            pathlib.Path(f"trains-{os.getpid()}").touch()
+    for rows in loader:
         optimizer.zero_grad()
         model(rows).sum().backward()
         optimizer.step()
@@ -67,12 +64,12 @@ def read_journals(folder):
             "dropped": len(held & first["dropped"]), "wrong": wrong}
 
 
-def run_under_fire(args, policy, local_steps, base):
+def run_under_fire(args, policy, base):
     """Returns how far each sample has moved its parameter (float32 [samples]), the kills, and the journals' counts."""
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
     settings = {"run.dir": base, "cluster.backups": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update",
-                "outer.lr": 1, "outer.momentum": 0, "cluster.journal": "true"}
-    command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy, "--local-steps", local_steps,
+                "cluster.journal": "true"}
+    command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy,
                "--step-floor-ms", 1000 * _FLOOR, *words_of(settings), __file__, "--count", samples]
     errors = base / "errors"
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -87,8 +84,7 @@ def run_under_fire(args, policy, local_steps, base):
         processes = json.loads((folder / "processes.json").read_text())["processes"]
         role = _ROLES[kills.total() % len(_ROLES)]
         victims = [each for each in processes if each["role"] == role and not is_last_copy(each, processes)]
-        training = sum((base / f"trains-{each['pid']}").exists() for each in victims)
-        if victims and (role != "worker" or local_steps == 1 or training == _WORKERS):
+        if victims:
             os.kill(victims[kills.total() // len(_ROLES) % len(victims)]["pid"], 9)
             kills[role] += 1
     if run.wait(600):
@@ -101,8 +97,7 @@ def run_under_fire(args, policy, local_steps, base):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs")
-    parser.add_argument("--sync", nargs="+", default=["asp", "ssp:3", "dssp:3-15", "elastic_bsp:15", "asp,4", "elastic_bsp:15,4"],
-                        metavar="POLICY[,LOCAL_STEPS]")
+    parser.add_argument("--sync", nargs="+", default=["asp", "ssp:3", "dssp:3-15", "elastic_bsp:15"], metavar="POLICY")
     parser.add_argument("--kills", type=int, default=30)
     parser.add_argument("--count", type=int, help=argparse.SUPPRESS)
     args = parser.parse_args()
@@ -110,20 +105,19 @@ def main():
         count(args.count)
         return
     is_wrong = False
-    for sync in args.sync:
-        policy, _, local_steps = sync.partition(",")
+    for policy in args.sync:
         with tempfile.TemporaryDirectory() as base:
-            moved, kills, journals = run_under_fire(args, policy, int(local_steps or 1), pathlib.Path(base))
+            moved, kills, journals = run_under_fire(args, policy, pathlib.Path(base))
         sizes = collections.Counter()  # This counts the samples by the number of pushes in their update.
         strange = 0
         for by, samples in collections.Counter(moved.round(4).tolist()).items():
             size = round(1 / by) if by > 0 else 0
             is_once = size > 0 and abs(by - 1 / size) < 1e-3
             # A sample in two updates of four pushes looks like a sample in one update of two. But then the count does not fit.
-            is_once &= size >= _WORKERS - 1 if local_steps else samples % size == 0 if size else False
+            is_once &= samples % size == 0 if size else False
             sizes[size] += samples * is_once
             strange += samples * (not is_once)
-        print(f"{sync:<18} {kills.total()} kills {dict(kills)}: {sizes.total()} samples applied once {dict(sorted(sizes.items()))}, "
+        print(f"{policy:<18} {kills.total()} kills {dict(kills)}: {sizes.total()} samples applied once {dict(sorted(sizes.items()))}, "
               f"{strange} otherwise; journals: {journals}", flush=True)
         is_wrong |= strange > 0 or kills.total() < args.kills or journals["wrong"] > 0 or journals["samples"] != len(moved)
     sys.exit(is_wrong)

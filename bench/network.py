@@ -27,7 +27,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 BIN = ROOT / "build/release/bin"
 # Parameters, Mbit/s, seconds of a step without the network, and seconds that are measured.
 MODELS = {"small": (1_000_000, 100, 0.3, 40), "large": (25_000_000, 400, 3, 100)}
-POLICIES = {"bsp": 1, "asp": 1, "elastic_bsp": 1, "bsp, 2 local steps": 2, "bsp, 16 local steps": 16}
+POLICIES = ["bsp", "asp", "elastic_bsp"]
 PAYLOAD = 0.95  # of the bandwidth; the rest are headers
 GRADIENT = 4e-9  # seconds a parameter for a push, beside the floor: the first host takes so long, without a network
 
@@ -63,12 +63,11 @@ def events(folder):
     return [json.loads(line) for line in lines if line.endswith("}")]
 
 
-def measure(hosts, folder, model, policy, local_steps):
+def measure(hosts, folder, model, policy):
     """Returns the seconds of a follower's step, after all have joined."""
     seconds = MODELS[model][-1]
     first = start(hosts[0], folder / "0", model, "run", "--open", "--set", "cluster.backups=0",  # as simulated
-                  "--sync", policy.split(",")[0],
-                  "--local-steps", local_steps)
+                  "--sync", policy)
     runs = [first]
     try:
         while not (key := re.search(r"paceline join (\S+)", (folder / "0/err").read_text())):
@@ -79,7 +78,7 @@ def measure(hosts, folder, model, policy, local_steps):
             if any(run.poll() is not None for run in runs):
                 sys.exit("".join(path.read_text()[-2000:] for path in folder.glob("*/err")))
             time.sleep(0.5)  # The runs train meanwhile.
-            seen = events(folder / "0")  # not after the stop, which cuts the last local steps short
+            seen = events(folder / "0")
             pushed = {event["push"][0] for event in seen if event["event"] == "pushed"}
             if since is None and len(pushed) == len(hosts):
                 since = time.monotonic()
@@ -94,19 +93,18 @@ def measure(hosts, folder, model, policy, local_steps):
         first_of.setdefault(push["push"][0], push["now"])
     begin = max(first_of.values())
     steps = [push for push in pushes if push["now"] > begin]
-    return (pushes[-1]["now"] - begin) / 1e9 * len(first_of) / len(steps) / local_steps
+    return (pushes[-1]["now"] - begin) / 1e9 * len(first_of) / len(steps)
 
 
-def simulated(model, policy, local_steps):
+def simulated(model, policy):
     parameters, rate, step, _ = MODELS[model]
     cluster = {"server_host": "first", "parameters": parameters,
-               "workers": [{"step": step + GRADIENT * parameters / local_steps, "jitter": 0.02, "count": 4}],
+               "workers": [{"step": step + GRADIENT * parameters, "jitter": 0.02, "count": 4}],
                "network": {"bandwidth": PAYLOAD * rate * 1e6 / 8}}
     with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
         json.dump(cluster, file)
         file.flush()
-        name = policy.split(",")[0] + (f":local_steps={local_steps}" if local_steps > 1 else "")
-        run = subprocess.run([BIN / "paceline", "sim", "--cluster", file.name, "--compare", name, "--seconds", "2000",
+        run = subprocess.run([BIN / "paceline", "sim", "--cluster", file.name, "--compare", policy, "--seconds", "2000",
                               "--seeds", "5", "--json"], capture_output=True, check=True)
     told = json.loads(run.stdout)["policies"][0]
     return told["seconds"] * 3 / sum(told["steps"][1:])
@@ -115,7 +113,7 @@ def simulated(model, policy, local_steps):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--models", nargs="+", choices=MODELS, default=list(MODELS))
-    parser.add_argument("--policies", nargs="+", choices=POLICIES, default=list(POLICIES))
+    parser.add_argument("--policies", nargs="+", choices=POLICIES, default=POLICIES)
     parser.add_argument("--runs", type=int, default=1, help="of each policy, in turn")
     args = parser.parse_args()
     print("| parameters | Mbit/s | policy | live | range | simulated | off by |\n|---|---|---|---|---|---|---|")
@@ -127,13 +125,13 @@ def main():
             try:
                 connect(names, rate, "50ms")
                 with tempfile.TemporaryDirectory() as folder:
-                    measured[policy].append(measure(names[1:], pathlib.Path(folder), model, policy, POLICIES[policy]))
+                    measured[policy].append(measure(names[1:], pathlib.Path(folder), model, policy))
             finally:
                 for each in names:
                     subprocess.run(["ip", "netns", "delete", each], check=False)
             print(model, policy, measured[policy][-1], file=sys.stderr, flush=True)
         for policy, found in measured.items():
-            median, told = statistics.median(found), simulated(model, policy, POLICIES[policy])
+            median, told = statistics.median(found), simulated(model, policy)
             print(f"| {parameters:,} | {rate} | `{policy}` | {median:.3f} | {min(found):.3f} .. {max(found):.3f} | {told:.3f} "
                   f"| {told / median - 1:+.1%} |", flush=True)
 

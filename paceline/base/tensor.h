@@ -61,7 +61,7 @@ struct ShardPart {
   bool operator==(const ShardPart&) const = default;
 };
 
-// How pushes and parameters are encoded on the wire (algo/compression).
-enum class Compression : std::uint8_t { Float32, BFloat16, Int8, LowRank };
+// Encoding of the vectors that lockstep workers exchange (algo/compression).
+enum class Compression : std::uint8_t { Float32, BFloat16, Int8 };
 
 }  // namespace paceline

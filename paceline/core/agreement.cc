@@ -99,7 +99,7 @@ tl::unexpected<Error> differs(std::string what, std::string_view fix = kSameScri
 }
 
 template <typename Request>
-Status check(const Request& own, const Request& first, bool has_same_mode) {
+Status check(const Request& own, const Request& first) {
   const auto [mine, theirs] = std::ranges::mismatch(own.tensors, first.tensors);
   if (mine != own.tensors.end() && theirs != first.tensors.end()) {
     return differs(cat("its model has '", shown(mine->name), "' of ", mine->size(),
@@ -114,11 +114,6 @@ Status check(const Request& own, const Request& first, bool has_same_mode) {
     return differs("the part of its model that is not trained is not the same as in the run",
                    "load the same weights on all machines, with the same dtype and quantization");
   }
-  if (!has_same_mode || own.local_steps != first.local_steps) {
-    return differs(
-        "its script asks for another policy or other local steps than the run's first one",
-        "call paceline.prepare() in the same way on all workers");
-  }
   const Differences found = compare(own.profile, first.profile, true);
   if (found.text.empty()) return {};
   return differs(found.text, cat(kSameScript, ". If you want the difference, add ", found.option));
@@ -132,11 +127,16 @@ Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
         cat("its inputs are '", shown(own.inputs), "', the run's are '", shown(first.inputs), "'"),
         "start the same worker program with the same data on all machines");
   }
-  return check(own, first, own.policy == first.policy);
+  return check(own, first);
 }
 
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first) {
-  return check(own, first, own.must_split == first.must_split);
+  if (own.must_split != first.must_split || own.local_steps != first.local_steps) {
+    return differs(
+        "its script asks for other split batches or local steps than the run's first one",
+        "call paceline.prepare() in the same way on all workers");
+  }
+  return check(own, first);
 }
 
 void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& own,

@@ -36,7 +36,7 @@ struct Checkpoint {
   std::string start;            // The first worker's script began here (protocol::Join::start).
   std::vector<protocol::OptimizerConfig> optimizer_configs;  // The servers apply these.
   std::vector<float> scalars;  // These are the scalars of the servers' optimizer.
-  Payload optimizer;  // This is the state of one worker's optimizer in its own format, or null.
+  Payload optimizer;           // State of a lockstep script in its own format, or null.
 
   std::uint64_t seed = 0;  // It decides the order of the samples.
   std::uint64_t dataset_size = 0;
@@ -44,8 +44,7 @@ struct Checkpoint {
   std::uint64_t samples = 0;  // applied
   std::uint64_t samples_skipped = 0;
   std::vector<protocol::Range> settled;  // These positions of the stream are applied or skipped.
-  std::uint64_t local_steps = 1;
-  std::string policy;  // This is SyncPolicy::spec(), or empty if it is not known.
+  std::string policy;                    // This is SyncPolicy::spec(), or empty if it is not known.
   protocol::PolicyState policy_state;
 
   // Passes `count` values of a vector to `take`, in slices. So shards in files stay out of memory.

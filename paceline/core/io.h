@@ -54,7 +54,7 @@ inline constexpr Duration kLinkTimeout = std::chrono::seconds(15);
 // yet to read what the others sent meanwhile, so it must not count them as silent.
 inline constexpr Duration kFrozen = std::chrono::seconds(3);
 
-enum class TimerId : std::uint8_t { Tick, StepFloor, Policy };
+enum class TimerId : std::uint8_t { Tick, StepFloor, Wake };
 inline constexpr std::size_t kTimers = 3;
 struct TimerFired {
   TimerId id;
@@ -70,13 +70,11 @@ struct GradientComputed {
   Step step = 0;
   std::optional<float> loss;    // This is the samples' mean, or null without a gradient.
   std::uint64_t samples = 0;    // The push covers so many. If 0, `problem` says why.
-  std::vector<PushPart> parts;  // [shards] It is empty if more local steps follow.
+  std::vector<PushPart> parts;  // [shards]
   std::string problem;
-  std::string error;  // If set, it says why the worker cannot go on.
-  Duration took{};    // With 0 the worker takes the time since its Compute.
-  Duration waited{};  // The step waited so long for the run. With 0 the worker measures it.
+  std::string error;              // If set, it says why the worker cannot go on.
+  Duration took{};                // With 0 the worker takes the time since its Compute.
   std::vector<float> rates = {};  // Each scales the learning rate of one parameter group.
-  std::uint64_t declined = 0;     // The script ended before this batch of so many samples.
   double norm = 0;                // This becomes protocol::Push::norm.
 };
 // A worker gets this answer to ComputeMore.
@@ -85,11 +83,6 @@ struct MoreComputed {
   protocol::Extension answer;
   Payload payload;    // It is null if the worker has no more to send.
   std::string error;  // If set, it says why the worker cannot go on.
-};
-// A worker gets this answer to ReadOptimizer. `state` is null if the optimizer has none.
-struct OptimizerRead {
-  std::uint64_t number = 0;
-  Payload state;
 };
 // An evaluator gets this answer to Measure.
 struct Measured {
@@ -148,14 +141,13 @@ struct StopRequested {
   std::string why;           // "Ctrl+C"
   bool drains = false;       // A worker first finishes its step, and pushes.
   bool saves_cache = false;  // A worker first writes its cached model (cached_model.h).
-  bool stays = false;        // A worker leaves, but its process stays until the run ends.
+  bool stays = false;        // The run goes on. Its coordinator moves it to other servers.
   std::optional<ExitCode> run_exit_code = {};  // It is set if the whole run has ended.
 };
 
-using Input =
-    std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed, Measured,
-                 ProcessDied, StopRequested, MoreComputed, OptimizerRead, Saved, TakeOver, SaveNow,
-                 MachinesChanged, LeaseRenewed, BackupDropped, MainChanged>;
+using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
+                           Measured, ProcessDied, StopRequested, MoreComputed, Saved, TakeOver,
+                           SaveNow, MachinesChanged, LeaseRenewed, BackupDropped, MainChanged>;
 
 // ---- outputs ----
 
@@ -181,20 +173,17 @@ struct SetTimer {
   Time at{};
 };
 
-// A worker asks the compute thread to call maker->make(). That computes a batch of the step and,
-// after the last batch, the push. The answer is GradientComputed.
+// A worker asks the compute thread to call maker->make(). That computes the step's push.
+// The answer is GradientComputed.
 struct Compute {
   Step step = 0;
   // These positions of the run's stream are the step's batch. Under a code they are the whole
   // superstep, and each partition has `batch` of them.
   std::uint64_t begin = 0;
-  std::uint64_t count = 0;  // With 0 the worker only pushes its local steps so far.
+  std::uint64_t count = 0;
   std::uint64_t batch = 1;
-  std::uint32_t gradients = 1;      // The worker computes so many, one after the other.
-  bool is_last = true;              // A push follows, and not another local step.
-  float lr = 0;                     // A local step with a full batch uses this rate.
-  std::vector<Payload> parameters;  // [shards] If empty, the last local step goes on.
-  bool rebases = false;             // The changes since the last push stay on top of `parameters`.
+  std::uint32_t gradients = 1;              // The worker computes so many, one after the other.
+  std::vector<Payload> parameters;          // [shards]
   std::vector<protocol::Parameters> heads;  // These messages brought `parameters`.
   std::shared_ptr<ps::PushMaker> maker;
 };
@@ -204,17 +193,6 @@ struct Compute {
 struct ComputeMore {
   std::uint32_t server = 0;
   protocol::Extend question;
-  std::shared_ptr<ps::PushMaker> maker;
-};
-// A worker with local steps asks the compute thread for its optimizer's state. The answer is
-// OptimizerRead. A worker never asks while a gradient is being computed.
-struct ReadOptimizer {
-  std::uint64_t number = 0;
-  std::shared_ptr<ps::PushMaker> maker;
-};
-// A worker loads this state into its optimizer, before its first Compute. Null resets it.
-struct WriteOptimizer {
-  Payload state;
   std::shared_ptr<ps::PushMaker> maker;
 };
 // A worker stops this step between two layers, because nobody wants its push any more.
@@ -253,7 +231,6 @@ struct Save {
   enum class When : std::uint8_t { Running, Stopped, Complete };
   When when = When::Running;
   Checkpoint checkpoint;
-  std::string policy = {};  // The script asked for it. If empty, the configured one applies.
 };
 
 // A server says whether its backup could replace it now. This comes before every output that
@@ -280,9 +257,8 @@ struct Stop {
   Successor successor = Successor::None;
 };
 
-using Output =
-    std::variant<Send, Connect, Disconnect, SetTimer, Compute, ComputeMore, Cancel, Measure,
-                 MakeInitial, Log, Record, Save, Stop, ReadOptimizer, WriteOptimizer, Replicated>;
+using Output = std::variant<Send, Connect, Disconnect, SetTimer, Compute, ComputeMore, Cancel,
+                            Measure, MakeInitial, Log, Record, Save, Stop, Replicated>;
 using Outputs = std::vector<Output>;
 
 }  // namespace paceline::core

@@ -31,11 +31,9 @@ Copies lockstep_copies(const HostLoad& load) {
 }
 
 // A worker may read the parameters in its server's memory, so they are not certain to count twice.
-// With local steps it has the working model, two merged models and two changes.
 Copies policy_copies(const HostLoad& load) {
   const double workers = load.workers;
-  const bool has_local_steps = load.local_steps != 1;
-  const Copies worker = has_local_steps ? Copies{8, 20} : Copies{4, 12};
+  const Copies worker{4, 12};
   const double state = 4 + 4.0 * load.server_vectors;
   // The servers also hold a snapshot and a push of each worker, and their backups do the same.
   const double servers =
@@ -48,7 +46,8 @@ Copies policy_copies(const HostLoad& load) {
 std::string way_out(const HostLoad& load) {
   std::string ways = load.workers > 1 ? "start fewer workers on this machine, " : "";
   if (!load.is_lockstep) ways += "add machines, which share the servers' work, ";
-  if (load.all_workers > 1 && load.local_steps != 1) ways += "pass --local-steps 1, ";
+  if (load.is_lockstep && load.all_workers > 1 && load.local_steps != 1)
+    ways += "pass --local-steps 1, ";
   return ways + "freeze the parameters that need no training, or use a machine with more memory";
 }
 

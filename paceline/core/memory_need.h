@@ -18,7 +18,7 @@ struct OwnMemory {
 struct HostLoad {
   bool is_lockstep = true;
   std::uint64_t parameters = 0;   // So many floats travel.
-  std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 gradients travel.
+  std::uint64_t local_steps = 0;  // Lockstep only. With 0 the run chooses.
   std::uint32_t workers = 1;      // This host has so many,
   std::uint32_t all_workers = 1;  // and the run so many.
   std::uint32_t hosts = 1;

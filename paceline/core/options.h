@@ -46,9 +46,6 @@ struct RecordingOptions {
 struct RunHistory {
   // The run goes on from this checkpoint. If it is null, the run starts from the beginning.
   std::shared_ptr<const Checkpoint> resume = {};
-  // Without `resume`, this is the state of the workers' optimizer in the newest checkpoint, or
-  // null.
-  Payload saved_optimizer = {};
   // So many coordinators have led this run and died. If the servers still run, they know the run's
   // progress. Otherwise the run goes on from `resume`.
   std::uint64_t term = 0;

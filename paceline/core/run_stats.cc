@@ -6,8 +6,6 @@ std::string_view to_string(Phase phase) {
   switch (phase) {
     case Phase::Starting:
       return "starting";
-    case Phase::Calibrating:
-      return "calibrating";
     case Phase::Training:
       return "training";
     case Phase::Finishing:

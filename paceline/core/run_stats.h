@@ -15,7 +15,7 @@
 
 namespace paceline::core {
 
-enum class Phase : std::uint8_t { Starting, Calibrating, Training, Finishing, Done };
+enum class Phase : std::uint8_t { Starting, Training, Finishing, Done };
 
 // This says how the run learned that it had lost a process.
 enum class FailureCause : std::uint8_t {
@@ -173,10 +173,8 @@ struct SplitStats {
 
 // The coordinator reports these statistics during a run and at its end.
 struct RunStats {
-  std::string policy;              // A script asked for it. If empty, the configured one applies.
-  std::uint64_t local_steps = 1;   // between two merges, on average
-  std::string local_steps_reason;  // It is set if the coordinator chose the number.
-  std::string start;               // The first worker's script began here (protocol::Join::start).
+  std::uint64_t local_steps = 1;  // between two merges, on average
+  std::string start;              // The first worker's script began here (protocol::Join::start).
   Phase phase = Phase::Starting;
   std::string failure;  // It says why the run has failed, and is empty otherwise.
   bool training = false;

@@ -33,7 +33,7 @@ struct Spelling {
   std::optional<std::uint64_t> local_steps;  // 0 means auto; null keeps the configured value.
 };
 
-// Parses "elastic_bsp:15,local_steps=16", "bsp:local_steps=16" or "bsp,local_steps=16".
+// Parses a policy, "split:local_steps=16" or "split,local_steps=16".
 Result<Spelling> read_spelling(std::string_view text) {
   constexpr std::string_view kOption = "local_steps=";
   Spelling spelling;
@@ -45,6 +45,10 @@ Result<Spelling> read_spelling(std::string_view text) {
     if (!option.starts_with(kOption)) {
       options.emplace_back(option);
       continue;
+    }
+    if (!is_split(text)) {
+      return fail(Code::InvalidArgument, cat("'", text, "': a policy makes no local steps"),
+                  cat("write ", kSplit, ":", option));
     }
     const std::string_view value = option.substr(kOption.size());
     const auto steps = parse_uint(value);
@@ -202,24 +206,9 @@ class Job {
       scenario.dataset_size = kDataset;
     }
     run.seed = seed_;
-    if (!candidate.make && !coded) {
-      const Spelling spelling = *read_spelling(candidate.policy);
-      scenario.policy = spelling.policy;
-      run.local_steps = spelling.local_steps.value_or(run.local_steps);
-      run.background = run.background || !experiment_.training;
-      if (is_split(spelling.policy)) {
-        scenario.policy = "bsp";
-        run.use_split_batches();
-        if (!experiment_.training) run.batch_size = kPartsOfWorker * run.workers;
-      }
-      if (experiment_.training && has_half_rate(candidate.policy, *experiment_.training)) {
-        run.lr /= 2;
-      }
-    }
+    if (!candidate.make && !coded) scenario.policy = read_spelling(candidate.policy)->policy;
     run.code.clear();  // The candidate replaces the configuration's code and policy.
     if (coded) {
-      run.local_steps = 1;
-      run.compression = Compression::Float32;
       run.code = candidate.policy;
       const auto code = coding::make_run_code(run.code, run.workers, run.seed);
       if (code) components = code->linear->shape().components;
@@ -314,7 +303,6 @@ class Job {
                     .failures = stats.failures.size(),
                     .events = result.events,
                     .local_steps = stats.local_steps,
-                    .local_steps_reason = stats.local_steps_reason,
                     .param_sha256 = stats.model.sha256,
                     .evaluations = stats.evaluations};
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;
@@ -360,11 +348,6 @@ bool is_code(std::string_view spelling) {
 
 bool is_split(std::string_view spelling) {
   return trim(spelling.substr(0, spelling.find_first_of(":,"))) == kSplit;
-}
-
-bool has_half_rate(std::string_view spelling, const Training& training) {
-  const auto read = read_spelling(spelling);
-  return training.is_rate_ours && read && read->local_steps > 1U && !is_split(spelling);
 }
 
 Result<std::vector<std::string>> split_candidates(std::string_view list) {

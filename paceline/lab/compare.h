@@ -101,7 +101,6 @@ struct Training {
   core::SourcesFactory make;  // Each simulating thread calls it once.
   // The model stands in for a larger one, so ClusterSpec::parameters decides how many bytes travel.
   bool is_example = false;
-  bool is_rate_ours = false;  // The user has not set the learning rate.
 };
 
 // This candidate splits each batch, and so makes the steps of one worker alone.
@@ -122,9 +121,6 @@ Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& cand
                                               std::uint32_t workers);
 bool is_code(std::string_view spelling);
 bool is_split(std::string_view spelling);
-// The example's learning rate is too high for local steps. So a policy whose spelling names a
-// number of them trains with half of it.
-bool has_half_rate(std::string_view spelling, const Training& training);
 // Splits a list of policies and codes, such as "bsp,ssp:3,grouped:s=1,d=3".
 Result<std::vector<std::string>> split_candidates(std::string_view list);
 

@@ -98,27 +98,23 @@ TEST(LockstepLanes, WhoSitsOutWaitsAndWhoIsDeadIsAway) {
 
 TEST(PolicyLanes, HaveTheTimeThatWorkersReport) {
   for (const char* policy : {"bsp", "elastic_bsp"}) {
-    for (const auto& [local_steps, background] : {std::pair(1U, false), {4, false}, {4, true}}) {
-      sim::Scenario scenario;
-      scenario.policy = policy;
-      scenario.run.workers = 3;
-      scenario.run.servers = 2;
-      scenario.run.samples = 120 * scenario.run.batch_size;
-      scenario.run.local_steps = local_steps;
-      scenario.run.background = background;
-      scenario.network = {.latency = milliseconds(100)};
-      for (const int step : {1000, 1500, 3000}) {
-        scenario.speeds.push_back({.step = milliseconds(step), .jitter = 0.1});
-      }
-      Watch watch;
-      const core::RunStats stats = sim::run(scenario, {.check = false, .tap = watch.tap()}).stats;
-      for (std::uint32_t w = 0; w < 3; ++w) {
-        EXPECT_NEAR(watch.seconds(w, Computing), to_seconds(stats.workers[w].busy),
-                    0.03 * to_seconds(stats.last_applied - stats.started))
-            << policy << " " << local_steps << " " << background << " " << w;
-      }
-      EXPECT_EQ(watch.barriers, stats.pushes.barriers);
+    sim::Scenario scenario;
+    scenario.policy = policy;
+    scenario.run.workers = 3;
+    scenario.run.servers = 2;
+    scenario.run.samples = 120 * scenario.run.batch_size;
+    scenario.network = {.latency = milliseconds(100)};
+    for (const int step : {1000, 1500, 3000}) {
+      scenario.speeds.push_back({.step = milliseconds(step), .jitter = 0.1});
     }
+    Watch watch;
+    const core::RunStats stats = sim::run(scenario, {.check = false, .tap = watch.tap()}).stats;
+    for (std::uint32_t w = 0; w < 3; ++w) {
+      EXPECT_NEAR(watch.seconds(w, Computing), to_seconds(stats.workers[w].busy),
+                  0.03 * to_seconds(stats.last_applied - stats.started))
+          << policy << " " << w;
+    }
+    EXPECT_EQ(watch.barriers, stats.pushes.barriers);
   }
 }
 

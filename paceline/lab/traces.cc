@@ -24,7 +24,6 @@ struct Recorded {
   std::vector<Duration> steps;
   std::optional<Time> released;  // It is set from the release to the push.
   bool was_cancelled = false;
-  bool told_its_steps = false;  // The worker has reported local steps since its last push.
   std::vector<PresenceSpec> presence;
 };
 
@@ -57,15 +56,9 @@ Status Recording::add(const core::ps::DecisionLine& line) {
     Recorded& worker = workers_[left->worker.value];
     worker.released.reset();
     if (!worker.presence.empty()) worker.presence.back().leaves = since_start(event.now);
-  } else if (const auto* stepped = std::get_if<sync::Stepped>(&event.what)) {
-    Recorded& worker = workers_[stepped->worker.value];
-    worker.told_its_steps = true;
-    last_begun_ = std::max(last_begun_, event.now - stepped->took);
-    worker.steps.push_back(std::clamp(stepped->took, Duration{1}, sim::kLongestStep));
   } else if (const auto* pushed = std::get_if<sync::Pushed>(&event.what)) {
     Recorded& worker = workers_[pushed->push.worker.value];
-    const bool is_step = !std::exchange(worker.told_its_steps, false);
-    if (is_step && worker.released && event.now > *worker.released) {
+    if (worker.released && event.now > *worker.released) {
       last_begun_ = std::max(last_begun_, *worker.released);
       worker.steps.push_back(std::min(event.now - *worker.released, sim::kLongestStep));
     }

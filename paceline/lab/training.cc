@@ -102,8 +102,7 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
                   .dataset_size = (*train::find_data(config.data.name))->train_samples,
                   .make = std::move(*make),
                   // A model that the user names also sets the size of the transfers.
-                  .is_example = args.config.empty() && !sets(args, "model"),
-                  .is_rate_ours = args.config.empty() && !sets(args, "optimizer.lr")};
+                  .is_example = args.config.empty() && !sets(args, "model")};
 }
 
 Result<store::RunSpec> example_config(const cli::ConfigArgs& args) {

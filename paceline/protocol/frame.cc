@@ -21,9 +21,7 @@ constexpr std::size_t kStagingBytes = 64U << 10U;
 constexpr std::size_t kDirectBytes = kStagingBytes / 2;
 
 // The receiver keeps the parts of a checkpoint for long, and reads them seldom.
-bool is_drafted(std::uint32_t type) {
-  return type == type_of(ShardState{}) || type == type_of(OptimizerState{});
-}
+bool is_drafted(std::uint32_t type) { return type == type_of(ShardState{}); }
 
 std::string frame_of(std::uint16_t type, std::string_view head, std::uint64_t payload_bytes,
                      bool is_shared) {

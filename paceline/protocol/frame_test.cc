@@ -221,7 +221,6 @@ TEST(Frame, APayloadAbove2GiBKeepsItsLength) {
 
 TEST(FrameReader, TakesNoMemoryOfThePoolForThePartsOfACheckpoint) {
   const std::vector<Sent> all{{ShardState{1, 2}, std::string(200'000, 's') + "end"},
-                              {OptimizerState{}, "state"},
                               {Parameters{}, "four"}};
   const std::string bytes = stream_of(all);
   std::string_view stream = bytes;

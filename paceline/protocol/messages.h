@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 20;
+inline constexpr std::uint32_t kProtocolVersion = 21;
 
 // ---- joining a run ----
 
@@ -30,8 +30,8 @@ struct Range {
   bool operator==(const Range&) const = default;
 };
 
-// Each incarnation of a worker has its own stream of samples, which it uses in order, whatever
-// round it is in. An index counts these samples from 0, and always means the same sample. This is a
+// Each incarnation of a worker has its own stream of samples, which it uses in order.
+// An index counts these samples from 0, and always means the same sample. This is a
 // part of such a stream. It names samples by their positions in the run's stream, so that no list
 // travels.
 struct SampleStream {
@@ -40,38 +40,16 @@ struct SampleStream {
   bool operator==(const SampleStream&) const = default;
 };
 
-// A round is what a worker does between the parameters of one step and its push. A plain step is a
-// round of length one.
-struct Round {
-  Step step = 0;
-  std::uint64_t batch = 1;   // One gradient is the mean over so many samples, or fewer.
-  std::uint64_t length = 1;  // The worker pushes after so many steps. With 0 it waits for a Flush.
-  float lr = 0;              // Local steps on a full batch have this learning rate.
-  // With 0 the worker waits for the round's parameters. Otherwise it may begin from its own model.
-  // It then takes the parameters in after exactly so many steps, or at once if the length is 0.
-  std::uint64_t merge_after = 0;
-  std::uint32_t partitions = 1;  // Under a gradient code one step covers so many batches.
-
-  bool is_plain_step() const { return length == 1 && merge_after == 0; }
-  bool operator==(const Round&) const = default;
-};
-
-// The coordinator describes a round to a worker, and names all samples that the worker has not used
-// as far as the coordinator knows. It may send the same round again, with more samples.
+// The coordinator gives a worker its next step, and names all samples that the worker has and has
+// not pushed. It may send the same step again, with more samples to read ahead.
 struct Lease {
   Incarnation incarnation = 0;
-  Round round = {};
+  Step step = 0;
+  std::uint64_t batch = 1;       // Largest number of samples in one gradient.
+  std::uint32_t partitions = 1;  // Batches in one step. Only a gradient code has several.
   SampleStream samples = {};
   bool more = false;  // Other samples are free, so a worker that reads ahead may wait for them.
   bool operator==(const Lease&) const = default;
-};
-
-// The coordinator asks a worker to push now. The worker finishes the step that it is in. If the
-// round has not begun, it gets one step.
-struct Flush {
-  Incarnation incarnation = 0;
-  Step step = 0;
-  bool operator==(const Flush&) const = default;
 };
 
 // The servers send the parameters to a recipient after they have applied a decision's updates.
@@ -95,9 +73,8 @@ struct Grant {
 // A policy has learned this about a run. It does not depend on who the workers are.
 struct PolicyState {
   std::uint64_t superstep = 1;  // See sync::State.
-  std::uint64_t transfer_nanoseconds = 0;
-  double staleness = 0;  // This is the recent mean in updates (optim::MeanStaleness).
-  double behind = 0;     // This is the same mean in supersteps.
+  double staleness = 0;         // This is the recent mean in updates (optim::MeanStaleness).
+  double behind = 0;            // This is the same mean in supersteps.
   bool operator==(const PolicyState&) const = default;
 };
 
@@ -107,7 +84,6 @@ struct RunProgress {
   std::uint64_t samples_skipped = 0;
   std::vector<Range> settled;  // These positions are applied or skipped.
   PolicyState policy = {};
-  std::uint64_t local_steps = 0;  // A worker makes so many between two merges. 0 means unknown.
   bool operator==(const RunProgress&) const = default;
 };
 
@@ -159,18 +135,11 @@ struct OptimizerConfig {
   bool operator==(const OptimizerConfig&) const = default;
 };
 
-struct BegunRound {
-  Round round = {};
-  std::uint64_t first = 0;  // Its samples begin at this index of the worker's stream.
-  bool operator==(const BegunRound&) const = default;
-};
-
 // A worker was computing this when it lost its coordinator. The next one may let it go on.
 struct InFlight {
   Incarnation incarnation = 0;
-  std::vector<BegunRound> rounds = {};  // These are the last two at most. Without any it was idle.
-  SampleStream samples = {};            // They begin with the first of these rounds.
-  std::uint64_t used = 0;               // It has computed the samples before this index.
+  Step step = 0;
+  SampleStream samples = {};  // Samples from that step on. Empty if the worker was idle.
   bool operator==(const InFlight&) const = default;
 };
 
@@ -213,17 +182,12 @@ struct Join {
   // The servers are to move each group of parameters by one of these. Without any they use the
   // run's optimizer.
   std::vector<OptimizerConfig> optimizer_configs;
-  // The worker asks for this policy and these local steps (0: "auto"). Where they are empty, the
-  // run's configuration counts.
-  std::string policy;
-  std::optional<std::uint64_t> local_steps;
   // This JSON says where the worker's program began: `epoch`, `step`, the steps of each scheduler
   // (`schedules`), and its `batch_size` in samples or null.
   std::string start;
   // The program ends at this step, counted like `step` in `start`. All workers meet there, as at
   // the end of an epoch. With 0 the program does not say.
   std::uint64_t max_steps = 0;
-  bool has_trained = false;   // Its optimizer has kept a state from an earlier incarnation.
   bool caches_model = false;  // It wants a CommitMarker with each model.
   InFlight in_flight = {};
   Profile profile = {};
@@ -240,7 +204,7 @@ struct Shard {
 };
 
 // The coordinator answers a Join. If the incarnation is that of Join::in_flight, the worker goes on
-// with its rounds.
+// with its step.
 struct Welcome {
   std::uint64_t attempt = 0;  // The Join had this number.
   Incarnation incarnation = 0;
@@ -248,10 +212,6 @@ struct Welcome {
   bool initialise = false;    // The worker is to give the servers their first parameters.
   std::uint64_t seed = 0;     // It decides the order of the samples and all chance in a batch.
   Coding coding;
-  // The worker makes local steps with this optimizer, and pushes the change of its model. Without a
-  // name the worker pushes gradients.
-  OptimizerConfig local;
-  Compression compression = Compression::Float32;
   std::string start;  // This is Join::start of the run's first worker.
   bool operator==(const Welcome&) const = default;
 };
@@ -261,7 +221,7 @@ struct Welcome {
 struct Expelled {
   Incarnation incarnation = 0;
   std::string why;
-  bool is_spoiled = false;  // A push was left out, so the worker must reset its optimizer.
+  bool is_quarantined = false;  // The guard has left out a push of the worker.
   bool operator==(const Expelled&) const = default;
 };
 
@@ -273,11 +233,9 @@ struct Configure {
   std::vector<ShardPart> parts;                    // The shard consists of these parts, in order.
   Coding coding;
   // A low-rank code cuts shards between tensors. Then these are the shard's tensors, and
-  // `first_tensor` is the index of the first one in the model. With Int8 and LowRank compression
-  // they are the shard's matrices.
+  // `first_tensor` is the index of the first one in the model.
   std::vector<TensorShape> tensors;
   std::uint64_t first_tensor = 0;
-  Compression compression = Compression::Float32;
   bool is_resumed = false;  // The first parameters come from the coordinator, not from a worker.
   bool operator==(const Configure&) const = default;
 };
@@ -330,7 +288,7 @@ struct Pull {
   bool operator==(const Pull&) const = default;
 };
 
-// A worker sends a server its part of a round's result as the payload.
+// A worker sends a server its part of a step's result as the payload.
 struct Push {
   PushId push;
   // The result stands for so many samples from the front of the worker's stream. With 0 there is no
@@ -443,20 +401,13 @@ struct Progress {
   std::uint64_t pushed_bytes = 0;
   std::uint64_t pulled_bytes = 0;
   std::string problem;  // The batch gave no result for this reason. It is empty otherwise.
-  std::uint64_t local_steps = 1;  // The worker has made so many steps of the round.
-  std::uint64_t samples = 0;      // It has used its stream up to this index.
-  // Since the last report it has lacked parameters or samples for so long.
-  std::uint64_t waited_nanoseconds = 0;
   bool operator==(const Progress&) const = default;
 };
 
-// An idle worker asks the coordinator for its next round, or for more samples of its open round.
-// The last two fields are as in Progress, and are 0 before the round begins.
+// An idle worker asks the coordinator for the lease of its next step.
 struct Ask {
   Incarnation incarnation = 0;
   Step step = 0;
-  std::uint64_t local_steps = 0;
-  std::uint64_t samples = 0;
   bool operator==(const Ask&) const = default;
 };
 
@@ -581,22 +532,6 @@ struct Extension {
   bool operator==(const Extension&) const = default;
 };
 
-// ---- local steps: the optimizer's state is the workers' ----
-
-// The coordinator asks a worker for the state of its optimizer, for a checkpoint.
-struct FetchOptimizer {
-  Incarnation incarnation = 0;
-  std::uint64_t number = 0;  // This numbers the checkpoint.
-  bool operator==(const FetchOptimizer&) const = default;
-};
-// A worker answers FetchOptimizer with this message, and the coordinator passes it to workers that
-// join. The payload is the state in the worker's own format, or null if the optimizer has none.
-struct OptimizerState {
-  Incarnation incarnation = 0;
-  std::uint64_t number = 0;
-  bool operator==(const OptimizerState&) const = default;
-};
-
 // ---- a run whose first host is lost ----
 
 // The coordinator tells a worker that caches the model the run's progress at `version`. The servers
@@ -604,7 +539,6 @@ struct OptimizerState {
 struct CommitMarker {
   Version version = 0;
   RunProgress progress;
-  std::uint64_t local_steps = 1;  // A worker makes this many steps between two merges.
   bool operator==(const CommitMarker&) const = default;
 };
 
@@ -791,6 +725,12 @@ struct Commit {
   bool operator==(const Commit&) const = default;
 };
 
+// The coordinator asks a worker to end this round after the step that it is in.
+struct Flush {
+  std::uint64_t round = 0;
+  bool operator==(const Flush&) const = default;
+};
+
 // The coordinator withdraws this round and all later ones from a worker.
 struct Abandon {
   std::uint64_t round = 0;
@@ -868,10 +808,10 @@ using MessageVariant =
     std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
                  Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
                  Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
-                 Failed, Goodbye, Finish, Extend, Extension, FetchOptimizer, OptimizerState, Copy,
-                 CommitMarker, Flush, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report,
-                 EpochOver, FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer,
-                 Gathered, Unreachable, Reroute, Lead, Spare, Chunk, ChunksTaken, ShardState>;
+                 Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
+                 Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
+                 ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
+                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

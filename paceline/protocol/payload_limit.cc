@@ -24,8 +24,6 @@ constexpr std::optional<std::uint64_t> bytes_per_float() {
   // These hold the parameters and up to seven vectors of an optimizer, or a code word.
   if (kIsOneOf<T, Initialise, Parameters, ShardState, Copy, Push, Extension, Piece, Mean>)
     return 32;
-  // A script's optimizer may keep much more, as L-BFGS and Shampoo do.
-  if (kIsOneOf<T, OptimizerState>) return 1024;
   return std::nullopt;
 }
 

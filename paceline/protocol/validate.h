@@ -48,7 +48,7 @@ inline std::string_view validate(TensorKind kind) {
   return require(kind <= TensorKind::Frozen, "an unknown kind of tensor");
 }
 inline std::string_view validate(Compression compression) {
-  return require(compression <= Compression::LowRank, "an unknown compression");
+  return require(compression <= Compression::Int8, "an unknown compression");
 }
 inline std::string_view validate(Mode mode) {
   return require(mode <= Mode::Whole, "an unknown mode");
@@ -71,9 +71,9 @@ inline std::string_view validate(const NodeId& node) {
 inline std::string_view validate(const Range& range) {
   return require(is_within(range.begin, range.count, kMaxSamples), "samples out of range");
 }
-inline std::string_view validate(const Round& round) {
-  if (round.batch == 0 || round.partitions == 0) return "a batch size of 0";
-  return require(round.batch <= kMaxSamples / round.partitions, "a step that is too large");
+inline std::string_view validate(const Lease& lease) {
+  if (lease.batch == 0 || lease.partitions == 0) return "a batch size of 0";
+  return require(lease.batch <= kMaxSamples / lease.partitions, "a step that is too large");
 }
 inline std::string_view validate(const SampleStream& stream) {
   std::uint64_t end = stream.first;

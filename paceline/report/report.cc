@@ -188,9 +188,7 @@ constexpr Row kRows[] = {
     {"local steps between two merges",
      [](const Json& s) {
        const auto steps = number(s, "local_steps");
-       if (!steps || *steps <= 1) return std::string();
-       const std::string why = text(s, "local_steps_reason");
-       return cat(whole(steps), why.empty() ? "" : cat(": ", why));
+       return steps && *steps > 1 ? whole(steps) : std::string();
      }},
     {"waited, by worker",
      [](const Json& s) {

@@ -104,7 +104,7 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
     const core::WorkerStats& worker = stats.workers[w];
     const std::uint64_t samples =
         worker.steps * (w < sizes.size() ? sizes[w] : config.train.batch_size);
-    // `busy` also counts the calibration, and local steps that the worker has not pushed yet.
+    // `busy` also counts steps that the run has not applied.
     const double busy = std::min(to_seconds(worker.busy), seconds);
     if (busy > 0) fastest = std::max(fastest, static_cast<double>(samples) / busy);
   }
@@ -256,8 +256,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["error"] = outcome.error ? error_json(*outcome.error)["error"] : Json(nullptr);
   out.update(training_json(config, stats, outcome.logged_loss));
   const bool has_policy = has_servers(config, stats);
-  out["policy"] =
-      has_policy ? Json(stats.policy.empty() ? config.sync.policy : stats.policy) : Json();
+  out["policy"] = has_policy ? Json(config.sync.policy) : Json();
   const bool own = !config.model.program.empty();
   out["model"] = own && !config.is_script() ? config.model.program : config.model.name;
   out["data"] = own ? Json(nullptr) : Json(config.data.name);
@@ -265,7 +264,6 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["workers"] = std::max<std::size_t>(config.cluster.workers, stats.workers.size());
   out["servers"] = config.cluster.servers;
   out["local_steps"] = stats.local_steps;
-  out["local_steps_reason"] = or_null(stats.local_steps_reason);
   out["seconds"] = or_null(seconds);
   out["setup_seconds"] = or_null(outcome.setup_seconds);
   out["samples_before"] = as_samples(stats.samples.before);

@@ -202,15 +202,6 @@ void Driver::carry_out(core::Record&& record) {
   effects_.journal->flush();
 }
 
-void Driver::carry_out(core::ReadOptimizer&& read) {
-  compute_->submit(
-      [this, job = std::move(read)] { post(core::ps::carry_out(job, *effects_.trainer)); });
-}
-
-void Driver::carry_out(core::WriteOptimizer&& write) {
-  compute_->submit([this, job = std::move(write)] { core::ps::carry_out(job, *effects_.trainer); });
-}
-
 // Another thread writes the checkpoint, so that the run does not wait for a large model.
 void Driver::carry_out(core::Save&& save) {
   if (!effects_.save) return feed(core::Saved{});

@@ -86,8 +86,6 @@ class Driver {
   void carry_out(core::MakeInitial&& initial);
   void carry_out(core::Log&& log);
   void carry_out(core::Record&& record);
-  void carry_out(core::ReadOptimizer&& read);
-  void carry_out(core::WriteOptimizer&& write);
   void carry_out(core::Save&& save);
   void carry_out(core::Replicated&& replicated) {
     if (effects_.replicated) effects_.replicated(replicated);

@@ -95,11 +95,11 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CheckpointStats, written, problem)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelStats, parameter_count, saved, sha256)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SplitStats, mode, reason, code, speedup, is_exact, units,
                                    samples, owed)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, policy, local_steps, local_steps_reason, start, phase,
-                                   failure, training, started, last_applied, supplied_until, now,
-                                   version, samples, split, pushes, bytes, checkpoints, model, lr,
-                                   train_loss, workers, server_silence, failures, alerts, skipped,
-                                   evaluations, target_reached)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, local_steps, start, phase, failure, training, started,
+                                   last_applied, supplied_until, now, version, samples, split,
+                                   pushes, bytes, checkpoints, model, lr, train_loss, workers,
+                                   server_silence, failures, alerts, skipped, evaluations,
+                                   target_reached)
 }  // namespace paceline::core
 
 namespace paceline::core::agent {

@@ -84,25 +84,12 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   return found;
 }
 
-// Returns the optimizer state that joining workers get from a new coordinator until its first
-// checkpoint. All workers wait for this read, so the coordinator skips it for large models.
-Payload find_saved_optimizer(RunProcess& process) {
-  constexpr std::uint64_t kMaxParameters = 10'000'000;
-  const auto& before = process.job().before;
-  if (!before || before->local_steps == 1 || before->model.parameter_count > kMaxParameters)
-    return nullptr;
-  const auto found = store::read_newest_checkpoint(
-      process.folder().checkpoints(),
-      [&](const Error& damage) { process.log(core::Level::Warning, to_string(damage)); });
-  return found ? (*found)->optimizer : nullptr;
-}
-
 // The agent decides on these facts, for example whether it replaces a process that has died.
 auto milestones(const core::RunStats& stats) {
   const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
-  return std::tuple(stats.phase, stats.training, stats.local_steps == 1, stats.model.saved,
-                    stats.checkpoints.written, stats.workers.size(), stats.alerts.size(),
-                    stats.failures.size(), std::ranges::count_if(stats.workers, has_trained));
+  return std::tuple(stats.phase, stats.training, stats.model.saved, stats.checkpoints.written,
+                    stats.workers.size(), stats.alerts.size(), stats.failures.size(),
+                    std::ranges::count_if(stats.workers, has_trained));
 }
 
 Event stats_event(const core::RunStats& stats) {
@@ -154,7 +141,7 @@ struct Reporting {
 
 Result<BackendSwitch::Options> options_of(RunProcess& process) {
   const store::RunSpec& config = process.config();
-  auto policy = sync::make_policy(config.sync.policy, config.sync.local_steps.count);
+  auto policy = sync::make_policy(config.sync.policy);
   if (!policy) return fail(policy.error());
   auto checkpoint = find_checkpoint(process);
   if (!checkpoint) return fail(checkpoint.error());
@@ -176,18 +163,12 @@ Result<BackendSwitch::Options> options_of(RunProcess& process) {
   if (auto& before = options.history.before) {
     before->failures.insert(before->failures.end(), start.losses.begin(), start.losses.end());
   }
-  if (!options.history.resume && backend == Backend::Policy) {
-    options.history.saved_optimizer = find_saved_optimizer(process);
-  }
-  options.tuning.policy_for = [spec = config.sync.policy](std::uint64_t local_steps) {
-    return std::move(*sync::make_policy(spec, local_steps));
-  };
   return BackendSwitch::Options{
       .backend = backend,
       .lockstep = {.workers = options.workers,
                    .machines = options.machines,
                    .seed = options.seed,
-                   .local_steps = options.local_steps,
+                   .local_steps = config.sync.local_steps.count,
                    .must_split = config.sync.split_batches == store::SplitBatches::On,
                    .compression = config.sync.compression,
                    .code = config.code.scheme == "none" ? "" : config.code.scheme,
@@ -373,9 +354,7 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
        .state_scalars = start.scalars,
        .caches_model = caches_model,
        .codes = &core::ps::coded::library(),
-       .step_floor = store::step_floor(process.config(), {process.job().local}),
-       .whole_batch =
-           store::servers_split_batches(process.config()) ? process.config().train.batch_size : 0},
+       .step_floor = store::step_floor(process.config(), {process.job().local})},
       process.pool());
   Watched watched{worker, process, embedded, std::nullopt};
   if (caches_model) watched.cached.emplace(info.tensors, info.dataset_size, info.inputs);
@@ -395,15 +374,10 @@ Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
 }  // namespace
 
 core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config) {
-  const std::uint64_t local_steps = info.local_steps.value_or(config.sync.local_steps.count);
   protocol::OptimizerConfig servers = core::ps::to_protocol(config.optimizer.config);
   if (!info.optimizer_configs.empty()) servers = info.optimizer_configs.front();
-  if (local_steps != 1)
-    servers = {.name = "sgd",
-               .momentum = config.outer.name == "nesterov" ? config.outer.momentum : 0};
   return {.is_lockstep = false,
           .parameters = info.parameter_count(),
-          .local_steps = local_steps,
           .server_vectors = servers.name != "sgd"  ? 2U
                             : servers.momentum > 0 ? 1U
                                                    : 0U,

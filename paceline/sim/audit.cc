@@ -50,9 +50,7 @@ Audit::Audit(const Scenario& scenario, core::GradientSource& source, const World
       coding_{scenario.run.code, scenario.run.workers, scenario.run.seed},
       updates_(scenario, source, code_of(coding_)) {}
 
-void Audit::expect_policy(const std::string& spec) {
-  sync_.emplace(spec, code_of(coding_), scenario_.run.local_steps);
-}
+void Audit::expect_policy(const std::string& spec) { sync_.emplace(spec, code_of(coding_)); }
 
 // ---- changes of the coordinator and the servers ----
 
@@ -157,7 +155,7 @@ void Audit::see_input(Pid pid, const core::Input& input) {
         updates_.arrived(process.node.index, push->push);
     }
     if (const auto* join = std::get_if<protocol::Join>(&received->message)) {
-      if (!join->in_flight.rounds.empty())
+      if (!join->in_flight.samples.ranges.empty())
         in_flight_[{received->from, join->attempt}] = join->in_flight;
     }
     if (const auto* welcome = std::get_if<protocol::Welcome>(&received->message)) {
@@ -278,10 +276,7 @@ std::string Audit::see_decision(const std::string& text) {
   if (left != nullptr && left->may_return) updates_.lost_a_worker();
   if (wrong.empty() && sync_ && !std::holds_alternative<sync::Resumed>(event))
     wrong = sync_->check(*line);
-  const bool may_be_silent = std::holds_alternative<sync::Stepped>(event) ||
-                             std::holds_alternative<sync::Waited>(event) ||
-                             std::holds_alternative<sync::Planned>(event);
-  if (!wrong.empty() || !line->decision.reason.empty() || may_be_silent) return wrong;
+  if (!wrong.empty() || !line->decision.reason.empty()) return wrong;
   return "promise 1: a policy is told what makes no sense";
 }
 
@@ -329,10 +324,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
   // down keeps the others waiting.
   const bool is_literal = scenario_.policy.starts_with("dssp_literal") ||
                           scenario_.policy.find("points=paper") != std::string::npos;
-  // A round has this many steps.
-  const auto steps =
-      static_cast<std::int64_t>(std::max<std::uint64_t>(scenario_.run.local_steps, 1));
-  const Duration wait = (is_literal ? 10 : 1) * steps * kCalm;
+  const Duration wait = (is_literal ? 10 : 1) * kCalm;
 
   if (coordinator.stats().phase != core::Phase::Training) return {};
   const bool has_free = coordinator.training()->ledger().has_free();
@@ -343,7 +335,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     const core::WorkerStats& worker = stats.workers[process.node.index];
     // A short epoch may have no samples left for the last workers.
     const bool is_drained = !has_free && worker.state == core::WorkerStats::State::Done;
-    if (is_drained || (stats.split && worker.share == 0)) process.progressed = now;
+    if (is_drained) process.progressed = now;
     if (has_free && now - std::max(process.progressed, calm) > wait) {
       return cat("promise 5: ", to_string(process.node), " computes nothing since ",
                  to_seconds(process.progressed), " s");

@@ -12,21 +12,16 @@ namespace bad_worker_test {
 
 using namespace testing;
 
-// Returns runs of two workers with gradients, local steps, open rounds and split batches.
+// Returns runs of two workers with and without barriers.
 std::vector<Scenario> all_kinds() {
   std::vector<Scenario> all;
   for (const char* policy : {"bsp", "asp"}) {
-    for (const std::uint64_t local_steps : {1U, 3U, 0U}) {
-      Scenario& scenario = all.emplace_back(plain(policy));
-      scenario.run.workers = 2;
-      scenario.run.samples = 800;
-      scenario.run.lr = 0.1;
-      scenario.run.optimizer.momentum = 0.5;
-      scenario.run.local_steps = local_steps;
-    }
+    Scenario& scenario = all.emplace_back(plain(policy));
+    scenario.run.workers = 2;
+    scenario.run.samples = 800;
+    scenario.run.lr = 0.1;
+    scenario.run.optimizer.momentum = 0.5;
   }
-  all.push_back(all.front());
-  all.back().run.use_split_batches();
   return all;
 }
 
@@ -39,7 +34,7 @@ SimResult run_and_learn(const Scenario& scenario) {
 
 TEST(BadWorker, OneHugeGradientIsLeftOutAndItsWorkerGoesOn) {
   for (Scenario scenario : all_kinds()) {
-    SCOPED_TRACE(cat(describe(scenario), ", local steps ", scenario.run.local_steps));
+    SCOPED_TRACE(describe(scenario));
     scenario.bad_worker = {.worker = {1}, .from = 15};
     const SimResult result = run_and_learn(scenario);
     ASSERT_EQ(result.stats.alerts.size(), 1U);
@@ -52,8 +47,7 @@ TEST(BadWorker, OneHugeGradientIsLeftOutAndItsWorkerGoesOn) {
 TEST(BadWorker, IsRemovedIfItKeepsSendingGarbageOrNan) {
   for (Scenario scenario : all_kinds()) {
     for (const float factor : {1e12F, std::numeric_limits<float>::quiet_NaN()}) {
-      SCOPED_TRACE(
-          cat(describe(scenario), ", local steps ", scenario.run.local_steps, ", ", factor));
+      SCOPED_TRACE(cat(describe(scenario), ", ", factor));
       scenario.bad_worker = {.worker = {1}, .from = 15, .steps = 1'000'000, .factor = factor};
       const SimResult result = run_and_learn(scenario);
       EXPECT_EQ(result.stats.alerts.size(), 3U);
@@ -65,18 +59,15 @@ TEST(BadWorker, IsRemovedIfItKeepsSendingGarbageOrNan) {
 }
 
 TEST(BadWorker, TheMainScriptStaysButItsGarbageIsLeftOut) {
-  for (const std::uint64_t local_steps : {1U, 3U}) {
-    Scenario scenario = plain("asp");
-    scenario.run.workers = 2;
-    scenario.run.local_steps = local_steps;
-    scenario.dataset_size = 30;
-    run_as_script(scenario, {.epochs = 6});
-    scenario.bad_worker = {.worker = {0}, .from = 10, .steps = 1'000'000};
-    const SimResult result = run_well(scenario);
-    EXPECT_EQ(result.stats.samples.applied, 180U);
-    EXPECT_EQ(result.stats.alerts.size(), 3U);
-    EXPECT_TRUE(result.stats.failures.empty());
-  }
+  Scenario scenario = plain("asp");
+  scenario.run.workers = 2;
+  scenario.dataset_size = 30;
+  run_as_script(scenario, {.epochs = 6});
+  scenario.bad_worker = {.worker = {0}, .from = 10, .steps = 1'000'000};
+  const SimResult result = run_well(scenario);
+  EXPECT_EQ(result.stats.samples.applied, 180U);
+  EXPECT_EQ(result.stats.alerts.size(), 3U);
+  EXPECT_TRUE(result.stats.failures.empty());
 }
 
 // One sample has a huge gradient on every worker.
@@ -95,7 +86,7 @@ class Spiky final : public core::GradientSource {
 
 TEST(BadWorker, NobodyIsBlamedForALossSpike) {
   for (Scenario scenario : all_kinds()) {
-    SCOPED_TRACE(cat(describe(scenario), ", local steps ", scenario.run.local_steps));
+    SCOPED_TRACE(describe(scenario));
     scenario.dataset_size = scenario.run.samples;
     scenario.start_at = {seconds(0)};  // The checker must not expect the steps of a calm run.
     Spiky source;

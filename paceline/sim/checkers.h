@@ -35,8 +35,7 @@ struct CheckedCode {
 class SyncChecker {
  public:
   // `code` is null in a run without a gradient code.
-  explicit SyncChecker(const std::string& spec, std::shared_ptr<const CheckedCode> code = nullptr,
-                       std::uint64_t local_steps = 1);
+  explicit SyncChecker(const std::string& spec, std::shared_ptr<const CheckedCode> code = nullptr);
   void recode(std::shared_ptr<const CheckedCode> code) { code_ = std::move(code); }
   std::string check(const core::ps::DecisionLine& line);
 
@@ -49,7 +48,6 @@ class SyncChecker {
     bool waiting = false;
     std::optional<PushId> last;
     std::uint64_t superstep = 0;  // Its step began in this superstep.
-    bool flushed = false;         // It was asked to push since its release.
   };
 
   std::string check_event(const core::ps::DecisionLine& line);
@@ -60,7 +58,6 @@ class SyncChecker {
   std::string check_cancel(const sync::Decision& decision);
   bool can_decode(const std::set<PushId>& pushes) const;
   std::string check_elastic(const core::ps::DecisionLine& line);
-  std::string check_rounds(const core::ps::DecisionLine& line);
   std::string check_gap(const core::ps::DecisionLine& line);
   std::string take_plan(const std::vector<std::uint32_t>& plan);
   Step min_clock() const;
@@ -129,8 +126,6 @@ class UpdateChecker {
     Version version = 0;                 // This was the newest version at its lease.
     std::uint64_t samples = 0;           // sample count in the push
     std::uint64_t taken = 0;             // samples used, including failed ones
-    std::uint64_t batch = 1;             // samples of each local step
-    std::uint64_t weight = 0;            // its weight in the update
     std::vector<Payload> gradient;       // Each server got one part.
     std::vector<bool> arrived;
     bool is_told = false;    // The policy has heard of its push.
@@ -164,7 +159,6 @@ class UpdateChecker {
   std::string take(const PushId& push, const protocol::SampleStream& samples);
   void put(const PushId& push, std::uint64_t begin, std::uint64_t end, SampleState state);
   void give_back(const PushId& push, const Step& step);
-  bool has_local_steps() const { return scenario_.run.local_steps > 1; }
   std::string check_script_end() const;
   const optim::OptimizerConfig& optimizer() const {
     return scenario_.script ? scenario_.script->optimizer : scenario_.run.optimizer;
@@ -178,7 +172,6 @@ class UpdateChecker {
   void go_back_to(std::uint64_t decisions);
   void go_back_to(const Moment& then);
   std::string let_go_on(WorkerId worker, const protocol::InFlight& in_flight);
-  std::string check_split(std::uint64_t samples);
   std::string check_rate(const protocol::Update& update) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
@@ -214,7 +207,6 @@ class UpdateChecker {
   std::map<PushId, Step> steps_;
   std::map<std::pair<WorkerId, Incarnation>, Stream> streams_;
   std::vector<SampleState> sample_states_;  // The index is the position in the run's stream.
-  std::vector<bool> are_exact_;             // With split batches, each update has an entry.
   std::set<PushId> dropped_;
   std::vector<std::uint64_t> decided_;  // Each server has carried out this many decisions.
   bool is_new_coordinator_ = false;     // The coordinator has decided nothing yet.

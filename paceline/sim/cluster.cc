@@ -72,7 +72,7 @@ Cluster::Slot& Cluster::slot_of(std::uint32_t rank) {
 
 std::unique_ptr<sync::SyncPolicy> Cluster::make_policy() const {
   if (options_.policy) return options_.policy();
-  auto policy = sync::make_policy(scenario_.policy, scenario_.run.local_steps);
+  auto policy = sync::make_policy(scenario_.policy);
   PACELINE_CHECK(policy.has_value(), "a scenario names a known policy");
   return std::move(*policy);
 }
@@ -314,12 +314,6 @@ void Cluster::carry_out(Pid pid, core::Output& output) {
     if (pid == coordinator_pid_) carry_out(*record);
   } else if (auto* save = std::get_if<core::Save>(&output)) {
     carry_out(pid, *save);
-  } else if (auto* read = std::get_if<core::ReadOptimizer>(&output)) {
-    deliver(pid, core::ps::carry_out(*read, *processes_[pid].thread.trainer));
-  } else if (auto* write = std::get_if<core::WriteOptimizer>(&output)) {
-    ComputeThread& thread = processes_[pid].thread;
-    if (thread.job) thread.then_write = *write;
-    if (!thread.job) core::ps::carry_out(*write, *thread.trainer);
   } else if (const auto* replicated = std::get_if<core::Replicated>(&output)) {
     hosts_.say(pid, *replicated);
   } else if (auto* stop = std::get_if<core::Stop>(&output)) {
@@ -371,34 +365,27 @@ void Cluster::carry_out(Pid pid, core::Compute& compute) {
   });
 }
 
-// A script that pushes gradients never answers once it has ended. With local steps it declines.
+// A script never answers once it has ended.
 bool Cluster::script_blocks(Pid pid) {
   const Process& process = processes_[pid];
   Script* const script = process.thread.script;
   const core::Compute& job = *process.thread.job;
-  if (script == nullptr || job.count == 0) return false;
+  if (script == nullptr) return false;
   if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
-  if (script->has_ended()) return scenario_.run.local_steps == 1;
+  if (script->has_ended()) return true;
   return !script->can_begin(job.begin,
                             std::get<std::unique_ptr<core::ps::Worker>>(process.role)->samples());
 }
 
 void Cluster::begin_compute(Pid pid) {
-  constexpr Duration kDeclining = std::chrono::milliseconds(1);
   ComputeThread& thread = processes_[pid].thread;
   Slot& slot = slot_of(node_of(pid).index);
   thread.is_blocked = false;
-  const bool is_batch = thread.job->gradients > 0;  // The push after local steps is no batch.
+  const bool is_batch = thread.job->gradients > 0;  // Under a code all its partitions may be empty.
   const Step step = slot.computed;
   if (is_batch) ++slot.computed;
   // A partition takes as long as a batch. A slow step is slow for all its partitions.
-  const core::ps::CoordinatorOptions& run = scenario_.run;
-  const double part = run.split_batches ? static_cast<double>(thread.job->count) /
-                                              static_cast<double>(run.batch_size)
-                                        : 1;
-  thread.batch_takes = is_batch ? slot.clock.next(world_.now(), part) : Duration{};
-  if (is_batch && thread.script != nullptr && thread.script->has_ended())
-    thread.batch_takes = kDeclining;
+  thread.batch_takes = is_batch ? slot.clock.next(world_.now()) : Duration{};
   const Duration took = thread.batch_takes * thread.job->gradients;
   std::erase_if(slot.faults, [&](const Fault* fault) {
     if (fault->step != step) return false;
@@ -444,8 +431,6 @@ void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
   core::GradientComputed computed =
       core::ps::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
   thread.job.reset();
-  if (const auto write = std::exchange(thread.then_write, std::nullopt))
-    core::ps::carry_out(*write, *thread.trainer);
   const std::string& problem = computed.error.empty() ? computed.problem : computed.error;
   if (!problem.empty() && !thread.is_cancelled) {
     source_failed(pid, cat("no gradient: ", problem));
@@ -566,11 +551,12 @@ void Cluster::fail(const std::string& what) {
 }
 
 void Cluster::log_input(Pid pid, const core::Input& input) {
-  static constexpr const char* kNames[] = {
-      "Started",          "Received",      "PeerUp",      "PeerDown",      "TimerFired",
-      "GradientComputed", "Measured",      "ProcessDied", "StopRequested", "MoreComputed",
-      "OptimizerRead",    "Saved",         "TakeOver",    "SaveNow",       "MachinesChanged",
-      "LeaseRenewed",     "BackupDropped", "MainChanged"};
+  static constexpr const char* kNames[] = {"Started",       "Received",        "PeerUp",
+                                           "PeerDown",      "TimerFired",      "GradientComputed",
+                                           "Measured",      "ProcessDied",     "StopRequested",
+                                           "MoreComputed",  "Saved",           "TakeOver",
+                                           "SaveNow",       "MachinesChanged", "LeaseRenewed",
+                                           "BackupDropped", "MainChanged"};
   static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
   if (const auto* received = std::get_if<core::Received>(&input)) {
     log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));

@@ -82,11 +82,6 @@ void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
   options.machines = start.machines;
   options.history = disk.history(spawn, start.rolls_back || coordinator_ == nullptr);
   if (start.has_trained) options.quorum = {};
-  options.tuning.policy_for = [this](std::uint64_t local_steps) {
-    scenario_.run.local_steps = local_steps;
-    expect_policy();
-    return make_policy();
-  };
   auto role =
       std::make_unique<core::Leased<core::ps::Coordinator>>(start.lease, options, make_policy());
   core::ps::Coordinator& inner = role->inner();
@@ -123,17 +118,15 @@ void Cluster::start_worker(Pid pid, bool caches_model) {
     process.cached =
         std::make_unique<core::ps::CachedModel>(info.tensors, info.dataset_size, info.inputs);
   process.role = std::make_unique<core::ps::Worker>(
-      core::ps::WorkerOptions{
-          .id = {process.node.index},
-          .coordinator = to_string(kCoordinator),
-          .process_id = pid + 1,
-          .trainer = info,
-          .caches_model = caches_model,
-          .codes = scenario_.run.codes,
-          .step_floor = scenario_.step_floor,
-          .whole_batch = scenario_.run.split_batches ? scenario_.run.batch_size : 0,
-          .retry = scenario_.retry,
-          .give_up = scenario_.give_up},
+      core::ps::WorkerOptions{.id = {process.node.index},
+                              .coordinator = to_string(kCoordinator),
+                              .process_id = pid + 1,
+                              .trainer = info,
+                              .caches_model = caches_model,
+                              .codes = scenario_.run.codes,
+                              .step_floor = scenario_.step_floor,
+                              .retry = scenario_.retry,
+                              .give_up = scenario_.give_up},
       pool_);
 }
 
@@ -143,13 +136,12 @@ void Cluster::start_worker(Pid pid, bool caches_model) {
 void Cluster::end_script(Pid pid) {
   processes_[pid].thread.script->end();
   log(pid, "its script has ended");
-  const auto soon = [&] { return world_.now() + Duration{rng_.between(0, kDeathNoticed.count())}; };
-  const core::StopRequested stop{.exit_code = ExitCode::Ok,
-                                 .why = "the script has ended",
-                                 .drains = scenario_.run.local_steps != 1,
-                                 .stays = processes_[pid].is_main};
-  if (stop.drains || !stop.stays) world_.plan(soon(), [this, pid, stop] { deliver(pid, stop); });
-  if (stop.stays) world_.plan(soon(), [this, pid] { hosts_.say(pid, core::agent::ScriptEnded{}); });
+  const Time soon = world_.now() + Duration{rng_.between(0, kDeathNoticed.count())};
+  if (processes_[pid].is_main) {
+    return world_.plan(soon, [this, pid] { hosts_.say(pid, core::agent::ScriptEnded{}); });
+  }
+  const core::StopRequested stop{ExitCode::Ok, "the script has ended"};
+  world_.plan(soon, [this, pid, stop] { deliver(pid, stop); });
 }
 
 void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool returns) {

@@ -27,7 +27,6 @@ class Drawer {
     draw_speeds();
     draw_network();
     draw_faults();
-    draw_local_steps();
     draw_checkpoints();
     draw_backups();
     draw_takeovers();
@@ -140,14 +139,6 @@ class Drawer {
     // as far as any other gradient.
     if (run.optimizer.name != "sgd") run.optimizer = {};
     run.momentum_scale = optim::MomentumScale::None;
-  }
-
-  void draw_local_steps() {
-    Rng rng = Rng(seed_).stream("local steps");
-    if (scenario_.run.code.empty() && rng.chance(1, 3))
-      scenario_.run.local_steps = 2 + rng.below(9);
-    if (scenario_.run.local_steps > 1 && rng.chance(1, 4)) scenario_.run.local_steps = 0;
-    scenario_.run.background = rng.chance(1, 2);
   }
 
   void draw_checkpoints() {
@@ -390,42 +381,24 @@ Scenario draw_whole_batches(std::uint64_t seed) { return Drawer(seed).draw(); }
 
 Scenario draw_scenario(std::uint64_t seed) {
   Scenario scenario = draw_whole_batches(seed);
-  Rng rng = Rng(seed).stream("split batches");
-  if (scenario.run.code.empty() && rng.chance(1, 6)) split_batches(scenario, rng);
   draw_bad_worker(scenario);
   return scenario;
-}
-
-void split_batches(Scenario& scenario, Rng& rng) {
-  core::ps::CoordinatorOptions& run = scenario.run;
-  scenario.policy = "bsp";
-  run.code.clear();
-  run.use_split_batches();
-  const std::uint64_t larger = 1 + rng.below(6);
-  run.batch_size *= larger;
-  run.samples *= larger;
-  for (Speed& speed : scenario.speeds) {
-    if (rng.chance(1, 2)) speed.fixed = Duration{rng.between(0, mean_of(speed.step).count())};
-    if (rng.chance(1, 2)) continue;
-    const Time from{rng.between(0, Duration(seconds(3)).count())};
-    speed.slow.push_back({static_cast<double>(2 + rng.below(30)), from, 3 * from});
-  }
 }
 
 std::string describe(const Scenario& scenario) {
   const core::ps::CoordinatorOptions& run = scenario.run;
   const std::string script =
-      !scenario.script ? ""
-                       : cat("scripts that read ", scenario.script->reads_ahead,
-                             " ahead and end at ", scenario.script->end(scenario.dataset_size),
-                             ", local steps ", run.local_steps, ", ");
-  return cat(script, run.split_batches ? "split batches, " : "", scenario.policy,
-             run.code.empty() ? "" : cat(" under ", run.code), ", ", run.workers, " workers, ",
-             run.servers, " servers, ", run.samples, " samples by ", run.batch_size, ", loss ",
-             scenario.network.loss.of, " %, duplication ", scenario.network.duplication.of,
-             " %, reordering ", scenario.network.reordering.of, " %, ", scenario.cuts.size(),
-             " cuts, ", scenario.faults.size(), " faults", describe_hosts(scenario),
-             scenario.bad_worker ? ", a bad worker" : "", scenario.may_fail ? ", may fail" : "");
+      !scenario.script
+          ? ""
+          : cat("scripts that read ", scenario.script->reads_ahead, " ahead and end at ",
+                scenario.script->end(scenario.dataset_size), ", ");
+  return cat(script, scenario.policy, run.code.empty() ? "" : cat(" under ", run.code), ", ",
+             run.workers, " workers, ", run.servers, " servers, ", run.samples, " samples by ",
+             run.batch_size, ", loss ", scenario.network.loss.of, " %, duplication ",
+             scenario.network.duplication.of, " %, reordering ", scenario.network.reordering.of,
+             " %, ", scenario.cuts.size(), " cuts, ", scenario.faults.size(), " faults",
+             describe_hosts(scenario), scenario.bad_worker ? ", a bad worker" : "",
+             scenario.may_fail ? ", may fail" : "");
 }
 
 }  // namespace paceline::sim

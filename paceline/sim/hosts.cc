@@ -130,7 +130,6 @@ void Hosts::stepped(Pid coordinator, const core::RunStats& stats) {
                                                 stats.checkpoints.written,
                                                 stats.workers.size(),
                                                 stats.alerts.size(),
-                                                stats.local_steps == 1,
                                                 static_cast<std::uint64_t>(trained)};
   if (std::exchange(child_of_.at(coordinator).milestones, reached) == reached) return;
   say(coordinator, agent::Stats{std::make_shared<const core::RunStats>(stats)});

@@ -268,7 +268,7 @@ class Run final : Children, Script::Listener {
     carry_out(pid, worker.step(world_.now(), input));
     if (!process.is_alive) return;
     const std::optional<Time> wakes = process.script->advance(world_.now());
-    const core::TimerFired poke{core::TimerId::Policy};
+    const core::TimerFired poke{core::TimerId::Wake};
     if (worker.has_outputs()) carry_out(pid, worker.step(world_.now(), poke));
     if (!wakes || std::exchange(process.wakes, wakes) == wakes) return;
     when_awake(pid, *wakes, [this, pid, poke] { perform(pid, poke); });

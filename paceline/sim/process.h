@@ -26,8 +26,7 @@ struct ComputeThread {
   std::unique_ptr<core::ps::Trainer> trainer;
   Script* script = nullptr;  // It points to the trainer if that is a script.
   std::optional<core::Compute> job;
-  std::optional<core::WriteOptimizer> then_write;  // It waits for the job, as on a real thread.
-  const Fault* hang = nullptr;                     // The thread has been stuck since `hung_since`.
+  const Fault* hang = nullptr;  // The thread has been stuck since `hung_since`.
   Time hung_since{};
 };
 

@@ -45,92 +45,35 @@ TEST(Resume, UnderBspARunEndsWithTheSameBitsWhereverItIsTakenUp) {
 
 TEST(Resume, EverySampleIsTrainedOnceWhateverThePolicyAndTheNumberOfWorkers) {
   for (const char* const policy : kPolicies) {
-    for (const std::uint64_t local_steps : {1U, 3U}) {
-      Scenario scenario = plain(policy);
-      scenario.run.local_steps = local_steps;
-      scenario.run.background = true;
-      for (const core::Save& save : checkpoints_of(scenario)) {
-        if (save.when != core::Save::When::Running) continue;
-        scenario.run.workers = 1 + static_cast<std::uint32_t>(save.checkpoint.version % 5);
-        const SimResult rest = go_on(scenario, save);
-        EXPECT_EQ(rest.exit_code, 0) << policy << ": " << rest.why << rest.endless;
-        EXPECT_EQ(rest.stats.samples.applied, 240U) << policy;
-      }
+    Scenario scenario = plain(policy);
+    for (const core::Save& save : checkpoints_of(scenario)) {
+      if (save.when != core::Save::When::Running) continue;
+      scenario.run.workers = 1 + static_cast<std::uint32_t>(save.checkpoint.version % 5);
+      const SimResult rest = go_on(scenario, save);
+      EXPECT_EQ(rest.exit_code, 0) << policy << ": " << rest.why << rest.endless;
+      EXPECT_EQ(rest.stats.samples.applied, 240U) << policy;
     }
   }
 }
 
 TEST(Resume, ThePolicyGoesOnWhereItWas) {
-  for (const std::uint64_t local_steps : {1U, 3U}) {
-    Scenario scenario = plain("elastic_bsp:2");
-    scenario.run.local_steps = local_steps;
-    const core::Checkpoint then = checkpoints_of(scenario).at(3).checkpoint;
-    ASSERT_GT(then.policy_state.superstep, 1U);
-    ASSERT_GT(local_steps > 1 ? static_cast<double>(then.policy_state.transfer_nanoseconds)
-                              : then.policy_state.staleness,
-              0);
-    // Stopped before its first push, the run saves what it began with.
-    scenario.speeds = {{.step = seconds(60)}};
-    scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
-    scenario.run.history.resume = std::make_shared<const core::Checkpoint>(then);
-    const auto saved_by = [&](const std::string& policy) {
-      scenario.policy = policy;
-      protocol::PolicyState state;
-      run(scenario, {.check = false, .saved = [&](const core::Save& save) {
-                       state = save.checkpoint.policy_state;
-                     }});
-      return state;
-    };
-    protocol::PolicyState now = saved_by("elastic_bsp:2");
-    EXPECT_LE(now.superstep - then.policy_state.superstep, 1U) << "the last merge ends a round";
-    now.superstep = then.policy_state.superstep;
-    EXPECT_EQ(now, then.policy_state);
-    EXPECT_EQ(saved_by("ssp:2"), protocol::PolicyState{}) << "another policy begins anew";
-  }
-}
-
-// In rounds of 20 steps, a model without the last round would lack up to 80 of them.
-TEST(LastMerge, AStoppedRunSavesTheLocalStepsThatWereMade) {
-  for (const char* const policy : kPolicies) {
-    for (const bool background : {false, true}) {
-      for (int at = 500; at < 4000; at += 97) {
-        Scenario scenario = plain(policy);
-        scenario.speeds.assign(4, {.step = milliseconds(60)});
-        scenario.run.samples = 24000;
-        scenario.run.local_steps = 20;
-        scenario.run.background = background;
-        scenario.faults = {
-            {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = milliseconds(at)}};
-        const SimResult result = run(scenario);
-        SCOPED_TRACE(::testing::Message() << policy << " " << background << " " << at);
-        ASSERT_THAT(result.failure, ::testing::HasSubstr("the run ends with 130"))
-            << "and breaks no promise";
-        const auto steps = (milliseconds(at) - result.stats.started) / milliseconds(60);
-        for (std::uint32_t w = 0; w < 4; ++w) {
-          ASSERT_NEAR(static_cast<double>(steps_of(result, w)), static_cast<double>(steps), 3);
-        }
-        ASSERT_EQ(result.stats.samples.applied, 4 * (steps_of(result, 0) + steps_of(result, 1) +
-                                                     steps_of(result, 2) + steps_of(result, 3)));
-      }
-    }
-  }
-}
-
-TEST(LastMerge, GoesOnWithoutAWorkerThatIsFrozenOrDead) {
-  for (const char* const policy : kPolicies) {
-    for (const auto kind : {Fault::Kind::Pause, Fault::Kind::Kill}) {
-      Scenario scenario = plain(policy);
-      scenario.run.samples = 24000;
-      scenario.run.local_steps = 50;
-      scenario.faults = {
-          {.kind = kind, .node = worker_node({1}), .at = milliseconds(900), .length = seconds(100)},
-          {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
-      const SimResult result = run(scenario);
-      EXPECT_EQ(result.exit_code, 130) << policy << result.failure;
-      EXPECT_GT(result.stats.samples.applied, 100U) << policy;
-      EXPECT_LT(result.stats.last_applied, seconds(7)) << policy;
-    }
-  }
+  Scenario scenario = plain("elastic_bsp:2");
+  const core::Checkpoint then = checkpoints_of(scenario).at(3).checkpoint;
+  ASSERT_GT(then.policy_state.superstep, 1U);
+  ASSERT_GT(then.policy_state.staleness, 0);
+  // Stopped before its first push, the run saves what it began with.
+  scenario.speeds = {{.step = seconds(60)}};
+  scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};
+  scenario.run.history.resume = std::make_shared<const core::Checkpoint>(then);
+  const auto saved_by = [&](const std::string& policy) {
+    scenario.policy = policy;
+    protocol::PolicyState state;
+    run(scenario, {.check = false,
+                   .saved = [&](const core::Save& save) { state = save.checkpoint.policy_state; }});
+    return state;
+  };
+  EXPECT_EQ(saved_by("elastic_bsp:2"), then.policy_state);
+  EXPECT_EQ(saved_by("ssp:2"), protocol::PolicyState{}) << "another policy begins anew";
 }
 
 // Another coordinator takes over from the servers.
@@ -172,38 +115,21 @@ class CountingQuadratic final : public core::GradientSource {
 
 TEST(Takeover, EverySampleIsComputedAndAppliedOnceWhateverThePolicyAndTheMoment) {
   for (const char* const policy : kPolicies) {
-    for (const std::uint64_t local_steps : {1U, 3U}) {
-      for (int at = 100; at < 3000; at += 37) {
-        Scenario scenario = plain(policy);
-        scenario.run.local_steps = local_steps;
-        scenario.run.background = true;
-        scenario.run.evaluation.enabled = true;
-        scenario.faults = {{.kind = Fault::Kind::Kill,
-                            .node = kCoordinator,
-                            .at = milliseconds(at),
-                            .restart_after = milliseconds(50)}};
-        CountingQuadratic source(scenario);
-        const SimResult result = run(scenario, {.source = &source});
-        SCOPED_TRACE(::testing::Message() << policy << " " << local_steps << " " << at);
-        EXPECT_EQ(result.failure, "");
-        EXPECT_EQ(result.stats.samples.applied, 240U);
-        EXPECT_EQ(source.samples, 240U) << "workers go on with the steps that they have";
-      }
+    for (int at = 100; at < 3000; at += 37) {
+      Scenario scenario = plain(policy);
+      scenario.run.evaluation.enabled = true;
+      scenario.faults = {{.kind = Fault::Kind::Kill,
+                          .node = kCoordinator,
+                          .at = milliseconds(at),
+                          .restart_after = milliseconds(50)}};
+      CountingQuadratic source(scenario);
+      const SimResult result = run(scenario, {.source = &source});
+      SCOPED_TRACE(::testing::Message() << policy << " " << at);
+      EXPECT_EQ(result.failure, "");
+      EXPECT_EQ(result.stats.samples.applied, 240U);
+      EXPECT_EQ(source.samples, 240U) << "workers go on with the steps that they have";
     }
   }
-}
-
-TEST(Takeover, AStopThatComesMeanwhileSavesTheLocalStepsThatWereMade) {
-  Scenario scenario = plain("elastic_bsp:6");
-  scenario.run.samples = 24000;
-  scenario.run.local_steps = 50;
-  scenario.faults = {{.node = kCoordinator, .at = seconds(1), .restart_after = milliseconds(50)},
-                     {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = milliseconds(1056)}};
-  CountingQuadratic source(scenario);
-  const SimResult result = run(scenario, {.source = &source});
-  EXPECT_EQ(result.exit_code, 130) << result.why;
-  EXPECT_GT(source.samples, 0U);
-  EXPECT_EQ(result.stats.samples.applied, source.samples);
 }
 
 TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
@@ -222,43 +148,24 @@ TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
   EXPECT_GT(torn, 0U);
 }
 
-// Two of three die with the coordinator, and are away for long.
-TEST(Takeover, WaitsOnlyBrieflyForWorkersThatAreStartedAgain) {
-  Scenario scenario = plain("asp");
-  scenario.run.local_steps = 3;
-  const SimResult whole = run_well(scenario);
-  const auto dies = [&](NodeId node, Duration away) {
-    scenario.faults.push_back({.node = node, .at = milliseconds(500), .restart_after = away});
-  };
-  dies(kCoordinator, milliseconds(100));
-  for (const std::uint32_t worker : {0U, 1U}) dies(worker_node({worker}), seconds(60));
-  const SimResult result = run(scenario);
-  EXPECT_EQ(result.failure, "");
-  EXPECT_LT(result.stats.last_applied, 3 * whole.stats.last_applied + seconds(5));
-}
-
 // A server with a backup dies, thirty times in a row, and every promise is kept.
 TEST(Backups, TakeTheirServersPlaceWhateverThePolicy) {
   for (const char* const policy : kPolicies) {
-    for (const std::uint64_t local_steps : {1U, 3U}) {
-      Scenario scenario = plain(policy);
-      scenario.run.samples = 1800;
-      scenario.run.local_steps = local_steps;
-      scenario.run.background = true;
-      scenario.run.evaluation.enabled = true;
-      scenario.run.evaluation.every_samples = 100;
-      const SimResult whole = run_well(scenario);
-      scenario.backups = 1;
-      for (std::uint32_t death = 0; death < 30; ++death) {
-        scenario.faults.push_back({.kind = Fault::Kind::Kill,
-                                   .node = server_node(death % 2),
-                                   .at = milliseconds(350 + 171 * death)});
-      }
-      const SimResult result = run_well(scenario);
-      EXPECT_EQ(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
-      if (scenario.policy == "bsp") {
-        EXPECT_EQ(result.parameters, whole.parameters);
-      }
+    Scenario scenario = plain(policy);
+    scenario.run.samples = 1800;
+    scenario.run.evaluation.enabled = true;
+    scenario.run.evaluation.every_samples = 100;
+    const SimResult whole = run_well(scenario);
+    scenario.backups = 1;
+    for (std::uint32_t death = 0; death < 30; ++death) {
+      scenario.faults.push_back({.kind = Fault::Kind::Kill,
+                                 .node = server_node(death % 2),
+                                 .at = milliseconds(350 + 171 * death)});
+    }
+    const SimResult result = run_well(scenario);
+    EXPECT_EQ(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
+    if (scenario.policy == "bsp") {
+      EXPECT_EQ(result.parameters, whole.parameters);
     }
   }
 }
@@ -267,27 +174,23 @@ TEST(Backups, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
   const NodeId all[] = {kCoordinator, server_node(0), worker_node({1}), backup_node(1),
                         server_node(1)};
   for (const char* const policy : kPolicies) {
-    for (const std::uint64_t local_steps : {1U, 3U}) {
-      Scenario scenario = plain(policy);
-      scenario.run.optimizer.momentum = 0.9;
-      scenario.run.samples = 4800;
-      scenario.run.local_steps = local_steps;
-      const SimResult whole = run_well(scenario);
-      scenario.backups = 1;
-      for (int death = 0; death < 30; ++death) {
-        Fault fault{.kind = Fault::Kind::Kill,
-                    .node = all[death % 5],
-                    .at = milliseconds(417 + 407 * death)};
-        if (fault.node.role != Role::Server) fault.restart_after = milliseconds(100);
-        scenario.faults.push_back(fault);
-      }
-      const SimResult result = run(scenario);
-      EXPECT_EQ(result.failure, "") << policy << ", " << local_steps;
-      EXPECT_EQ(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
-      EXPECT_EQ(result.stats.samples.applied, 4800U) << policy << ", " << local_steps;
-      if (scenario.policy == "bsp" && local_steps == 1) {
-        EXPECT_EQ(result.parameters, whole.parameters);
-      }
+    Scenario scenario = plain(policy);
+    scenario.run.optimizer.momentum = 0.9;
+    scenario.run.samples = 4800;
+    const SimResult whole = run_well(scenario);
+    scenario.backups = 1;
+    for (int death = 0; death < 30; ++death) {
+      Fault fault{
+          .kind = Fault::Kind::Kill, .node = all[death % 5], .at = milliseconds(417 + 407 * death)};
+      if (fault.node.role != Role::Server) fault.restart_after = milliseconds(100);
+      scenario.faults.push_back(fault);
+    }
+    const SimResult result = run(scenario);
+    EXPECT_EQ(result.failure, "") << policy;
+    EXPECT_EQ(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
+    EXPECT_EQ(result.stats.samples.applied, 4800U) << policy;
+    if (scenario.policy == "bsp") {
+      EXPECT_EQ(result.parameters, whole.parameters);
     }
   }
 }

@@ -222,7 +222,7 @@ struct Scenario {
 // Draws the sizes, policy, speeds, network, faults and timeouts from a seed. It also draws which
 // kinds of faults are on (swarm testing).
 Scenario draw_scenario(std::uint64_t seed);
-Scenario draw_whole_batches(std::uint64_t seed);  // The same, but batches are never split.
+Scenario draw_whole_batches(std::uint64_t seed);  // The same, but no worker sends garbage.
 // Draws all that a scenario file (tests/scenarios) leaves open. `file` is the file's content.
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file);
 
@@ -234,9 +234,6 @@ void add_hosts(Scenario& scenario, Duration length);
 // Cuts all links between the hosts in `side` and the others.
 void partition(Scenario& scenario, const std::vector<Site>& side, Time begin, Time end);
 std::string describe_hosts(const Scenario& scenario);
-
-// Turns a drawn scenario into one with split batches and speeds that change.
-void split_batches(Scenario& scenario, Rng& rng);
 
 std::string describe(const Scenario& scenario);
 

@@ -91,7 +91,7 @@ void add_faults(const Json& of, Rng& rng, Scenario& scenario) {
   }
 }
 
-// One script in five ends early. One run in three with local steps leaves their number to "auto".
+// One script in five ends early.
 void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
   Rng rng = Rng(seed).stream("script");
   ScriptOptions script{.reads_ahead = rng.below(1 + of.value("reads_ahead", std::uint64_t{0})),
@@ -105,7 +105,6 @@ void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
     const std::uint64_t batches = rng.below(1 + all / scenario.run.workers);
     script.breaks_after.push_back(rng.chance(1, 5) ? std::optional(batches) : std::nullopt);
   }
-  if (scenario.run.local_steps > 1 && rng.chance(1, 3)) scenario.run.local_steps = 0;
   scenario.run.timeouts.hang = std::chrono::seconds(2);
   run_as_script(scenario, std::move(script));
 }
@@ -124,9 +123,8 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     const Json& all = *parsed;
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
     while (scenario.run.workers < least) scenario = draw_whole_batches(rng.next());
-    if (auto ok = known(
-            all, {"about", "least_workers", "policies", "local_steps", "samples", "backups",
-                  "is_calm", "may_fail", "torn_percent", "script", "split_batches", "faults"});
+    if (auto ok = known(all, {"about", "least_workers", "policies", "samples", "backups", "is_calm",
+                              "may_fail", "torn_percent", "script", "faults"});
         !ok) {
       return fail(ok.error());
     }
@@ -139,10 +137,7 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
       const std::vector<std::string> policies = all["policies"];
       scenario.policy = policies.at(rng.below(policies.size()));
       scenario.run.code.clear();
-      scenario.run.local_steps = 1;
     }
-    if (all.value("split_batches", false)) split_batches(scenario, rng);
-    scenario.run.local_steps = all.value("local_steps", scenario.run.local_steps);
     scenario.run.samples = all.value("samples", scenario.run.samples);
     scenario.backups = all.value("backups", scenario.backups);
     const bool is_low_rank = scenario.run.code.starts_with("lowrank");  // Sketches exclude backups.

@@ -14,14 +14,11 @@ void run_as_script(Scenario& scenario, ScriptOptions script) {
   script.optimizer = std::exchange(run.optimizer, {});
   scenario.script = std::move(script);
   run.stream_unit = core::ps::StreamUnit::Batches;
-  run.tuning.first_guess = 8;
-  run.outer.min_workers = 2;
   run.samples = 0;
   run.batch_size = 1;
   run.batch_sizes.clear();
   run.lr = 1;
   run.schedule = {};
-  run.outer.optimizer.momentum = 0.5;
   run.code.clear();
   run.evaluation.enabled = run.evaluation.stop_at_target = false;
   run.evaluation.every_samples = 0;
@@ -29,21 +26,12 @@ void run_as_script(Scenario& scenario, ScriptOptions script) {
 }
 
 Script::Script(const Scenario& scenario, std::uint32_t rank, core::GradientSource& source)
-    : options_(*scenario.script),
-      trainer_(source, scenario.dataset_size),
-      info_(trainer_.info()),
-      model_(source.parameter_count()) {
+    : options_(*scenario.script), trainer_(source, scenario.dataset_size), info_(trainer_.info()) {
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
-  const protocol::OptimizerConfig optimizer = core::ps::to_protocol(options_.optimizer);
   info_.reads_ahead = options_.reads_ahead;
-  if (scenario.run.local_steps == 1) info_.optimizer_configs = {optimizer};
+  info_.optimizer_configs = {core::ps::to_protocol(options_.optimizer)};
   info_.start = R"({"epoch": 0, "step": 0, "schedules": [], "batch_size": null})";
   info_.max_steps = options_.max_steps;
-  info_.keeps_optimizer = true;
-  const std::span<float> whole(model_);
-  const Status made = trainer_.reset_optimizer({optimizer, {{.count = model_.size()}}});
-  PACELINE_CHECK(made.has_value(), "a scenario names a known optimizer");
-  trainer_.load_model({&whole, 1});
 }
 
 // The loader stops at the end of the epoch. It waits for more batches as long as some are free.
@@ -73,31 +61,10 @@ Result<core::ps::BatchResult> Script::compute_gradient(const core::ps::BatchRequ
                                                        core::ps::ConstShards parameters,
                                                        core::ps::Shards gradient) {
   PACELINE_CHECK(batch.count == 1, "a script trains one batch at a time");
-  if (has_ended_) return core::ps::BatchResult{.is_declined = true};
   ++trained_;
   auto result = trainer_.compute_gradient(batch, parameters, gradient);
   if (result) result->rates = {options_.lr};
   return result;
-}
-
-void Script::load_model(core::ps::Shards model) {
-  auto to = model_.begin();
-  for (const std::span<float> shard : model) to = std::ranges::copy(shard, to).out;
-}
-
-Result<core::ps::BatchResult> Script::local_step(const core::ps::BatchRequest& batch, float) {
-  PACELINE_CHECK(batch.count == 1, "a script trains one batch at a time");
-  if (has_ended_) return core::ps::BatchResult{.is_declined = true};
-  ++trained_;
-  return trainer_.local_step(batch, options_.lr);
-}
-
-void Script::read_model(core::ps::Shards model) {
-  std::span<const float> rest = model_;
-  for (const std::span<float> shard : model) {
-    std::ranges::copy(rest.first(shard.size()), shard.begin());
-    rest = rest.subspan(shard.size());
-  }
 }
 
 }  // namespace paceline::sim

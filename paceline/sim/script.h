@@ -12,9 +12,9 @@ namespace paceline::sim {
 
 // This Trainer behaves as a PyTorch script behind trainers/embedded does:
 //   (1) a position of the run's stream is a whole batch;
-//   (2) it has its own copy of the model, its own optimizer and its own learning rate;
+//   (2) it has its own learning rate, and the servers apply its optimizer;
 //   (3) it begins a batch only when its loader has read ahead, or has nothing more to wait for;
-//   (4) it ends by itself, and declines every batch from then on.
+//   (4) it ends by itself, and computes nothing from then on.
 // A real script blocks inside the Trainer's calls. Virtual time cannot block, so the cluster asks
 // can_begin() and ends_before() first.
 class Script final : public core::ps::Trainer {
@@ -33,19 +33,12 @@ class Script final : public core::ps::Trainer {
   Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
                                                  core::ps::ConstShards parameters,
                                                  core::ps::Shards gradient) override;
-  Status reset_optimizer(const core::ps::LocalOptimizer&) override { return {}; }
-  void load_model(core::ps::Shards model) override;
-  Result<core::ps::BatchResult> local_step(const core::ps::BatchRequest& batch, float lr) override;
-  void read_model(core::ps::Shards model) override;
-  Payload read_optimizer() override { return trainer_.read_optimizer(); }
-  void write_optimizer(const Payload& state) override { trainer_.write_optimizer(state); }
 
  private:
   const ScriptOptions& options_;
   std::optional<std::uint64_t> breaks_after_;
   core::ps::ModelTrainer trainer_;
   core::ps::TrainerInfo info_;
-  std::vector<float> model_;
   std::uint64_t trained_ = 0;  // batches
   bool has_ended_ = false;
 };

@@ -35,7 +35,7 @@ class StepWatch {
       decisions_ = decide->number;
       for (const protocol::Update& update : decide->updates) observer_.updated(update.pushes, at);
     } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
-      const PushId push{{send.to.index}, lease->incarnation, lease->round.step};
+      const PushId push{{send.to.index}, lease->incarnation, lease->step};
       if (std::exchange(released_[send.to.index], push) != push) observer_.released(push, at);
     }
   }

@@ -7,10 +7,8 @@
 
 namespace paceline::sim {
 
-SyncChecker::SyncChecker(const std::string& spec, std::shared_ptr<const CheckedCode> code,
-                         std::uint64_t local_steps)
+SyncChecker::SyncChecker(const std::string& spec, std::shared_ptr<const CheckedCode> code)
     : name_(spec.substr(0, spec.find(':'))), code_(std::move(code)) {
-  if (name_ == "elastic_bsp" && local_steps > 1) name_ = "elastic_rounds";
   if (name_ == "k_sync" || name_ == "backup") {
     high_ = parse_uint(spec.substr(spec.find(':') + 1)).value_or(0);
   }
@@ -31,8 +29,6 @@ std::string SyncChecker::check(const core::ps::DecisionLine& line) {
     wrong = check_quorum(line);
   } else if (wrong.empty() && name_ == "bsp") {
     wrong = check_bsp(line);
-  } else if (wrong.empty() && name_ == "elastic_rounds") {
-    wrong = check_rounds(line);
   } else if (wrong.empty() && name_ == "elastic_bsp") {
     wrong = check_elastic(line);
   } else if (wrong.empty()) {
@@ -47,7 +43,6 @@ std::string SyncChecker::check(const core::ps::DecisionLine& line) {
     }
     if (worker->second.released) return cat("promise 1: worker ", id, " is released twice");
     worker->second.released = true;
-    worker->second.flushed = false;
     worker->second.superstep = superstep_;
   }
   return {};
@@ -263,47 +258,6 @@ std::string SyncChecker::check_elastic(const core::ps::DecisionLine& line) {
   const std::string wrong = check_barrier(decision);
   if (workers_.empty()) planned_ = false;
   return wrong;
-}
-
-// Checks local steps under elastic_bsp. A push waits for the other pushes and is applied with them.
-// A push that arrives after the round for which its worker was flushed is applied alone.
-std::string SyncChecker::check_rounds(const core::ps::DecisionLine& line) {
-  const sync::Decision& decision = line.decision;
-  for (const WorkerId id : decision.flush) {
-    const auto worker = workers_.find(id);
-    if (worker == workers_.end() || !worker->second.released)
-      return "somebody is flushed who is not at work";
-    if (std::exchange(worker->second.flushed, true)) return cat("worker ", id, " is flushed twice");
-  }
-  if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what)) {
-    const Worker& worker = workers_.at(pushed->push.worker);
-    if (worker.flushed) {
-      const bool is_alone =
-          decision.apply.size() == 1 && decision.apply.front().pushes == std::vector{pushed->push};
-      const bool goes_on = decision.release == std::vector{pushed->push.worker};
-      if (is_alone && goes_on) return {};
-    }
-    buffer_.insert(pushed->push);
-  }
-  std::vector<WorkerId> waiting;
-  for (const auto& [id, worker] : workers_) {
-    if (!worker.released) waiting.push_back(id);
-  }
-  if (decision.apply.empty()) {
-    const bool joins = std::holds_alternative<sync::Joined>(line.event.what);
-    if (!joins && !workers_.empty() && waiting.size() == workers_.size() &&
-        decision.release.empty()) {
-      return "everybody waits";
-    }
-    return {};
-  }
-  if (decision.apply.front().pushes != std::vector<PushId>(buffer_.begin(), buffer_.end())) {
-    return "an update of other pushes than those that wait";
-  }
-  if (decision.release != waiting) return "not all who waited go on";
-  buffer_.clear();
-  ++superstep_;
-  return {};
 }
 
 std::string SyncChecker::take_plan(const std::vector<std::uint32_t>& plan) {

@@ -40,8 +40,7 @@ UpdateChecker::UpdateChecker(const Scenario& scenario, core::GradientSource& sou
   cut_shards();
   source.initial_parameters(parameters_);
   velocity_.resize(parameters_.size());
-  const bool takes_gradients = scenario.script ? scenario.run.local_steps == 1 : !has_local_steps();
-  if (optimizer().name != "sgd" && takes_gradients) {
+  if (optimizer().name != "sgd") {
     adam_ = std::move(*optim::make_optimizer(optimizer(), parameters_.size()));
   }
   versions_[0] = parameters_;
@@ -75,26 +74,23 @@ void UpdateChecker::put(std::uint64_t begin, std::uint64_t count, SampleState st
 
 std::uint64_t UpdateChecker::batches_of(std::uint32_t workers) const {
   const std::vector<std::uint64_t>& sizes = scenario_.run.batch_sizes;
-  if (scenario_.run.split_batches) return scenario_.run.batch_size;
   if (sizes.empty()) return workers * scenario_.run.batch_size;
   return std::accumulate(sizes.begin(), sizes.begin() + workers, std::uint64_t{0});
 }
 
 std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease) {
-  const PushId push{worker, lease.incarnation, lease.round.step};
+  const PushId push{worker, lease.incarnation, lease.step};
   const auto [step, is_new] = steps_.try_emplace(push);
   if (is_new) {
-    if (lease.samples.ranges.empty() && !has_local_steps()) {
+    if (lease.samples.ranges.empty()) {
       return cat("promise 6: ", to_string(push), " has no samples");
     }
     step->second = {.version = version_,
                     .gradient = std::vector<Payload>(scenario_.run.servers),
                     .arrived = std::vector<bool>(scenario_.run.servers)};
   }
-  step->second.batch = lease.round.batch;
   if (code_) return take_superstep(push, lease, step->second);
-  const bool has_fixed_batches = scenario_.policy == "bsp" && is_calm_ && !has_local_steps() &&
-                                 !scenario_.script && !scenario_.run.split_batches;
+  const bool has_fixed_batches = scenario_.policy == "bsp" && is_calm_ && !scenario_.script;
   if (is_new && has_fixed_batches &&
       lease.samples.ranges.front().begin !=
           version_ * batches_of(scenario_.run.workers) + batches_of(worker.value)) {
@@ -103,7 +99,7 @@ std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease)
   return take(push, lease.samples);
 }
 
-// A lease names all samples that the worker has not used.
+// A lease names all samples that the worker has not pushed.
 std::string UpdateChecker::take(const PushId& push, const protocol::SampleStream& samples) {
   auto& [positions, pushed] = streams_[{push.worker, push.incarnation}];
   std::uint64_t at = samples.first;
@@ -145,8 +141,7 @@ void UpdateChecker::give_back(const PushId& push, const Step& step) {
   stream.pushed = stream.positions.size();
 }
 
-// Under a code, all workers get the same superstep. A repeated lease may name no superstep if the
-// worker has already used it.
+// Under a code, all workers get the same superstep.
 std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Lease& lease,
                                           Step& step) {
   const std::uint64_t batch = scenario_.run.batch_size;
@@ -158,8 +153,8 @@ std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Le
     if (is_recoded_ && had_takeover_ && !ranges.empty())
       step.superstep.count = std::min(step.superstep.count, ranges.front().count);
   }
-  const bool is_same = ranges.empty() || ranges == std::vector{step.superstep};
-  if (is_same && lease.round.batch == batch && lease.round.partitions == partitions) return {};
+  const bool is_same = ranges == std::vector{step.superstep};
+  if (is_same && lease.batch == batch && lease.partitions == partitions) return {};
   return cat("promise 6: ", to_string(push), " has another superstep than the others");
 }
 
@@ -173,7 +168,7 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
        it != steps_.end() && it->first.worker == worker; ++it) {
     if (it->first.step != compute.step) continue;
     if (code_ && it->second.superstep != protocol::Range{compute.begin, compute.count}) continue;
-    if (!code_ && compute.count > 0) {
+    if (!code_) {
       const auto& all = streams_[{worker, it->first.incarnation}].positions;
       std::vector<std::uint64_t> batch(compute.count);
       std::iota(batch.begin(), batch.end(), compute.begin);
@@ -353,8 +348,7 @@ std::string UpdateChecker::rolled_back(const core::Checkpoint* model,
   return {};
 }
 
-// The worker keeps the steps that the servers have neither decided nor moved past, and their
-// samples.
+// The worker keeps its step and its samples, unless the servers have decided that step.
 std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& in_flight) {
   const Incarnation incarnation = in_flight.incarnation;
   PushId open{worker, incarnation, 0};
@@ -367,33 +361,28 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
     }
   }
   if (steps_.contains(open) && steps_.at(open).applied_in > 0) ++open.step;
-  const auto first = std::ranges::find_if(
-      in_flight.rounds, [&](const auto& begun) { return begun.round.step == open.step; });
-  if (open.incarnation != incarnation || first == in_flight.rounds.end()) {
+  if (open.incarnation != incarnation || open.step != in_flight.step) {
     return cat("promise 2: worker ", worker, " goes on with a step that is over");
   }
-  steps_.erase(steps_.upper_bound({worker, incarnation, in_flight.rounds.back().round.step}),
-               steps_.lower_bound({worker, incarnation + 1, 0}));
-  for (PushId push = open; push.step <= in_flight.rounds.back().round.step; ++push.step) {
-    steps_.at(push).is_dropped = steps_.at(push).is_told = false;
-    dropped_.erase(push);
-  }
+  steps_.erase(steps_.upper_bound(open), steps_.lower_bound({worker, incarnation + 1, 0}));
   Step& step = steps_.at(open);
+  step.is_dropped = step.is_told = false;
+  dropped_.erase(open);
   if (code_) return {};
   Stream& stream = streams_.at({worker, incarnation});
   const std::uint64_t end = core::ps::end_of(in_flight.samples);
   if (end > stream.positions.size())
     return cat("promise 6: worker ", worker, " has samples of nobody");
   stream.positions.resize(end);
-  for (std::uint64_t i = first->first; i < end; ++i) {
+  for (std::uint64_t i = in_flight.samples.first; i < end; ++i) {
     if (std::exchange(sample_states_[stream.positions[i]], SampleState::Leased) ==
         SampleState::Free)
       continue;
     return cat("promise 6: worker ", worker, " goes on with sample ", stream.positions[i],
                ", which is not free");
   }
-  step.first = step.is_pushed ? std::optional(first->first) : std::nullopt;
-  stream.pushed = first->first + step.taken;
+  step.first = step.is_pushed ? std::optional(in_flight.samples.first) : std::nullopt;
+  stream.pushed = in_flight.samples.first + step.taken;
   return {};
 }
 
@@ -427,7 +416,6 @@ void UpdateChecker::go_back_to(const Moment& then) {
 
 std::string UpdateChecker::apply(const protocol::Update& update) {
   std::uint64_t samples = 0;
-  std::uint64_t weight = 0;
   std::uint64_t largest = 0;
   std::uint64_t last = 0;
   for (const PushId& push : update.pushes) {
@@ -444,27 +432,23 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     if (begin < last) return "promise 4: an update not in the order of batches";
     last = begin;
     samples += step.samples;
-    step.weight = has_local_steps() && step.samples > 0 ? step.batch : step.samples;
-    weight += step.weight;
-    largest = std::max(largest, step.weight);
+    largest = std::max(largest, step.samples);
     // Other workers get the samples that failed.
     put(push, *step.first, *step.first + step.taken, SampleState::Free);
     put(push, *step.first, *step.first + step.samples, SampleState::Applied);
   }
   if (code_) {
     const protocol::Range& superstep = steps_.at(update.pushes.front()).superstep;
-    samples = weight = superstep.count;
+    samples = superstep.count;
     largest = std::min(scenario_.run.batch_size, superstep.count);
     put(superstep.begin, superstep.count, SampleState::Applied);
   }
-  if (update.weight != weight || update.largest != largest) {
-    return cat("promise 6: an update that weighs ", weight, " says that it weighs ", update.weight);
+  if (update.weight != samples || update.largest != largest) {
+    return cat("promise 6: an update that weighs ", samples, " says that it weighs ",
+               update.weight);
   }
   if (std::string wrong = check_rate(update); !wrong.empty()) return wrong;
   samples_ += samples;
-  if (scenario_.run.split_batches) {
-    if (std::string wrong = check_split(samples); !wrong.empty()) return wrong;
-  }
   std::vector<float> mean;
   if (code_) {
     if (std::string wrong = decode(update, mean); !wrong.empty()) return wrong;
@@ -473,7 +457,7 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
   for (const PushId& push : update.pushes) {
     const Step& step = steps_.at(push);
     if (code_ || step.samples == 0) continue;
-    const float factor = ratio(step.weight, largest);
+    const float factor = ratio(step.samples, largest);
     const bool is_first = mean.empty();
     for (const Payload& part : step.gradient) {
       const std::size_t begin =
@@ -489,10 +473,10 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     }
   }
   if (!code_) {
-    for (float& value : mean) value /= ratio(weight, largest);
+    for (float& value : mean) value /= ratio(samples, largest);
   }
   const std::vector<float> before = is_low_rank_ ? parameters_ : std::vector<float>();
-  if (weight > 0) move(mean, update);
+  if (samples > 0) move(mean, update);
   float& moved = moved_[version_ + 1];
   for (std::size_t i = 0; i < before.size(); ++i) {
     moved = std::max(moved, std::abs(parameters_[i] - before[i]));
@@ -501,49 +485,26 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
   return {};
 }
 
-// An update is exact if it completes the next batch of one worker alone.
-std::string UpdateChecker::check_split(std::uint64_t samples) {
-  const core::ps::CoordinatorOptions& run = scenario_.run;
-  // A new coordinator may adopt the batches of a calibration, which can be more.
-  if (!has_local_steps() && !had_takeover_ && samples > run.batch_size) {
-    return cat("promise 6: a step has ", samples, " samples, and a batch has ", run.batch_size);
-  }
-  const std::uint64_t end = std::min((version_ + 1) * run.batch_size, run.samples);
-  const auto is_applied = [](SampleState state) { return state == SampleState::Applied; };
-  const bool is_exact = !has_local_steps() && samples_ == end && version_ * run.batch_size < end &&
-                        std::ranges::all_of(std::span(sample_states_).first(end), is_applied);
-  are_exact_.resize(version_);  // A rollback forgets later updates.
-  are_exact_.push_back(is_exact);
-  if (is_exact || !is_calm_ || has_local_steps()) return {};
-  return cat("promise 4: update ", version_, " of a calm run is not the step of one worker alone");
-}
-
 // An update of m samples moves by m/M of a step. M is the planned number of samples of its
 // superstep, at most one batch per worker. Under bsp and codes, an undisturbed superstep is a whole
 // step.
 std::string UpdateChecker::check_rate(const protocol::Update& update) const {
-  // A script that is alone gets its own model back, without the outer optimizer.
-  if (scenario_.script && has_local_steps() && update.pushes.size() == 1 && update.lr == 1)
-    return {};
   const double done = static_cast<double>(samples_ + skipped_) /
                       static_cast<double>(std::max<std::uint64_t>(scenario_.run.samples, 1));
-  const double base = has_local_steps() ? scenario_.run.outer.lr
-                                        : optim::lr_at(scenario_.run.schedule, scenario_.run.lr,
-                                                       std::min(done, 1.0));
+  const double base = optim::lr_at(scenario_.run.schedule, scenario_.run.lr, std::min(done, 1.0));
   const auto share = static_cast<double>(update.share);
   const bool may_be_rest = code_ && is_recoded_ && had_takeover_;
   const std::uint64_t whole = may_be_rest
                                   ? code_->linear->shape().partitions * scenario_.run.batch_size
                                   : batches_of(scenario_.run.workers);
   const bool is_whole =
-      code_ ? !may_be_rest
-            : (scenario_.policy == "bsp" && is_calm_ && update.weight > 0 && !has_local_steps());
+      code_ ? !may_be_rest : (scenario_.policy == "bsp" && is_calm_ && update.weight > 0);
   const double least =
       is_whole ? 1 : std::min(1.0, static_cast<double>(update.weight) / static_cast<double>(whole));
   if (share < least - 1e-6 || share > 1) {
     return cat("promise 2: an update that weighs ", update.weight, " has a share of ", share);
   }
-  const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate && !has_local_steps();
+  const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
   if (is_near(static_cast<double>(update.lr), per_update ? base : base * share)) return {};
   return cat("promise 2: an update with the learning rate ", update.lr, ", base ", base, ", share ",
              share);
@@ -614,11 +575,9 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
 }
 
 void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update& update) {
-  const bool has_own_rate = scenario_.script && !has_local_steps();
-  const float lr = has_own_rate ? update.lr * scenario_.script->lr : update.lr;
-  if (adam_ && !has_local_steps()) return adam_->step(parameters_, mean, lr);
-  const optim::OptimizerConfig& config =
-      has_local_steps() ? scenario_.run.outer.optimizer : optimizer();
+  const float lr = scenario_.script ? update.lr * scenario_.script->lr : update.lr;
+  if (adam_) return adam_->step(parameters_, mean, lr);
+  const optim::OptimizerConfig& config = optimizer();
   const auto momentum = static_cast<float>(config.momentum);
   const auto decay = static_cast<float>(config.weight_decay);
   for (std::size_t i = 0; i < parameters_.size(); ++i) {
@@ -725,12 +684,6 @@ std::string UpdateChecker::at_end(const core::RunStats& stats,
   for (const auto& [staleness, count] : stats.pushes.staleness) stale += count;
   const bool is_counted = had_takeover_ || (stats.pushes.applied == pushes_ && stale == pushes_);
   if (!is_counted) return "promise 6: the pushes are miscounted";
-  if (stats.split && stats.split->is_exact &&
-      !std::ranges::all_of(are_exact_.begin(),
-                           are_exact_.begin() + static_cast<std::ptrdiff_t>(version_),
-                           std::identity{})) {
-    return "promise 4: the run says that it is exact, and it is not";
-  }
   if (scenario_.script) return check_script_end();
   if (stats.target_reached && scenario_.run.evaluation.stop_at_target) return {};
   if (samples_ + stats.samples.skipped == scenario_.run.samples) return {};

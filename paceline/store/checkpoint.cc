@@ -28,16 +28,15 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Tensor, name, shape, kind, saved_as, aliases,
 }  // namespace paceline
 namespace paceline::protocol {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Range, begin, count)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, transfer_nanoseconds, staleness, behind)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, staleness, behind)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(OptimizerConfig, name, momentum, nesterov, weight_decay, beta1,
                                    beta2, eps)
 }  // namespace paceline::protocol
 namespace paceline::core {
 // This leaves out the tensors' values.
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, samples_skipped,
-                                                settled, seed, dataset_size, local_steps, inputs,
-                                                start, tensors, optimizer_configs, scalars, policy,
-                                                policy_state)
+                                                settled, seed, dataset_size, inputs, start, tensors,
+                                                optimizer_configs, scalars, policy, policy_state)
 }  // namespace paceline::core
 
 namespace paceline::store {
@@ -292,8 +291,8 @@ bool is_sound(const core::Checkpoint& checkpoint) {
   }
   return checkpoint.samples <= settled && checkpoint.samples_skipped <= settled &&
          checkpoint.samples + checkpoint.samples_skipped == settled &&
-         checkpoint.dataset_size > 0 && checkpoint.local_steps > 0 &&
-         checkpoint.policy_state.staleness >= 0 && checkpoint.policy_state.behind >= 0;
+         checkpoint.dataset_size > 0 && checkpoint.policy_state.staleness >= 0 &&
+         checkpoint.policy_state.behind >= 0;
 }
 
 // A Manifest holds the file NAME.json.

@@ -50,9 +50,8 @@ class CheckpointTest : public ::testing::Test {
             .samples = 6,
             .samples_skipped = 2,
             .settled = {{0, 5}, {8, 3}},
-            .local_steps = 16,
             .policy = "asp",
-            .policy_state = {9, 1000, 2.5, 0.1}}};
+            .policy_state = {9, 2.5, 0.1}}};
   }
   std::filesystem::path write(Version version, When when = When::Running) {
     return write_checkpoint(folder_, save_of(version, when), "samples", {{"policy", "bsp"}})
@@ -121,9 +120,8 @@ TEST_F(CheckpointTest, ComesBackAsItWas) {
   EXPECT_EQ(checkpoint.settled, before.settled);
   EXPECT_EQ(checkpoint.seed, before.seed);
   EXPECT_EQ(checkpoint.samples_skipped, 2U);
-  EXPECT_EQ(checkpoint.local_steps, 16U);
   EXPECT_EQ(checkpoint.policy, "asp");
-  EXPECT_EQ(checkpoint.policy_state, (protocol::PolicyState{9, 1000, 2.5, 0.1}));
+  EXPECT_EQ(checkpoint.policy_state, (protocol::PolicyState{9, 2.5, 0.1}));
   EXPECT_THAT(floats(checkpoint.optimizer), ElementsAre(7));
 }
 

@@ -29,11 +29,9 @@ struct Key {
 // Calls visit(key, member) for each key, in the order in which a configuration is printed.
 template <typename C, typename Visit>
 void each_key(C& config, const Visit& visit) {
-  auto& [run, model, data, train, optimizer, sync, outer, code, cluster] = config;
+  auto& [run, model, data, train, optimizer, sync, code, cluster] = config;
   const bool is_sgd = optimizer.config.name == "sgd";
   const bool is_step = optimizer.schedule.name == optim::ScheduleName::Step;
-  const bool is_local = sync.local_steps.count != 1;
-  const bool is_nesterov = is_local && outer.name == "nesterov";
   constexpr Limits kName{1};
   constexpr Limits kAbove0{0, kNoLimit, true};
   constexpr Limits kSeconds{0, 1e6, true};
@@ -155,24 +153,10 @@ void each_key(C& config, const Visit& visit) {
           "network allows.",
           {1, 1e6}},
       sync.local_steps);
-  visit(Key{"sync.background",
-            "With local steps: workers go on while their changes and the merged model travel."},
-        sync.background);
-  visit(
-      Key{"sync.compression",
-          "How pushes and parameters travel: float32, bf16 (half the bytes), int8 (a quarter) or "
-          "lowrank (pushes of large matrices a sixteenth, the rest as int8). If it is not "
-          "set, a script with split batches chooses for its local steps. Other runs use float32."},
-      sync.compression);
-  visit(Key{"outer.name",
-            "With local steps, how the servers use the mean of the workers' changes: nesterov, or "
-            "average (the plain mean of the models).",
-            {},
-            is_local},
-        outer.name);
-  visit(Key{"outer.lr", "nesterov: learning rate.", kAbove0, is_nesterov}, outer.lr);
-  visit(Key{"outer.momentum", "nesterov: at least 0, less than 1.", {}, is_nesterov},
-        outer.momentum);
+  visit(Key{"sync.compression",
+            "How a script's workers send the changes of their local steps: float32, bf16 (half the "
+            "bytes) or int8 (a quarter). If it is not set, the run chooses."},
+        sync.compression);
   visit(
       Key{"code.scheme",
           "Gradient code: \"none\", or one of `paceline codes`, as \"ye_abbe:s=1,d=3\" or "

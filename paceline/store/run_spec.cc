@@ -450,14 +450,6 @@ Status Reader::check_policy() const {
   };
   const auto policy = sync::make_policy(config_.sync.policy);
   if (!policy) return at(policy.error(), "sync.policy");
-  if (config_.outer.name != "nesterov" && config_.outer.name != "average") {
-    return wrong(cat("outer.name = \"", config_.outer.name, "\" is unknown"),
-                 "use \"nesterov\" or \"average\"", "outer.name");
-  }
-  if (config_.outer.momentum < 0 || config_.outer.momentum >= 1) {
-    return wrong(cat("outer.momentum = ", print(config_.outer.momentum), " is not possible"),
-                 "give a number from 0 to less than 1", "outer.momentum");
-  }
   if (config_.code.scheme == "none") return {};
   if (config_.is_script() && config_.sync.split_batches == SplitBatches::Off) {
     return wrong("a gradient code for a script needs split batches",
@@ -561,8 +553,6 @@ RunSpec script_defaults() {
   spec.sync.split_batches = SplitBatches::Auto;
   spec.sync.local_steps.count = 0;
   spec.optimizer.lr = 1;  // Where the servers apply gradients, this scales the script's own rate.
-  // More momentum does not suit a learning rate that was chosen for one process.
-  spec.outer.momentum = 0.5;
   spec.cluster.servers = 1;
   spec.cluster.start_timeout = 7200;  // A script may take long to load its data.
   return spec;
@@ -667,21 +657,10 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
   if (config.code.scheme != "none" && !config.is_script()) options.code = config.code.scheme;
-  options.local_steps = config.sync.local_steps.count;
-  const bool is_average = config.outer.name == "average";
-  options.outer.optimizer.momentum = is_average ? 0 : config.outer.momentum;
-  options.outer.optimizer.nesterov = options.outer.optimizer.momentum > 0;
-  options.outer.lr = is_average ? 1 : config.outer.lr;
-  options.compression = config.sync.compression.value_or(Compression::Float32);
-  options.background = config.sync.background;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;
-  if (servers_split_batches(config)) options.use_split_batches();
   if (config.is_script()) {
     options.stream_unit = core::ps::StreamUnit::Batches;
-    options.tuning.first_guess =
-        8;  // A script cannot compute a gradient before its training begins.
-    options.outer.min_workers = 2;  // A script that is alone trains as it does without Paceline.
   }
   return options;
 }

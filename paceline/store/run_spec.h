@@ -104,16 +104,9 @@ struct RunSpec {
     std::string policy = "elastic_bsp:15";
     SplitBatches split_batches = SplitBatches::Off;
     LocalSteps local_steps;
-    bool background = true;
     std::optional<Compression> compression;
     bool operator==(const Sync&) const = default;
   } sync;
-  struct Outer {
-    std::string name = "nesterov";
-    double lr = 0.7;
-    double momentum = 0.9;
-    bool operator==(const Outer&) const = default;
-  } outer;
   struct GradientCode {
     std::string scheme = "none";
     bool operator==(const GradientCode&) const = default;

@@ -407,7 +407,7 @@ TEST(RunSpecTest, TheTableOfKeysHasEachOnceWithItsDefault) {
   }
   const std::string table = config_keys_markdown();
   EXPECT_THAT(table, HasSubstr("| `train.samples` | a whole number | scripts: `0` | "));
-  EXPECT_THAT(table, HasSubstr("| `outer.momentum` | a number | `0.9`; scripts: `0.5` | "));
+  EXPECT_THAT(table, HasSubstr("| `cluster.start_timeout` | a number | `600`; scripts: `7200` | "));
   EXPECT_THAT(table, HasSubstr("| `optimizer.beta1` | a number | `0.9` | "));
   EXPECT_THAT(table, HasSubstr("| `cluster.transport` | text | `\"unix\"` | "));
 }

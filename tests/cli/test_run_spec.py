@@ -16,8 +16,7 @@ SETTINGS = {
     "optimizer.momentum_scale": "none", "optimizer.schedule.name": "step", "optimizer.schedule.at": [0.5],
     "optimizer.schedule.factor": 0.75, "optimizer.schedule.warmup": 0.25,
     "sync.policy": "ssp:2", "sync.split_batches": "on",
-    "sync.local_steps": 4, "sync.background": False, "sync.compression": "int8",
-    "outer.name": "average", "outer.lr": 0.25, "outer.momentum": 0.25,
+    "sync.local_steps": 4, "sync.compression": "int8",
     "cluster.servers": 3, "cluster.backups": 1, "cluster.transport": "tcp",
     "cluster.journal": True, "cluster.listen": "127.0.0.2:0", "cluster.batch_sizes": [1, 2],
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
@@ -58,7 +57,7 @@ def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     first, folder = newest_spec(runs), (runs / "latest").resolve()
     assert first.items() >= (settings | {"cluster.workers": 2, "model.script": "train.sh"}).items()
     assert "--epochs" not in (folder / "config.toml").read_text(), "arguments may hold secrets"
-    assert first["outer.momentum"] == settings.get("outer.momentum", 0.5)
+    assert first["cluster.start_timeout"] == settings.get("cluster.start_timeout", 7200)
 
     paceline("run", "--resume", folder, "train.sh", "--epochs", 3, env=SHELL)
     assert newest_spec(runs) == first | {"run.resume": str(folder)}

@@ -352,17 +352,6 @@ def test_a_slow_network_is_seen_by_sim_and_by_advise(paceline, tmp_path):
     assert told["bsp"] / 32 == pytest.approx(bsp, rel=0.1)
 
 
-def test_auto_keeps_its_number_of_merges_on_a_network_that_is_too_slow(paceline, tmp_path):
-    cluster = {"parameters": 25_000_000, "network": {"bandwidth": 25e6},
-               "workers": [{"step": 0.1, "count": 3}, {"step": 0.3}]}
-    (tmp_path / "slow.json").write_text(json.dumps(cluster))
-    words = ["sim", "--cluster", "slow.json", "--steps", 3000, "--compare"]
-    policies = "elastic_bsp,local_steps=auto,bsp,local_steps=auto"
-    for policy in paceline(*words, policies, "--json").json["policies"]:
-        assert policy["barriers"] >= 145, "150, but for those of less than two pushes"
-        assert "the network is the limit" in policy["local_steps_reason"]
-
-
 def test_k_sync_makes_the_pushes_that_its_formula_says(paceline, tmp_path):
     """Dutta et al. 2018: of 8 workers with exponential steps, K of 4 take H(8) - H(4) of their mean."""
     (tmp_path / "c.json").write_text(json.dumps(
@@ -384,15 +373,6 @@ def test_nobodys_last_slow_step_counts(paceline, tmp_path):
     bsp, code = paceline(*words, "bsp,frc:s=1", "--steps", 40).json["policies"]
     assert bsp["batches_per_second"] == pytest.approx(8, rel=0.01)
     assert code["batches_per_second"] == pytest.approx(4, rel=0.01)
-
-
-@pytest.mark.parametrize("length", [["--steps", 100], ["--steps", 200], ["--seconds", 250]])
-@pytest.mark.parametrize("steps", [[1, 1.01, 1.02, 1.03], [1, 1.1, 1.3, 2]])
-def test_local_steps_under_way_are_no_loss(paceline, tmp_path, steps, length):
-    """Under asp nobody waits, so the speeds add up, wherever the run ends between two pushes."""
-    (tmp_path / "c.json").write_text(json.dumps({"workers": [{"step": step} for step in steps]}))
-    told = paceline("sim", "--cluster", "c.json", "--compare", "asp,local_steps=64", *length, "--json").json
-    assert told["policies"][0]["batches_per_second"] == pytest.approx(sum(1 / step for step in steps), rel=0.01)
 
 
 def test_one_seed_does_not_talk_equal_workers_out_of_bsp(paceline):

@@ -1,13 +1,10 @@
 """A live run trains, and BSP gives the bits of one thread. The simulator tests the other policies."""
 
 import json
-import re
 import shlex
 import subprocess
 
-import numpy as np
 import pytest
-import safetensors.numpy
 from conftest import BIN, CONFIG
 
 def test_trains_to_the_end_of_its_budget(train):
@@ -61,22 +58,8 @@ def test_four_workers_give_the_bits_of_one_thread(train, data):
     assert summary["param_sha256"][:16] == serial.stdout.split()[-1]
 
 
-def test_unequal_workers_that_split_batches_reach_the_weights_of_one(train):
-    settings = {"train__samples": 1605, "train__batch_size": 32, "optimizer__lr": 0.01, "optimizer__momentum": 0.9,
-                "optimizer__schedule": '{name="cosine"}'}
-    weights = []
-    for cluster in ({"cluster__workers": 1}, {"sync__split_batches": '"on"', "cluster__step_floor_ms": "[20, 20, 60]"}):
-        run = train("bsp", **settings, **cluster)
-        summary = run.finish()
-        saved = safetensors.numpy.load_file(run.folder() / "checkpoints/final.safetensors")
-        weights.append(np.concatenate([saved[name].ravel() for name in sorted(saved)]))
-    assert all(summary["steps"]) and max(summary["steps"]) <= 51
-    assert np.linalg.norm(weights[1] - weights[0]) < 1e-4 * np.linalg.norm(weights[0])
-
-
-def test_bsp_with_local_steps_gives_the_same_bits_live_and_simulated(train):
-    settings = {"train__samples": 960, "model__name": "lenet", "sync__local_steps": 4,
-                "sync__background": "true", "sync__compression": "lowrank",
+def test_bsp_gives_the_same_bits_live_and_simulated(train):
+    settings = {"train__samples": 960, "model__name": "lenet",
                 "optimizer__momentum": 0.5, "optimizer__schedule": '{name="cosine"}'}
     unequal = {"cluster__step_floor_ms": "[1, 2, 20]"}
     run = train("bsp", **settings)
@@ -87,13 +70,6 @@ def test_bsp_with_local_steps_gives_the_same_bits_live_and_simulated(train):
                "--json"]
     simulated = json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout)
     assert simulated["policies"][0]["by_seed"][0]["param_sha256"] == first["param_sha256"]
-
-
-@pytest.mark.full
-def test_auto_measures_the_network_and_says_why(train):
-    summary = train("elastic_bsp", train__samples=4000, sync__local_steps="auto").finish()
-    assert summary["local_steps"] >= 1 and summary["samples"] == 4000
-    assert re.search(r"a step takes .* ms, a push and a fetch .* ms", summary["local_steps_reason"])
 
 
 @pytest.mark.full

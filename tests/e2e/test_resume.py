@@ -15,9 +15,8 @@ def checkpoints(run):
     return sorted(path.stem for path in run.folder().glob("checkpoints/*.json"))
 
 
-@pytest.mark.parametrize("local_steps", [1, pytest.param(4, marks=pytest.mark.full)])
-def test_a_run_that_was_killed_ends_with_the_same_bits(train, local_steps):
-    settings = {**HELD, **MOMENTUM, "sync__local_steps": local_steps, "sync__background": "false"}
+def test_a_run_that_was_killed_ends_with_the_same_bits(train):
+    settings = {**HELD, **MOMENTUM}
     whole = train("bsp", **settings).finish()
     killed = train("bsp", **settings, run__checkpoint_every_samples=480)
     wait_for("a checkpoint", lambda: len(checkpoints(killed)) > 0)
@@ -29,8 +28,7 @@ def test_a_run_that_was_killed_ends_with_the_same_bits(train, local_steps):
     assert 0 < summary["samples_before"] < 1920 == summary["samples"]
     assert f"goes on after {summary['samples_before']} samples" in resumed.log("coordinator")
     assert summary["versions"] == whole["versions"]
-    if local_steps == 1:  # else one worker's optimizer stands for all
-        assert summary["param_sha256"] == whole["param_sha256"]
+    assert summary["param_sha256"] == whole["param_sha256"]
     assert resumed.saved() == "final.safetensors"
 
 
@@ -137,45 +135,3 @@ def test_a_script_goes_on_with_its_optimizer(tmp_path):
     assert min(steps for _, steps, *_ in lines) > 20, "Adam goes on, too"
     for epoch in (4, 5):
         assert sorted(i for e, _, *indices in lines if e == epoch for i in indices) == list(range(640))
-
-
-RESTARTED = """
-import json, os, pathlib, signal
-import torch
-import paceline
-
-model = torch.nn.Linear(1, 1)
-optimizer = torch.optim.Adam(model.parameters(), lr=1)
-scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
-loader = torch.utils.data.DataLoader(torch.ones(10, 1))
-paceline.prepare(model, optimizer, loader, scheduler)
-run, mark = pathlib.Path("runs/latest"), pathlib.Path("killed")
-for epoch in paceline.epochs(10**6):
-    for batch in loader:
-        rate, before = optimizer.param_groups[0]["lr"], paceline.steps()
-        model(batch).sum().backward()
-        optimizer.step()
-        scheduler.step()
-        if paceline.steps() == before:  # A run that goes on at the end of an epoch begins with a dummy batch.
-            continue
-        if mark.exists():
-            print(json.dumps([int(optimizer.state[model.weight]["step"]), rate, before]))
-            raise SystemExit
-        if epoch > 6 and any(run.glob("checkpoints/update-*.json")):
-            mark.touch()
-            processes = json.loads((run / "processes.json").read_text())["processes"]
-            os.kill(next(each["pid"] for each in processes if each["role"] == "coordinator"), signal.SIGKILL)
-            os.kill(os.getpid(), signal.SIGKILL)
-"""
-
-
-@pytest.mark.full
-def test_a_worker_that_dies_with_the_coordinator_gets_optimizer_and_schedule_back(tmp_path):
-    (tmp_path / "train.py").write_text(RESTARTED)
-    options = ["-np", 1, "--sync", "elastic_bsp", "--local-steps", 2, "--step-floor-ms", 5,
-               "--set", "run.checkpoint_every_samples=40"]
-    done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
-    adam_steps, first_rate, run_steps = json.loads(done.stdout)
-    assert 30 < adam_steps <= run_steps + 1
-    assert first_rate == pytest.approx(0.99**run_steps), "the schedule has caught up before the first step"

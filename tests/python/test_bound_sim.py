@@ -119,22 +119,13 @@ def test_a_policy_of_ones_own_gets_an_accuracy():
     assert own_asp.test_accuracy > 0.5 and own_asp.seconds < ours.seconds
 
 
-@pytest.mark.parametrize("train", [{"sync.local_steps": 4}, {"sync": {"local_steps": 4}, "optimizer": {"lr": 0.2}}])
+@pytest.mark.parametrize("train", [{}, {"optimizer": {"lr": 0.2}}])
 def test_the_same_rule_trains_with_the_same_learning_rate(train):
     class Mine(own.ASP):
         spec = "mine"
 
     result = sim.compare(sim.cluster(4), ["asp", Mine], train={"train.samples": 5120, **train})
     assert result["asp"].test_accuracy == result["mine"].test_accuracy
-
-
-def test_a_learning_rate_that_was_named_is_not_halved():
-    def accuracy(policy, **train):
-        return sim.compare(sim.cluster(4), [policy], train={"train.samples": 5120, **train}).policies[0].test_accuracy
-
-    named = accuracy("asp", **{"sync.local_steps": 4, "optimizer.lr": 0.2})
-    assert accuracy("asp:local_steps=4", **{"optimizer.lr ": 0.2}) == named
-    assert accuracy("asp:local_steps=4") == named, "half of the example's 0.4"
 
 
 def test_settings_may_be_nested():
@@ -286,8 +277,8 @@ def test_the_profiles():
 
 
 def test_a_policy_is_spelt_as_on_the_command_line():
-    result = sim.compare(CLUSTER, ["bsp,local_steps=4", "elastic_bsp,predictor=last"], steps=20)
-    assert list(result) == ["bsp:local_steps=4", "elastic_bsp:15,predictor=last"]
+    result = sim.compare(CLUSTER, ["ssp,4", "elastic_bsp,predictor=last"], steps=20)
+    assert list(result) == ["ssp:4", "elastic_bsp:15,predictor=last"]
 
 
 def test_equal_workers():

@@ -34,11 +34,9 @@ class BFloat16 final : public Compressor {
     to_bf16(values.data(), reinterpret_cast<std::uint16_t*>(compressed.data()), count_);
   }
 
-  void decompress(std::span<const std::byte> compressed, std::size_t first,
-                  std::span<float> values) const override {
-    PACELINE_CHECK(compressed.size() == size() && first + values.size() <= count_,
-                   "the range lies in there");
-    from_bf16(reinterpret_cast<const std::uint16_t*>(compressed.data()) + first, values.data(),
+  void decompress(std::span<const std::byte> compressed, std::span<float> values) const override {
+    PACELINE_CHECK(compressed.size() == size() && values.size() == count_, "room for the numbers");
+    from_bf16(reinterpret_cast<const std::uint16_t*>(compressed.data()), values.data(),
               values.size());
   }
 

@@ -46,17 +46,12 @@ class Int8 final : public Compressor {
     }
   }
 
-  void decompress(std::span<const std::byte> compressed, std::size_t first,
-                  std::span<float> values) const override {
-    PACELINE_CHECK(compressed.size() == size() && first + values.size() <= count_,
-                   "the range lies in there");
+  void decompress(std::span<const std::byte> compressed, std::span<float> values) const override {
+    PACELINE_CHECK(compressed.size() == size() && values.size() == count_, "room for the numbers");
     const auto* const scales = reinterpret_cast<const float*>(compressed.data());
     const auto* const in = reinterpret_cast<const std::int8_t*>(scales + blocks_);
-    while (!values.empty()) {
-      const std::size_t some = std::min(values.size(), kBlock - first % kBlock);
-      from_int8(in + first, scales[first / kBlock], values.data(), some);
-      values = values.subspan(some);
-      first += some;
+    for (std::size_t i = 0; i < count_; i += kBlock) {
+      from_int8(in + i, scales[i / kBlock], &values[i], std::min(kBlock, count_ - i));
     }
   }
 

@@ -131,8 +131,6 @@ std::vector<Event> plain(std::vector<Event> events) {
     } else if (auto* left = std::get_if<Left>(&event.what)) {
       rename(left->worker);
       left->may_return = false;
-    } else if (auto* stepped = std::get_if<Stepped>(&event.what)) {
-      rename(stepped->worker);
     }
   }
   return events;

@@ -27,7 +27,6 @@ class KSync final : public PolicyBase {
  public:
   explicit KSync(std::uint32_t k) : k_(k) {}  // k: >= 1
   std::string spec() const override;
-  bool cancels() const override { return true; }
 
  private:
   Decision joined(WorkerId worker, Time now) override;

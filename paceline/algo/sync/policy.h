@@ -2,7 +2,6 @@
 
 #include <cstdint>
 #include <memory>
-#include <optional>
 #include <string>
 #include <string_view>
 #include <variant>
@@ -35,31 +34,9 @@ struct Left {
   bool operator==(const Left&) const = default;
 };
 
-// The worker has made `steps` local steps since its release. Only a policy that flushes workers
-// uses this event.
-struct Stepped {
-  WorkerId worker;
-  std::uint64_t steps = 0;
-  Duration took{};  // duration of the last step; 0: not known
-  bool operator==(const Stepped&) const = default;
-};
-
-// The time that the policy asked for (SyncPolicy::wakes_at) has come.
-struct Waited {
-  bool operator==(const Waited&) const = default;
-};
-
-// From now on, a round should have `local_steps` steps per worker on average. Only a policy that
-// flushes workers uses this event.
-struct Planned {
-  std::uint64_t local_steps = 0;
-  bool operator==(const Planned&) const = default;
-};
-
 // A policy keeps this in a checkpoint. It measures the workers again, because they may differ.
 struct State {
-  std::uint64_t superstep = 1;  // number of the current superstep or round
-  Duration transfer{};          // longest recent transfer of a push with local steps; 0: not known
+  std::uint64_t superstep = 1;  // number of the current superstep
   bool operator==(const State&) const = default;
 };
 
@@ -72,7 +49,7 @@ struct Resumed {
 
 struct Event {
   Time now{};  // The caller sets the time. A policy never reads a clock.
-  std::variant<Joined, Pushed, Left, Stepped, Waited, Planned, Resumed> what;
+  std::variant<Joined, Pushed, Left, Resumed> what;
   bool operator==(const Event&) const = default;
 };
 
@@ -87,7 +64,6 @@ struct Decision {
   std::vector<Apply> apply;       // each becomes the next version, on every server
   std::vector<PushId> drop;       // never applied; their workers are told
   std::vector<WorkerId> cancel;   // sorted; they must stop their step (see below)
-  std::vector<WorkerId> flush;    // sorted; they finish their current local step and push
   std::vector<WorkerId> release;  // sorted; they may start their next step from the newest version
   std::string reason;             // for people. Empty: nothing was decided
   // A policy that plans a superstep lists the pushes that each of its workers is still to make, by
@@ -99,9 +75,9 @@ struct Decision {
 // A policy decides when a worker may start its next step and which gradients are applied. It is a
 // pure state machine: the same events give the same decisions, on any machine, live or simulated.
 //
-// A worker pushes once for each release. It pushes the gradient of one step or, with local steps,
-// its change over several steps. Cancelling a worker ends its release. The worker is then out of
-// the run, as after Left. It gives its samples back, and returns with Joined when it has answered.
+// A worker pushes one gradient for each release. Cancelling a worker ends its release. The worker
+// is then out of the run, as after Left. It gives its samples back, and returns with Joined when it
+// has answered.
 //
 // Any event may come at any time. An event that makes no sense (a push without a release, a second
 // Joined) changes nothing and gives an empty decision.
@@ -113,15 +89,8 @@ class SyncPolicy {
   virtual State state() const { return {}; }
   // Does it reserve the slot of a worker that may return, so that others compute its batches?
   virtual bool reserves_slots() const { return false; }
-  // Does it ever cancel a worker?
-  virtual bool cancels() const { return false; }
   // Does it drop a push that was computed before the last update?
   virtual bool drops_late_pushes() const { return false; }
-  // With local steps, does a worker continue until it is flushed? Otherwise it makes as many steps
-  // as the run specifies, and pushes.
-  virtual bool flushes() const { return false; }
-  // Returns when the policy wants a Waited event, or null for never. Each event may change this.
-  virtual std::optional<Time> wakes_at() const { return std::nullopt; }
 };
 
 }  // namespace paceline::sync

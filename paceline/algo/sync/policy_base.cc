@@ -30,12 +30,7 @@ PolicyBase::Answer PolicyBase::try_step(const Event& event) {
   if (!accepted) return {};
   now_ = now;
   has_begun_ = true;
-  const bool may_be_silent = !std::holds_alternative<Joined>(event.what) &&
-                             !std::holds_alternative<Pushed>(event.what) &&
-                             !std::holds_alternative<Left>(event.what);
-  if (may_be_silent && *accepted == Decision{}) return {};
   std::ranges::sort(accepted->cancel);
-  std::ranges::sort(accepted->flush);
   std::ranges::sort(accepted->release);
   Status kept = carry_out(*accepted);
   return {*std::move(accepted), std::move(kept)};
@@ -68,28 +63,9 @@ std::optional<Decision> PolicyBase::accept(const Left& event, Time now) {
   return worker->away ? away(event.worker, now) : left(event.worker, now);
 }
 
-std::optional<Decision> PolicyBase::accept(const Stepped& event, Time now) {
-  Worker* const worker = workers_.find(event.worker);
-  if (!flushes() || worker == nullptr || !worker->released) return std::nullopt;
-  if (event.steps <= worker->steps) return std::nullopt;
-  worker->steps = event.steps;
-  return stepped(event, now);
-}
-
-std::optional<Decision> PolicyBase::accept(const Waited&, Time now) {
-  if (!wakes_at() || now < *wakes_at()) return std::nullopt;
-  return waited(now);
-}
-
-std::optional<Decision> PolicyBase::accept(const Planned& event, Time) {
-  if (!flushes() || event.local_steps == 0) return std::nullopt;
-  return planned(event.local_steps);
-}
-
 std::optional<Decision> PolicyBase::accept(const Resumed& event, Time) {
   if (has_begun_) return std::nullopt;
   superstep_ = event.state.superstep;
-  transfer_ = std::clamp(event.state.transfer, Duration{}, kMaxInterval);
   return Decision{.reason = cat("the run goes on with superstep ", superstep_)};
 }
 
@@ -114,13 +90,6 @@ Status PolicyBase::carry_out(const Decision& decision) {
     }
     worker->in = worker->released = false;
   }
-  for (const WorkerId id : decision.flush) {
-    Worker* const worker = workers_.find(id);
-    if (worker == nullptr || !worker->released || std::exchange(worker->flushed, true)) {
-      return broken("worker ", id,
-                    " is flushed although it was not released, or for a second time");
-    }
-  }
   for (const WorkerId id : decision.release) {
     Worker* const worker = workers_.find(id);
     if (worker == nullptr || !worker->in) {
@@ -130,8 +99,6 @@ Status PolicyBase::carry_out(const Decision& decision) {
       return broken("worker ", id, " is released twice: it has not pushed since");
     }
     worker->released = true;
-    worker->flushed = false;
-    worker->steps = 0;
   }
   return {};
 }

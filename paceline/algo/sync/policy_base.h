@@ -17,10 +17,9 @@ namespace paceline::sync {
 //   (2) each push is newer (incarnation, then step) than all earlier ones of the same worker;
 //   (3) time never goes back and stays in [0, kLatest], so a policy may add a prediction to it.
 // It demands of each decision:
-//   (4) it has a reason. Only an empty decision on Stepped, Waited, Planned or Resumed needs none;
+//   (4) it has a reason;
 //   (5) each push is applied or dropped once; an update holds at least one push, sorted by PushId;
-//   (6) it releases only waiting workers that are in the run. It cancels or flushes only released
-//       workers, and flushes a worker at most once per release.
+//   (6) it releases only waiting workers that are in the run. It cancels only released workers.
 // Cost: O(1) per worker or push that an event or decision names. Memory: one entry per worker id.
 class PolicyBase : public SyncPolicy {
  public:
@@ -35,7 +34,7 @@ class PolicyBase : public SyncPolicy {
   // exceptions.
   Answer try_step(const Event& event);
 
-  State state() const final { return {superstep_, transfer_}; }
+  State state() const final { return {superstep_}; }
 
   // Returns an error if the policy is stuck: all workers wait, or pushes wait for an update that no
   // worker is left to complete.
@@ -45,8 +44,6 @@ class PolicyBase : public SyncPolicy {
     bool in = false;
     bool released = false;
     bool away = false;              // The worker is out, but the policy reserves its slot.
-    bool flushed = false;           // since its release
-    std::uint64_t steps = 0;        // local steps since its release
     std::optional<PushId> newest;   // its newest push
     std::vector<PushId> undecided;  // neither applied nor dropped yet
   };
@@ -62,24 +59,13 @@ class PolicyBase : public SyncPolicy {
   // when the worker is back, or left() when the run gives it up.
   virtual Decision away(WorkerId worker, Time now) { return left(worker, now); }
 
-  // A policy that flushes workers overrides these. They may return an empty decision. Within one
-  // release of a worker, each stepped() call reports more steps than the one before.
-  virtual Decision stepped(const Stepped&, Time) { return {}; }
-  virtual Decision waited(Time) { return {}; }
-  virtual Decision planned(std::uint64_t) { return {}; }
-
-  // These are the fields of State. A policy that uses them keeps them up to date.
-  std::uint64_t superstep_ = 1;
-  Duration transfer_{};
+  std::uint64_t superstep_ = 1;  // A policy with supersteps keeps this up to date for state().
 
  private:
   // These return nothing if the event makes no sense.
   std::optional<Decision> accept(const Joined& event, Time now);
   std::optional<Decision> accept(const Pushed& event, Time now);
   std::optional<Decision> accept(const Left& event, Time now);
-  std::optional<Decision> accept(const Stepped& event, Time now);
-  std::optional<Decision> accept(const Waited& event, Time now);
-  std::optional<Decision> accept(const Planned& event, Time now);
   std::optional<Decision> accept(const Resumed& event, Time now);
   Status carry_out(const Decision& decision);
   Status decide(const PushId& push, const char* how);

@@ -31,12 +31,6 @@ class RandomEvents {
  private:
   decltype(Event::what) choose() {
     const WorkerId anybody{static_cast<std::uint32_t>(rng_.below(workers_))};
-    if (policy_.flushes() && rng_.chance(1, 3)) {
-      if (rng_.chance(1, 4)) return Waited{};
-      const PolicyBase::Worker* const worker = policy_.find(anybody);
-      return Stepped{anybody, rng_.below(3) + (worker == nullptr ? 0 : worker->steps),
-                     Duration{rng_.between(-1, 9)}};
-    }
     const std::uint64_t dice = rng_.below(100);
     if (dice < 4) return Pushed{next_push(anybody)};
     if (dice < 7) return Pushed{newest(anybody)};

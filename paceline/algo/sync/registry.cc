@@ -9,7 +9,6 @@
 #include "paceline/algo/sync/bsp.h"
 #include "paceline/algo/sync/dssp.h"
 #include "paceline/algo/sync/elastic_bsp.h"
-#include "paceline/algo/sync/elastic_rounds.h"
 #include "paceline/algo/sync/k_sync.h"
 #include "paceline/algo/sync/limits.h"
 #include "paceline/algo/sync/ssp.h"
@@ -195,19 +194,13 @@ std::string_view name_of(std::string_view spec) { return spec.substr(0, spec.fin
 
 std::span<const PolicyEntry> policies() { return entries(); }
 
-Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec, std::uint64_t local_steps) {
+Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec) {
   const std::string_view name = name_of(spec);
   const PolicyEntry* entry = find(name);
   if (entry == nullptr) return unknown(name);
   const bool has_options = name.size() < spec.size();
   const std::string_view options = has_options ? spec.substr(name.size() + 1) : std::string_view();
-  if (!has_options || !options.empty()) {
-    auto policy = entry->make(options);
-    if (policy && local_steps > 1 && name == "elastic_bsp") {
-      return std::make_unique<ElasticRounds>((*policy)->spec(), local_steps);
-    }
-    return policy;
-  }
+  if (!has_options || !options.empty()) return entry->make(options);
   return fail(Code::InvalidArgument, cat("policy '", spec, "': nothing stands behind the colon"),
               cat("write '", entry->example, "'"));
 }

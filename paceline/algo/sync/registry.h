@@ -29,11 +29,7 @@ std::span<const PolicyEntry> policies();
 
 // Makes a policy from a spec such as "bsp", "ssp:3", "dssp:3-15" or
 // "elastic_bsp:15,predictor=last". Errors say what is allowed and name the nearest known policy.
-//
-// `local_steps` is the mean number of steps that a worker makes between its release and its push.
-// If it is above 1, elastic_bsp flushes workers (elastic_rounds.h). The other policies ignore it.
-Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec,
-                                                std::uint64_t local_steps = 1);
+Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec);
 
 // Fails if the policy would wait for no worker, such as backup:4 with four workers.
 Status check_workers(std::string_view spec, std::uint64_t workers);

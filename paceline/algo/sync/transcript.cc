@@ -19,11 +19,6 @@ std::string shown(const Joined& joined) { return cat("join ", joined.worker); }
 std::string shown(const Left& left) {
   return cat(left.may_return ? "away " : "leave ", left.worker);
 }
-std::string shown(const Stepped& stepped) {
-  return cat("step ", stepped.worker, " steps=", stepped.steps);
-}
-std::string shown(const Waited&) { return "wait"; }
-std::string shown(const Planned& planned) { return cat("plan ", planned.local_steps); }
 std::string shown(const Resumed& resumed) { return cat("resume ", resumed.state.superstep); }
 std::string shown(const Pushed& pushed) {
   const PushId& push = pushed.push;
@@ -56,7 +51,6 @@ std::string to_string(const Decision& decision) {
     parts.push_back(std::move(what));
   };
   add_workers("cancel", decision.cancel);
-  add_workers("flush", decision.flush);
   add_workers("release", decision.release);
   return parts.empty() ? "-" : join(parts, "; ");
 }

@@ -10,8 +10,8 @@
 //   push 1 step=0 at=3              -> apply 0#0+1#0; release 0 1
 //       barrier of superstep 1: the mean of 2 pushes, 2 workers go on
 //
-// An event is "join 0", "push 0 step=1", "away 0" (it may return), "leave 0" (for good),
-// "step 0 steps=3" (local steps so far) or "wait". "incarnation=2" and "at=1.5" (seconds) appear
+// An event is "join 0", "push 0 step=1", "away 0" (it may return) or "leave 0" (for good).
+// "incarnation=2" and "at=1.5" (seconds) appear
 // only if they differ from 1 and 0. "apply 0#1" applies one push, and "apply 0#1+1#0" applies the
 // mean of several. "0#1/2" is a push of a later incarnation. "-" means that there is nothing to do.
 namespace paceline::sync {

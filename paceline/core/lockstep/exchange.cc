@@ -94,7 +94,7 @@ Payload Layout::pack(std::span<const float> values, Compression compression, Buf
 
 void Layout::unpack(const Payload& payload, Compression compression, std::span<float> values) {
   if (const auto compressor = compressor_of(compression, values.size())) {
-    return compressor->decompress(payload->bytes(), 0, values);
+    return compressor->decompress(payload->bytes(), values);
   }
   std::copy_n(floats(payload).data(), values.size(), values.data());
 }

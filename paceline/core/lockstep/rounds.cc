@@ -227,7 +227,7 @@ void Rounds::drop_skipper(WorkerId worker, Round& round) {
 void Rounds::flush() {
   if (open_.empty() || exchanges_gradients(open_.back().assign.mode)) return;
   for (const auto& [worker, share] : open_.back().shares) {
-    if (share.state == State::Working) out_.send(worker_node(worker), protocol::Flush{0, number_});
+    if (share.state == State::Working) out_.send(worker_node(worker), protocol::Flush{number_});
   }
 }
 

@@ -32,7 +32,7 @@ class Worker {
   Worker(const Worker&) = delete;  // Its parts refer to each other.
 
   // SaveNow, and StopRequested::saves_cache, make it emit a Save of its replica between two steps.
-  // TimerFired{TimerId::Policy} does nothing but fetch the queued outputs.
+  // TimerFired{TimerId::Wake} does nothing but fetch the queued outputs.
   Outputs step(Time now, const Input& input);
   bool has_outputs() const { return !outputs_.empty(); }
 
@@ -104,7 +104,7 @@ class Worker {
   void take(const protocol::Commit& commit, const Payload&) { stepper_.take(commit); }
   void take(const protocol::Extend& question, const Payload&) { stepper_.take(question); }
   void take(const protocol::Abandon& abandon, const Payload&) { stepper_.abandon(abandon.round); }
-  void take(const protocol::Flush& flush, const Payload&) { flushed_ = flush.step; }
+  void take(const protocol::Flush& flush, const Payload&) { flushed_ = flush.round; }
   void take(const protocol::EpochOver& over, const Payload&) { over_ = over; }
   void take(const protocol::FetchReplica& fetch, const Payload&) { courier_.take(fetch); }
   void take(const protocol::ReplicaOffer& offer, const Payload&);

@@ -95,16 +95,8 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
   } else if (const auto* left = std::get_if<sync::Left>(&event.what)) {
     add_text(out, ",\"event\":\"left\",\"worker\":", left->worker.value,
              ",\"may_return\":", left->may_return ? "true" : "false");
-  } else if (const auto* stepped = std::get_if<sync::Stepped>(&event.what)) {
-    add_text(out, ",\"event\":\"stepped\",\"worker\":", stepped->worker.value,
-             ",\"steps\":", stepped->steps, ",\"took\":", stepped->took.count());
-  } else if (std::holds_alternative<sync::Waited>(event.what)) {
-    out += ",\"event\":\"waited\"";
-  } else if (const auto* planned = std::get_if<sync::Planned>(&event.what)) {
-    add_text(out, ",\"event\":\"planned\",\"local_steps\":", planned->local_steps);
   } else if (const auto* resumed = std::get_if<sync::Resumed>(&event.what)) {
-    add_text(out, ",\"event\":\"resumed\",\"superstep\":", resumed->state.superstep,
-             ",\"transfer\":", resumed->state.transfer.count());
+    add_text(out, ",\"event\":\"resumed\",\"superstep\":", resumed->state.superstep);
   } else {
     out += ",\"event\":\"pushed\",\"push\":";
     write(out, std::get<sync::Pushed>(event.what).push);
@@ -118,10 +110,6 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
   write(out, decision.drop);
   out += ",\"cancel\":";
   write(out, decision.cancel);
-  if (!decision.flush.empty()) {
-    out += ",\"flush\":";
-    write(out, decision.flush);
-  }
   out += ",\"release\":";
   write(out, decision.release);
   if (!decision.plan.empty()) add_text(out, ",\"plan\":", ordered_json(decision.plan).dump());
@@ -151,17 +139,8 @@ Result<DecisionLine> parse_decision(std::string_view text) {
     } else if (event == "left") {
       const bool may_return = json.contains("may_return") && json["may_return"].get<bool>();
       line.event.what = sync::Left{WorkerId{whole<std::uint32_t>(json.at("worker"))}, may_return};
-    } else if (event == "stepped") {
-      line.event.what = sync::Stepped{WorkerId{whole<std::uint32_t>(json.at("worker"))},
-                                      whole<std::uint64_t>(json.at("steps")),
-                                      Duration{whole<std::int64_t>(json.at("took"))}};
-    } else if (event == "waited") {
-      line.event.what = sync::Waited{};
-    } else if (event == "planned") {
-      line.event.what = sync::Planned{whole<std::uint64_t>(json.at("local_steps"))};
     } else if (event == "resumed") {
-      line.event.what = sync::Resumed{{whole<std::uint64_t>(json.at("superstep")),
-                                       Duration{whole<std::int64_t>(json.at("transfer"))}}};
+      line.event.what = sync::Resumed{{whole<std::uint64_t>(json.at("superstep"))}};
     } else {
       return fail(Code::Corruption, "unknown event \"" + event + "\"");
     }
@@ -172,7 +151,6 @@ Result<DecisionLine> parse_decision(std::string_view text) {
     line.decision.drop = pushes_of(json.at("drop"));
     // Older files have neither "cancel" nor "may_return".
     if (json.contains("cancel")) line.decision.cancel = workers_of(json["cancel"]);
-    if (json.contains("flush")) line.decision.flush = workers_of(json["flush"]);
     line.decision.release = workers_of(json.at("release"));
     for (const ordered_json& pushes : json.value("plan", ordered_json::array())) {
       line.decision.plan.push_back(whole<std::uint32_t>(pushes));

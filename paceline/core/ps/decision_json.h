@@ -19,9 +19,7 @@ struct DecisionLine {
 // {"now": 60000000, "event": "pushed", "push": [1, 2, 0], "version": 3,
 //  "apply": [[[1, 2, 0]]], "drop": [], "cancel": [], "release": [1], "reason": "..."}
 // `now` is in nanoseconds. A push is [worker, incarnation, step]. Instead of "push", the events
-// "joined" and "left" have "worker", and "left" has "may_return". With local steps there are
-// "stepped" (with "worker", "steps" and "took", nanoseconds) and "waited", and decisions that flush
-// workers have "flush".
+// "joined" and "left" have "worker", and "left" has "may_return".
 std::string to_json(const DecisionLine& line);
 std::string to_json(const sync::Event& event, const sync::Decision& decision, Version version);
 Result<DecisionLine> parse_decision(std::string_view json);

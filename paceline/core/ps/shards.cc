@@ -49,35 +49,6 @@ std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t b
   return parts;
 }
 
-std::vector<TensorShape> matrices_in(std::span<const Tensor> tensors, std::uint64_t begin,
-                                     std::uint64_t end) {
-  std::vector<TensorShape> matrices;
-  const auto add = [&](std::uint64_t rows, std::uint64_t columns) {
-    if (rows == 0) return;
-    const bool goes_on = columns == 1 && !matrices.empty() && matrices.back().columns == 1;
-    if (!goes_on) matrices.push_back({0, columns});
-    matrices.back().rows += rows;
-  };
-  std::uint64_t at = 0;
-  for (const Tensor& tensor : tensors) {
-    const std::uint64_t from = std::max(at, begin);
-    const std::uint64_t to = std::min(at + tensor.size(), end);
-    const bool is_matrix = tensor.kind == TensorKind::Trained && tensor.shape.size() > 1;
-    if (from < to) {
-      const std::uint64_t columns = is_matrix ? tensor.size() / tensor.shape[0] : 1;
-      const std::uint64_t first = at + (from - at + columns - 1) / columns * columns;
-      const std::uint64_t last = at + (to - at) / columns * columns;
-      const std::uint64_t whole = std::min(first, to);  // rows begin there
-      add(whole > from ? 1 : 0, whole - from);
-      add(first < last ? (last - first) / columns : 0, columns);
-      const std::uint64_t rest = std::max(last, whole);
-      add(to > rest ? 1 : 0, to - rest);
-    }
-    at += tensor.size();
-  }
-  return matrices;
-}
-
 TensorRange tensors_in(std::span<const Tensor> tensors, std::uint64_t begin, std::uint64_t end) {
   TensorRange range;
   std::uint64_t at = 0;

@@ -20,12 +20,6 @@ std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uin
 std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t begin,
                                 std::uint64_t end);
 
-// Splits the range into matrices for a compressor (algo/compression). Each trained matrix is one,
-// and a convolution has a row for each output. A matrix that is cut leaves pieces of rows at the
-// ends. Everything else becomes single columns.
-std::vector<TensorShape> matrices_in(std::span<const Tensor> tensors, std::uint64_t begin,
-                                     std::uint64_t end);
-
 // A TensorRange holds consecutive tensors as matrices. `first` tensors come before them.
 struct TensorRange {
   std::vector<TensorShape> tensors;

@@ -146,12 +146,10 @@ class SmallRun {
     for (std::uint32_t w = 0; w < options_.workers; ++w) {
       const bool is_coded = !options_.code.empty();
       const protocol::Range range{is_coded ? begin_ : begin, is_coded ? update.weight : sizes[w]};
-      const protocol::Round round{
-          .step = step_,
-          .batch = sizes[is_coded ? 0 : w],
-          .partitions = is_coded ? static_cast<std::uint32_t>(sizes.size()) : 1};
-      // Each round has its own part of the stream, so the worker skips what it has not used.
-      const protocol::Lease lease{w + 1, round, {step_ << 20U, {range}}};
+      const std::uint32_t partitions = is_coded ? static_cast<std::uint32_t>(sizes.size()) : 1;
+      // Each step has its own part of the stream, so the worker skips what it has not used.
+      const protocol::Lease lease{
+          w + 1, step_, sizes[is_coded ? 0 : w], partitions, {step_ << 20U, {range}}};
       begin += range.count;
       leases_.push_back(lease);
       const PushId push{{w}, w + 1, step_};

@@ -37,10 +37,7 @@ std::string alert_key(const Json& alert) {
              number(alert, "at_seconds").value_or(-1));
 }
 
-bool is_starting(const Json& status) {
-  const std::string phase = text(status, "phase");
-  return phase == "starting" || phase == "calibrating";
-}
+bool is_starting(const Json& status) { return text(status, "phase") == "starting"; }
 
 std::string at_step_text(const Json& status) {
   const auto step = number(status, "step");

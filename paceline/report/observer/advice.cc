@@ -53,6 +53,8 @@ std::string advice_on_waiting(const Json& status, const AdviceSettings& settings
       (family == "bsp" || family == "ssp" || family == "dssp")) {
     return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
   }
+  if (field(status, "mode").is_null())
+    return cat(whom, ": they meet less often with a larger batch");
   if (settings.local_steps > 1) {
     return cat(whom, ": with `--local-steps ", 2 * settings.local_steps,
                "` they meet less often, but the model may learn less from each step");
@@ -63,8 +65,7 @@ std::string advice_on_waiting(const Json& status, const AdviceSettings& settings
 
 }  // namespace
 
-std::string policy_reason(std::string_view policy, std::uint64_t local_steps,
-                          const std::string& local_steps_reason, bool is_coded) {
+std::string policy_reason(std::string_view policy, bool is_coded) {
   constexpr std::pair<std::string_view, std::string_view> kRules[] = {
       {"bsp", "all wait for each other before each update"},
       {"asp", "nobody waits for another worker"},
@@ -78,19 +79,15 @@ std::string policy_reason(std::string_view policy, std::uint64_t local_steps,
     if (family != family_of(policy)) continue;
     reason += cat(": ", is_coded ? "a gradient code replaces the slowest workers" : rule);
   }
-  if (local_steps > 1) reason += cat("; they merge after about ", local_steps, " local steps");
-  if (local_steps > 1 && !local_steps_reason.empty()) reason += cat(" (", local_steps_reason, ")");
   return reason;
 }
 
 std::string how_to_send_less(const Json& status, const AdviceSettings& settings) {
   const std::string otherwise =
       settings.has_network ? "a larger batch or a faster network" : "a larger batch";
-  if (text(status, "code") != "none") return otherwise;
+  if (text(status, "code") != "none" || field(status, "mode").is_null()) return otherwise;
   if (settings.local_steps == 1) return cat("`--local-steps 8`, or ", otherwise);
-  return cat("`--local-steps ", 2 * settings.local_steps, "`, ",
-             settings.may_compress && settings.has_network ? "`--set sync.compression=int8`, " : "",
-             "or ", otherwise);
+  return cat("`--local-steps ", 2 * settings.local_steps, "`, or ", otherwise);
 }
 
 std::string advice(const Json& status, const AdviceSettings& settings) {

@@ -9,15 +9,13 @@
 namespace paceline::report {
 
 // Returns a sentence that says how the workers train under this policy.
-std::string policy_reason(std::string_view policy, std::uint64_t local_steps,
-                          const std::string& local_steps_reason, bool is_coded);
+std::string policy_reason(std::string_view policy, bool is_coded);
 
 // These are the settings that advice() needs beside the status.
 struct AdviceSettings {
   bool is_script = false;
   std::uint64_t local_steps = 1;
-  bool may_compress = false;  // Merges travel as float32 or bfloat16, for all that we know.
-  bool has_network = false;   // Some workers are on other machines.
+  bool has_network = false;  // Some workers are on other machines.
 };
 // Returns a sentence that says where the workers lose most of their time, and what helps. It is
 // empty while the run is too young to tell.

@@ -299,7 +299,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   const Json start = parse_json_or_null(stats.start, kPeerJson);
   const double batch_samples = samples_in_batch(config, stats, start);
   const bool is_over = stats.phase >= core::Phase::Finishing;
-  const std::string& policy = stats.policy.empty() ? config.sync.policy : stats.policy;
+  const std::string& policy = config.sync.policy;
   const auto loss = metrics_.find("loss");
 
   Json status;
@@ -312,8 +312,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status.update(training_json(config, stats,
                               loss != metrics_.end() ? std::optional(loss->second) : std::nullopt));
   if (!stats.split) {
-    status["reason"] = policy_reason(policy, stats.local_steps, stats.local_steps_reason,
-                                     config.code.scheme != "none");
+    status["reason"] = policy_reason(policy, config.code.scheme != "none");
   }
   // A run that resumes knows only its batches, until a script says how many make a step.
   const bool is_unknown =
@@ -454,7 +453,6 @@ AdviceSettings Observer::settings_of(const core::RunStats& stats) const {
   const store::RunSpec& config = options_.config;
   return {.is_script = config.is_script(),
           .local_steps = stats.local_steps,
-          .may_compress = !stats.split && !config.sync.compression,
           .has_network = stats.workers.size() > config.cluster.workers};
 }
 

@@ -154,7 +154,7 @@ TEST_F(ObserverTest, TwoWorkersAreAtMostTwiceAsFast) {
   pass(2s);
   for (core::WorkerStats& each : stats_.workers) {
     each.steps = 10;
-    each.busy = 3s;  // This includes the calibration.
+    each.busy = 3s;  // This includes steps that were not applied.
   }
   look();
   EXPECT_EQ(status("speedup"), 2);
@@ -386,6 +386,8 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   status["workers"][0]["sits_out"] = true;
   EXPECT_THAT(advice(status, {}), HasSubstr("sit out"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
+  EXPECT_THAT(advice(status, {}), testing::Not(HasSubstr("local-steps"))) << "a policy has none";
+  status["mode"] = "local";
   EXPECT_THAT(advice(status, {.local_steps = 5}), HasSubstr("--local-steps 10"));
   status["code"] = "cyclic:s=1";
   EXPECT_THAT(advice(status, {}), testing::Not(HasSubstr("local-steps")));

@@ -213,7 +213,7 @@ class SharedWorker {
     try {
       call(*worker_, process_.now());
       if (!worker_->has_outputs() || std::exchange(is_posted_, true)) return;
-      post(core::TimerFired{core::TimerId::Policy});
+      post(core::TimerFired{core::TimerId::Wake});
     } catch (const std::bad_alloc&) {
       give_up({ExitCode::Refused, "the machine has no more memory: fewer workers need less"});
     } catch (const std::exception& error) {

@@ -11,8 +11,6 @@ Admission::Admission(Parts parts)
     : options_(parts.options),
       out_(parts.out),
       roster_(parts.roster),
-      strategy_(parts.strategy),
-      checkpointer_(parts.checkpointer),
       detector_(parts.detector),
       stats_(parts.stats),
       restored_at_(options_.servers) {}
@@ -42,12 +40,10 @@ void Admission::restore(std::uint32_t server, const protocol::Configure& configu
       server == 0) {
     out_.log(Level::Warning, "the optimizer differs from the checkpoint's, and starts afresh");
   }
-  protocol::RunProgress progress = checkpoint.progress();
-  progress.local_steps = strategy_.local_steps();
   out_.send(server_node(server),
             protocol::Initialise{checkpoint.version,
                                  has_state ? checkpoint.scalars : std::vector<float>(),
-                                 std::move(progress)},
+                                 checkpoint.progress()},
             part);
 }
 
@@ -65,15 +61,6 @@ void Admission::refuse(NodeId node, const std::string& why) {
 Status Admission::check(WorkerId worker, const protocol::Join& join) {
   if (options_.history.resume) {
     if (auto ok = fits(*options_.history.resume, join.tensors, join.dataset_size); !ok) return ok;
-  }
-  if (!roster_.has_model()) {
-    const Result<bool> has_changed = strategy_.follow(join);
-    if (!has_changed) return fail(has_changed.error());
-    if (*has_changed) {
-      stats_.local_steps = strategy_.local_steps();
-      stats_.policy = strategy_.requested_policy();
-      roster_.use(strategy_.optimizers());
-    }
   }
   return roster_.fits(worker_node(worker), join);
 }
@@ -95,18 +82,14 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
   if (incarnation == 0) return std::nullopt;
   const bool is_new = verdict == Roster::Verdict::Admitted;
   if (is_new) note_profile(stats_, out_, worker, join.profile, roster_.profile());
-  if (is_new && join.has_trained && checkpointer_.is_optimizer_old()) {
-    has_optimizer_[worker] = incarnation;
-  }
   return Admitted{.is_new = is_new, .replaces = is_new && was_in, .is_first = is_first};
 }
 
 void Admission::welcome(WorkerId worker, const Admitted& admitted, bool is_adopted) {
-  if (is_adopted) has_optimizer_[worker] = roster_.incarnation(worker);
   if (admitted.is_new) {
     out_.log(Level::Info,
              cat("worker ", worker, " is in (incarnation ", roster_.incarnation(worker), ")",
-                 is_adopted ? ", and goes on with its steps" : ""));
+                 is_adopted ? ", and goes on with its step" : ""));
   }
   if (admitted.is_first) return welcome_all();
   roster_.choose_initialiser();
@@ -128,14 +111,7 @@ bool Admission::admit_evaluator(const protocol::Join& join) {
 }
 
 void Admission::welcome(NodeId node) {
-  auto message = roster_.welcome(node);
-  if (!message) return;
-  const Incarnation incarnation = message->incarnation;
-  out_.send(node, std::move(*message));
-  const Payload& optimizer = checkpointer_.worker_optimizer();
-  if (node == kEvaluator || !strategy_.has_local_steps() || !optimizer) return;
-  if (std::exchange(has_optimizer_[{node.index}], incarnation) == incarnation) return;
-  out_.send(node, protocol::OptimizerState{incarnation, 0}, optimizer);
+  if (auto message = roster_.welcome(node)) out_.send(node, std::move(*message));
 }
 
 void Admission::welcome_all() {
@@ -146,12 +122,6 @@ void Admission::welcome_all() {
 
 void Admission::welcome_initialiser() {
   if (const auto worker = roster_.choose_initialiser()) welcome(worker_node(*worker));
-}
-
-void Admission::apply_strategy() {
-  roster_.use(strategy_.optimizers());
-  configure_all();
-  readmit_all("the run makes local steps");
 }
 
 void Admission::readmit_all(const std::string& why) {

@@ -4,13 +4,12 @@
 #include <optional>
 #include <vector>
 
-#include "paceline/core/ps/coordinator/checkpointer.h"
 #include "paceline/core/ps/coordinator/failure_detector.h"
 
 namespace paceline::core::ps {
 
 // Lets servers, workers and the evaluator into the run, and tells each what it needs to begin: its
-// shard, the addresses of the servers, the first parameters, the state of the optimizer.
+// shard, the addresses of the servers, and the first parameters.
 //
 // Invariant: a process that does not fit the run is refused with the reason.
 class Admission {
@@ -19,8 +18,6 @@ class Admission {
     const CoordinatorOptions& options;
     Outbox& out;
     Roster& roster;
-    Strategy& strategy;
-    const Checkpointer& checkpointer;
     const FailureDetector& detector;
     RunStats& stats;
   };
@@ -51,8 +48,6 @@ class Admission {
   // Asks a worker for the first parameters, if the servers lack them.
   void welcome_initialiser();
 
-  // The servers change their optimizers, and all workers join anew.
-  void apply_strategy();
   void readmit_all(const std::string& why);  // All workers join anew.
   void refuse(NodeId node, const std::string& why);
 
@@ -64,13 +59,10 @@ class Admission {
   const CoordinatorOptions& options_;
   Outbox& out_;
   Roster& roster_;
-  Strategy& strategy_;
-  const Checkpointer& checkpointer_;
   const FailureDetector& detector_;
   RunStats& stats_;
   // [servers] The number of the last ping before the server got its part of the checkpoint.
   std::vector<std::optional<std::uint64_t>> restored_at_;
-  std::map<WorkerId, Incarnation> has_optimizer_;  // That incarnation needs no other one's state.
 };
 
 }  // namespace paceline::core::ps

@@ -112,18 +112,6 @@ TEST_F(AdmissionTest, ACheckpointOfAnotherModelIsRefused) {
   EXPECT_THAT(sent<protocol::Expelled>(join(0)).at(0).why, HasSubstr("no 'w'"));
 }
 
-TEST_F(AdmissionTest, GivesTheSavedOptimizerOnlyToWorkersWithoutOne) {
-  options_.local_steps = 2;
-  options_.history.saved_optimizer = payload_of({1});
-  make("bsp");
-  servers_in();
-  protocol::Join survivor = joining(1, 2);
-  survivor.has_trained = true;
-  step(PeerUp{worker_node({0})});
-  EXPECT_THAT(sent<protocol::OptimizerState>(say(worker_node({0}), survivor)), IsEmpty());
-  EXPECT_THAT(sent<protocol::OptimizerState>(join(1, 2, 2)), SizeIs(1));
-}
-
 TEST_F(AdmissionTest, AScriptsOptimizerBecomesThatOfTheServers) {
   make("bsp", 1, 100);
   servers_in();
@@ -136,7 +124,6 @@ TEST_F(AdmissionTest, AScriptsOptimizerBecomesThatOfTheServers) {
   EXPECT_EQ(configured[0].optimizer_configs, join.optimizer_configs);
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   const auto lease = sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})).at(0);
-  EXPECT_EQ(lease.round.length, 1U);
   EXPECT_EQ(end_of(lease.samples), 6U) << "1 batch to be trained, and 5 samples read ahead";
   const auto decided = sent<protocol::Decide>(held({{0}, 1, 0}));
   EXPECT_EQ(decided.at(0).updates.at(0).lr, static_cast<float>(options_.lr));
@@ -144,32 +131,6 @@ TEST_F(AdmissionTest, AScriptsOptimizerBecomesThatOfTheServers) {
   join.optimizer_configs = {{.name = "lion"}};
   join.attempt = 2;
   EXPECT_THAT(sent<protocol::Expelled>(say(worker_node({0}), join)).at(0).why, HasSubstr("lion"));
-}
-
-TEST_F(AdmissionTest, AScriptMaySayHowItWantsToTrain) {
-  options_.tuning.first_guess = 8;
-  options_.local_steps = 0;
-  options_.samples = 100;
-  options_.tuning.policy_for = [](std::uint64_t steps) {
-    return *sync::make_policy("elastic_bsp", steps);
-  };
-  make("elastic_bsp", 2, 100);
-  servers_in();
-  for (std::uint32_t w = 0; w < 2; ++w) step(PeerUp{worker_node({w})});
-  protocol::Join join = joining(7, 1);
-  join.policy = "bps";
-  EXPECT_THAT(sent<protocol::Expelled>(say(worker_node({0}), join)).at(0).why, HasSubstr("bps"));
-  join.policy = "bsp";
-  join.local_steps = 1;
-  const auto configured = sent<protocol::Configure>(say(worker_node({0}), join));
-  ASSERT_THAT(configured, SizeIs(2));
-  EXPECT_EQ(configured[0].optimizer_configs, std::vector{to_protocol(options_.optimizer)})
-      << "not the outer one";
-  EXPECT_EQ(stats().policy, "bsp");
-  EXPECT_EQ(stats().local_steps, 1U);
-  join.local_steps = 16;
-  EXPECT_THAT(sent<protocol::Expelled>(say(worker_node({1}), join)).at(0).why,
-              HasSubstr("other local steps"));
 }
 
 }  // namespace paceline::core::ps::coordinator_test

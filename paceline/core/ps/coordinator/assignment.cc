@@ -27,37 +27,40 @@ class DisjointBatches final : public Assignment {
   }
 
   std::optional<Batch> lease(WorkerId worker) override {
-    return ledger_.lease(worker, step_size(worker), strategy_.local_steps() * superstep_size(),
-                         roster_.ready_count() > 1);
+    return ledger_.lease(worker, step_size(worker), superstep_size(), roster_.ready_count() > 1);
   }
 
   void give_back(std::span<const Batch> batches) override {
     for (const Batch& batch : batches) ledger_.give_back(batch);
   }
 
-  // A gradient weighs as much as its samples. A change of the model has grown with each local step
-  // already, so it weighs as much as one batch.
+  // A gradient weighs as much as its samples.
   Weights weigh(std::span<const PendingPush> pushes) const override {
     Weights weights;
     const std::uint64_t planned = pushes.front().first.planned;
     bool is_one_superstep = true;
     for (const PendingPush& push : pushes) {
-      const bool is_change = strategy_.has_local_steps() && !push.trained.empty();
-      const std::uint64_t weight = is_change ? step_size(push.id.worker) : count_of(push.trained);
+      const std::uint64_t weight = count_of(push.trained);
       weights.add(weight);
       weights.share += ratio(weight, push.first.planned);
       is_one_superstep = is_one_superstep && push.first.planned == planned;
     }
-    if (strategy_.has_local_steps()) {
-      weights.share = ratio(weights.total, superstep_size());
-    } else if (is_one_superstep) {  // One division makes a whole superstep exactly 1.
-      weights.share = ratio(weights.total, planned);
-    }
+    // One division makes a whole superstep exactly 1.
+    if (is_one_superstep) weights.share = ratio(weights.total, planned);
     return weights;
   }
 
   Settlement settle(std::span<const PendingPush> pushes) override {
-    return settle_each(ledger_, pushes);
+    Settlement settlement;
+    for (const PendingPush& push : pushes) {
+      const WorkerId worker = push.id.worker;
+      for (const Batch& batch : push.trained) ledger_.applied(batch);
+      settlement.applied.push_back({worker, count_of(push.trained)});
+      for (const Batch& batch : push.failed) {
+        if (ledger_.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
+      }
+    }
+    return settlement;
   }
 
  private:
@@ -109,19 +112,6 @@ class SharedSuperstep final : public Assignment {
 };
 
 }  // namespace
-
-Settlement settle_each(Ledger& ledger, std::span<const PendingPush> pushes) {
-  Settlement settlement;
-  for (const PendingPush& push : pushes) {
-    const WorkerId worker = push.id.worker;
-    for (const Batch& batch : push.trained) ledger.applied(batch);
-    settlement.applied.push_back({worker, count_of(push.trained)});
-    for (const Batch& batch : push.failed) {
-      if (ledger.failed(batch, worker)) settlement.skipped.push_back({push.id, batch});
-    }
-  }
-  return settlement;
-}
 
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             const Strategy& strategy, const Roster& roster,

@@ -43,7 +43,6 @@ struct Settlement {
 
 // Which worker computes which samples of the ledger. Without a gradient code each sample goes to
 // one worker. With a code all workers get the same superstep, and the code picks their partitions.
-// With split batches the workers divide one batch (split_batches.h).
 class Assignment {
  public:
   virtual ~Assignment() = default;
@@ -52,13 +51,6 @@ class Assignment {
   // The samples of one step of every worker that takes part.
   virtual std::uint64_t superstep_size() const = 0;
 
-  // False: the step goes on without a lost worker's samples, even if the policy could wait.
-  virtual bool replaces_lost_workers() const { return true; }
-  // The worker has computed one step on so many samples.
-  virtual void observe(WorkerId, std::uint64_t /*samples*/, Duration /*took*/) {}
-
-  // False: the worker gets no samples now, even if the ledger has some for it.
-  virtual bool has_samples_for(WorkerId) { return true; }
   // The samples of one step, or fewer. Null: the ledger has none for this worker.
   virtual std::optional<Batch> lease(WorkerId worker) = 0;
   // No push of the worker that had these samples will be applied.
@@ -68,9 +60,6 @@ class Assignment {
   virtual Weights weigh(std::span<const PendingPush> pushes) const = 0;
   virtual Settlement settle(std::span<const PendingPush> pushes) = 0;
 };
-
-// Settles pushes whose samples belong to them alone.
-Settlement settle_each(Ledger& ledger, std::span<const PendingPush> pushes);
 
 // All references must outlive the result. superstep: under a code, the samples that are leased.
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,

@@ -9,7 +9,6 @@ namespace paceline::core::ps {
 namespace {
 
 constexpr int kMinIntervalOverWriteTime = 20;
-constexpr Duration kOptimizerDeadline = std::chrono::seconds(10);
 
 }  // namespace
 
@@ -20,9 +19,7 @@ Checkpointer::Checkpointer(const CoordinatorOptions& options, Outbox& out, const
       roster_(roster),
       strategy_(strategy),
       log_(log),
-      stats_(stats),
-      optimizer_(options.history.resume ? options.history.resume->optimizer
-                                        : options.history.saved_optimizer) {}
+      stats_(stats) {}
 
 void Checkpointer::start(std::uint64_t samples) {
   last_ = {out_.now(), samples};
@@ -38,8 +35,8 @@ bool Checkpointer::is_due(std::uint64_t samples) const {
          (every > 0 && samples - last_.samples >= every);
 }
 
-void Checkpointer::begin(protocol::Decide& decide, Version version, protocol::RunProgress progress,
-                         std::optional<WorkerId> except) {
+void Checkpointer::begin(protocol::Decide& decide, Version version,
+                         protocol::RunProgress progress) {
   stats_.checkpoints.problem.clear();
   collection_ = Collection{.number = ++number_, .decision = log_.last() + 1, .since = out_.now()};
   collection_->checkpoint = {.tensors = roster_.tensors(),
@@ -52,22 +49,12 @@ void Checkpointer::begin(protocol::Decide& decide, Version version, protocol::Ru
                              .samples = progress.samples,
                              .samples_skipped = progress.samples_skipped,
                              .settled = std::move(progress.settled),
-                             .local_steps = strategy_.local_steps(),
                              .policy = strategy_.policy().spec(),
                              .policy_state = progress.policy};
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     collection_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
   }
   decide.recipients.push_back({kCoordinator, 0, number_});
-  if (!strategy_.has_local_steps()) return;
-  // One worker's state stands for all. From a worker of this host the way is short.
-  std::vector<WorkerId> workers = roster_.ready_workers();
-  if (except) std::erase(workers, *except);
-  if (workers.empty()) return;
-  const WorkerId worker =
-      *std::ranges::min_element(workers, {}, [&](WorkerId id) { return roster_.is_remote(id); });
-  collection_->asked = worker;
-  out_.send(worker_node(worker), protocol::FetchOptimizer{roster_.incarnation(worker), number_});
 }
 
 bool Checkpointer::take(std::uint32_t server, const protocol::ShardState& state,
@@ -83,16 +70,6 @@ bool Checkpointer::take(std::uint32_t server, const protocol::ShardState& state,
   if (vectors == 0 || std::ranges::any_of(checkpoint.shards, differs)) return false;
   shard.values = payload;
   checkpoint.scalars = state.scalars;
-  return true;
-}
-
-bool Checkpointer::take(WorkerId worker, const protocol::OptimizerState& state,
-                        const Payload& payload) {
-  if (!collection_ || collection_->asked != worker || state.number != collection_->number) {
-    return false;
-  }
-  optimizer_ = payload;
-  collection_->asked.reset();
   return true;
 }
 
@@ -113,18 +90,14 @@ std::optional<std::uint32_t> Checkpointer::missing_server() const {
 
 std::optional<Checkpoint> Checkpointer::finish() {
   if (!collection_ || missing_server()) return std::nullopt;
-  const bool may_answer = collection_->asked && roster_.is_in(*collection_->asked);
-  if (may_answer && out_.now() - collection_->since <= kOptimizerDeadline) return std::nullopt;
   last_.collecting = out_.now() - collection_->since;
-  Checkpoint checkpoint = std::exchange(collection_, std::nullopt)->checkpoint;
-  checkpoint.optimizer = optimizer_;
-  return checkpoint;
+  return std::exchange(collection_, std::nullopt)->checkpoint;
 }
 
 void Checkpointer::write(Save::When when, Checkpoint checkpoint) {
   last_ = {out_.now(), checkpoint.samples, last_.collecting, last_.took};
   ++writing_;
-  out_.emit(Save{when, std::move(checkpoint), stats_.policy});
+  out_.emit(Save{when, std::move(checkpoint)});
 }
 
 void Checkpointer::written(const Saved& saved, bool is_periodic) {

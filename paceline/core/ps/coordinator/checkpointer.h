@@ -11,11 +11,10 @@ namespace paceline::core::ps {
 
 // Collects checkpoints, and has them written. A checkpoint is the state after one numbered
 // decision. Each server sends its shard when it has carried out that decision, while the run trains
-// on. With local steps one worker adds the state of its optimizer.
+// on.
 //
-// Invariants: (1) all shards of a checkpoint have the same version; (2) only the worker that was
-// asked can change the optimizer's state; (3) periodic checkpoints take a twentieth of the time at
-// most.
+// Invariants: (1) all shards of a checkpoint have the same version; (2) periodic checkpoints take a
+// twentieth of the time at most.
 class Checkpointer {
  public:
   Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
@@ -28,36 +27,25 @@ class Checkpointer {
   bool is_idle() const { return !collection_ && !is_writing(); }
   bool is_due(std::uint64_t samples) const;
 
-  // Adds the request for the shards to `decide`, which must be the next decision. The optimizer's
-  // state comes from a ready worker other than `except`.
-  void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress,
-             std::optional<WorkerId> except = {});
+  // Adds the request for the shards to `decide`, which must be the next decision.
+  void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress);
   // True: the message belongs to the checkpoint that is being collected.
   bool take(std::uint32_t server, const protocol::ShardState& state, const Payload& payload);
-  bool take(WorkerId worker, const protocol::OptimizerState& state, const Payload& payload);
   // The server has answered a ping. True: its shard was lost on the way, and the collection ends.
   bool abandon_if_lost(std::uint32_t server);
   std::optional<std::uint32_t> missing_server() const;
-  // Null: a part is missing. A worker that does not answer is waited for only a short time.
+  // Null: a part is missing.
   std::optional<Checkpoint> finish();
 
   void write(Save::When when, Checkpoint checkpoint);
   // is_periodic: the run goes on training.
   void written(const Saved& saved, bool is_periodic);
 
-  // The newest known state of a worker's optimizer, for workers that join. Null: none is known.
-  const Payload& worker_optimizer() const { return optimizer_; }
-  // True: that state was read from disk, so a worker that has trained has a newer one.
-  bool is_optimizer_old() const {
-    return optimizer_ && optimizer_ == options_.history.saved_optimizer;
-  }
-
  private:
   struct Collection {
     std::uint64_t number = 0;
     std::uint64_t decision = 0;  // The checkpoint is the state after it.
     Time since{};
-    std::optional<WorkerId> asked;  // for the state of its optimizer; null: nobody is awaited
     Checkpoint checkpoint;
   };
   struct Last {
@@ -77,7 +65,6 @@ class Checkpointer {
   std::uint64_t number_ = 0;
   std::uint32_t writing_ = 0;  // checkpoints
   Last last_;
-  Payload optimizer_;
 };
 
 }  // namespace paceline::core::ps

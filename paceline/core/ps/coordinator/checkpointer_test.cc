@@ -61,21 +61,4 @@ TEST_F(CheckpointerTest, ACheckpointIsTakenAtOnceIfSomebodyWaitsForIt) {
   EXPECT_THAT(step(SaveNow{}), IsEmpty()) << "it is on its way";
 }
 
-TEST_F(CheckpointerTest, OnlyTheWorkerThatWasAskedGivesTheStateOfTheOptimizer) {
-  options_.local_steps = 2;
-  make("asp", 2, 100);
-  start();
-  EXPECT_THAT(receivers<protocol::FetchOptimizer>(step(SaveNow{})), ElementsAre(worker_node({0})));
-  const Step number = 1;
-  give(0, 0, number);
-  give(1, 0, number);
-  const auto offer = [&](std::uint32_t w, const Payload& state) {
-    return all_of<Save>(
-        step(from(worker_node({w}), protocol::OptimizerState{w + 1, number}, state)));
-  };
-  EXPECT_THAT(offer(1, payload_of({666})), IsEmpty());
-  const Payload honest = payload_of({1});
-  EXPECT_EQ(offer(0, honest).at(0).checkpoint.optimizer, honest);
-}
-
 }  // namespace paceline::core::ps::coordinator_test

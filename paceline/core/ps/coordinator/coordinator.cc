@@ -19,9 +19,8 @@ RosterOptions roster_options(const CoordinatorOptions& options, const Strategy& 
   return {.workers = options.workers,
           .servers = options.servers,
           .seed = options.seed,
-          .optimizers = strategy.optimizers(),
+          .optimizer = options.optimizer,
           .code = strategy.group() ? strategy.group()->code() : nullptr,
-          .compression = options.compression,
           .is_resumed = options.history.resume != nullptr,
           .after = first_incarnation(options.history.term),
           .start = options.history.before   ? options.history.before->start
@@ -51,11 +50,10 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
       checkpointer_(options_, out_, roster_, strategy_, log_, metrics_.stats()),
-      admission_({options_, out_, roster_, strategy_, checkpointer_, detector_, metrics_.stats()}) {
+      admission_({options_, out_, roster_, detector_, metrics_.stats()}) {
   metrics_.resize(roster_.slots());
   startup_.emplace(
       Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
-  metrics_.stats().local_steps = strategy_.local_steps();
   evaluations_.begin_after(
       first_incarnation(options_.history.term));  // The evaluator may know earlier numbers.
 }
@@ -163,20 +161,14 @@ void Coordinator::on(const StopRequested& request) {
   if (request.stays) return begin_move();  // The run stays, and only its servers change.
   const Stop stop{request.exit_code, request.why};
   if (shutdown_) return shutdown_->request(stop);
-  if (!training_) {  // The servers of an earlier coordinator have a model, which must be saved.
-    requested_ = stop;
-    if (options_.history.term == 0) finish(stop);
-    return;
-  }
-  if (requested_ && is_impatient(*requested_, stop)) return finish(impatient_stop());
-  if (!requested_ || requested_->exit_code == ExitCode::Ok) requested_ = stop;
-  training_->end_after_merge(*requested_);
+  requested_ = stop;
+  // The servers of an earlier coordinator have a model, which must be saved first.
+  if (training_ || options_.history.term == 0) end(stop);
 }
 
 void Coordinator::advance() {
   if (is_finished_ || !training_) return;
   follow_quarantine();
-  training_->advance_last_merge();
   if (!shutdown_ && training_->ending()) {
     const Stop reason = *training_->ending();
     metrics_.stats().phase = Phase::Finishing;
@@ -301,7 +293,7 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
     failures_.explain(failure);
   }
   try_start();
-  if ((training_ && requested_) || !roster_.all_ended()) return;
+  if (!roster_.all_ended()) return;
   const Failure* const known = failures_.last_of_a_worker();
   const Failure& named = known != nullptr ? *known : failure;
   end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});
@@ -369,7 +361,6 @@ void Coordinator::on(const LeaseRenewed&) {
 }
 
 void Coordinator::on(const TimerFired& fired) {
-  if (fired.id == TimerId::Policy && training_) training_->wake_policy();
   if (fired.id == TimerId::Tick) tick();
 }
 
@@ -404,7 +395,6 @@ void Coordinator::tick() {
   }
   advance();
   if (is_finished_) return;
-  write_if_collected();
   if (training_ && !shutdown_ && metrics_.is_record_due()) metrics_.record(log_.repeated());
 }
 
@@ -441,7 +431,7 @@ void Coordinator::on(const SaveNow&) {
 
 // The run goes on from this checkpoint with other servers. The agent asks again if it is too early.
 void Coordinator::begin_move() {
-  if (!training_ || training_->ending() || requested_ || !checkpointer_.is_idle()) return;
+  if (!training_ || training_->ending() || !checkpointer_.is_idle()) return;
   training_->checkpoint();
   moves_since_ = out_.now();
 }
@@ -455,9 +445,7 @@ void Coordinator::advance_move(const Input& input) {
   };
   if (is_finished_) return;
   if (const auto* received = std::get_if<Received>(&input)) {
-    if (std::holds_alternative<protocol::ShardState>(received->message) ||
-        std::holds_alternative<protocol::OptimizerState>(received->message))
-      on(*received);
+    if (std::holds_alternative<protocol::ShardState>(received->message)) on(*received);
   } else if (const auto* saved = std::get_if<Saved>(&input)) {
     if (!saved->problem.empty()) return stay(saved->problem);
     on(*saved);
@@ -466,7 +454,6 @@ void Coordinator::advance_move(const Input& input) {
     if (down->node.role == Role::Server && checkpointer_.missing_server()) stay(down->why);
   } else if (std::holds_alternative<TimerFired>(input)) {
     out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
-    write_if_collected();
     const Duration limit = options_.timeouts.silence + roster_.transfer_time();
     if (checkpointer_.missing_server() && out_.now() - *moves_since_ > limit)
       stay("a server has not sent its part");
@@ -521,8 +508,7 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Held& held) 
     if (training_->take(server, held)) detector_.forgive(held.push.worker);
     return;
   }
-  startup_->take(server, held);
-  if (startup_->is_calibrating()) try_start();
+  recovery()->take(server, held);
 }
 
 void Coordinator::from_server(std::uint32_t, const protocol::Decide& decide) {
@@ -594,28 +580,20 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Ask& ask) {
   if (!is_current(worker, ask.incarnation)) return;
   // Only a worker that is ready asks, so its Ready was lost.
   if (!roster_.is_ready(worker)) return from_worker(worker, protocol::Ready{ask.incarnation});
-  training_ ? training_->take(worker, ask) : startup_->take(worker, ask);
+  if (training_) training_->take(worker, ask);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progress) {
   if (!roster_.is_current(worker, progress.incarnation)) return;
   metrics_.reported(worker, progress);
   if (!progress.problem.empty()) return;
-  const Duration took = duration_of(progress.compute_nanoseconds);
-  if (training_) return training_->take(worker, progress, took);
-  startup_->take(worker, progress, took);
-  if (startup_->is_calibrating()) try_start();
+  WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
+  if (lease != nullptr && lease->note_report(progress.step)) metrics_.stepped(worker, progress);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye) {
   out_.log(Level::Info, cat("worker ", worker, " leaves"));
   if (!training_ || !training_->awaits_last_push(worker, goodbye)) remove(worker, std::nullopt);
-}
-
-void Coordinator::from_worker(WorkerId worker, const protocol::OptimizerState& state,
-                              const Payload& payload) {
-  if (!is_current(worker, state.incarnation)) return;
-  if (checkpointer_.take(worker, state, payload)) write_if_collected();
 }
 
 // ---- messages of anybody ----

@@ -17,9 +17,9 @@ namespace paceline::core::ps {
 // The run goes through three stages, and each hands its result to the next:
 //
 //   Startup   --RunState-->   Training   --Stop-->   Shutdown
-//   Recovery                  WorkerSlots, Rounds,   saves the model,
-//   Calibration               PushTracker, Ledger,   waits for its
-//                             UpdateRule, the tuner  evaluation
+//   Recovery                  WorkerSlots, Leases,   saves the model,
+//                             PushTracker, Ledger,   waits for its
+//                             UpdateRule             evaluation
 //
 // The other parts serve all stages. Each part's header states its invariants.
 class Coordinator {
@@ -67,7 +67,6 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::Ask& ask);
   void from_worker(WorkerId worker, const protocol::Progress& progress);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
-  void from_worker(WorkerId worker, const protocol::OptimizerState& state, const Payload& payload);
   // These may come from anybody.
   void from_node(NodeId node, const protocol::Join& join);
   void from_node(NodeId node, const protocol::Evaluated& evaluated);
@@ -76,7 +75,7 @@ class Coordinator {
   void from_node(NodeId node, const protocol::Pong& pong);
 
   bool is_current(WorkerId worker, Incarnation incarnation);
-  Recovery* recovery() { return startup_ ? startup_->recovery() : nullptr; }
+  Recovery* recovery() { return startup_ ? &startup_->recovery() : nullptr; }
   void tick();
   void remove_silent();
   void worker_died(WorkerId worker, const ProcessDied& died);

@@ -2,8 +2,6 @@
 
 #include <algorithm>
 
-#include "paceline/core/ps/sample_stream.h"
-
 namespace paceline::core::ps {
 
 std::uint64_t count_of(std::span<const Batch> batches) {
@@ -12,25 +10,14 @@ std::uint64_t count_of(std::span<const Batch> batches) {
   return count;
 }
 
-std::uint64_t steps_in(std::span<const Batch> batches, std::uint64_t step_size) {
-  std::uint64_t steps = 0;
-  for (const Batch& batch : batches) steps += (batch.count + step_size - 1) / step_size;
-  return steps;
-}
-
 LeasedSamples::LeasedSamples(const protocol::SampleStream& stream) : first_(stream.first) {
   for (const protocol::Range& range : stream.ranges) batches_.push_back({range.begin, range.count});
   size_ = count_of(batches_);
 }
 
-std::uint64_t LeasedSamples::steps(std::uint64_t step_size) const {
-  return steps_in(batches_, step_size);
-}
-
-protocol::SampleStream LeasedSamples::unused() const {
+protocol::SampleStream LeasedSamples::stream() const {
   protocol::SampleStream stream{first_};
   for (const Batch& batch : batches_) stream.ranges.push_back({batch.begin, batch.count});
-  drop_before(stream, first_ + used_);
   return stream;
 }
 
@@ -47,15 +34,10 @@ void LeasedSamples::append(const Batch& batch, std::uint64_t step_size) {
   }
 }
 
-void LeasedSamples::note_used(std::uint64_t index) {
-  used_ = std::max(used_, std::min(index - std::min(index, first_), size_));
-}
-
 std::vector<Batch> LeasedSamples::take(std::uint64_t count) {
   count = std::min(count, size_);
   first_ += count;
   size_ -= count;
-  used_ -= std::min(used_, count);
   std::vector<Batch> taken;
   auto next = batches_.begin();
   while (count > 0) {

@@ -12,7 +12,7 @@ namespace paceline::core::ps {
 // pushed, in the order in which it uses them. An index counts the samples of one incarnation, from
 // 0.
 //
-// Invariant: first() <= first() + used() <= first() + size(), and no index is given out twice.
+// Invariant: no index is given out twice.
 class LeasedSamples {
  public:
   LeasedSamples() = default;
@@ -20,17 +20,12 @@ class LeasedSamples {
 
   std::uint64_t first() const { return first_; }  // index
   std::uint64_t size() const { return size_; }
-  std::uint64_t used() const { return used_; }  // as far as the worker has said
   std::span<const Batch> batches() const { return batches_; }
   std::span<Batch> batches() { return batches_; }
-  // How many steps these samples give. A step never spans two ranges.
-  std::uint64_t steps(std::uint64_t step_size) const;
-  protocol::SampleStream unused() const;
+  protocol::SampleStream stream() const;
 
   // The batch joins the last one if the steps stay the same.
   void append(const Batch& batch, std::uint64_t step_size);
-  // The worker says that it has used all samples before this index.
-  void note_used(std::uint64_t index);
   // Removes the first `count` samples, or all if there are fewer.
   std::vector<Batch> take(std::uint64_t count);
 
@@ -38,10 +33,8 @@ class LeasedSamples {
   std::vector<Batch> batches_;
   std::uint64_t first_ = 0;
   std::uint64_t size_ = 0;
-  std::uint64_t used_ = 0;
 };
 
 std::uint64_t count_of(std::span<const Batch> batches);
-std::uint64_t steps_in(std::span<const Batch> batches, std::uint64_t step_size);
 
 }  // namespace paceline::core::ps

@@ -11,14 +11,9 @@ TEST(LeasedSamples, APushTakesTheFirstSamplesAndTheIndicesGoOn) {
   samples.append({0, 4}, 4);
   samples.append({4, 3}, 4);
   samples.append({7, 4}, 4);  // It follows a short step, so it is a range of its own.
-  EXPECT_EQ(samples.steps(4), 3U);
-  samples.note_used(4);
-  samples.note_used(1);  // This report is late.
-  EXPECT_EQ(samples.unused(), (protocol::SampleStream{4, {{4, 3}, {7, 4}}}));
+  EXPECT_EQ(samples.stream(), (protocol::SampleStream{0, {{0, 7}, {7, 4}}}));
   EXPECT_EQ(samples.take(8), (std::vector<Batch>{{0, 7}, {7, 1}}));
-  EXPECT_EQ(samples.unused(), (protocol::SampleStream{8, {{8, 3}}}));
-  samples.note_used(1000);  // A peer may claim anything.
-  EXPECT_EQ(samples.used(), 3U);
+  EXPECT_EQ(samples.stream(), (protocol::SampleStream{8, {{8, 3}}}));
   EXPECT_EQ(count_of(samples.take(1000)), 3U);
   EXPECT_EQ(samples.first(), 11U);
 }

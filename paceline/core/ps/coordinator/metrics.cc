@@ -24,8 +24,6 @@ Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
   stats_.training = false;
   stats_.server_silence.clear();
   stats_.model.saved.reset();
-  // The former coordinator may have reported before a script asked it for a policy.
-  if (!options.split_batches) stats_.split.reset();
   for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
   resize(options.machines.empty() ? options.workers : 0);
   const Checkpoint* const checkpoint = options.history.resume.get();
@@ -87,27 +85,27 @@ void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
   stats_.bytes.pulled += progress.pulled_bytes;
 }
 
-void Metrics::stepped(WorkerId id, Duration took, std::optional<float> loss) {
+void Metrics::stepped(WorkerId id, const protocol::Progress& progress) {
+  const Duration took = duration_of(progress.compute_nanoseconds);
   WorkerStats& worker = stats_.workers[id.value];
   worker.compute = took;
   worker.busy += took;
-  if (!loss) return;
-  worker.loss = *loss;
-  losses_.note(id, static_cast<double>(*loss));
+  worker.loss = progress.loss;
+  losses_.note(id, static_cast<double>(progress.loss));
   stats_.train_loss = losses_.value();
 }
 
-void Metrics::pushed(WorkerId id, std::uint64_t steps) {
-  stats_.workers[id.value].steps += steps;
+void Metrics::pushed(WorkerId id) {
+  ++stats_.workers[id.value].steps;
   stats_.workers[id.value].state = WorkerStats::State::Waiting;
   waits_since_[id.value] = out_.now();
 }
 
-void Metrics::released(WorkerId id, Duration worked) {
+void Metrics::released(WorkerId id) {
   WorkerStats& worker = stats_.workers[id.value];
   worker.state = WorkerStats::State::Computing;
   if (const auto since = std::exchange(waits_since_[id.value], std::nullopt)) {
-    worker.waited += out_.now() - *since - std::min(out_.now() - *since, worked);
+    worker.waited += out_.now() - *since;
   }
 }
 
@@ -119,15 +117,12 @@ void Metrics::cancelled(WorkerId id) {
 
 void Metrics::drained(WorkerId id) {
   waits_since_[id.value].reset();
-  WorkerStats& worker = stats_.workers[id.value];
-  const bool sits_out = stats_.split && worker.share == 0;
-  worker.state = sits_out ? WorkerStats::State::SitsOut : WorkerStats::State::Done;
+  stats_.workers[id.value].state = WorkerStats::State::Done;
 }
 
 void Metrics::left(WorkerId id, bool others_stay) {
   waits_since_[id.value].reset();
   stats_.workers[id.value].state = WorkerStats::State::Out;
-  stats_.workers[id.value].share = 0;
   if (others_stay) losses_.forget(id);
 }
 

@@ -35,10 +35,9 @@ class Metrics {
   // ---- workers
   // Counts the bytes of a report, and keeps the problem that it names.
   void reported(WorkerId worker, const protocol::Progress& progress);
-  void stepped(WorkerId worker, Duration took, std::optional<float> loss);
-  void pushed(WorkerId worker, std::uint64_t steps);
-  // worked: of the time since its push, the worker has computed so long in the background.
-  void released(WorkerId worker, Duration worked);
+  void stepped(WorkerId worker, const protocol::Progress& progress);
+  void pushed(WorkerId worker);
+  void released(WorkerId worker);
   void cancelled(WorkerId worker);
   void drained(WorkerId worker);
   void left(WorkerId worker, bool others_stay);

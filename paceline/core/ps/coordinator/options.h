@@ -2,7 +2,6 @@
 
 #include <chrono>
 #include <cstdint>
-#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -25,22 +24,6 @@ class CodeLibrary;  // push/codes.h
 // depend on it.
 enum class StreamUnit : std::uint8_t { Samples, Batches };
 
-// With local steps, the servers apply this optimizer to the mean of the workers' changes.
-struct OuterOptions {
-  optim::OptimizerConfig optimizer{.momentum = 0.9, .nesterov = true};
-  double lr = 0.7;
-  // With fewer workers than this, the servers take a change as it is, without the outer optimizer.
-  std::uint32_t min_workers = 1;
-};
-
-// The coordinator needs these if it or a script chooses the number of local steps.
-struct TuningOptions {
-  // With "auto" the run begins with so many local steps. With 0 it calibrates first.
-  std::uint64_t first_guess = 0;
-  // This function makes the policy for a run with so many local steps.
-  std::function<std::unique_ptr<sync::SyncPolicy>(std::uint64_t local_steps)> policy_for = {};
-};
-
 struct EvaluationOptions {
   bool enabled = false;             // The run has an evaluator.
   std::uint64_t every_samples = 0;  // With 0 the evaluator measures only the final model.
@@ -58,7 +41,6 @@ struct CoordinatorOptions {
   StreamUnit stream_unit = StreamUnit::Samples;
   std::uint64_t batch_size = 1;              // per worker and step
   std::vector<std::uint64_t> batch_sizes;    // These replace batch_size for the first ranks.
-  bool split_batches = false;                // Call use_split_batches() to set it.
   MakeDraft make_draft = make_memory_draft;  // It holds what the servers get of a checkpoint.
   optim::OptimizerConfig optimizer;
   double lr = 0.1;
@@ -75,30 +57,12 @@ struct CoordinatorOptions {
   // the workers that the run has. With a code the policy is bsp, and the code says when a superstep
   // is over.
   std::string code;
-  // A worker makes so many local steps between two merges, on average. With 1 it pushes every
-  // gradient, and the servers apply `optimizer`. With more, the workers apply `optimizer`, the
-  // servers apply `outer`, and there is no code. With 0 the coordinator calibrates and chooses.
-  std::uint64_t local_steps = 1;
-  TuningOptions tuning;
-  OuterOptions outer;
-  // Workers make local steps while their pushes and the merged parameters are on their way.
-  bool background = false;
-  Compression compression = Compression::Float32;  // It applies to pushes without a code.
   CheckpointOptions checkpoints;
   RunHistory history;
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
 
-  // Makes batch_size the batch of all workers together. The policy must be bsp, without a code.
-  // Each worker then makes every local step, so a merge is the plain mean.
-  void use_split_batches() {
-    split_batches = true;
-    batch_sizes.clear();
-    outer = {.optimizer = {}, .lr = 1};
-    background = false;
-  }
   std::uint64_t batch_size_of(WorkerId worker) const {
-    if (split_batches) return (batch_size + workers - 1) / workers;  // on average
     return worker.value < batch_sizes.size() ? batch_sizes[worker.value] : batch_size;
   }
   std::string_view unit() const {

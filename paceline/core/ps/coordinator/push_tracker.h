@@ -22,7 +22,6 @@ struct PendingPush {
   std::vector<Batch> trained = {};  // The push stands for these samples.
   std::vector<Batch> failed = {};   // These samples gave no gradient.
   Batch first = {};                 // It orders the pushes of an update, and names the superstep.
-  std::uint64_t batch = 1;          // Each step of its round had so many samples, or fewer.
   double norm = 0;                  // See protocol::Push.
 
   bool is_complete() const { return holders.has_all(); }

@@ -9,8 +9,9 @@
 namespace paceline::core::ps {
 namespace {
 
-// The first change of a run has nothing to be compared with, but this one is absurd by itself.
-constexpr double kAbsurdChange = 100;
+constexpr Guard::Measure kMeasure = Guard::Measure::Gradient;
+// The first gradient of a run has nothing to be compared with. From this norm on it is suspect.
+constexpr double kSuspectNorm = 100;
 
 }  // namespace
 
@@ -20,8 +21,7 @@ Quarantine::Quarantine(Parts parts, bool has_main_worker)
       has_main_worker_(has_main_worker),
       guard_(parts.out, parts.stats) {}
 
-std::vector<PendingPush> Quarantine::screen(Guard::Measure measure,
-                                            std::vector<PendingPush>& pushes) {
+std::vector<PendingPush> Quarantine::screen(std::vector<PendingPush>& pushes) {
   std::vector<PendingPush> left_out;
   const auto leave_out = [&](const auto& is_bad) {
     for (auto push = pushes.begin(); push != pushes.end();) {
@@ -39,15 +39,14 @@ std::vector<PendingPush> Quarantine::screen(Guard::Measure measure,
     }
   };
   leave_out([&](WorkerId id) { return guard_.is_banned(id) || id == guard_.suspect(); });
-  if (const std::optional<WorkerId> outlier = find_outlier(measure, pushes)) {
+  if (const std::optional<WorkerId> outlier = find_outlier(pushes)) {
     leave_out([&](WorkerId id) { return id == outlier; });
     doubted_ = left_out.back().trained;
   }
   return left_out;
 }
 
-std::optional<WorkerId> Quarantine::find_outlier(Guard::Measure measure,
-                                                 std::span<const PendingPush> pushes) {
+std::optional<WorkerId> Quarantine::find_outlier(std::span<const PendingPush> pushes) {
   double samples = 0;
   for (const PendingPush& push : pushes) samples += static_cast<double>(count_of(push.trained));
   std::vector<Guard::Push> norms;
@@ -56,14 +55,14 @@ std::optional<WorkerId> Quarantine::find_outlier(Guard::Measure measure,
     if (own > 0) norms.push_back({push.id.worker, push.norm, own / samples});
     // The suspect's samples may give no gradient at all on another worker.
     if (!push.failed.empty() && guard_.suspect()) {
-      guard_.learn(measure, std::array{Guard::Push{push.id.worker, HUGE_VAL}});
+      guard_.learn(kMeasure, std::array{Guard::Push{push.id.worker, HUGE_VAL}});
     }
   }
   const bool is_first =
-      norms.size() == 1 && !guard_.has_history(measure) && norms.front().norm < kAbsurdChange;
+      norms.size() == 1 && !guard_.has_history(kMeasure) && norms.front().norm < kSuspectNorm;
   const bool is_alone = roster_.ready_count() + roster_.awaited_count() < 2;
-  if (!is_first && !is_alone) return guard_.screen(measure, norms);
-  guard_.learn(measure, norms);
+  if (!is_first && !is_alone) return guard_.screen(kMeasure, norms);
+  guard_.learn(kMeasure, norms);
   return std::nullopt;
 }
 
@@ -100,7 +99,7 @@ void Quarantine::count_failures(std::span<const PendingPush> pushes) {
   }
 }
 
-// The main script gets one more round, because the others may have left a loop that is over.
+// The main script gets one more step, because the others may have left a loop that is over.
 bool Quarantine::release_all() {
   guard_.abandon_doubt();
   doubted_.clear();

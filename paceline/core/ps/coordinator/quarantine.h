@@ -14,11 +14,10 @@
 namespace paceline::core::ps {
 
 // Applies the Guard's decisions to the roles with servers. A worker whose push is left out begins a
-// new incarnation, which discards its local steps and what compression has kept back. It then waits
-// until other workers have trained the samples of that push.
+// new incarnation. It then waits until other workers have trained the samples of that push.
 //
 // A script's main worker cannot be removed, because the run ends with it. Once it is banned, it
-// gets one round in each epoch, so that its loop goes on. That round is left out.
+// gets one step in each epoch, so that its loop goes on. That step is left out.
 //
 // Invariant: a worker that is held back has no samples, so nobody waits for it.
 class Quarantine {
@@ -32,7 +31,7 @@ class Quarantine {
   Quarantine(Parts parts, bool has_main_worker);
 
   // Takes the pushes of one update. Moves those that must be left out to the result.
-  std::vector<PendingPush> screen(Guard::Measure measure, std::vector<PendingPush>& pushes);
+  std::vector<PendingPush> screen(std::vector<PendingPush>& pushes);
   // The ledger has settled these pushes.
   void settled(std::span<const PendingPush> pushes);
   // No worker trains, so nobody may be held back. False: only a banned worker is left.
@@ -49,7 +48,7 @@ class Quarantine {
   bool is_main(WorkerId worker) const {
     return has_main_worker_ && worker == roster_.machines().main();
   }
-  std::optional<WorkerId> find_outlier(Guard::Measure measure, std::span<const PendingPush> pushes);
+  std::optional<WorkerId> find_outlier(std::span<const PendingPush> pushes);
   void count_failures(std::span<const PendingPush> pushes);
 
   const Roster& roster_;

@@ -3,9 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/sync/limits.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/sample_stream.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -14,19 +12,6 @@ constexpr std::size_t kMaxOpenDecisions = 1U << 17U;  // A server lags one or tw
 
 bool has_parameters(const protocol::Register& server) {
   return server.has_parameters || server.decided > 0 || server.version > 0;
-}
-
-// A peer may send anything. Sound is one round, or two that follow each other, as the strategy has
-// them.
-bool is_sound(const protocol::InFlight& in_flight, const Strategy& strategy) {
-  const std::vector<protocol::BegunRound>& rounds = in_flight.rounds;
-  if (rounds.empty() || rounds.size() > 2) return false;
-  const auto fits = [&](const protocol::BegunRound& begun) {
-    return begun.first >= in_flight.samples.first &&
-           (strategy.has_local_steps() || begun.round.is_plain_step());
-  };
-  return std::ranges::all_of(rounds, fits) &&
-         rounds.back().round.step == rounds.front().round.step + (rounds.size() - 1);
 }
 
 const protocol::Grant* last_grant(const protocol::Register& server, WorkerId worker,
@@ -126,10 +111,7 @@ void Recovery::restore(Version version, const protocol::RunProgress& progress, b
   state_.version = version;
   state_.ledger.restore(progress, options_.samples == 0 ? roster_.epochs() : Epochs{});
   metrics_.set_progress(version, state_.ledger);
-  if (!with_policy) return;
-  state_.policy = progress.policy;
-  std::uint64_t& transfer = state_.policy->transfer_nanoseconds;
-  transfer = std::min(transfer, static_cast<std::uint64_t>(sync::kMaxInterval.count()));
+  if (with_policy) state_.policy = progress.policy;
 }
 
 // ---- what the workers know ----
@@ -150,25 +132,14 @@ bool Recovery::lease_again(const std::vector<protocol::Range>& samples) {
 }
 
 bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
-  if (options_.history.term == 0 || !is_sound(in_flight, strategy_) || tried_.contains(id))
-    return false;
-  if (recodes_ || strategy_.needs_calibration()) return false;  // Both give out all samples anew.
-  const Incarnation incarnation = in_flight.incarnation;
+  const auto& [incarnation, step, samples] = in_flight;
+  if (options_.history.term == 0 || samples.ranges.empty() || tried_.contains(id)) return false;
+  if (recodes_) return false;  // A new code gives out all samples anew.
   const protocol::Grant* const grant = last_grant(furthest_server(), id, incarnation);
-  if (grant == nullptr) return false;
-  // If its last push is decided, the worker may have begun the next round without the merged model.
-  const Step step = grant->recipient.step + (grant->is_decided ? 1 : 0);
-  const auto open = std::ranges::find_if(in_flight.rounds, [&](const protocol::BegunRound& begun) {
-    return begun.round.step == step;
-  });
-  if (open == in_flight.rounds.end() || (grant->is_decided && open->round.merge_after == 0)) {
-    return false;
-  }
+  if (grant == nullptr || grant->is_decided || grant->recipient.step != step) return false;
   read_servers();
   const bool is_late = grant->version < state_.version && strategy_.policy().drops_late_pushes();
-  protocol::SampleStream samples = in_flight.samples;
-  drop_before(samples, open->first);
-  if (is_late || grant->version > state_.version || samples.ranges.empty()) return false;
+  if (is_late || grant->version > state_.version) return false;
   if (!lease_again(samples.ranges)) return false;
 
   const PushId push{id, incarnation, step};
@@ -176,24 +147,19 @@ bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
   awaited_.erase(id);
   roster_.adopt(id, incarnation);
   state_.pushes.orphans().adopt(push);
-  WorkerRounds& worker = state_.workers[id] = {.incarnation = incarnation,
-                                               .next_step = step,
-                                               .current = open->round,
-                                               .samples = LeasedSamples(samples),
-                                               .is_in_flight = !grant->is_decided};
-  worker.samples.note_used(in_flight.used);
-  const auto next = grant->is_decided ? open : open + 1;
-  if (next != in_flight.rounds.end()) worker.next = next->round;
-  if (worker.is_in_flight) {
-    state_.pushes.expect({.id = push,
-                          .version = grant->version,
-                          .samples_applied = state_.ledger.applied_count(),
-                          .holders = ServerSet(options_.servers)});
-  }
+  state_.workers[id] = {.incarnation = incarnation,
+                        .step = step,
+                        .next_step = step,
+                        .samples = LeasedSamples(samples),
+                        .is_in_flight = true};
+  state_.pushes.expect({.id = push,
+                        .version = grant->version,
+                        .samples_applied = state_.ledger.applied_count(),
+                        .holders = ServerSet(options_.servers)});
   return true;
 }
 
-WorkerRounds* Recovery::adopted(WorkerId worker) {
+WorkerLease* Recovery::adopted(WorkerId worker) {
   const auto found = state_.workers.find(worker);
   return found == state_.workers.end() ? nullptr : &found->second;
 }
@@ -240,7 +206,6 @@ bool Recovery::complete_decisions() {
 
 void Recovery::publish_first(std::vector<PushId> drop) {
   protocol::Decide decide{.drop = std::move(drop), .progress = state_.progress()};
-  decide.progress.local_steps = strategy_.needs_calibration() ? 0 : strategy_.local_steps();
   if (recodes_) decide.recode = strategy_.group()->coding();
   log_.publish(std::move(decide), out_);
 }
@@ -249,11 +214,10 @@ void Recovery::publish_first(std::vector<PushId> drop) {
 // size.
 void Recovery::plan_superstep() {
   if (state_.ledger.leased_count() == 0) return;
-  const Batch strategy = state_.ledger.plan_with_the_leased(strategy_.local_steps() *
-                                                            strategy_.superstep_size(roster_));
+  const Batch superstep = state_.ledger.plan_with_the_leased(strategy_.superstep_size(roster_));
   const auto put_in = [&](Batch& batch) {
-    batch.planned = strategy.planned;
-    batch.superstep = strategy.superstep;
+    batch.planned = superstep.planned;
+    batch.superstep = superstep.superstep;
   };
   if (state_.superstep) put_in(*state_.superstep);
   for (auto& [id, worker] : state_.workers) {

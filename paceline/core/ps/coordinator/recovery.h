@@ -14,13 +14,13 @@ namespace paceline::core::ps {
 
 // Finds out where the run stands, before anything is trained. The best source is the servers, if an
 // earlier coordinator has led them. The next is the checkpoint options.history.resume. Without both
-// the run is new. Workers say what they were computing, and are adopted with those rounds unless a
-// round was decided or its samples went to another worker.
+// the run is new. Workers say what they were computing, and are adopted with that step unless it
+// was decided or its samples went to another worker.
 //
 // Invariants:
 //   (1) a decision that one server has carried out reaches all servers before any new one;
 //   (2) each push of an earlier coordinator is decided, adopted or dropped;
-//   (3) no sample is in the rounds of two adopted workers, except under a code;
+//   (3) no sample is in the steps of two adopted workers, except under a code;
 //   (4) all shards of the result have the same history.
 class Recovery {
  public:
@@ -42,7 +42,7 @@ class Recovery {
   bool have_servers_trained() const;  // Otherwise they wait for their first parameters.
   bool do_servers_disagree() const;   // No decision can bring their shards together.
   const protocol::RunProgress& progress() const { return furthest_server().progress; }
-  // The run has another code than the servers may have. No round of the old one counts.
+  // The run has another code than the servers may have. No step of the old one counts.
   void recode();
 
   // ---- what the workers know
@@ -52,9 +52,9 @@ class Recovery {
   void forget_deferred(WorkerId worker) { deferred_.erase(worker); }
   // Call it for a worker that was just admitted. False: the worker begins its new incarnation.
   bool adopt(WorkerId worker, const protocol::InFlight& in_flight);
-  WorkerRounds* adopted(WorkerId worker);  // null: the worker is not adopted
-  void disown(WorkerId worker);            // The worker has left again.
-  // Workers of the earlier coordinator may still come back with their rounds.
+  WorkerLease* adopted(WorkerId worker);  // null: the worker is not adopted
+  void disown(WorkerId worker);           // The worker has left again.
+  // Workers of the earlier coordinator may still come back with their steps.
   bool awaits_workers() const { return !awaited_.empty(); }
   void stop_awaiting(WorkerId worker) { awaited_.erase(worker); }
 

@@ -46,7 +46,7 @@ TEST_F(RecoveryTest, ANewCoordinatorDoesNotTrainOnServersThatLostWhatTheyHadSaid
     say(server_node(s), protocol::Register{10 + s, "s", 1, 0, {}, {grant}, 0, 1});
   }
   protocol::Join join = joining(7, 2);
-  join.in_flight = {5, {{{.batch = 2}, 0}}, {0, {{0, 2}}}};
+  join.in_flight = {5, 0, {0, {{0, 2}}}};
   EXPECT_EQ(sent<protocol::Welcome>(say(worker_node({0}), join)).at(0).incarnation, 5U)
       << "adopted";
   const Outputs outputs = say(server_node(0), protocol::Register{.process_id = 20, .term = 1});
@@ -84,7 +84,7 @@ TEST_F(RecoveryTest, NoticesAServerThatIsBehindWhatItHasAcknowledged) {
 }
 
 // Both servers have granted step 3 to incarnation 5 of worker 0, and to incarnation 6 of worker 1.
-TEST_F(RecoveryTest, AdoptsOnlyRoundsThatWereGrantedAndWhoseSamplesAreFree) {
+TEST_F(RecoveryTest, AdoptsOnlyStepsThatWereGrantedAndWhoseSamplesAreFree) {
   const auto adopts = [&](Incarnation incarnation, Step step, std::uint64_t begin) {
     options_.history.term = 1;
     make("asp", 2, 100);
@@ -99,8 +99,8 @@ TEST_F(RecoveryTest, AdoptsOnlyRoundsThatWereGrantedAndWhoseSamplesAreFree) {
       join.in_flight = std::move(in_flight);
       return sent<protocol::Welcome>(step_in(worker_node({w}), join)).at(0).incarnation;
     };
-    EXPECT_EQ(welcome(0, {5, {{{3, 2}, 6}}, {6, {{12, 2}}}}), 5U);
-    return welcome(1, {incarnation, {{{step, 2}, 6}}, {6, {{begin, 2}}}}) == incarnation;
+    EXPECT_EQ(welcome(0, {5, 3, {6, {{12, 2}}}}), 5U);
+    return welcome(1, {incarnation, step, {6, {{begin, 2}}}}) == incarnation;
   };
   EXPECT_TRUE(adopts(6, 3, 14));
   EXPECT_FALSE(adopts(4, 3, 14)) << "that incarnation has no grant";

@@ -4,7 +4,6 @@
 #include <limits>
 #include <utility>
 
-#include "paceline/algo/compression/compressor.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
@@ -182,7 +181,7 @@ std::vector<std::uint64_t> Roster::cuts() const {
 }
 
 std::vector<protocol::OptimizerConfig> Roster::optimizer_configs() const {
-  return first_.optimizer_configs.empty() ? std::vector{to_protocol(options_.optimizers.servers)}
+  return first_.optimizer_configs.empty() ? std::vector{to_protocol(options_.optimizer)}
                                           : first_.optimizer_configs;
 }
 
@@ -207,17 +206,11 @@ bool Roster::all_registered() const {
   return std::ranges::all_of(servers_, [](const Server& server) { return server.process_id != 0; });
 }
 
-bool Roster::all_have_parameters() const {
-  return std::ranges::all_of(servers_, &Server::initialised);
-}
-
-bool Roster::all_initialised() const {
-  return all_have_parameters() && std::ranges::none_of(servers_, &Server::changes_optimizer);
-}
+bool Roster::all_initialised() const { return std::ranges::all_of(servers_, &Server::initialised); }
 
 std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const {
   if (first_.tensors.empty() || servers_[index].process_id == 0) return {};
-  if (servers_[index].initialised && !servers_[index].changes_optimizer) return {};
+  if (servers_[index].initialised) return {};
   const auto cut = cuts();
   const std::uint64_t begin = cut[index];
   const std::uint64_t end = cut[index + 1];
@@ -225,11 +218,7 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
                                 .count = end - begin,
                                 .optimizer_configs = optimizer_configs(),
                                 .parts = parts_in(first_.tensors, begin, end),
-                                .compression = options_.compression,
                                 .is_resumed = options_.is_resumed};
-  if (compression::needs_matrices(options_.compression)) {
-    configure.tensors = matrices_in(first_.tensors, begin, end);
-  }
   if (!options_.code) return configure;
   configure.coding = options_.coding;
   if (options_.code->needs_whole_tensors()) {
@@ -241,16 +230,7 @@ std::optional<protocol::Configure> Roster::configure(std::uint32_t index) const 
 }
 
 bool Roster::initialised(std::uint32_t index) {
-  Server& server = servers_[index];
-  const bool is_news = !server.initialised || server.changes_optimizer;
-  server.initialised = true;
-  server.changes_optimizer = false;
-  return is_news;
-}
-
-void Roster::use(const Optimizers& optimizers) {
-  options_.optimizers = optimizers;
-  for (Server& server : servers_) server.changes_optimizer = true;
+  return !std::exchange(servers_[index].initialised, true);
 }
 
 void Roster::use(std::shared_ptr<const GradientCode> code, protocol::Coding coding) {
@@ -337,12 +317,10 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
   protocol::Welcome welcome{
       .attempt = is_worker ? workers_[node.index].attempt : evaluator_.attempt,
       .incarnation = is_worker ? members_.incarnation(WorkerId{node.index}) : 0,
-      .initialise = is_worker && initialiser_ == WorkerId{node.index} && !all_have_parameters(),
+      .initialise = is_worker && initialiser_ == WorkerId{node.index} && !all_initialised(),
       .seed = options_.seed,
-      .compression = options_.compression,
       .start = start_};
   welcome.coding = options_.coding;
-  if (options_.optimizers.workers) welcome.local = to_protocol(*options_.optimizers.workers);
   const auto cut = cuts();
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     welcome.shards.push_back({s, servers_[s].address, cut[s], cut[s + 1] - cut[s]});
@@ -352,7 +330,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
 
 // All models begin alike, so any worker will do. This prefers one of this host.
 std::optional<WorkerId> Roster::choose_initialiser() {
-  if (all_have_parameters() || !all_registered() || options_.is_resumed) return {};
+  if (all_initialised() || !all_registered() || options_.is_resumed) return {};
   if (initialiser_ && members_.is_in(*initialiser_)) return initialiser_;
   auto members = members_.members();
   std::stable_partition(members.begin(), members.end(),

@@ -15,18 +15,12 @@
 
 namespace paceline::core::ps {
 
-struct Optimizers {
-  optim::OptimizerConfig servers;
-  std::optional<optim::OptimizerConfig> workers = {};  // It is null without local steps.
-};
-
 struct RosterOptions {
   std::uint32_t workers = 1;  // Without `machines`, the run has so many workers on this host.
   std::uint32_t servers = 1;
   std::uint64_t seed = 1;
-  Optimizers optimizers;
+  optim::OptimizerConfig optimizer;
   std::shared_ptr<const GradientCode> code;  // It is null without a code.
-  Compression compression = Compression::Float32;
   bool is_resumed = false;  // The first parameters come from a checkpoint, not from a worker.
   Incarnation after = 0;    // Earlier coordinators have numbered the incarnations up to this one.
   std::string start = {};   // The run began here (Join::start). If empty, the first worker sets it.
@@ -49,7 +43,6 @@ class Roster {
     Time heard{};
     bool is_foreign = false;  // It has not shown on this link that it obeys this coordinator.
     bool initialised = false;
-    bool changes_optimizer = false;  // It has parameters, but its optimizer is out of date.
   };
   struct Evaluator {
     bool up = false;
@@ -103,12 +96,10 @@ class Roster {
   bool initialised(std::uint32_t server);  // Returns false if that was known.
   const std::vector<Server>& servers() const { return servers_; }
   bool all_registered() const;
-  bool all_initialised() const;  // All have parameters and the run's optimizer.
+  bool all_initialised() const;  // All have parameters.
   // Returns null if the server is up to date, or if the model is not known yet.
   std::optional<protocol::Configure> configure(std::uint32_t server) const;
 
-  // The servers must be configured anew.
-  void use(const Optimizers& optimizers);
   void use(std::shared_ptr<const GradientCode> code, protocol::Coding coding);
   void forget_checkpoint() { options_.is_resumed = false; }  // The servers have a newer state.
 
@@ -166,7 +157,6 @@ class Roster {
     std::uint64_t reads_ahead = 0;
   };
   void set_state(Worker& worker, bool ready, bool ended);
-  bool all_have_parameters() const;
   std::vector<std::uint64_t> cuts() const;
   Status fits(const std::vector<Tensor>& tensors) const;
 

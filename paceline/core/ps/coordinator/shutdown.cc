@@ -22,14 +22,6 @@ Shutdown::Shutdown(Parts parts, Stop reason, std::optional<Stop> requested)
       since_(out_.now()),
       reminder_(since_) {}
 
-// A run without a budget ends when the program of its main worker ends or fails. That program
-// cannot give the state of its optimizer any more.
-void Shutdown::collect() {
-  const bool has_ended = reason_.exit_code == ExitCode::Ok || reason_.exit_code == ExitCode::Failed;
-  const WorkerId main = roster_.machines().main();
-  training_.checkpoint(options_.samples == 0 && has_ended ? std::optional(main) : std::nullopt);
-}
-
 void Shutdown::save(Checkpoint model) {
   Sha256 hash;
   for (const Checkpoint::Shard& shard : model.shards) {

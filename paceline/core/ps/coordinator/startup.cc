@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/ps/coordinator/tuner.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -28,8 +27,7 @@ Startup::Startup(Parts parts)
       admission_(parts.admission),
       metrics_(parts.metrics),
       failures_(parts.failures),
-      recovery_(Recovery::Parts{options_, out_, roster_, strategy_, parts.log, metrics_}),
-      calibration_(options_, out_, roster_, strategy_, parts.log) {}
+      recovery_(Recovery::Parts{options_, out_, roster_, strategy_, parts.log, metrics_}) {}
 
 void Startup::start() {
   waits_since_ = out_.now();
@@ -42,11 +40,10 @@ void Startup::postpone(Duration time) {
   quorum_.postpone(time);
 }
 
-// A worker of this host defines the model and the strategy, so that a stranger cannot shut out the
+// A worker of this host defines the model, so that a stranger cannot shut out the
 // run's own workers. After a takeover this host may have none that runs.
 bool Startup::defers(WorkerId worker) const {
   const bool is_takeover = options_.history.term > 0;
-  if (!recovery_) return false;
   if (is_takeover && !has_examined_servers_) return true;
   if (roster_.has_model() || !roster_.is_remote(worker)) return false;
   if (is_takeover && out_.now() - waits_since_ >= kRejoin) return false;
@@ -57,62 +54,31 @@ bool Startup::defers(WorkerId worker) const {
 
 void Startup::machines_changed(const Machines::Change& change) {
   for (const WorkerId worker : change.fresh) quorum_.expect(worker);
-  if (!recovery_) return;
   for (const WorkerId worker : change.gone) {
-    recovery_->forget_deferred(worker);
-    recovery_->stop_awaiting(worker);
+    recovery_.forget_deferred(worker);
+    recovery_.stop_awaiting(worker);
   }
 }
 
 std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register& message) {
-  if (!recovery_) return std::nullopt;
-  recovery_->take(server, message);
+  recovery_.take(server, message);
   if (options_.history.term == 0 || !roster_.all_registered()) return std::nullopt;
   if (std::exchange(has_examined_servers_, true)) return std::nullopt;
-  if (recovery_->do_servers_disagree()) return servers_disagree();
-  if (!recovery_->have_servers_trained()) return std::nullopt;
+  if (recovery_.do_servers_disagree()) return servers_disagree();
+  if (!recovery_.have_servers_trained()) return std::nullopt;
   options_.history.resume = nullptr;
   roster_.forget_checkpoint();
-  strategy_.inherit(recovery_->progress().local_steps);
-  roster_.use(strategy_.optimizers());
-  metrics_.stats().local_steps = strategy_.local_steps();
   return std::nullopt;
-}
-
-void Startup::take(std::uint32_t server, const protocol::Held& held) {
-  if (recovery_) return recovery_->take(server, held);
-  calibration_.take(server, held);
-}
-
-void Startup::take(WorkerId id, const protocol::Progress& progress, Duration took) {
-  if (is_calibrating()) {
-    calibration_.stepped(id, took);
-    return metrics_.stepped(id, took, std::nullopt);
-  }
-  WorkerRounds* const worker = recovery_ ? recovery_->adopted(id) : nullptr;
-  if (worker == nullptr) return;
-  worker->was_idle = false;
-  if (worker->note(progress.step, progress.local_steps, progress.samples)) {
-    metrics_.stepped(id, took, progress.loss);
-  }
 }
 
 void Startup::left(WorkerId worker) {
   metrics_.left(worker, roster_.count() > 0);
-  if (recovery_) return recovery_->disown(worker);
-  calibration_.left(worker);
-  state_->workers.erase(worker);
+  recovery_.disown(worker);
 }
 
 Startup::Outcome Startup::advance() {
-  if (is_calibrating()) {
-    const std::optional<Timings> timings = calibration_.advance();
-    if (!is_calibrating()) metrics_.stats().phase = Phase::Starting;
-    if (!timings) return Waiting{};
-    choose(*timings);
-  }
   if (!roster_.all_initialised()) return Waiting{};
-  if (recovery_ && recovery_->awaits_workers() && out_.now() - waits_since_ < kRejoin) {
+  if (recovery_.awaits_workers() && out_.now() - waits_since_ < kRejoin) {
     return Waiting{};
   }
   const std::uint32_t ready = roster_.ready_count();
@@ -142,31 +108,23 @@ Startup::Outcome Startup::begin() {
                                    " workers. Until they join, the run trains without redundancy"));
     }
   }
-  if (recovery_) {
-    if (recovery_->have_servers_trained() && !options_.history.resume &&
-        recovery_->do_servers_disagree()) {
-      return servers_disagree();
-    }
-    state_ = recovery_->finish();
-    if (!state_) return Waiting{};
-    recovery_.reset();
+  if (recovery_.have_servers_trained() && !options_.history.resume &&
+      recovery_.do_servers_disagree()) {
+    return servers_disagree();
   }
-  if (!strategy_.needs_calibration()) return std::move(*state_);
-  metrics_.stats().phase = Phase::Calibrating;
-  calibration_.begin(*state_);
+  if (std::optional<RunState> state = recovery_.finish()) return std::move(*state);
   return Waiting{};
 }
 
-// A code has no calibration, so the recovery is not over yet.
 void Startup::regroup(CodeGroup group) {
   out_.log(Level::Info, cat("the gradient code is now ", group.coding().spec, " of ",
                             group.workers().size(), " workers"));
   for (WorkerId id{0}; id.value < roster_.slots(); ++id.value) {
-    recovery_->disown(id);
-    recovery_->stop_awaiting(id);
+    recovery_.disown(id);
+    recovery_.stop_awaiting(id);
     roster_.await(id, false);
   }
-  recovery_->recode();
+  recovery_.recode();
   roster_.use(group.code(), group.coding());
   strategy_.regroup(std::move(group));
   admission_.readmit_all("the run has a new gradient code");
@@ -190,29 +148,11 @@ Stop Startup::give_up() const {
           .successor = lacks_servers ? Successor::Generation : Successor::None};
 }
 
-void Startup::choose(const Timings& timings) {
-  const std::uint64_t limit = max_local_steps({.budget = options_.samples,
-                                               .epoch = roster_.dataset_size(),
-                                               .superstep = strategy_.superstep_size(roster_)});
-  LocalStepChoice choice =
-      choose_local_steps(timings, limit, options_.tuning.policy_for(2)->flushes(), options_);
-  out_.log(choice.is_limited ? Level::Warning : Level::Info,
-           cat("local steps between two merges: ", choice.local_steps, "; ", choice.reason));
-  metrics_.stats().local_steps = choice.local_steps;
-  metrics_.stats().local_steps_reason = std::move(choice.reason);
-  strategy_.choose(choice.local_steps);
-  if (!strategy_.has_local_steps()) return;
-  admission_.apply_strategy();
-  state_->workers.clear();
-  waits_since_ = out_.now();
-}
-
 Startup::Outcome Startup::tick(bool is_stopping) {
-  if (is_calibrating()) return advance();
   admission_.configure_all();
   admission_.welcome_initialiser();
   stop_awaiting_other_hosts();
-  if (Outcome outcome = advance(); !std::holds_alternative<Waiting>(outcome) || is_calibrating()) {
+  if (Outcome outcome = advance(); !std::holds_alternative<Waiting>(outcome)) {
     return outcome;
   }
   const Duration waited = out_.now() - waits_since_;
@@ -221,11 +161,9 @@ Startup::Outcome Startup::tick(bool is_stopping) {
              cat("still waiting for ", roster_.missing(), " after ", seconds_text(waited),
                  " (up to ", seconds_text(options_.timeouts.start), ")"));
   }
-  // After another coordinator the workers are running already, or are being started again. With
-  // local steps the result does not depend on who is there, so the wait is short.
+  // After another coordinator the workers are running already, or are being started again.
   const bool is_first = options_.history.term == 0;
-  const Duration rejoin = strategy_.has_local_steps() ? kRejoin : options_.timeouts.silence;
-  if (waited < (is_first ? options_.timeouts.start : rejoin)) return Waiting{};
+  if (waited < (is_first ? options_.timeouts.start : options_.timeouts.silence)) return Waiting{};
   if (!roster_.all_initialised() || (roster_.ready_count() == 0 && !is_stopping)) {
     if (waited < options_.timeouts.start + roster_.transfer_time()) return Waiting{};
     return give_up();
@@ -239,7 +177,7 @@ Startup::Outcome Startup::tick(bool is_stopping) {
   Outcome outcome = begin();
   // A decision that only some servers have may still be on its way.
   const bool may_wait = out_.now() - waits_since_ < options_.timeouts.silence;
-  if (!recovery_ || may_wait || std::holds_alternative<Stop>(outcome)) return outcome;
+  if (may_wait || !std::holds_alternative<Waiting>(outcome)) return outcome;
   return servers_disagree();
 }
 

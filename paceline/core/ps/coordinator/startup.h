@@ -4,7 +4,6 @@
 #include <variant>
 
 #include "paceline/core/ps/coordinator/admission.h"
-#include "paceline/core/ps/coordinator/calibration.h"
 #include "paceline/core/ps/coordinator/failure_log.h"
 #include "paceline/core/ps/coordinator/recovery.h"
 #include "paceline/core/quorum.h"
@@ -12,7 +11,7 @@
 namespace paceline::core::ps {
 
 // The first stage of a coordinator. It waits for the servers and for enough workers, recovers the
-// run's state, and calibrates if the strategy needs that. Then it hands the state over.
+// run's state, and hands the state over.
 //
 // Invariant: it gives a state or a reason to stop within options.timeouts.start of each wait. The
 // wait for other machines has the limits of options.quorum.
@@ -34,10 +33,8 @@ class Startup {
   explicit Startup(Parts parts);
   void start();
 
-  // Null: the recovery is over.
-  Recovery* recovery() { return recovery_ ? &*recovery_ : nullptr; }
+  Recovery& recovery() { return recovery_; }
   Quorum& quorum() { return quorum_; }
-  bool is_calibrating() const { return calibration_.is_running(); }
 
   // The Join of this worker must wait for the servers, or for a worker of this host.
   bool defers(WorkerId worker) const;
@@ -46,12 +43,9 @@ class Startup {
 
   // Returns a reason to stop if the servers of an earlier coordinator are of no use.
   std::optional<Stop> take(std::uint32_t server, const protocol::Register& message);
-  void take(std::uint32_t server, const protocol::Held& held);
-  void take(WorkerId worker, const protocol::Ask& ask) { calibration_.take(worker, ask); }
-  void take(WorkerId worker, const protocol::Progress& progress, Duration took);
   void left(WorkerId worker);
 
-  // Call it when a process has come or gone, and after each report during the calibration.
+  // Call it when a process has come or gone.
   Outcome advance();
   // is_stopping: the run only saves its model, and needs no worker for that.
   Outcome tick(bool is_stopping);
@@ -62,7 +56,6 @@ class Startup {
   void regroup(CodeGroup group);
   void stop_awaiting_other_hosts();
   Stop give_up() const;
-  void choose(const Timings& timings);
 
   CoordinatorOptions& options_;
   Outbox& out_;
@@ -71,9 +64,7 @@ class Startup {
   Admission& admission_;
   Metrics& metrics_;
   FailureLog& failures_;
-  std::optional<Recovery> recovery_;
-  std::optional<RunState> state_;  // from the recovery
-  Calibration calibration_;
+  Recovery recovery_;
   Quorum quorum_{options_.quorum, roster_.machines()};
   bool has_examined_servers_ = false;
   Time waits_since_{};

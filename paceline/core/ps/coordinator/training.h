@@ -9,10 +9,9 @@
 
 #include "paceline/core/ps/coordinator/checkpointer.h"
 #include "paceline/core/ps/coordinator/evaluations.h"
+#include "paceline/core/ps/coordinator/leases.h"
 #include "paceline/core/ps/coordinator/metrics.h"
 #include "paceline/core/ps/coordinator/quarantine.h"
-#include "paceline/core/ps/coordinator/rounds.h"
-#include "paceline/core/ps/coordinator/tuner.h"
 #include "paceline/core/ps/coordinator/update_rule.h"
 
 namespace paceline::core::ps {
@@ -46,14 +45,14 @@ class Training {
   Training(Parts parts, RunState state);
   Training(const Training&) = delete;  // Its parts refer to each other.
 
-  // Releases the workers that are ready. stop: the run is to end as soon as nothing would be lost.
+  // Releases the workers that are ready. With `stop`, training ends at once instead.
   void start(const std::optional<Stop>& stop);
   void resize(std::uint32_t workers);
 
   // ---- workers, in their current incarnation
   void join(WorkerId worker);
   void take(WorkerId worker, const protocol::Ask& ask);
-  void take(WorkerId worker, const protocol::Progress& progress, Duration took);
+  WorkerLease& lease_of(WorkerId worker) { return leases_[worker]; }
   // True: the worker stays until the servers have reported its last push.
   bool awaits_last_push(WorkerId worker, const protocol::Goodbye& goodbye);
   bool is_leaving(WorkerId worker) const { return leaving_.contains(worker); }
@@ -64,21 +63,16 @@ class Training {
   // ---- servers and timers
   // True: the report completes the push.
   bool take(std::uint32_t server, const protocol::Held& held);
-  void wake_policy();
   // failure: the exit code if the run cannot go on for lack of workers.
   void tick(ExitCode failure);
 
   void postpone(Duration time);  // The coordinator was frozen so long.
-  // Takes a checkpoint now. except: as Checkpointer::begin() has it.
-  void checkpoint(std::optional<WorkerId> except = {});
+  void checkpoint();             // Takes a checkpoint now.
   void evaluate_last();
 
   // ---- the end
   // Ends training. The first reason counts.
   void end(Stop reason);
-  // The same, but with local steps the workers first push what they have.
-  void end_after_merge(Stop reason);
-  void advance_last_merge();                                     // Call it after each input.
   const std::optional<Stop>& ending() const { return ending_; }  // null: training goes on
 
   Quarantine& quarantine() { return quarantine_; }
@@ -91,11 +85,6 @@ class Training {
 
  private:
   using Event = decltype(sync::Event::what);
-  struct LastMerge {
-    Stop reason;
-    Time until{};
-    Reminder reminder;
-  };
   // Pushes without a gradient since the last push that had one.
   struct EmptyPushes {
     std::uint64_t count = 0;
@@ -110,23 +99,19 @@ class Training {
   void drop(const PushId& push, protocol::Decide& decide);
   void cancel(WorkerId worker, protocol::Decide& decide);
   void release(WorkerId worker, protocol::Decide& decide);
-  void flush(WorkerId worker);
+  void send_lease(WorkerId worker);
   void ask_evaluation(protocol::Decide& decide, bool is_last);
   void publish(protocol::Decide decide);
   protocol::RunProgress progress() const;
-  void tune();
 
   void enter_policy(WorkerId worker);
   void drain(WorkerId worker);
   void recall_drained();
   void give_up(WorkerId worker);
   void dismiss(WorkerId worker);
-  bool note_steps(WorkerId worker, Step round, std::uint64_t steps, std::uint64_t used,
-                  Duration took);
   void count_postponed();
   void note_empty(const PushId& push);
   void watch_the_quarantine(ExitCode failure);
-  bool has_unpushed_steps(WorkerId worker) const;
 
   const CoordinatorOptions& options_;
   Outbox& out_;
@@ -141,19 +126,16 @@ class Training {
   Ledger ledger_;
   WorkerSlots slots_;
   std::unique_ptr<Assignment> assignment_;
-  Rounds rounds_;
+  Leases leases_;
   PushTracker pushes_;
   UpdateRule rule_;
   Quarantine quarantine_;
-  std::optional<LocalStepTuner> tuner_;  // null: the number of local steps is fixed
 
-  std::deque<Event> events_;      // The first one is being decided.
-  std::optional<Time> wakes_at_;  // the policy's timer
+  std::deque<Event> events_;  // The first one is being decided.
   std::map<WorkerId, Time>
       leaving_;  // They have said goodbye, and the servers hold their last push.
   EmptyPushes empty_;
   Time staffed_at_{};  // when a worker was last ready
-  std::optional<LastMerge> last_merge_;
   std::optional<Stop> ending_;
 };
 

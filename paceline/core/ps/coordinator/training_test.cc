@@ -9,7 +9,7 @@ TEST_F(TrainingTest, ReleasesTheFirstSuperstepInRankOrder) {
   const auto releases = sent<protocol::Lease>(start());
   ASSERT_THAT(releases, SizeIs(3));
   for (std::uint64_t w = 0; w < 3; ++w) {
-    EXPECT_EQ(releases[w].round, (protocol::Round{.batch = 2, .length = 1, .lr = 0.1F}));
+    EXPECT_EQ(releases[w].batch, 2U);
     EXPECT_EQ(releases[w].samples, (protocol::SampleStream{0, {{2 * w, 2}}}));
   }
   EXPECT_EQ(stats().phase, Phase::Training);
@@ -82,7 +82,7 @@ TEST_F(TrainingTest, ADeathThatIsRepairedChangesNoSuperstep) {
     if (dies) {
       const auto stand_in = sent<protocol::Lease>(step(PeerDown{worker_node({1}), "reset"}));
       ASSERT_THAT(stand_in, SizeIs(1)) << "worker 0 computes the batch of worker 1";
-      EXPECT_EQ(stand_in[0].round.step, 1U);
+      EXPECT_EQ(stand_in[0].step, 1U);
       EXPECT_EQ(stand_in[0].samples, (protocol::SampleStream{2, {{2, 2}}}));
       held({{0}, 1, 1});
     } else {
@@ -146,7 +146,7 @@ TEST_F(TrainingTest, IfNoGradientComesTheRunEndsWithTheFirstReason) {
 }
 
 TEST_F(TrainingTest, WithoutABudgetOneEpochFollowsTheOther) {
-  options_.local_steps = 2;
+  options_.batch_sizes = {4, 4};
   make("bsp", 2, 0);
   const auto leases = sent<protocol::Lease>(start());  // the data set has 100 samples
   ASSERT_THAT(leases, SizeIs(2));
@@ -162,46 +162,6 @@ TEST_F(TrainingTest, WithoutABudgetOneEpochFollowsTheOther) {
   EXPECT_EQ(stats().phase, Phase::Training);
   ASSERT_THAT(last, SizeIs(2)) << "both begin the next epoch, from the same version";
   EXPECT_EQ(std::min(first_range(last[0]).begin, first_range(last[1]).begin), 100U);
-}
-
-// Of a second, workers wait for the network for as long as the test says.
-TEST_F(TrainingTest, AutoFollowsTheNetworkWhileTraining) {
-  options_.tuning.first_guess = 8;
-  options_.local_steps = 0;
-  options_.tuning.policy_for = [](std::uint64_t steps) {
-    return *sync::make_policy("elastic_bsp", steps);
-  };
-  make("elastic_bsp", 1, 1'000'000);
-  start();
-  EXPECT_EQ(stats().local_steps, 8U);
-  std::uint64_t used = 0;
-  std::uint64_t made = 0;
-  Step round = 0;
-  const auto train = [&](std::uint64_t steps, std::int64_t waiting) {
-    for (std::uint64_t step = 0; step < steps; ++step) {
-      now_ += seconds(1);
-      const Outputs outputs = say(
-          worker_node({0}),
-          protocol::Progress{
-              .incarnation = 1,
-              .step = round,
-              .compute_nanoseconds = static_cast<std::uint64_t>(1000 - waiting % 1000) * 1'000'000,
-              .local_steps = ++made,
-              .samples = used += 2,
-              .waited_nanoseconds = static_cast<std::uint64_t>(waiting) * 1'000'000});
-      const bool is_flushed = !sent<protocol::Flush>(outputs).empty();
-      if (is_flushed) held({{0}, 1, round++}, 2 * std::exchange(made, 0));
-    }
-  };
-  train(1, 60'000);
-  train(63, 20);
-  EXPECT_EQ(stats().local_steps, 8U) << "before its first step the worker waited for the run";
-  train(200, 100);
-  const std::uint64_t slow = stats().local_steps;
-  EXPECT_GT(slow, 11U);
-  EXPECT_THAT(stats().local_steps_reason, HasSubstr("waited 10.0 % of the time"));
-  train(2000, 0);
-  EXPECT_LT(stats().local_steps, slow);
 }
 
 }  // namespace paceline::core::ps::coordinator_test

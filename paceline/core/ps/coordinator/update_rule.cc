@@ -4,8 +4,8 @@
 
 namespace paceline::core::ps {
 
-double scheduled_lr(const CoordinatorOptions& options, const Ledger& ledger, std::uint64_t more) {
-  const double done = static_cast<double>(ledger.applied_count() + ledger.skipped_count() + more) /
+double scheduled_lr(const CoordinatorOptions& options, const Ledger& ledger) {
+  const double done = static_cast<double>(ledger.applied_count() + ledger.skipped_count()) /
                       static_cast<double>(std::max<std::uint64_t>(ledger.samples(), 1));
   return optim::lr_at(options.schedule, options.lr, std::min(done, 1.0));
 }
@@ -23,13 +23,12 @@ void UpdateRule::save(protocol::PolicyState& state) const {
 protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Weights& weights,
                                   const Situation& run) {
   const double share = std::min(weights.share, 1.0);
-  const double rate = run.is_outer || options_.lr_scale == optim::LrScale::PerSample ? share : 1;
-  protocol::Update update{
-      .weight = weights.total,
-      .largest = weights.largest,
-      .lr = static_cast<float>((run.is_outer ? options_.outer.lr : run.lr) * rate),
-      .share = static_cast<float>(share),
-      .weights = weights.each};
+  const double rate = options_.lr_scale == optim::LrScale::PerSample ? share : 1;
+  protocol::Update update{.weight = weights.total,
+                          .largest = weights.largest,
+                          .lr = static_cast<float>(run.lr * rate),
+                          .share = static_cast<float>(share),
+                          .weights = weights.each};
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
     staleness_.note(static_cast<double>(run.version - push.version));
@@ -37,19 +36,10 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
                  static_cast<double>(push.first.planned));
   }
 
-  const optim::OptimizerConfig& optimizer =
-      run.is_outer ? options_.outer.optimizer : options_.optimizer;
+  const optim::OptimizerConfig& optimizer = options_.optimizer;
   if (optimizer.name != "sgd" || share == 0 || run.has_workers_optimizers) return update;
-  if (run.is_outer &&
-      std::max<std::size_t>(pushes.size(), run.workers) < options_.outer.min_workers) {
-    // The outer optimizer makes up for the mean. Without a mean, the change is taken as it is.
-    update.lr = 1;
-    update.momentum = {.carried = 0, .displaced = 1, .kept = 0, .entered = 0};
-    return update;
-  }
   const auto momentum = optim::scale_momentum(
-      run.is_outer ? optim::MomentumScale::Backdated : options_.momentum_scale, optimizer.momentum,
-      optimizer.nesterov,
+      options_.momentum_scale, optimizer.momentum, optimizer.nesterov,
       {.share = share, .rate = rate, .staleness = staleness_.value(), .behind = behind_.value()});
   if (momentum) {
     update.momentum = {momentum->carried, momentum->displaced, momentum->kept, momentum->entered};

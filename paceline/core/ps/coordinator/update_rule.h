@@ -7,9 +7,8 @@
 
 namespace paceline::core::ps {
 
-// The learning rate that the schedule gives when `more` further samples are settled.
-double scheduled_lr(const CoordinatorOptions& options, const Ledger& ledger,
-                    std::uint64_t more = 0);
+// The learning rate that the schedule gives for the next update.
+double scheduled_lr(const CoordinatorOptions& options, const Ledger& ledger);
 
 // How far the pushes of one update move the model. If an update has m samples of a superstep that
 // was planned to have M, it moves the model by m/M of a step.
@@ -21,9 +20,7 @@ class UpdateRule {
   struct Situation {
     Version version = 0;
     std::uint64_t samples_applied = 0;
-    double lr = 0;              // of the schedule
-    std::uint32_t workers = 0;  // that take part
-    bool is_outer = false;      // The pushes are changes of the model, not gradients.
+    double lr = 0;  // of the schedule
     // The servers apply the workers' own optimizers, whose momentum is not the run's to correct.
     bool has_workers_optimizers = false;
   };

@@ -90,19 +90,4 @@ TEST_F(UpdateRuleTest, NoUpdateMovesFurtherThanAWholeSuperstep) {
   EXPECT_GT(updates, 0);
 }
 
-// Whoever makes larger steps does not get more say for it: a change weighs as one batch.
-TEST_F(UpdateRuleTest, AChangeWeighsAsMuchAsOneBatchOfItsWorker) {
-  options_.local_steps = 3;
-  options_.batch_sizes = {2, 6};
-  make("bsp", 2, 100);
-  const auto leases = sent<protocol::Lease>(start());
-  ASSERT_THAT(leases, SizeIs(2));
-  EXPECT_EQ(first_range(leases[1]).count, 18U);
-  held({{0}, 1, 0}, 6);
-  const auto update = sent<protocol::Decide>(held({{1}, 2, 0}, 18)).at(0).updates.at(0);
-  EXPECT_EQ(update.weight, 8U);
-  EXPECT_EQ(update.largest, 6U);
-  EXPECT_EQ(stats().samples.applied, 24U);
-}
-
 }  // namespace paceline::core::ps::coordinator_test

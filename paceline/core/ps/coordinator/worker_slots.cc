@@ -12,7 +12,7 @@ std::optional<SlotState> next_state(SlotState state, SlotEvent event) {
       //               Join     Release    Push     Cancel     Drain    Leave Lose  GiveUp
       /* Out       */ {Waiting, no,        no,      no,        no,      Out,  no,   no},
       /* Waiting   */ {no,      Computing, no,      no,        Drained, Out,  Away, no},
-      /* Computing */ {no,      no,        Waiting, Cancelled, Drained, Out,  Away, no},
+      /* Computing */ {no,      no,        Waiting, Cancelled, no,      Out,  Away, no},
       /* Cancelled */ {Waiting, no,        no,      no,        no,      Out,  no,   no},
       /* Drained   */ {Waiting, no,        no,      no,        no,      Out,  no,   no},
       /* Away      */ {Waiting, no,        no,      no,        no,      no,   no,   Out},
@@ -35,14 +35,6 @@ void WorkerSlots::apply(WorkerId worker, SlotEvent event, Time now) {
   --counts_[static_cast<std::size_t>(state)];
   ++counts_[static_cast<std::size_t>(*next)];
   state = *next;
-}
-
-std::vector<WorkerId> WorkerSlots::all(SlotState state) const {
-  std::vector<WorkerId> found;
-  for (std::uint32_t w = 0; found.size() < count(state); ++w) {
-    if (states_[w] == state) found.push_back({w});
-  }
-  return found;
 }
 
 }  // namespace paceline::core::ps

@@ -15,7 +15,7 @@ enum class SlotState : std::uint8_t {
   Out,        // The policy does not know the worker.
   Waiting,    // The policy holds the worker.
   Computing,  // The policy has released the worker, which owes a push.
-  Cancelled,  // Its push is not wanted. It is out of the policy until it asks for its next round.
+  Cancelled,  // Its push is not wanted. It is out of the policy until it asks for its next step.
   Drained,    // No samples were left for it. It is out of the policy until some come back.
   Away,       // The worker is lost, and the policy keeps its slot.
 };
@@ -25,7 +25,7 @@ enum class SlotEvent : std::uint8_t { Join, Release, Push, Cancel, Drain, Leave,
 // The table of transitions. Null: the event cannot happen in that state.
 std::optional<SlotState> next_state(SlotState state, SlotEvent event);
 
-// The state of each worker, as the policy sees it. Every call costs O(1), except the lists.
+// The state of each worker, as the policy sees it. Every call costs O(1).
 //
 // Invariant: a state changes only by the table of next_state().
 class WorkerSlots {
@@ -39,7 +39,6 @@ class WorkerSlots {
   void apply(WorkerId worker, SlotEvent event, Time now);
 
   std::uint32_t count(SlotState state) const { return counts_[static_cast<std::size_t>(state)]; }
-  std::vector<WorkerId> all(SlotState state) const;  // by id
   const std::map<WorkerId, Time>& away() const { return away_since_; }
 
  private:

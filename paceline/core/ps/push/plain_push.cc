@@ -2,7 +2,6 @@
 
 #include <algorithm>
 
-#include "paceline/algo/compression/compressor.h"
 #include "paceline/algo/optim/mean.h"
 #include "paceline/base/text.h"
 
@@ -30,13 +29,11 @@ class PlainMaker final : public PushMaker {
       for (PushPart& part : computed.parts) part = {};
       return computed;
     }
-    if (result->is_declined) return declined(compute);
     computed.loss = result->loss;
     computed.samples = compute.count;
     computed.norm =
         norm_of(std::vector<std::span<const float>>(gradient.begin(), gradient.end()), tensors_);
     computed.took = result->took;
-    computed.waited = result->waited;
     computed.rates = std::move(result->rates);
     return computed;
   }
@@ -49,14 +46,10 @@ class PlainMaker final : public PushMaker {
 
 class PlainMerger final : public PushMerger {
  public:
-  explicit PlainMerger(const protocol::Configure& configure)
-      : size_(configure.count),
-        compressor_(compression::make_compressor(configure.compression, configure.count,
-                                                 configure.tensors)),
-        is_compressed_(configure.compression != Compression::Float32) {}
+  explicit PlainMerger(const protocol::Configure& configure) : size_(configure.count) {}
 
   Status check(const protocol::Push& push, std::size_t bytes, Version) override {
-    const std::size_t wanted = push.samples > 0 ? compressor_->size() : 0;
+    const std::size_t wanted = push.samples > 0 ? size_ * sizeof(float) : 0;
     if (bytes == wanted) return {};
     return fail(Code::InvalidArgument, cat("it has ", bytes, " bytes, this shard wants ", wanted));
   }
@@ -66,7 +59,6 @@ class PlainMerger final : public PushMerger {
                const Take& take) override {
     constexpr std::size_t kBlock = 4096;
     std::vector<optim::Weighted> all;
-    std::vector<const Payload*> compressed;
     if (update.weights.size() != pushes.size()) {
       return fail(Code::InvalidArgument, "told to apply a push without a weight");
     }
@@ -75,9 +67,7 @@ class PlainMerger final : public PushMerger {
       // A worker that lies may send its samples to some servers only. The others add zeros.
       if (update.weights[i] == 0 || !payload) continue;
       all.push_back({floats(payload), optim::weight_of(update.weights[i], update.largest)});
-      compressed.push_back(&payload);
     }
-    if (is_compressed_) decompressed_.resize(all.size() * kBlock);
     const float divisor = optim::weight_of(update.weight, update.largest);
     const bool is_mean = all.size() == 1 && all[0].weight == 1 && divisor == 1;
     std::vector<optim::Weighted> some = all;
@@ -86,13 +76,7 @@ class PlainMerger final : public PushMerger {
     for (std::size_t first = 0; first < size_; first += kBlock) {
       const std::size_t count = std::min(kBlock, size_ - first);
       for (std::size_t i = 0; i < all.size(); ++i) {
-        if (is_compressed_) {
-          const std::span<float> values = std::span(decompressed_).subspan(i * kBlock, count);
-          compressor_->decompress((*compressed[i])->bytes(), first, values);
-          some[i].gradient = values;
-        } else {
-          some[i].gradient = all[i].gradient.subspan(first, count);
-        }
+        some[i].gradient = all[i].gradient.subspan(first, count);
       }
       const std::span<float> mean(block, count);
       if (!is_mean && !all.empty()) optim::mean_into(mean, some, divisor);
@@ -103,9 +87,6 @@ class PlainMerger final : public PushMerger {
 
  private:
   std::size_t size_;
-  std::unique_ptr<compression::Compressor> compressor_;
-  bool is_compressed_;
-  std::vector<float> decompressed_;  // It holds one block of each push.
 };
 
 }  // namespace
@@ -114,13 +95,7 @@ std::shared_ptr<PushMaker> make_plain_maker(const MakerOptions& options) {
   return std::make_shared<PlainMaker>(options);
 }
 
-Result<std::unique_ptr<PushMerger>> make_plain_merger(const protocol::Configure& configure) {
-  std::uint64_t floats = 0;
-  for (const TensorShape& matrix : configure.tensors) floats += matrix.size();
-  if (compression::needs_matrices(configure.compression) && floats != configure.count) {
-    return fail(Code::InvalidArgument,
-                cat("the matrices of a shard of ", configure.count, " floats have ", floats));
-  }
+std::unique_ptr<PushMerger> make_plain_merger(const protocol::Configure& configure) {
   return std::make_unique<PlainMerger>(configure);
 }
 

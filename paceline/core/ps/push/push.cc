@@ -9,8 +9,6 @@
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/core/ps/push/codes.h"
-#include "paceline/core/ps/push/compressed_push.h"
-#include "paceline/core/ps/push/local_push.h"
 #include "paceline/core/ps/push/plain_push.h"
 
 namespace paceline::core::ps {
@@ -96,28 +94,9 @@ MoreComputed carry_out(const ComputeMore& more) {
   return computed;
 }
 
-OptimizerRead carry_out(const ReadOptimizer& read, Trainer& trainer) {
-  try {
-    return {read.number, read.maker->optimizer(trainer)};
-  } catch (const std::bad_alloc&) {
-    return {read.number, nullptr};  // The run can continue without the state.
-  }
-}
-
-void carry_out(const WriteOptimizer& write, Trainer& trainer) {
-  try {
-    write.maker->set_optimizer(trainer, write.state);
-  } catch (const std::bad_alloc&) {  // The optimizer then starts fresh.
-  }
-}
-
 Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
                                                    const CodeLibrary* codes) {
-  if (options.coding.spec.empty()) {
-    auto maker = options.local.name.empty() ? make_plain_maker(options) : make_local_maker(options);
-    if (options.compression == Compression::Float32) return maker;
-    return make_compressed_maker(std::move(maker), options);
-  }
+  if (options.coding.spec.empty()) return make_plain_maker(options);
   if (codes == nullptr) return fail(no_codes(options.coding));
   if (!slot_in(options.coding, options.worker))
     return make_plain_maker(options);  // It gets no step.

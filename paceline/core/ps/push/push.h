@@ -18,13 +18,9 @@
 #include "paceline/core/ps/push/trainer.h"
 #include "paceline/protocol/messages.h"
 
-// A push is what a worker sends to the servers for one step. Every push is made in the same stages:
-//
-//   batches (Trainer) -> reduce -> compress (compressed_push.h) -> one payload for each shard
-//
-// The reduction gives one gradient (plain_push.h), a coded sum of gradients (coded/), or the
-// model's delta after local steps (local_push.h). Each kind has a PushMaker for the worker and a
-// PushMerger for the server. The servers merge deltas as they merge gradients.
+// A push is what a worker sends to the servers for one step, with one payload for each shard. It is
+// one gradient (plain_push.h) or a coded sum of gradients (coded/). Each kind has a PushMaker for
+// the worker and a PushMerger for the server.
 namespace paceline::core::ps {
 
 class CodeLibrary;  // codes.h
@@ -38,8 +34,6 @@ struct MakerOptions {
   std::vector<protocol::Shard> shards;  // They are in the order of the flat vector.
   std::vector<Tensor> tensors;
   protocol::Coding coding;
-  protocol::OptimizerConfig local;  // Without a name, the worker makes no local steps.
-  Compression compression = Compression::Float32;
   BufferPool* pool = nullptr;  // It outlives the maker.
 };
 
@@ -62,15 +56,8 @@ class PushMaker {
                                 const std::atomic<bool>& cancelled) = 0;
   // Answers a server that asks for more of the last push. Returns null if it has no answer.
   virtual Result<Payload> more(std::uint32_t server, const protocol::Extend& question);
-  // With local steps, these read and write the state of the trainer's optimizer.
-  virtual Payload optimizer(Trainer&) { return nullptr; }
-  virtual void set_optimizer(Trainer&, const Payload&) {}
 };
 
-// A maker returns this when the trainer declines a batch.
-inline GradientComputed declined(const Compute& compute) {
-  return {.step = compute.step, .declined = compute.count};
-}
 std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards);
 // Returns the norm of a flat vector, as a finite number. Only the trained tensors count.
 double norm_of(ConstShards shards, std::span<const Tensor> tensors);
@@ -80,8 +67,6 @@ double norm_of(ConstShards shards, std::span<const Tensor> tensors);
 GradientComputed carry_out(const Compute& compute, Trainer& trainer,
                            const std::atomic<bool>& cancelled);
 MoreComputed carry_out(const ComputeMore& more);
-OptimizerRead carry_out(const ReadOptimizer& read, Trainer& trainer);
-void carry_out(const WriteOptimizer& write, Trainer& trainer);
 
 // Makes pushes of the kind that the run's coding names. If codes is null, a run with a code is an
 // error.

@@ -25,11 +25,8 @@ struct TrainerInfo {
   std::uint64_t reads_ahead = 0;
   std::string untrained = {};
   std::vector<protocol::OptimizerConfig> optimizer_configs = {};
-  std::string policy = {};
-  std::optional<std::uint64_t> local_steps = {};
   std::string start = {};
   std::uint64_t max_steps = 0;
-  bool keeps_optimizer = false;  // Its optimizer's state survives when the worker joins again.
   protocol::Profile profile = {};
   OwnMemory memory = {};  // It does not travel.
 
@@ -46,12 +43,6 @@ struct OptimizerStart {
   std::vector<float> scalars;
 };
 
-// The run configures this optimizer for local steps.
-struct LocalOptimizer {
-  protocol::OptimizerConfig config;
-  std::vector<protocol::Shard> shards;  // The model is cut like this.
-};
-
 // A batch is a range of positions in the run's stream. The trainer finds the data by itself.
 struct BatchRequest {
   std::uint64_t seed = 0;  // The run's seed decides the order of the data.
@@ -62,13 +53,11 @@ struct BatchRequest {
 };
 
 struct BatchResult {
-  float loss = 0;     // This is the mean over the batch, before any update.
-  Duration took{};    // The trainer's own timing counts. With 0, the worker times the batch.
-  Duration waited{};  // The trainer waited this long for the run before it began.
+  float loss = 0;   // This is the mean over the batch, before any update.
+  Duration took{};  // The trainer's own timing counts. With 0, the worker times the batch.
   // A trainer with its own schedule gives the learning rate of each parameter group with a
   // gradient.
   std::vector<float> rates = {};
-  bool is_declined = false;  // The trainer's program has ended, so it did not train the batch.
 };
 
 // These are views of the flat float32 parameter vector, with one span for each shard.
@@ -94,22 +83,6 @@ class Trainer {
   // an error.
   virtual Result<BatchResult> compute_gradient(const BatchRequest& batch, ConstShards parameters,
                                                Shards gradient) = 0;
-
-  // ---- local steps ----
-
-  // Starts a fresh optimizer. A trainer that has its own optimizer keeps that one.
-  virtual Status reset_optimizer(const LocalOptimizer& optimizer) = 0;
-  // The next local steps start from `model`. The trainer may train in this memory, so the caller
-  // keeps it alive, and calls read_model() before it looks at it.
-  virtual void load_model(Shards model) = 0;
-  // Moves the model by one optimizer step. A trainer that has its own schedule ignores `lr`.
-  virtual Result<BatchResult> local_step(const BatchRequest& batch, float lr) = 0;
-  virtual void read_model(Shards model) = 0;
-  // Returns the optimizer's state in the trainer's own format, or null if it has none.
-  virtual Payload read_optimizer() = 0;
-  // Takes over the state of another worker. A state that does not fit changes nothing. With
-  // null, a trainer that has its own optimizer resets it, because garbage has spoiled it.
-  virtual void write_optimizer(const Payload& state) = 0;
 };
 
 }  // namespace paceline::core::ps

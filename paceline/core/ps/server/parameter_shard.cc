@@ -27,17 +27,13 @@ Status ParameterShard::configure(const protocol::Configure& configure) {
   auto optimizer = optim::ShardOptimizer::make(configs, configure.count, configure.parts);
   if (!optimizer) return fail(optimizer.error());
   optimizer_ = std::move(*optimizer);
-  if (configure.compression != Compression::Float32) {
-    compressor_ = compression::make_compressor(
-        compression::parameters_beside(configure.compression), configure.count, configure.tensors);
-  }
   parameters_.resize(configure.count);
   return {};
 }
 
 void ParameterShard::set_parameters(std::span<const float> values) {
   std::ranges::copy(values.first(parameters_.size()), parameters_.begin());
-  snapshot_ = compressed_ = nullptr;
+  snapshot_ = nullptr;
 }
 
 Payload ParameterShard::parameters_and_state() {
@@ -65,7 +61,6 @@ Status ParameterShard::apply(const protocol::Update& update,
     if (copy) std::ranges::copy(moved, floats(copy).subspan(first).begin());
   });
   snapshot_ = merged ? copy : nullptr;
-  compressed_ = nullptr;
   return merged;
 }
 
@@ -74,14 +69,6 @@ const Payload& ParameterShard::snapshot() {
   const MutablePayload copy = pool_->take(parameters_.size() * sizeof(float));
   std::ranges::copy(parameters_, floats(copy).begin());
   return snapshot_ = copy;
-}
-
-const Payload& ParameterShard::snapshot_for_workers() {
-  if (!compressor_) return snapshot();
-  if (compressed_) return compressed_;
-  const MutablePayload compressed = pool_->take(compressor_->size());
-  compressor_->compress(parameters_, compressed->bytes());
-  return compressed_ = compressed;
 }
 
 }  // namespace paceline::core::ps

@@ -5,7 +5,6 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/compression/compressor.h"
 #include "paceline/algo/optim/shard_optimizer.h"
 #include "paceline/core/ps/push/push.h"
 
@@ -39,17 +38,12 @@ class ParameterShard {
   Status apply(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                PushMerger& merger, bool will_be_sent);
   const Payload& snapshot();
-  // Workers get the snapshot in the run's compression.
-  const Payload& snapshot_for_workers();
 
  private:
   BufferPool* pool_;
   std::vector<float> parameters_;
   std::optional<optim::ShardOptimizer> optimizer_;
-  std::unique_ptr<compression::Compressor> compressor_;  // It is null for float32.
-  // These two are null once the parameters have moved.
-  Payload snapshot_;
-  Payload compressed_;
+  Payload snapshot_;  // It is null once the parameters have moved.
 };
 
 }  // namespace paceline::core::ps

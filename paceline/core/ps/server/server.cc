@@ -83,7 +83,7 @@ void Server::on(const PeerDown& down) {
 
 void Server::take(NodeId from, const protocol::Configure& configure) {
   if (from != kCoordinator) return;
-  // The optimizer may change before training begins. The parameters stay.
+  // Before the first update, a new coordinator may bring another script's optimizer.
   const bool is_known =
       shard_.is_configured() &&
       (configure.optimizer_configs == configure_.optimizer_configs || version_ > 0);
@@ -95,9 +95,6 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   if (!configure.parts.empty() && floats != configure.count) {
     return fail(ExitCode::Bug,
                 cat("the parts of a shard of ", configure.count, " floats have ", floats));
-  }
-  if (configure.compression != Compression::Float32 && !configure.coding.spec.empty()) {
-    return fail(ExitCode::Bug, "a gradient code sends float32");
   }
   auto merger = make_push_merger(configure, options_.codes);
   if (!merger) return fail(ExitCode::Usage, to_string(merger.error()));
@@ -368,7 +365,7 @@ void Server::serve(const protocol::Recipient& recipient) {
   *served_flag(recipient.node) = true;
   send(recipient.node,
        protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
-       recipient.node.role == Role::Worker ? shard_.snapshot_for_workers() : shard_.snapshot());
+       shard_.snapshot());
 }
 
 // Returns null for a node that never got parameters.

@@ -3,9 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/compression/compressor.h"
-#include "paceline/core/ps/shards.h"
-
 namespace paceline::core::ps {
 namespace {
 
@@ -56,18 +53,12 @@ std::optional<Checkpoint> CachedModel::checkpoint() const {
                         .samples = progress.samples,
                         .samples_skipped = progress.samples_skipped,
                         .settled = progress.settled,
-                        .local_steps = cached_->marker.local_steps,
                         .policy_state = progress.policy};
   for (std::size_t s = 0; s < cached_->parts.size(); ++s) {
     const protocol::Shard& shard = cached_->welcome.shards[s];
-    const auto compressor = compression::make_compressor(
-        compression::parameters_beside(cached_->welcome.compression), shard.count,
-        matrices_in(tensors_, shard.begin, shard.begin + shard.count));
-    const Payload& compressed = cached_->parts[s].parameters;
-    if (size_of(compressed) != compressor->size()) return std::nullopt;
-    const MutablePayload numbers = HeapPool().take(shard.count * sizeof(float));
-    compressor->decompress(compressed->bytes(), 0, floats(numbers));
-    checkpoint.shards.push_back({shard.count, numbers});
+    const Payload& parameters = cached_->parts[s].parameters;
+    if (size_of(parameters) != shard.count * sizeof(float)) return std::nullopt;
+    checkpoint.shards.push_back({shard.count, parameters});
   }
   return checkpoint;
 }

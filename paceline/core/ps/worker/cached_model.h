@@ -12,11 +12,11 @@
 
 namespace paceline::core::ps {
 
-// A worker caches the newest merged model that it has received whole, with the run's progress at
+// A worker caches the newest model that it has received whole, with the run's progress at
 // that version. So each host has a copy of the model at no cost to the network. The copy lacks the
 // state of the servers' optimizer.
 //
-// It needs memory for one compressed model, and for a second while the next one arrives.
+// It needs memory for one model, and for a second while the next one arrives.
 class CachedModel {
  public:
   // The arguments are those of the worker's TrainerInfo.

@@ -1,6 +1,5 @@
 #include "paceline/core/ps/worker/cached_model.h"
 
-#include "paceline/algo/compression/compressor.h"
 #include "paceline/core/testing.h"
 
 namespace paceline::core::ps {
@@ -14,14 +13,13 @@ class CachedModelTest : public ::testing::Test {
   void say(NodeId node, protocol::Message message, Payload payload = nullptr) {
     cached_.note({node, std::move(message), std::move(payload)});
   }
-  void welcome(Incarnation incarnation, Compression compression = Compression::Float32) {
-    say(kCoordinator, protocol::Welcome{.incarnation = incarnation,
-                                        .shards = {{1, "b", 2, 1}, {0, "a", 0, 2}},
-                                        .seed = 7,
-                                        .compression = compression});
+  void welcome(Incarnation incarnation) {
+    say(kCoordinator,
+        protocol::Welcome{
+            .incarnation = incarnation, .shards = {{1, "b", 2, 1}, {0, "a", 0, 2}}, .seed = 7});
   }
   void marker(Version version) {
-    say(kCoordinator, protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}, 4});
+    say(kCoordinator, protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}});
   }
   void parameters(std::uint32_t server, Version version, const std::vector<float>& values) {
     say(server_node(server), protocol::Parameters{.incarnation = 1, .version = version},
@@ -45,7 +43,6 @@ TEST_F(CachedModelTest, IsTheNewestOneThatIsWhole) {
   EXPECT_EQ(checkpoint->version, 5U);
   EXPECT_EQ(checkpoint->samples, 50U);
   EXPECT_EQ(checkpoint->seed, 7U);
-  EXPECT_EQ(checkpoint->local_steps, 4U);
   ASSERT_EQ(checkpoint->shards.size(), 2U);
   EXPECT_THAT(checkpoint->shards[0].parameters(), ElementsAre(1, 2));
   EXPECT_THAT(checkpoint->shards[1].parameters(), ElementsAre(3));

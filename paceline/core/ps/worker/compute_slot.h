@@ -14,9 +14,7 @@ namespace paceline::core::ps {
 class ComputeSlot {
  public:
   // step_floor: no gradient takes less time. This imitates a slow machine.
-  // whole_batch: unless it is 0, the floor is that of so many samples, and shrinks with a part.
-  explicit ComputeSlot(Duration step_floor, std::uint64_t whole_batch = 0)
-      : step_floor_(step_floor), whole_batch_(whole_batch) {}
+  explicit ComputeSlot(Duration step_floor) : step_floor_(step_floor) {}
 
   bool is_free() const { return state_ == State::Free; }
   bool is_busy() const { return state_ == State::Busy; }  // with a task that is still wanted
@@ -30,30 +28,17 @@ class ComputeSlot {
   void disown();
 
   // Keeps the result of the last batch. Returns the time from which release() gives it back.
-  Time hold(const GradientComputed& computed, Time now);
-  struct Finished {
-    GradientComputed computed;  // `took` includes the floor.
-    bool is_last = false;       // of its round
-  };
-  std::optional<Finished> release(Time now);
-
-  // The time without work between two batches counts as waiting for the run.
-  void begin_waiting(Time now) { idle_since_ = now; }
-  void stop_waiting() { idle_since_.reset(); }
-  Duration take_waited();
+  Time hold(const GradientComputed& computed);
+  std::optional<GradientComputed> release(Time now);  // Its `took` includes the floor.
 
  private:
   enum class State : std::uint8_t { Free, Busy, Disowned, Holding };
 
   Duration step_floor_;
-  std::uint64_t whole_batch_;
   State state_ = State::Free;
-  Finished finished_;
+  GradientComputed finished_;
   Time began_{};
-  Time floor_{};     // The batch does not end before this time.
-  Duration held_{};  // for the floor, since a trainer last reported its waiting
-  std::optional<Time> idle_since_;
-  Duration waited_{};
+  Time floor_{};  // The batch does not end before this time.
 };
 
 }  // namespace paceline::core::ps

@@ -9,10 +9,10 @@ TEST(ComputeSlot, HoldsAResultForTheFloorOfEachGradient) {
   ComputeSlot slot(Duration{100});
   slot.begin_batch({.gradients = 3}, Time{1000});
   ASSERT_TRUE(slot.end_task());
-  EXPECT_EQ(slot.hold({.took = Duration{40}}, Time{1040}), Time{1300});
+  EXPECT_EQ(slot.hold({.took = Duration{40}}), Time{1300});
   EXPECT_FALSE(slot.release(Time{1299}));
   EXPECT_FALSE(slot.is_free());
-  EXPECT_EQ(slot.release(Time{1310})->computed.took, Duration{300});
+  EXPECT_EQ(slot.release(Time{1310})->took, Duration{300});
   EXPECT_TRUE(slot.is_free());
 }
 

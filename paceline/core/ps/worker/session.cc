@@ -7,7 +7,7 @@ namespace paceline::core::ps {
 std::optional<SessionState> next_state(SessionState state, SessionEvent event) {
   using enum SessionState;
   constexpr std::optional<SessionState> no;
-  // A worker that has begun no round abandons its incarnation before its link changes.
+  // A worker that has begun no step abandons its incarnation before its link changes.
   // clang-format off
   static constexpr std::optional<SessionState> kTable[7][6] = {
       //                LinkUp     LinkDown    Welcome    Prepared  Abandon     Stop

@@ -14,8 +14,8 @@ enum class SessionState : std::uint8_t {
   Joining,     // It has a link, and waits for a Welcome.
   Preparing,   // It connects to the servers, and may give them their first parameters.
   Training,    // It has said that it is ready.
-  Orphaned,    // It has lost the link, and finishes the rounds that it has begun.
-  Rejoining,   // It has a new link, and waits to hear whether those rounds count.
+  Orphaned,    // It has lost the link, and finishes the step that it has begun.
+  Rejoining,   // It has a new link, and waits to hear whether that step counts.
   Stopped,
 };
 

@@ -3,9 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/compression/compressor.h"
-#include "paceline/core/ps/shards.h"
-
 namespace paceline::core::ps {
 
 void ServerLinks::connect(std::span<const protocol::Shard> shards, Outbox& out) {
@@ -35,31 +32,23 @@ void ServerLinks::forgive(Time now) {
   for (Link& link : links_) link.since = now;
 }
 
-Result<std::vector<std::size_t>> shard_sizes(std::span<const protocol::Shard> shards,
-                                             std::span<const Tensor> tensors,
-                                             Compression compression) {
-  std::uint64_t floats = 0;
-  for (const Tensor& tensor : tensors) floats += tensor.size();
-  std::vector<std::size_t> sizes;
+Status check_shards(std::span<const protocol::Shard> shards, std::uint64_t floats) {
+  std::size_t fitting = 0;
   std::uint64_t end = 0;
   for (const protocol::Shard& shard : shards) {
-    if (shard.server != sizes.size() || shard.begin != end || shard.count > floats - end) break;
+    if (shard.server != fitting || shard.begin != end || shard.count > floats - end) break;
     end += shard.count;
-    sizes.push_back(compression::make_compressor(compression::parameters_beside(compression),
-                                                 shard.count,
-                                                 matrices_in(tensors, shard.begin, end))
-                        ->size());
+    ++fitting;
   }
-  if (sizes.size() == shards.size() && end == floats) return sizes;
+  if (fitting == shards.size() && end == floats) return {};
   return fail(Code::InvalidArgument, "the coordinator's shards do not fit the model");
 }
 
 ShardClient::ShardClient(Outbox& out, ServerLinks& links, Incarnation incarnation,
-                         std::span<const protocol::Shard> shards,
-                         std::span<const std::size_t> sizes)
+                         std::span<const protocol::Shard> shards)
     : out_(out), links_(links), incarnation_(incarnation) {
   shards_.reserve(shards.size());
-  for (std::size_t s = 0; s < shards.size(); ++s) shards_.push_back({shards[s].count, sizes[s]});
+  for (const protocol::Shard& shard : shards) shards_.push_back({shard.count});
 }
 
 // ---- first parameters ----
@@ -99,10 +88,10 @@ bool ShardClient::is_prepared() const {
 bool ShardClient::take(std::uint32_t server, const protocol::Parameters& head,
                        const Payload& payload) {
   Shard& shard = shards_[server];
-  if (shard.parameters || !payload || size_of(payload) != shard.size) return false;
+  if (shard.parameters || !payload || size_of(payload) != shard.count * sizeof(float)) return false;
   shard.parameters = payload;
   shard.head = head;
-  pulled_bytes_ += shard.size;
+  pulled_bytes_ += size_of(payload);
   forget_push();
   return true;
 }

@@ -35,10 +35,8 @@ class ServerLinks {
   std::uint64_t pings_ = 0;
 };
 
-// The bytes of the parameters that each server sends. Error: the shards do not tile the model.
-Result<std::vector<std::size_t>> shard_sizes(std::span<const protocol::Shard> shards,
-                                             std::span<const Tensor> tensors,
-                                             Compression compression);
+// Fails unless the shards tile a model with this number of floats.
+Status check_shards(std::span<const protocol::Shard> shards, std::uint64_t floats);
 
 // The traffic of one incarnation with the servers: first parameters and pushes go up, and
 // parameters come down. Any message may be lost.
@@ -49,9 +47,8 @@ Result<std::vector<std::size_t>> shard_sizes(std::span<const protocol::Shard> sh
 //   (2) a large payload is sent again only when it is known to be lost.
 class ShardClient {
  public:
-  // sizes: from shard_sizes().
   ShardClient(Outbox& out, ServerLinks& links, Incarnation incarnation,
-              std::span<const protocol::Shard> shards, std::span<const std::size_t> sizes);
+              std::span<const protocol::Shard> shards);
   bool has(NodeId node) const { return node.role == Role::Server && node.index < shards_.size(); }
 
   // ---- first parameters
@@ -91,7 +88,6 @@ class ShardClient {
  private:
   struct Shard {
     std::uint64_t count = 0;      // floats
-    std::size_t size = 0;         // bytes of its parameters on the wire
     Payload initial{};            // null: none are unacknowledged
     bool is_initialised = false;  // The server has said so, over its present link.
     Payload parameters{};         // null: they are missing

@@ -15,7 +15,7 @@ constexpr Duration kDrainDeadline = std::chrono::seconds(60);
 
 Worker::Worker(WorkerOptions options, BufferPool& pool)
     : backoff_(options.retry, options.retry_max),
-      slot_(options.step_floor, options.whole_batch),
+      slot_(options.step_floor),
       options_(std::move(options)),
       pool_(pool) {}
 
@@ -42,8 +42,6 @@ void Worker::on(const Received& received) {
       out_.send(from, protocol::Pong{message.number});
     } else if constexpr (requires { from_coordinator(message); }) {
       if (is_coordinator) from_coordinator(message);
-    } else if constexpr (requires { from_coordinator(message, payload); }) {
-      if (is_coordinator) from_coordinator(message, payload);
     } else if constexpr (requires { from_server(from.index, message); }) {
       if (is_server) from_server(from.index, message);
     } else if constexpr (requires { from_server(from.index, message, payload); }) {
@@ -82,13 +80,9 @@ void Worker::on(const PeerDown& down) {
   out_.log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why));
 }
 
-// The next link may lead to another coordinator. Only rounds that have begun may outlast that.
+// The next link may lead to another coordinator. Only a step that has begun may outlast that.
 void Worker::change_link(SessionEvent event) {
-  if (stay_ && session_.is_ready() && stay_->rounds.keep_begun()) {
-    stay_->checkpoint.reset();
-  } else {
-    abandon();
-  }
+  if (!stay_ || !session_.is_ready() || !stay_->steps.keep_begun()) abandon();
   session_.apply(event);
 }
 
@@ -96,7 +90,6 @@ void Worker::abandon() {
   session_.apply(SessionEvent::Abandon);
   stay_.reset();
   slot_.disown();
-  slot_.stop_waiting();
 }
 
 void Worker::join() {
@@ -117,13 +110,10 @@ void Worker::send_join() {
                            .reads_ahead = trainer.reads_ahead,
                            .untrained = trainer.untrained,
                            .optimizer_configs = trainer.optimizer_configs,
-                           .policy = trainer.policy,
-                           .local_steps = trainer.local_steps,
                            .start = trainer.start,
                            .max_steps = trainer.max_steps,
-                           .has_trained = trainer.keeps_optimizer && has_pushed_,
                            .caches_model = options_.caches_model,
-                           .in_flight = stay_ ? stay_->rounds.in_flight() : protocol::InFlight{},
+                           .in_flight = stay_ ? stay_->steps.in_flight() : protocol::InFlight{},
                            .profile = trainer.profile});
 }
 
@@ -145,25 +135,20 @@ void Worker::from_coordinator(const protocol::Welcome& welcome) {
 }
 
 Status Worker::begin_stay(const protocol::Welcome& welcome) {
-  const std::vector<Tensor>& tensors = options_.trainer.tensors;
-  const auto sizes = shard_sizes(welcome.shards, tensors, welcome.compression);
-  if (!sizes) return paceline::fail(sizes.error());
+  if (auto ok = check_shards(welcome.shards, options_.trainer.parameter_count()); !ok) return ok;
   auto maker = make_push_maker({.worker = options_.id,
                                 .seed = welcome.seed,
                                 .shards = welcome.shards,
-                                .tensors = tensors,
+                                .tensors = options_.trainer.tensors,
                                 .coding = welcome.coding,
-                                .local = welcome.local,
-                                .compression = welcome.compression,
                                 .pool = &pool_},
                                options_.codes);
   if (!maker) return paceline::fail(maker.error());
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
   backoff_.reset(out_.now());
   links_.connect(welcome.shards, out_);
-  stay_.emplace(Stay{welcome.incarnation, std::move(*maker),
-                     RoundRunner(welcome.incarnation, !welcome.local.name.empty()),
-                     ShardClient(out_, links_, welcome.incarnation, welcome.shards, *sizes)});
+  stay_.emplace(Stay{welcome.incarnation, std::move(*maker), StepRunner(welcome.incarnation),
+                     ShardClient(out_, links_, welcome.incarnation, welcome.shards)});
   return {};
 }
 
@@ -184,39 +169,31 @@ void Worker::from_coordinator(const protocol::Expelled& expelled) {
   if (expelled.incarnation == 0) return fail(ExitCode::Failed, expelled.why);
   if (!is_current(expelled.incarnation)) return;
   // The push may have been a loss spike. If it was not, the coordinator raises an alert.
-  out_.log(expelled.is_spoiled ? Level::Info : Level::Warning,
+  out_.log(expelled.is_quarantined ? Level::Info : Level::Warning,
            cat("out of the run: ", expelled.why, "; joining again"));
-  if (expelled.is_spoiled) out_.emit(WriteOptimizer{nullptr, stay_->maker});
   abandon();
   join();
 }
 
-// ---- a round ----
+// ---- a step ----
 
 void Worker::from_coordinator(const protocol::Lease& lease) {
   if (!is_current(lease.incarnation)) return;
-  stay_->rounds.take(lease);
+  stay_->steps.take(lease);
   backoff_.reset(out_.now());
-  compute_next();
-}
-
-void Worker::from_coordinator(const protocol::Flush& flush) {
-  if (!is_current(flush.incarnation)) return;
-  stay_->rounds.flush(flush.step);
   compute_next();
 }
 
 void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
                          const Payload& payload) {
-  if (!is_current(head.incarnation) || head.step != stay_->rounds.awaited_step()) return;
+  if (!is_current(head.incarnation) || head.step != stay_->steps.next_step()) return;
   if (!stay_->shards.take(server, head, payload)) return;
   backoff_.reset(out_.now());
   compute_next();
   leave_if_drained();
 }
 
-// The compute thread first answers the servers and the coordinator, and then goes on with the
-// round.
+// The compute thread first answers the servers, and then begins the next step.
 void Worker::compute_next() {
   if (!stay_ || !slot_.is_free()) return;
   if (std::optional<ComputeMore> more = stay_->shards.next_question()) {
@@ -224,70 +201,51 @@ void Worker::compute_next() {
     slot_.begin_task();
     return out_.emit(std::move(*more));
   }
-  if (const auto checkpoint = std::exchange(stay_->checkpoint, std::nullopt)) {
-    slot_.begin_task();
-    return out_.emit(ReadOptimizer{*checkpoint, stay_->maker});
-  }
-  auto task = stay_->rounds.next(stay_->shards.has_parameters(), leaving_.has_value());
-  if (!task) return;
-  Compute& compute = task->compute;
-  compute.maker = stay_->maker;
-  compute.gradients =
-      compute.count > 0 ? compute.maker->gradients(compute.count, compute.batch) : 0;
-  if (task->takes_parameters) stay_->shards.move_parameters_to(compute);
-  slot_.begin_batch(compute, out_.now());
-  out_.emit(std::move(compute));
+  if (leaving_ || !stay_->shards.has_parameters()) return;
+  std::optional<Compute> compute = stay_->steps.begin();
+  if (!compute) return;
+  compute->maker = stay_->maker;
+  compute->gradients = stay_->maker->gradients(compute->count, compute->batch);
+  stay_->shards.move_parameters_to(*compute);
+  slot_.begin_batch(*compute, out_.now());
+  out_.emit(std::move(*compute));
 }
 
 void Worker::on(const GradientComputed& computed) {
   if (!slot_.end_task()) return compute_next();
   if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
-  if (computed.declined > 0) {
-    stay_->rounds.decline(computed.declined);
-    compute_next();
-    return leave_if_drained();
-  }
-  const Time floor = slot_.hold(computed, out_.now());
+  const Time floor = slot_.hold(computed);
   if (out_.now() < floor) return out_.emit(SetTimer{TimerId::StepFloor, floor});
   finish_batch();
 }
 
 void Worker::finish_batch() {
-  std::optional<ComputeSlot::Finished> finished = slot_.release(out_.now());
+  std::optional<GradientComputed> finished = slot_.release(out_.now());
   if (!finished) return;
-  GradientComputed& computed = finished->computed;
+  GradientComputed& computed = *finished;
   const bool has_failed = !computed.problem.empty();
-  const RoundRunner::Position position = stay_->rounds.finish_task(has_failed);
   backoff_.reset(out_.now());
-  if (finished->is_last) {
-    const std::uint64_t used = stay_->rounds.push();
-    has_pushed_ = true;
-    stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
-                        .samples = computed.samples,
-                        .rates = std::move(computed.rates),
-                        .failed = used - std::min(used, computed.samples),
-                        .norm = computed.norm},
-                       std::move(computed.parts));
-  }
+  const std::uint64_t used = stay_->steps.last_count();
+  stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
+                      .samples = computed.samples,
+                      .rates = std::move(computed.rates),
+                      .failed = used - std::min(used, computed.samples),
+                      .norm = computed.norm},
+                     std::move(computed.parts));
   if (has_failed) {
     out_.log(Level::Warning, cat("step ", computed.step, " has no gradient: ", computed.problem));
   }
   if (computed.loss || has_failed) {
-    const Duration waited = std::max(slot_.take_waited(), computed.waited);
     protocol::Progress progress{
         .incarnation = stay_->incarnation,
         .step = computed.step,
         .loss = computed.loss.value_or(0),
         .compute_nanoseconds = static_cast<std::uint64_t>(computed.took.count()),
-        .problem = std::move(computed.problem),
-        .local_steps = position.steps,
-        .samples = position.used,
-        .waited_nanoseconds = static_cast<std::uint64_t>(waited.count())};
+        .problem = std::move(computed.problem)};
     stay_->shards.report_traffic(progress);
     out_.send(kCoordinator, std::move(progress));
   }
   compute_next();
-  if (slot_.is_free()) slot_.begin_waiting(out_.now());
   if (!leaving_) return;
   ask_servers_again();
   leave_if_drained();
@@ -300,9 +258,9 @@ void Worker::from_coordinator(const protocol::Dropped& dropped) {
     return out_.log(Level::Info, cat("not applied: the push of ", to_string(dropped.push)));
   }
   out_.log(Level::Debug, cat("cancelled: step ", dropped.push.step));
-  const RoundRunner::Cancelled cancelled = stay_->rounds.cancel(dropped.push.step);
-  if (cancelled == RoundRunner::Cancelled::NextRound) stay_->shards.forget_parameters();
-  if (cancelled == RoundRunner::Cancelled::LastRound) {
+  const StepRunner::Cancelled cancelled = stay_->steps.cancel(dropped.push.step);
+  if (cancelled == StepRunner::Cancelled::NextStep) stay_->shards.forget_parameters();
+  if (cancelled == StepRunner::Cancelled::LastStep) {
     if (slot_.is_busy()) out_.emit(Cancel{dropped.push.step});
     slot_.disown();
   }
@@ -331,7 +289,7 @@ void Worker::from_server(std::uint32_t server, const protocol::PushRefused& refu
 
 void Worker::from_server(std::uint32_t server, const protocol::Extend& question) {
   const PushId& push = question.push;
-  const Step next = stay_->rounds.next_step();
+  const Step next = stay_->steps.next_step();
   if (push.worker != options_.id || !is_current(push.incarnation)) return;
   if (push.step != next && push.step + 1 != next) return;
   stay_->shards.take(server, question);
@@ -348,27 +306,6 @@ void Worker::on(const MoreComputed& computed) {
     }
   }
   compute_next();
-}
-
-// ---- the state of the optimizer, with local steps ----
-
-void Worker::from_coordinator(const protocol::FetchOptimizer& fetch) {
-  if (!is_current(fetch.incarnation)) return;
-  stay_->checkpoint = fetch.number;
-  compute_next();
-}
-
-void Worker::on(const OptimizerRead& read) {
-  if (slot_.end_task() && session_.is_welcome()) {
-    out_.send(kCoordinator, protocol::OptimizerState{stay_->incarnation, read.number}, read.state);
-  }
-  compute_next();
-}
-
-// This is another worker's state. It is of use only before this worker's first step.
-void Worker::from_coordinator(const protocol::OptimizerState& state, const Payload& payload) {
-  if (!is_current(state.incarnation) || stay_->rounds.has_computed() || !payload) return;
-  out_.emit(WriteOptimizer{payload, stay_->maker});
 }
 
 // ---- what is unanswered ----
@@ -407,9 +344,8 @@ void Worker::step_aside_if_cut_off() {
 
 // Null: the worker does not wait for parameters now.
 std::optional<Step> Worker::awaited_step() const {
-  const RoundRunner& rounds = stay_->rounds;
-  const bool waits = rounds.is_open() ? rounds.is_unmerged() : !slot_.has_work();
-  return session_.is_ready() && waits ? std::optional(rounds.awaited_step()) : std::nullopt;
+  if (!session_.is_ready() || slot_.has_work()) return std::nullopt;
+  return stay_->steps.next_step();
 }
 
 void Worker::ask_servers_again() {
@@ -423,7 +359,7 @@ void Worker::from_server(std::uint32_t server, const protocol::Pong& pong) {
 
 void Worker::ask_for_samples() {
   if (session_.state() != SessionState::Training || slot_.has_work()) return;
-  out_.send(kCoordinator, stay_->rounds.ask());
+  out_.send(kCoordinator, protocol::Ask{stay_->incarnation, stay_->steps.next_step()});
 }
 
 // ---- the end ----
@@ -439,23 +375,15 @@ void Worker::on(const StopRequested& request) {
 // The worker leaves when every server holds what it has begun, or when that takes too long.
 void Worker::leave_if_drained() {
   if (!leaving_) return;
-  const bool works =
-      stay_ && (slot_.has_work() || stay_->rounds.is_open() || stay_->shards.holds_push());
+  const bool works = stay_ && (slot_.has_work() || stay_->shards.holds_push());
   if (works && session_.is_linked() && out_.now() - leaving_->since <= kDrainDeadline) return;
   leave(!works);
 }
 
-// A worker that stays joins the next coordinator, which needs a worker to learn what the model is.
 void Worker::leave(bool has_pushed) {
   const StopRequested request = std::exchange(leaving_, std::nullopt)->stop;
-  if (request.stays && !(stay_ && stay_->rounds.has_computed())) return;  // It is still joining.
-  if (request.stays && !session_.is_welcome()) {
-    abandon();
-    if (session_.is_linked()) join();
-    return;
-  }
   if (session_.is_linked()) out_.send(kCoordinator, protocol::Goodbye{has_pushed});
-  request.stays ? abandon() : stop(request.exit_code, request.why);
+  stop(request.exit_code, request.why);
 }
 
 void Worker::fail(ExitCode exit_code, const std::string& why) {

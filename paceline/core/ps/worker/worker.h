@@ -10,9 +10,9 @@
 #include "paceline/base/bytes.h"
 #include "paceline/core/ps/push/push.h"
 #include "paceline/core/ps/worker/compute_slot.h"
-#include "paceline/core/ps/worker/round_runner.h"
 #include "paceline/core/ps/worker/session.h"
 #include "paceline/core/ps/worker/shard_client.h"
+#include "paceline/core/ps/worker/step_runner.h"
 
 namespace paceline::core::ps {
 
@@ -24,12 +24,10 @@ struct WorkerOptions {
   // The servers' optimizer begins with so many vectors and these scalars (OptimizerStart).
   std::size_t state_vectors = 0;
   std::vector<float> state_scalars = {};
-  bool caches_model = false;  // Its driver keeps the last merged model.
+  bool caches_model = false;  // Its driver keeps the last model.
   const CodeLibrary* codes =
       nullptr;            // It outlives the worker. Null: a run with a code is refused.
   Duration step_floor{};  // No gradient takes less time. This imitates a slow machine.
-  // With split batches the floor is that of so many samples, and shrinks with the worker's part.
-  std::uint64_t whole_batch = 0;
   Duration retry = std::chrono::seconds(1);  // The wait for a repetition doubles up to retry_max.
   Duration retry_max = std::chrono::seconds(8);
   // If the worker cannot reach a server for so long while the run goes on, it gives its samples
@@ -37,16 +35,16 @@ struct WorkerOptions {
   Duration give_up = std::chrono::seconds(60);
 };
 
-// Computes rounds and pushes their results. It connects four parts: Session knows where it stands
-// with the coordinator, RoundRunner what to compute, ComputeSlot what the compute thread is doing,
+// Computes gradients and pushes them. It connects four parts: Session knows where it stands
+// with the coordinator, StepRunner what to compute, ComputeSlot what the compute thread is doing,
 // and ShardClient what the servers have. Each tick repeats what is unanswered, so any message may
 // be lost.
 //
-// Without its coordinator the worker finishes the rounds that it has begun, and begins no others.
-// The next Welcome says whether they count.
+// Without its coordinator the worker finishes the step that it has begun, and begins no other. The
+// next Welcome says whether that step counts.
 //
 // Invariants: (1) nothing of one incarnation reaches the next; (2) the maker keeps what the last
-// push was made of until the next round begins, because a server may ask for more of it.
+// push was made of until the next step begins, because a server may ask for more of it.
 class Worker {
  public:
   // pool: outlives the worker.
@@ -57,16 +55,15 @@ class Worker {
   void step(Time now, const Input& input, Outputs& outputs);  // This adds to the outputs.
 
   // The samples that its trainer may read ahead. The incarnation is 0 if it knows of none.
-  protocol::Lease samples() const { return stay_ ? stay_->rounds.samples() : protocol::Lease{}; }
+  protocol::Lease samples() const { return stay_ ? stay_->steps.samples() : protocol::Lease{}; }
 
  private:
   // All that belongs to one incarnation.
   struct Stay {
     Incarnation incarnation = 0;
     std::shared_ptr<PushMaker> maker;
-    RoundRunner rounds;
+    StepRunner steps;
     ShardClient shards;
-    std::optional<std::uint64_t> checkpoint = {};  // It needs the state of the optimizer.
   };
   struct Leaving {
     StopRequested stop;
@@ -80,7 +77,6 @@ class Worker {
   void on(const TimerFired& fired);
   void on(const GradientComputed& computed);
   void on(const MoreComputed& computed);
-  void on(const OptimizerRead& read);
   void on(const StopRequested& stop);
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
@@ -88,10 +84,7 @@ class Worker {
   void from_coordinator(const protocol::Welcome& welcome);
   void from_coordinator(const protocol::Expelled& expelled);
   void from_coordinator(const protocol::Lease& lease);
-  void from_coordinator(const protocol::Flush& flush);
   void from_coordinator(const protocol::Dropped& dropped);
-  void from_coordinator(const protocol::FetchOptimizer& fetch);
-  void from_coordinator(const protocol::OptimizerState& state, const Payload& payload);
   void from_coordinator(const protocol::Finish& finish);
   // The worker has an incarnation when it takes these.
   void from_server(std::uint32_t server, const protocol::Initialised&);
@@ -132,7 +125,6 @@ class Worker {
   ComputeSlot slot_;
   ServerLinks links_;
   std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
-  bool has_pushed_ = false;         // in any incarnation
   WorkerOptions options_;
   BufferPool& pool_;
 };

@@ -23,7 +23,7 @@ class CodeWordMaker final : public PushMaker {
   GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
     GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
-    if (!computed.error.empty() || computed.declined > 0 || cancelled) return computed;
+    if (!computed.error.empty() || cancelled) return computed;
     for (std::size_t s = 0; s < compute.parameters.size(); ++s) {
       const std::size_t size = floats(compute.parameters[s]).size();
       const MutablePayload word =

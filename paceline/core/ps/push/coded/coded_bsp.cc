@@ -50,9 +50,9 @@ sync::Decision CodedBSP::left(WorkerId worker, Time) {
 
 Result<std::unique_ptr<sync::SyncPolicy>> make_run_policy(const std::string& policy,
                                                           const std::string& code,
-                                                          std::uint32_t workers, std::uint64_t seed,
-                                                          std::uint64_t local_steps) {
-  auto plain = sync::make_policy(policy, local_steps);
+                                                          std::uint32_t workers,
+                                                          std::uint64_t seed) {
+  auto plain = sync::make_policy(policy);
   if (!plain || code.empty()) return plain;
   if ((*plain)->spec() != "bsp") {
     return fail(Code::InvalidArgument,

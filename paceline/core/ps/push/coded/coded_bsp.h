@@ -49,7 +49,7 @@ class CodedBSP final : public sync::PolicyBase {
 // only.
 Result<std::unique_ptr<sync::SyncPolicy>> make_run_policy(const std::string& policy,
                                                           const std::string& code,
-                                                          std::uint32_t workers, std::uint64_t seed,
-                                                          std::uint64_t local_steps = 1);
+                                                          std::uint32_t workers,
+                                                          std::uint64_t seed);
 
 }  // namespace paceline::core::ps::coded

@@ -61,7 +61,6 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
       computed.error = to_string(error);
       return computed;
     }
-    if (result->is_declined) return declined(compute);
     computed.rates = result->rates;
     const double weight =
         static_cast<double>(optim::weight_of(size, std::min(compute.batch, compute.count)));

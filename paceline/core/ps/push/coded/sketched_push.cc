@@ -37,7 +37,7 @@ class SketchMaker final : public PushMaker {
   GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
     GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
-    if (!computed.error.empty() || computed.declined > 0 || cancelled) return computed;
+    if (!computed.error.empty() || cancelled) return computed;
     for (std::uint32_t s = 0; s < shards_.size(); ++s) {
       const protocol::Parameters& head = compute.heads[s];
       shards_[s].version = head.version;

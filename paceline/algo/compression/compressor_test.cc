@@ -1,0 +1,44 @@
+#include <algorithm>
+#include <cmath>
+#include <vector>
+
+#include <gtest/gtest.h>
+
+#include "paceline/algo/compression/bf16.h"
+#include "paceline/algo/compression/int8.h"
+#include "paceline/base/random.h"
+
+namespace paceline::compression {
+namespace compressor_test {
+
+std::vector<float> sent_by(Compressor& compressor, const std::vector<float>& values) {
+  std::vector<std::byte> compressed(compressor.size());
+  compressor.compress(values, compressed);
+  std::vector<float> again(values.size());
+  compressor.decompress(compressed, again);
+  return again;
+}
+
+// Each number comes back as near as its bits allow. A block of int8 has 256 numbers.
+TEST(Compressor, RoundsToTheNearest) {
+  for (const std::size_t count : {2U, 255U, 256U, 257U, 5000U}) {
+    Rng rng(count);
+    std::vector<float> values(count);
+    for (float& value : values) {
+      value = static_cast<float>((rng.unit() - 0.5) * std::pow(10, 4 * rng.unit() - 3));
+    }
+    const std::vector<float> bf16 = sent_by(*make_bf16(count), values);
+    const std::vector<float> int8 = sent_by(*make_int8(count), values);
+    for (std::size_t i = 0; i < count; ++i) {
+      float largest = 0;
+      for (std::size_t k = i / 256 * 256; k < std::min(count, (i / 256 + 1) * 256); ++k) {
+        largest = std::max(largest, std::abs(values[k]));
+      }
+      EXPECT_LE(std::abs(bf16[i] - values[i]), std::abs(values[i]) / 256) << i;
+      EXPECT_LE(std::abs(int8[i] - values[i]), largest / 127 * 0.5001F) << i;
+    }
+  }
+}
+
+}  // namespace compressor_test
+}  // namespace paceline::compression

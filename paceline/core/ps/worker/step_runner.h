@@ -1,0 +1,53 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+
+#include "paceline/core/io.h"
+
+namespace paceline::core::ps {
+
+// Walks one incarnation of a worker through its steps, and says what to compute next. Leases may be
+// lost, repeated or late.
+//
+// Invariant: steps begin in order, and use the samples in order.
+class StepRunner {
+ public:
+  explicit StepRunner(Incarnation incarnation) : incarnation_(incarnation) {}
+
+  void take(const protocol::Lease& lease);
+  // Begins next_step(). Null: its lease is missing. The caller adds the maker and the parameters.
+  std::optional<Compute> begin();
+  enum class Cancelled : std::uint8_t { Nothing, NextStep, LastStep };
+  Cancelled cancel(Step step);
+
+  Step next_step() const { return next_step_; }
+  std::uint64_t last_count() const { return last_count_; }  // Samples of the step that began last.
+  // The samples that a trainer may read ahead. The step of the result means nothing.
+  protocol::Lease samples() const;
+
+  // Forgets the steps that have not begun, because a new coordinator will lease them anew. False:
+  // no step is in flight.
+  bool keep_begun();
+  protocol::InFlight in_flight() const;
+
+ private:
+  struct Size {
+    std::uint64_t batch = 1;
+    std::uint32_t partitions = 1;
+  };
+
+  Incarnation incarnation_;
+  std::map<Step, Size> leased_;  // Steps that have not begun. There are at most two.
+  Step next_step_ = 0;
+  std::uint64_t last_count_ = 0;
+  bool is_in_flight_ = false;  // The run may still apply the step that began last.
+
+  protocol::SampleStream stream_;  // Samples from the step that began last on.
+  bool has_more_ = false;          // Lease::more of the newest lease.
+  std::uint64_t confirmed_ = 0;    // Index of the first sample of the newest lease.
+  std::uint64_t used_ = 0;         // Index of the first sample of the next step.
+};
+
+}  // namespace paceline::core::ps
