@@ -44,7 +44,7 @@ train = { samples = 7200, batch_size = 8, target_accuracy = 0.78, stop_at_target
 optimizer = { lr = 0.15, schedule = { name = "cosine" } }
 cluster = { workers = 1, step_floor_ms = [100], backups = 0, lost_after = 5 }
 """
-FAILOVERS = {"split batches": [], "`--sync bsp`": ["--sync", "bsp", "--local-steps", 1]}
+FAILOVERS = {"split batches": [], "`--sync bsp`": ["--sync", "bsp"]}
 FAILOVER_SCRIPT = """
 import os, time, torch, paceline
 model = torch.nn.Linear(500, 500)

@@ -8,7 +8,7 @@ It needs root. BUILD_BIN may name another build than build/release/bin.
 
     bench/memory.py --hosts 4 --millions 25
     bench/memory.py --hosts 2 --millions 150 --steps 40
-    bench/memory.py --hosts 1 --workers 2 -- --sync bsp
+    bench/memory.py --hosts 1 --workers 2 --local-steps 1 -- --sync bsp
 
 A host's memory is the sum over its processes, sampled 20 times a second: the anonymous and the shared memory as PSS, and all
 mapped pages of files. The hosts of this test share their libraries, so each host counts those in full, once for each program.

@@ -49,11 +49,19 @@ Result<std::optional<store::RunSpec>> saved_spec(const RunArgs& args) {
 }
 
 Result<store::RunSpec> fresh_spec(const RunArgs& args, const Script& script) {
-  store::RunSpec defaults = store::script_defaults();
-  auto spec = on_this_host(defaults, args, script);
-  if (!spec || spec->sync.local_steps.count != 1) return spec;
-  defaults.cluster.servers = 2;  // Each step waits for the servers, and two take half as long.
-  return on_this_host(std::move(defaults), args, script);
+  return on_this_host(store::script_defaults(), args, script);
+}
+
+// Each engine saves the optimizer's state in its own format.
+Result<store::RunSpec> continued_spec(const store::RunSpec& saved, const RunArgs& args,
+                                      const Script& script) {
+  auto spec = on_this_host(saved, args, script);
+  if (!spec || spec->engine() == saved.engine()) return spec;
+  return fail(Code::InvalidArgument,
+              cat(saved.run.resume, " trained ",
+                  saved.is_lockstep() ? "in lockstep" : "on the parameter server",
+                  ", and a resumed run keeps its engine"),
+              "leave out --sync", "--resume");
 }
 
 Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& config,
@@ -68,7 +76,7 @@ Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& confi
         net::Address{.host = scheduler.has_one_machine() ? "127.0.0.1" : os::any_host()});
     return run;
   }
-  if (config.sync.split_batches == store::SplitBatches::Off) {
+  if (!config.is_lockstep()) {
     Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
     if (!fits) fits.error().where = args.sync ? "--sync" : "sync.policy";
     if (!fits) return fail(fits.error());
@@ -83,7 +91,7 @@ Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler,
   if (*saved && !args.workers) args.workers = (*saved)->cluster.workers;
   const auto script = find_script(args);
   if (!script) return fail(script.error());
-  const auto config = *saved ? on_this_host(**saved, args, *script) : fresh_spec(args, *script);
+  const auto config = *saved ? continued_spec(**saved, args, *script) : fresh_spec(args, *script);
   if (!config) return fail(config.error());
   auto run = port_of(args, *config, scheduler);
   if (!run) return fail(run.error());

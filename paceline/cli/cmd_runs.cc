@@ -46,9 +46,7 @@ Json listed(const store::RunFolder& run) {
   if (summary) return out;
   const auto config = store::read_run_spec(run.config().string());
   if (!config) return out;
-  if (!config->is_script() || config->sync.split_batches == store::SplitBatches::Off) {
-    out["policy"] = config->sync.policy;
-  }
+  if (!config->is_lockstep()) out["policy"] = config->sync.policy;
   out["model"] = config->model.name;
   out["seed"] = config->run.seed;
   out["workers"] = config->cluster.workers;

@@ -74,7 +74,7 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
 }
 
 Status check_names(const store::RunSpec& config, Workers workers) {
-  if (config.code.scheme != "none" && config.is_script()) {
+  if (config.code.scheme != "none" && config.is_lockstep()) {
     const Status ok = core::lockstep::check_code(config.code.scheme, config.cluster.workers);
     return ok ? ok : fail(Code::InvalidArgument, ok.error().what, ok.error().fix, "code.scheme");
   }
@@ -136,6 +136,7 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
                   cat("type: paceline run --resume RUN ", config.model.name), "model.script");
     }
     if (auto ok = check_names(config, workers); !ok) return ok;
+    if (config.is_lockstep()) return {};
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
     if (!fits && workers == Workers::Fixed) return at(fits.error(), "sync.policy");
     return with_data ? check_data(config) : Status{};

@@ -32,14 +32,11 @@ Option page_option(std::optional<std::string>& page) {
 }
 
 std::vector<Option> config_options(ConfigArgs& args) {
-  return {
-      {"CONFIG", "The run's configuration, TOML", &args.config},
-      {"--set KEY=VALUE", "Stronger than the file; may come again", &args.set},
-      {"--sync POLICY", "The same as --set sync.policy=POLICY", &args.sync},
-      {"--split-batches on|off", "The same as --set sync.split_batches=...", &args.split_batches},
-      {"--local-steps H", "The same as --set sync.local_steps=H", &args.local_steps},
-      {"--code CODE", "The same as --set code.scheme=CODE", &args.code},
-      json_option(args.json)};
+  return {{"CONFIG", "The run's configuration, TOML", &args.config},
+          {"--set KEY=VALUE", "Stronger than the file; may come again", &args.set},
+          {"--sync POLICY", "The same as --set sync.policy=POLICY", &args.sync},
+          {"--code CODE", "The same as --set code.scheme=CODE", &args.code},
+          json_option(args.json)};
 }
 
 Option advertise_option(std::string& address) {

@@ -131,7 +131,9 @@ Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
 }
 
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first) {
-  if (own.must_split != first.must_split || own.local_steps != first.local_steps) {
+  const bool splits_alike = own.must_split == first.must_split &&
+                            (own.least == own.units) == (first.least == first.units);
+  if (!splits_alike || own.local_steps != first.local_steps) {
     return differs(
         "its script asks for other split batches or local steps than the run's first one",
         "call paceline.prepare() in the same way on all workers");

@@ -15,6 +15,7 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
                                  {"seed", spec.run.seed},
                                  {"local", spawn.local},
                                  {"is_main", spawn.is_main},
+                                 {"policy", spec.sync.policy},
                                  {"local_steps", spec.sync.local_steps.count},
                                  {"split_batches", to_string(spec.sync.split_batches)},
                                  {"code", spec.code.scheme == "none" ? "" : spec.code.scheme},

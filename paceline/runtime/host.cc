@@ -393,7 +393,6 @@ void Host::carry_out(const agent::Spawn& spawn) {
           .link = folder.link,
           .sockets = port().sockets(),
           .epoch = epoch(),
-          .backend = spawn.backend,
           .generation = spawn.generation,
           .local = spawn.local,
           .is_main = spawn.is_main,
@@ -463,17 +462,18 @@ HostResult Host::result() {
   files_.remove_access();
   HostFiles::Found found = files_.look_for_the_model(exit_->why_no_model);
   const agent::ClusterMap& map = *view_.map;
-  HostResult result{
-      .stats = progress_.stats ? *progress_.stats : core::RunStats{},
-      .exit_code = exit_->exit_code,
-      .setup_seconds = progress_.setup_seconds,
-      .error = exit_->error,
-      .saved = std::move(found.saved),
-      .folder = {folder.path},
-      .run = membership_.admission.run,
-      .servers = map.backend == Backend::Policy ? static_cast<std::uint32_t>(map.shards.size()) : 0,
-      .status = progress_.frame.status,
-      .has_led = has_led};
+  HostResult result{.stats = progress_.stats ? *progress_.stats : core::RunStats{},
+                    .exit_code = exit_->exit_code,
+                    .setup_seconds = progress_.setup_seconds,
+                    .error = exit_->error,
+                    .saved = std::move(found.saved),
+                    .folder = {folder.path},
+                    .run = membership_.admission.run,
+                    .servers = map.engine == core::Engine::ParameterServer
+                                   ? static_cast<std::uint32_t>(map.shards.size())
+                                   : 0,
+                    .status = progress_.frame.status,
+                    .has_led = has_led};
   if (result.error && result.error->fix.empty()) {
     result.error->fix = exit_->culprit
                             ? cat("its log is ", children_.log_of(*exit_->culprit).string())

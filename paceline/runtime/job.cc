@@ -103,7 +103,6 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, local_steps, start, phase, failure,
 }  // namespace paceline::core
 
 namespace paceline::core::agent {
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(BackendChosen, backend)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelSaved, is_complete)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CannotStart, error)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(WorkerRefused, why)
@@ -126,8 +125,8 @@ namespace paceline::runtime {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(HostNames, of_workers)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, run, folder, link, sockets, epoch, coordinator,
-                                   follows, backend, generation, local, is_main, caches_model,
-                                   workers, all_workers, hosts, start, before, frame, names)
+                                   follows, generation, local, is_main, caches_model, workers,
+                                   all_workers, hosts, start, before, frame, names)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ShowOutput, name)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ListensAt, address)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ScriptProcess, pid)

@@ -17,8 +17,6 @@
 // job's secret travels only this way, never in a command line, environment or file.
 namespace paceline::runtime {
 
-using core::agent::Backend;
-
 // The coordinator shows these names in the run's status.
 struct HostNames {
   std::vector<std::string> of_workers;  // [ranks]
@@ -36,15 +34,14 @@ struct Job {
   std::int64_t epoch = 0;    // This host's time is zero at this nanosecond of the steady clock.
   // This is the coordinator's address. Under TCP it is empty for the first coordinator.
   std::string coordinator = {};
-  std::string follows = {};             // A backup gets the address of its server.
-  std::optional<Backend> backend = {};  // It is null until a script has shown which one it needs.
-  std::uint64_t generation = 0;         // This is ClusterMap::generation.
-  std::uint32_t local = 0;              // This numbers the workers of one host.
-  bool is_main = false;                 // This worker's script prints and saves.
-  bool caches_model = false;            // This worker answers SaveNow with its newest model.
-  std::uint32_t workers = 1;            // This host has so many,
-  std::uint32_t all_workers = 1;        // and the run so many
-  std::uint32_t hosts = 1;              // on so many hosts.
+  std::string follows = {};       // A backup gets the address of its server.
+  std::uint64_t generation = 0;   // This is ClusterMap::generation.
+  std::uint32_t local = 0;        // This numbers the workers of one host.
+  bool is_main = false;           // This worker's script prints and saves.
+  bool caches_model = false;      // This worker answers SaveNow with its newest model.
+  std::uint32_t workers = 1;      // This host has so many,
+  std::uint32_t all_workers = 1;  // and the run so many
+  std::uint32_t hosts = 1;        // on so many hosts.
 
   // Only a coordinator gets the rest. A later one learns what the former one has reported last.
   core::agent::CoordinatorStart start = {};

@@ -11,7 +11,9 @@
 #include "paceline/base/text.h"
 #include "paceline/core/leased.h"
 #include "paceline/core/lockstep/aggregator.h"
+#include "paceline/core/lockstep/coordinator.h"
 #include "paceline/core/lockstep/replica.h"
+#include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/core/ps/server/replicated_server.h"
@@ -20,7 +22,6 @@
 #include "paceline/core/ps/worker/worker.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
-#include "paceline/runtime/backend.h"
 #include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
@@ -60,8 +61,7 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   }
   const bool resumes = !config.run.resume.empty() && !start.has_trained;
   // Without shards, a later coordinator needs the checkpoint in case all workers are lost too.
-  const bool rolls_back =
-      !resumes && (start.rolls_back || process.job().backend == Backend::Lockstep);
+  const bool rolls_back = !resumes && (start.rolls_back || config.is_lockstep());
   if (!rolls_back && !resumes) return nullptr;
   auto found = store::read_newest_checkpoint(folder.checkpoints(), [&](const Error& damage) {
     process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
@@ -99,13 +99,13 @@ Event stats_event(const core::RunStats& stats) {
 // This wraps a coordinator. It tells the agent of each milestone before the driver carries out
 // that step's outputs, so the agent never knows less than the other processes. It also shows the
 // observer each input and output.
+template <typename Coordinator>
 struct Reporting {
-  core::Leased<BackendSwitch>& leased;
+  core::Leased<Coordinator>& leased;
   RunProcess& process;
   report::Observer& observer;
   std::function<void()> send_frame;
-  const BackendSwitch& coordinator = leased.inner();
-  std::optional<Backend> backend = {};
+  const Coordinator& coordinator = leased.inner();
   std::string reason = coordinator.stats().split.value_or(core::SplitStats{}).reason;
   Time quiet_until = {};
   decltype(milestones({})) told = {};
@@ -120,10 +120,6 @@ struct Reporting {
     if (stats.training && !has_trained) send_frame();  // A script may ask in its first step.
     if (stats.phase >= core::Phase::Finishing && !was_finishing)
       send_frame();  // The lanes end here.
-    if (backend != coordinator.backend()) {
-      backend = coordinator.backend();
-      process.send(core::agent::BackendChosen{*backend});
-    }
     const auto reached = milestones(stats);
     if (std::exchange(told, reached) != reached) process.send(stats_event(stats));
     if (stats.split) show(now, stats.split->reason);
@@ -139,47 +135,6 @@ struct Reporting {
   }
 };
 
-Result<BackendSwitch::Options> options_of(RunProcess& process) {
-  const store::RunSpec& config = process.config();
-  auto policy = sync::make_policy(config.sync.policy);
-  if (!policy) return fail(policy.error());
-  auto checkpoint = find_checkpoint(process);
-  if (!checkpoint) return fail(checkpoint.error());
-  std::optional<Backend> backend = process.job().backend;
-  if (!backend && *checkpoint) {  // A resumed run keeps its back end.
-    backend = core::lockstep::holds_replica(**checkpoint) ? Backend::Lockstep : Backend::Policy;
-  }
-  core::ps::CoordinatorOptions options = store::coordinator_options(config);
-  const core::agent::CoordinatorStart& start = process.job().start;
-  if (start.has_trained) options.quorum = {};
-  if (start.servers > 0) options.servers = start.servers;
-  options.machines = start.machines;
-  options.codes = &core::ps::coded::library();
-  options.make_draft = [&process](std::size_t size) { return process.pool().draft(size); };
-  options.history = {.resume = std::move(*checkpoint),
-                     .term = start.term,
-                     .before = process.job().before,
-                     .generation = process.job().generation};
-  if (auto& before = options.history.before) {
-    before->failures.insert(before->failures.end(), start.losses.begin(), start.losses.end());
-  }
-  return BackendSwitch::Options{
-      .backend = backend,
-      .lockstep = {.workers = options.workers,
-                   .machines = options.machines,
-                   .seed = options.seed,
-                   .local_steps = config.sync.local_steps.count,
-                   .must_split = config.sync.split_batches == store::SplitBatches::On,
-                   .compression = config.sync.compression,
-                   .code = config.code.scheme == "none" ? "" : config.code.scheme,
-                   .timeouts = options.timeouts,
-                   .quorum = options.quorum,
-                   .checkpoints = options.checkpoints,
-                   .history = options.history},
-      .with_policy = std::move(options),
-      .policy = std::move(*policy)};
-}
-
 report::Observer::Options observer_options(const RunProcess& process) {
   const auto unix_time = std::chrono::system_clock::now().time_since_epoch();
   return {.config = process.config(),
@@ -188,9 +143,9 @@ report::Observer::Options observer_options(const RunProcess& process) {
           .before = parse_frame(process.job().frame).value_or(report::Frame{})};
 }
 
-Result<int> coordinate(RunProcess& process) {
-  auto options = options_of(process);
-  if (!options) return fail(options.error());
+// `arguments` are those of the coordinator's constructor.
+template <typename Coordinator, typename... Arguments>
+Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
   const store::RunFolder folder = process.folder();
   // A replay must begin with a coordinator's first decision, so each coordinator has its own file.
   const std::uint64_t term = process.job().start.term;
@@ -206,9 +161,9 @@ Result<int> coordinate(RunProcess& process) {
       [&](core::Level level, const std::string& text) { process.log(level, text); },
       [&](const store::SavedFiles& saved) { process.send(saved); });
   process.make_driver({.recorder = &recorder, .save = std::ref(saver)});
-  core::Leased<BackendSwitch> leased(process.job().start.lease, std::move(*options),
-                                     process.pool());
-  const BackendSwitch& coordinator = leased.inner();
+  core::Leased<Coordinator> leased(process.job().start.lease,
+                                   std::forward<Arguments>(arguments)...);
+  const Coordinator& coordinator = leased.inner();
   if (auto address = process.listen(process.job().coordinator); !address) {
     return fail(address.error());
   }
@@ -237,7 +192,7 @@ Result<int> coordinate(RunProcess& process) {
     make_frame();
     process.offer(news);
   });
-  Reporting reporting{leased, process, observer, send_frame};
+  Reporting<Coordinator> reporting{leased, process, observer, send_frame};
   const core::Stop stop = process.run(reporting);
   send_frame();
   recorder.flush();
@@ -254,6 +209,44 @@ Result<int> coordinate(RunProcess& process) {
   process.log(core::Level::Info, cat("connections: ", counters.links, " links, ",
                                      counters.unauthenticated, " unauthenticated peers"));
   return process.end(stop);
+}
+
+Result<int> coordinate(RunProcess& process) {
+  const store::RunSpec& config = process.config();
+  const core::agent::CoordinatorStart& start = process.job().start;
+  auto checkpoint = find_checkpoint(process);
+  if (!checkpoint) return fail(checkpoint.error());
+  auto options = store::coordinator_options(config);
+  if (start.has_trained) options.quorum = {};
+  options.machines = start.machines;
+  options.history = {.resume = std::move(*checkpoint),
+                     .term = start.term,
+                     .before = process.job().before,
+                     .generation = process.job().generation};
+  if (auto& before = options.history.before) {
+    before->failures.insert(before->failures.end(), start.losses.begin(), start.losses.end());
+  }
+  if (config.is_lockstep()) {
+    core::lockstep::Options own{.workers = options.workers,
+                                .machines = options.machines,
+                                .seed = options.seed,
+                                .budget = options.samples,
+                                .local_steps = config.sync.local_steps.count,
+                                .must_split = config.sync.split_batches == store::SplitBatches::On,
+                                .compression = config.sync.compression,
+                                .code = options.code,
+                                .timeouts = options.timeouts,
+                                .quorum = options.quorum,
+                                .checkpoints = options.checkpoints,
+                                .history = std::move(options.history)};
+    return drive_coordinator<core::lockstep::Coordinator>(process, std::move(own), process.pool());
+  }
+  auto policy = sync::make_policy(config.sync.policy);
+  if (!policy) return fail(policy.error());
+  if (start.servers > 0) options.servers = start.servers;
+  options.codes = &core::ps::coded::library();
+  options.make_draft = [&process](std::size_t size) { return process.pool().draft(size); };
+  return drive_coordinator<core::ps::Coordinator>(process, std::move(options), std::move(*policy));
 }
 
 // This wraps a worker. It caches the model, and shows messages and leases to a script's side.
@@ -294,7 +287,7 @@ Result<int> aggregate(RunProcess& process) {
 }
 
 Result<int> serve(RunProcess& process) {
-  if (process.job().backend == Backend::Lockstep) return aggregate(process);
+  if (process.config().is_lockstep()) return aggregate(process);
   constexpr std::uint64_t kMaxJournal = 256U << 20U;  // bytes
   const std::uint64_t process_id = draw_process_id();
   std::optional<store::LineFile> journal;

@@ -102,7 +102,7 @@ Json View::map_json() const {
                       {"backup", report::or_null(shard.backup)},
                       {"is_replicated", shard.synced != 0}});
   }
-  const char* const backend = map->backend == Backend::Policy ? "policy" : "lockstep";
+  const bool is_lockstep = map->engine == core::Engine::Lockstep;
   return {{"term", map->stamp.term},
           {"version", map->stamp.version},
           {"self", self},
@@ -110,7 +110,7 @@ Json View::map_json() const {
           {"needs_majority", map->needs_majority},
           {"coordinator", map->coordinator},
           {"generation", map->generation},
-          {"backend", map->backend ? Json(backend) : Json()},
+          {"engine", is_lockstep ? "lockstep" : "parameter_server"},
           {"main_worker", map->main_worker},
           {"has_ended", map->ended.has_value()},
           {"hosts", hosts_json(*map, map->leader)},

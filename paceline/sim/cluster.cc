@@ -27,7 +27,7 @@ core::agent::Options agent_options(const Scenario& scenario) {
   options.is_script = scenario.script.has_value();
   options.evaluates = scenario.run.evaluation.enabled;
   options.is_resumed = scenario.run.history.resume != nullptr;
-  options.backend = core::agent::Backend::Policy;
+  options.engine = core::Engine::ParameterServer;
   options.servers = scenario.run.servers;
   if (scenario.backups > 0) options.backups = core::agent::Backups::On;
   options.can_have_backups = !scenario.run.code.starts_with("lowrank");

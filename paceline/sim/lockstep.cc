@@ -49,7 +49,7 @@ core::agent::Options options_of_agents(const Setup& setup) {
   core::agent::Options options = setup.cluster.agent;
   options.is_script = true;
   options.is_resumed = setup.run.history.resume != nullptr;
-  options.backend = core::agent::Backend::Lockstep;
+  options.engine = core::Engine::Lockstep;
   options.has_code = !setup.run.code.empty();
   options.min_machines = setup.run.quorum.machines;
   return options;

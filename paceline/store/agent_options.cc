@@ -9,7 +9,7 @@ core::agent::Options agent_options(const RunSpec& config) {
   options.is_script = config.is_script();
   options.is_resumed = !config.run.resume.empty();
   options.evaluates = config.train.evaluate;
-  if (!config.is_script()) options.backend = core::agent::Backend::Policy;
+  options.engine = config.engine();
   options.servers = cluster.servers;
   options.backups = cluster.backups.is_auto     ? Backups::Auto
                     : cluster.backups.count > 0 ? Backups::On

@@ -83,8 +83,8 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
                                   const std::string& follows) {
   const fs::path dir = config.run.dir;
   if (auto ok = make_parent(dir); !ok) return fail(ok.error());
-  const bool has_policy = !config.is_script() || config.sync.split_batches == SplitBatches::Off;
-  const std::string_view policy = has_policy ? split(config.sync.policy, ':').front() : "split";
+  const std::string_view policy =
+      config.is_lockstep() ? "split" : split(config.sync.policy, ':').front();
   const std::string name = cat(stamp(now), "-", policy, "-", config.run.seed);
   RunFolder run;
   for (int i = 1; i <= kNameTries; ++i) {

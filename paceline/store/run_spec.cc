@@ -298,9 +298,9 @@ class Reader {
   }
   // Replaces the key in the error's `where` with that key's location.
   Status located(const Status& status) const;
-  void apply_implied(std::span<const Override> overrides);
   Status check_train() const;
-  Status check_policy() const;
+  Status check_parameter_server() const;
+  Status check_lockstep() const;
   Status check_cluster() const;
 
   RunSpec config_;
@@ -408,18 +408,6 @@ Status Reader::read_override(const Override& override) {
   return {};
 }
 
-// A saved file names every key, so only an option shows that the user has chosen a policy.
-void Reader::apply_implied(std::span<const Override> overrides) {
-  if (!config_.is_script()) return;
-  const bool names_policy = std::ranges::count(overrides, "sync.policy", &Override::key) > 0;
-  if (config_.code.scheme != "none") {
-    if (!names_policy) config_.sync.policy = "bsp";
-  } else if (names_policy && config_.sync.split_batches == SplitBatches::Auto) {
-    config_.sync.split_batches = SplitBatches::Off;
-  }
-  if (servers_split_batches(config_)) config_.sync.policy = "bsp";
-}
-
 // ---- what cannot be together: `where` is the key ----
 
 Status Reader::check_train() const {
@@ -444,33 +432,46 @@ Status Reader::check_train() const {
   return {};
 }
 
-Status Reader::check_policy() const {
-  const auto at = [](const Error& error, const char* key) {
-    return wrong(error.what, error.fix, key);
+bool compresses(const RunSpec::Sync& given) {
+  return given.compression.value_or(Compression::Float32) != Compression::Float32;
+}
+
+Status Reader::check_parameter_server() const {
+  const RunSpec::Sync& given = config_.sync;
+  if (const auto policy = sync::make_policy(given.policy); !policy) {
+    return wrong(policy.error().what, policy.error().fix, "sync.policy");
+  }
+  const auto lacks = [&](const char* feature, const char* key) {
+    return wrong(
+        cat("the parameter server pushes every gradient, and has no ", feature),
+        cat("leave this setting out, or ",
+            config_.is_script() ? "leave out --sync" : "train a script with `paceline run`"),
+        key);
   };
-  const auto policy = sync::make_policy(config_.sync.policy);
-  if (!policy) return at(policy.error(), "sync.policy");
-  if (config_.code.scheme == "none") return {};
-  if (config_.is_script() && config_.sync.split_batches == SplitBatches::Off) {
-    return wrong("a gradient code for a script needs split batches",
-                 "add --split-batches on, or leave the code out", "code.scheme");
+  if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
+  if (given.split_batches == SplitBatches::On) return lacks("split batches", "sync.split_batches");
+  if (compresses(given)) return lacks("compression", "sync.compression");
+  if (config_.code.scheme == "none" || given.policy == "bsp") return {};
+  return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
+               "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
+}
+
+Status Reader::check_lockstep() const {
+  const RunSpec::Sync& given = config_.sync;
+  const bool has_code = config_.code.scheme != "none";
+  if (given.split_batches == SplitBatches::Off && (has_code || given.local_steps.count == 1)) {
+    return wrong(
+        cat(has_code ? "a gradient code" : "--local-steps 1", " needs split batches"),
+        "leave this setting out, or add --sync bsp to average the gradients of whole batches",
+        "sync.split_batches");
   }
-  if (servers_split_batches(config_)) {
-    return wrong("a gradient code of a C++ model does not go with split batches",
-                 "set sync.split_batches = \"off\", or code.scheme = \"none\"", "code.scheme");
-  }
-  if (config_.sync.policy != "bsp") {
-    return wrong(cat("a gradient code goes with bsp, not with '", config_.sync.policy, "'"),
-                 "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
-  }
-  if (config_.sync.compression.value_or(Compression::Float32) != Compression::Float32) {
+  if (has_code && compresses(given)) {
     return wrong("a gradient code sends float32", "set sync.compression = \"float32\"",
                  "sync.compression");
   }
-  const std::uint64_t local_steps = config_.sync.local_steps.count;
-  if (local_steps > 1 || (local_steps == 0 && !config_.is_script())) {
+  if (has_code && given.local_steps.count > 1) {
     return wrong("a gradient code does not go with local steps",
-                 "set sync.local_steps = 1, or code.scheme = \"none\"", "code.scheme");
+                 "leave out --local-steps or --code", "code.scheme");
   }
   return {};
 }
@@ -492,11 +493,6 @@ Status Reader::check_cluster() const {
     return wrong("cluster.batch_sizes does not go with a gradient code",
                  "leave it out, or set code.scheme = \"none\"", "cluster.batch_sizes");
   }
-  if (!cluster.batch_sizes.empty() && servers_split_batches(config_)) {
-    return wrong("cluster.batch_sizes does not go with split batches",
-                 "leave it out: the run measures the workers and chooses their parts",
-                 "cluster.batch_sizes");
-  }
   for (const std::string_view topic : split(cluster.accept_difference, ',')) {
     if (topic.empty() || std::ranges::count(core::kTopics, topic) > 0) continue;
     const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
@@ -517,11 +513,10 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
   for (const Override& override : overrides) {
     if (auto ok = read_override(override); !ok) return fail(ok.error());
   }
-  apply_implied(overrides);
   Status ok = check_train();
   if (ok) ok = optim::check(config_.optimizer.config);
   if (ok) ok = optim::check(config_.optimizer.schedule);
-  if (ok) ok = check_policy();
+  if (ok) ok = config_.is_lockstep() ? check_lockstep() : check_parameter_server();
   if (ok) ok = check_cluster();
   if (ok && check) ok = check(config_);
   if (!ok) return fail(located(ok).error());
@@ -550,10 +545,8 @@ RunSpec script_defaults() {
   spec.train.samples = 0;     // The run ends when the script does.
   spec.train.batch_size = 1;  // Each step takes one position, which is a batch of the script.
   spec.train.evaluate = false;
-  spec.sync.split_batches = SplitBatches::Auto;
-  spec.sync.local_steps.count = 0;
+  spec.sync.policy.clear();
   spec.optimizer.lr = 1;  // Where the servers apply gradients, this scales the script's own rate.
-  spec.cluster.servers = 1;
   spec.cluster.start_timeout = 7200;  // A script may take long to load its data.
   return spec;
 }
@@ -656,17 +649,13 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   // The agent kills a silent server earlier, and the run goes on from the newest model.
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
-  if (config.code.scheme != "none" && !config.is_script()) options.code = config.code.scheme;
+  if (config.code.scheme != "none") options.code = config.code.scheme;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;
   if (config.is_script()) {
     options.stream_unit = core::ps::StreamUnit::Batches;
   }
   return options;
-}
-
-bool servers_split_batches(const RunSpec& config) {
-  return config.sync.split_batches == SplitBatches::On && !config.is_script();
 }
 
 Duration step_floor(const RunSpec& config, WorkerId worker) {

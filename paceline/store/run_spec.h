@@ -14,6 +14,7 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
+#include "paceline/core/engine.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::core::ps {
@@ -44,7 +45,7 @@ std::string_view to_string(SplitBatches split_batches);
 
 // A worker makes this many local steps between two merges, on average.
 struct LocalSteps {
-  std::uint64_t count = 1;  // 0 means "auto".
+  std::uint64_t count = 0;  // 0 means "auto".
   bool operator==(const LocalSteps&) const = default;
 };
 
@@ -101,8 +102,8 @@ struct RunSpec {
     bool operator==(const Optimizer&) const = default;
   } optimizer;
   struct Sync {
-    std::string policy = "elastic_bsp:15";
-    SplitBatches split_batches = SplitBatches::Off;
+    std::string policy = "elastic_bsp:15";  // Empty for a script in lockstep.
+    SplitBatches split_batches = SplitBatches::Auto;
     LocalSteps local_steps;
     std::optional<Compression> compression;
     bool operator==(const Sync&) const = default;
@@ -138,6 +139,10 @@ struct RunSpec {
   } cluster;
 
   bool is_script() const { return !model.script.empty(); }
+  bool is_lockstep() const { return is_script() && sync.policy.empty(); }
+  core::Engine engine() const {
+    return is_lockstep() ? core::Engine::Lockstep : core::Engine::ParameterServer;
+  }
   // The coordinator leases positions of a stream. This names what one position is.
   std::string_view unit() const { return is_script() ? "batches" : "samples"; }
   bool operator==(const RunSpec&) const = default;
@@ -182,8 +187,6 @@ std::string to_toml(const RunSpec& config);
 core::ps::CoordinatorOptions coordinator_options(const RunSpec& config);
 // Returns the least time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
-// Says whether a C++ model trains with split batches. Scripts split them without servers.
-bool servers_split_batches(const RunSpec& config);
 // Returns false under a low-rank code, whose servers keep more state than a backup gets.
 bool can_have_backups(const RunSpec& config);
 

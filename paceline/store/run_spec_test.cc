@@ -205,23 +205,30 @@ TEST(RunSpecTest, OptionsAreStrongerThanTheFile) {
   EXPECT_EQ(config->train.samples, std::nullopt) << "the file's budget gives way";
 }
 
-TEST(RunSpecTest, AScriptSplitsItsBatchesUnlessAnOptionNamesAPolicy) {
-  const auto splits = [](std::vector<Override> options) {
+TEST(RunSpecTest, OnlyAPolicyGivesAScriptTheParameterServer) {
+  const auto engine = [](std::vector<Override> options) -> std::string {
     RunSpec spec = script_defaults();
     spec.model.program = spec.model.script = "train.py";
     const auto given = with_overrides(spec, "", options);
-    if (!given) return given.error().what;
-    return std::string(to_string(parse(to_toml(*given))->sync.split_batches));
+    if (!given) return to_string(given.error());
+    return parse(to_toml(*given))->is_lockstep() ? "lockstep" : "servers";
   };
   const Override code = set("code.scheme=frc:s=1");
-  EXPECT_EQ(splits({set("sync.local_steps=8")}), "auto");
-  EXPECT_EQ(splits({set("sync.policy=elastic_bsp:15")}), "off");
-  EXPECT_EQ(splits({set("sync.policy=bsp"), set("sync.split_batches=on")}), "on");
-  EXPECT_EQ(splits({code}), "auto");
-  EXPECT_EQ(splits({code, set("sync.policy=bsp")}), "auto");
-  EXPECT_THAT(splits({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
-  EXPECT_THAT(splits({code, set("sync.local_steps=2")}), HasSubstr("local steps"));
-  EXPECT_THAT(splits({code, set("sync.split_batches=off")}), HasSubstr("needs split batches"));
+  const Override bsp = set("sync.policy=bsp");
+  const Override whole = set("sync.split_batches=off");
+  EXPECT_EQ(engine({whole}), "lockstep");
+  EXPECT_EQ(engine({code}), "lockstep");
+  EXPECT_EQ(engine({set("sync.policy=elastic_bsp:15")}), "servers");
+  EXPECT_EQ(engine({code, bsp}), "servers");
+  for (const char* each :
+       {"sync.local_steps=8", "sync.split_batches=on", "sync.compression=int8"}) {
+    EXPECT_EQ(engine({set(each)}), "lockstep");
+    EXPECT_THAT(engine({set(each), bsp}), HasSubstr("leave out --sync"));
+  }
+  EXPECT_THAT(engine({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
+  EXPECT_THAT(engine({code, set("sync.local_steps=2")}), HasSubstr("local steps"));
+  EXPECT_THAT(engine({code, whole}), HasSubstr("needs split batches"));
+  EXPECT_THAT(engine({set("sync.local_steps=1"), whole}), HasSubstr("add --sync bsp"));
 }
 
 TEST(RunSpecTest, ErrorsOfOptionsNameTheOption) {

@@ -257,7 +257,6 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
 def prepare(
     *objects: Any,
     local_steps: int | Literal["auto"] | None = None,
-    sync: str | None = None,
     split_batches: bool | None = None,
     gradient_accumulation_steps: int | None = None,
     loss_reduction: Literal["mean", "sum"] = "mean",
@@ -277,10 +276,9 @@ def prepare(
         A `transformers.Trainer` comes by itself. `TrainerCallback` says what happens then.
     local_steps
         The optimizer steps between two merges, or `"auto"`. With 1, every step is exact. The default is that of `paceline run`.
-    sync
-        A policy, as `paceline policies` spells it: `"bsp"`. It means whole batches, unless `split_batches` is true.
     split_batches
-        True: the workers divide each batch. False: each worker trains whole batches. The default is that of `paceline run`.
+        True: the workers divide each batch. False: each worker trains whole batches, and the workers merge their models.
+        The default is that of `paceline run`.
     gradient_accumulation_steps
         Your loop steps its optimizer after so many batches. Then gradients travel once for each step, and not for each batch.
     loss_reduction
@@ -296,7 +294,7 @@ def prepare(
     Raises
     ------
     InvalidArgument
-        The model is missing, both the loader and the optimizer are missing, or an option has an impossible value.
+        The model is missing, both the loader and the optimizer are missing, or an option does not fit the run.
 
     Examples
     --------
@@ -323,7 +321,7 @@ def prepare(
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
         local_steps = 0 if local_steps == "auto" else local_steps
         session.configure(
-            local_steps=local_steps, sync=sync, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh
+            local_steps=local_steps, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh
         )
         if is_trainer:
             from paceline._adapters.trainer import attach

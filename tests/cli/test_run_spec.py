@@ -15,8 +15,7 @@ SETTINGS = {
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
     "optimizer.momentum_scale": "none", "optimizer.schedule.name": "step", "optimizer.schedule.at": [0.5],
     "optimizer.schedule.factor": 0.75, "optimizer.schedule.warmup": 0.25,
-    "sync.policy": "ssp:2", "sync.split_batches": "on",
-    "sync.local_steps": 4, "sync.compression": "int8",
+    "sync.policy": "ssp:2",
     "cluster.servers": 3, "cluster.backups": 1, "cluster.transport": "tcp",
     "cluster.journal": True, "cluster.listen": "127.0.0.2:0", "cluster.batch_sizes": [1, 2],
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
@@ -24,6 +23,7 @@ SETTINGS = {
     "cluster.join_timeout": 32, "cluster.accept_difference": "data", "run.id": "mine",
     "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first",
 }  # fmt: skip
+LOCKSTEP = {"sync.split_batches": "on", "sync.local_steps": 4, "sync.compression": "int8"}
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
@@ -45,10 +45,10 @@ def newest_spec(runs):
 
 def test_the_round_trip_covers_every_key(paceline):
     keys = {key["key"] for key in paceline("check", "--keys", "--json").json}
-    assert keys == {*SETTINGS, *SGD, *ADAM, *OTHERS}
+    assert keys == {*SETTINGS, *SGD, *ADAM, *LOCKSTEP, *OTHERS}
 
 
-@pytest.mark.parametrize("settings", [SETTINGS | SGD, SETTINGS | ADAM, {"cluster.backups": 0}], ids=["sgd", "adam", "defaults"])
+@pytest.mark.parametrize("settings", [SETTINGS | SGD, SETTINGS | ADAM, LOCKSTEP], ids=["sgd", "adam", "lockstep"])
 def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")
     runs = tmp_path / settings.get("run.dir", "runs")
@@ -62,6 +62,8 @@ def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     paceline("run", "--resume", folder, "train.sh", "--epochs", 3, env=SHELL)
     assert newest_spec(runs) == first | {"run.resume": str(folder)}
 
+    done = paceline("run", "--resume", folder, "--sync", "" if first["sync.policy"] else "bsp", "train.sh", env=SHELL)
+    assert done.code == 2 and "leave out --sync" in done.err
     done = paceline("train", "--resume", folder)
     assert done.code == 2 and "paceline run --resume" in done.err
 

@@ -43,7 +43,7 @@ ALONE = ["-np", 1]
     [
         pytest.param(ALONE, 0, 1, id="alone"),
         pytest.param(["-np", 2, "--split-batches", "on", "--local-steps", 1], 1, 0, id="exact", marks=pytest.mark.full),
-        pytest.param(["-np", 1, "--sync", "bsp", "--local-steps", 1], 0, 0, id="servers", marks=pytest.mark.full),
+        pytest.param(["-np", 1, "--sync", "bsp"], 0, 0, id="servers", marks=pytest.mark.full),
     ],
 )
 def test_a_hung_worker_is_named_and_restarted_and_each_sample_counts_once(tmp_path, options, hung_rank, loader_processes):

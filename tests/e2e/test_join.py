@@ -115,7 +115,7 @@ def test_the_scripts_go_on_when_the_first_host_is_switched_off(hosts, tmp_path, 
 @pytest.mark.full
 def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
     hosts.slow(1, tmp_path, milliseconds=50, megabits=10)
-    run = OpenRun(hosts, tmp_path, *POLICY, script=SCRIPT, floor=20)
+    run = OpenRun(hosts, tmp_path, "--split-batches", "off", script=SCRIPT, floor=20)
     doctor = hosts.run(1, PACELINE, "doctor", "-", input=run.key).stdout
     assert 0 < int(re.search(r"(\d+) Mbit a second", doctor)[1]) < 12, doctor
     run.join(1)

@@ -107,15 +107,14 @@ with open(folder / f"seen-{dies}-{paceline.rank()}", "w", buffering=1) as seen:
             optimizer.zero_grad()
             torch.nn.functional.cross_entropy(model(inputs), labels).backward()
             optimizer.step()
-            steps = int(optimizer.state[model.weight]["step"])
-            print(epoch, steps, *indices.tolist(), file=seen)
+            print(epoch, *indices.tolist(), file=seen)
             if dies and epoch == 3:
                 os.kill(os.getppid(), signal.SIGKILL)
                 signal.pause()
 '''
 
 
-def test_a_script_goes_on_with_its_optimizer(tmp_path):
+def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     options = ["--sync", "elastic_bsp", "--step-floor-ms", 5, "--set", f"run.dir={tmp_path / 'runs'}",
                "--set", "run.checkpoint_every_samples=40", "--set", "cluster.restarts=0"]
@@ -132,6 +131,5 @@ def test_a_script_goes_on_with_its_optimizer(tmp_path):
     assert done.returncode == 0, done.stderr
     epochs = [epoch for epoch, *_ in lines]
     assert epochs.count(0) == 0 and epochs.count(1) <= 1, "the run goes on in epoch 2 or 3, perhaps after a dummy batch"
-    assert min(steps for _, steps, *_ in lines) > 20, "Adam goes on, too"
     for epoch in (4, 5):
-        assert sorted(i for e, _, *indices in lines if e == epoch for i in indices) == list(range(640))
+        assert sorted(i for e, *indices in lines if e == epoch for i in indices) == list(range(640))

@@ -50,3 +50,32 @@ def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tm
     print(f"{code}: error {error:.1e}, bytes {summary['bytes']}")  # pytest -s shows it
     assert error < 1e-3 and printed == ["56", "56"] and summary["exact"] and summary["mode"] == "coded"
     assert [each["rank"] for each in summary["failures"]] == [2]
+
+
+ON_SERVERS = """
+import torch, paceline
+
+torch.manual_seed(0)
+x = torch.randn(330, 96)
+loader = torch.utils.data.DataLoader(x, batch_size=11)  # An epoch's last superstep has only two batches.
+model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.BatchNorm1d(128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
+scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
+paceline.prepare(model, optimizer, loader, scheduler)
+for epoch in range(2):
+    for inputs in loader:
+        optimizer.zero_grad()
+        torch.nn.functional.cross_entropy(model(inputs), inputs[:, :4].argmax(1)).backward()
+        optimizer.step()
+        scheduler.step()
+"""
+
+
+@pytest.mark.parametrize("codes", [
+    ["frc:s=1"], pytest.param(["ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2),rank=auto"], marks=pytest.mark.full)], ids=["frc", "others"])
+def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path, codes):
+    *_, plain = run(tmp_path, ON_SERVERS, "-n", 4, engine=["--sync", "bsp"])
+    for code in codes:
+        _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "0,0,100,0", engine=["--sync", "bsp"])
+        assert summary["batches"] == 60 and summary["servers"] == 2 and summary["code"]
+        torch.testing.assert_close(coded, plain, rtol=0, atol=1e-3)

@@ -1,6 +1,6 @@
 """PyTorch scripts under `paceline run`: how they start and end, and whole batches under a policy.
 
-test_split_batches.py tests what the default back end trains.
+test_split_batches.py tests what the lockstep engine trains.
 """
 
 import collections
@@ -15,7 +15,7 @@ import safetensors.torch
 import torch
 from conftest import run_script, start_script, wait_for
 
-WHOLE = ["--split-batches", "off"]
+POLICY = ["--sync", "elastic_bsp"]
 
 SCRIPT = '''
 import os, pathlib, signal, sys
@@ -50,7 +50,7 @@ if readers < 0:
 model = torch.nn.Sequential(
     torch.nn.Linear(8, 16), torch.nn.BatchNorm1d(16), torch.nn.ReLU(), torch.nn.Linear(16, 2))
 optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
-scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360)
+scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360, cycle_momentum=False)
 model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
 assert len(loader) == 120
 
@@ -73,7 +73,7 @@ paceline.save({"model": model.state_dict(), "scheduler": scheduler}, folder / "m
 '''
 
 
-def run(folder, readers=0, victim=-1, workers=3, script=SCRIPT, exit_code=0, floor=0, options=WHOLE):
+def run(folder, readers=0, victim=-1, workers=3, script=SCRIPT, exit_code=0, floor=0, options=POLICY):
     """Runs the script, and returns what each epoch has trained, sample by sample."""
     (folder / "train.py").write_text(script)
     options = ["-n", workers, "--step-floor-ms", floor, "--set", "cluster.restarts=0", *options]
@@ -158,11 +158,11 @@ for number, rows in enumerate(loader):
 '''
 
 
-@pytest.mark.parametrize("readers, policy, local_steps", [(2, "elastic_bsp", 4), pytest.param(0, "ssp:3", 1, marks=pytest.mark.full)])
-def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy, local_steps):
+@pytest.mark.parametrize("readers, policy", [(2, "elastic_bsp"), pytest.param(0, "ssp:3", marks=pytest.mark.full)])
+def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy):
     """Also what the loader had read before."""
     (tmp_path / "train.py").write_text(COUNTING)
-    options = ["-n", 3, "--sync", policy, "--local-steps", local_steps, "--set", "outer.momentum=0", "--set", "outer.lr=1"]
+    options = ["-n", 3, "--sync", policy]
     done = run_script(tmp_path / "train.py", readers, options=options, cwd=tmp_path)
     assert done.returncode == 0 and "another one takes over" in done.stderr, done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
@@ -178,47 +178,27 @@ model = torch.nn.Embedding(600, 1, _weight=torch.zeros(600, 1))  # parameter i c
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
 model, optimizer, loader = paceline.prepare(model, optimizer, loader)
 batches = iter(loader)
-with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
-    for _ in range([70, 5, 600][paceline.rank()]):  # worker 1 ends before the run, worker 2 would go on
-        rows = next(batches)
-        optimizer.zero_grad()
-        model(rows).sum().backward()
-        optimizer.step()
-        print(rows.item(), file=seen)
-if sys.argv[1] == "True":
-    model.weight.data.fill_(100)  # as averaged weights are often loaded
-    del batches  # as `break` does it
+for _ in range(70):
+    rows = next(batches)
+    optimizer.zero_grad()
+    model(rows).sum().backward()
+    optimizer.step()
 '''
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("policy, loads", [("bsp", False), ("elastic_bsp", True)])
-def test_the_last_steps_count_when_a_script_ends_in_mid_round(tmp_path, policy, loads):
-    """But weights that the script loads after its training do not."""
-    (tmp_path / "train.py").write_text(BY_STEPS)
-    options = ["-n", 3, "--sync", policy, "--local-steps", 50, "--step-floor-ms", 20]
-    done = run_script(tmp_path / "train.py", loads, options=options, cwd=tmp_path)
-    assert done.returncode == 0 and "no gradient" not in done.stderr and "is late" not in done.stderr, done.stderr
-    (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
-    applied = set(counts.flatten().nonzero().flatten().tolist())
-    first, early, busy = [list(map(int, (tmp_path / f"seen-{rank}").read_text().split())) for rank in range(3)]
-    assert set(busy[:-3] + ([] if loads else first + early)) <= applied <= set(first + early + busy)
-    assert loads or f"trained {len(applied)} batches" in done.stderr
 
 
 def test_one_worker_under_a_policy_trains_the_model_that_the_script_trains_alone(tmp_path):
     (tmp_path / "train.py").write_text(BY_STEPS)
-    done = run_script(tmp_path / "train.py", False, options=["-n", 1, *WHOLE], cwd=tmp_path)
+    done = run_script(tmp_path / "train.py", options=["-n", 1, *POLICY], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
     assert counts.flatten().tolist() == [-1] * 70 + [0] * 530
 
 
 @pytest.mark.full
-def test_a_lost_server_costs_what_was_trained_since_the_last_merge(tmp_path):
-    """The first worker has the merged model. The next checkpoint would come after a minute."""
+def test_a_lost_server_costs_what_was_trained_since_the_cached_model(tmp_path):
+    """The first worker has the newest model. The next checkpoint would come after a minute."""
     (tmp_path / "train.py").write_text(SCRIPT)
-    run = start_script(tmp_path / "train.py", tmp_path, 0, -1, cwd=tmp_path, options=["-np", 2, "--step-floor-ms", 20, *WHOLE])
+    run = start_script(tmp_path / "train.py", tmp_path, 0, -1, cwd=tmp_path, options=["-np", 2, "--step-floor-ms", 20, *POLICY])
     wait_for("half of the run", lambda: len((tmp_path / "seen-0").read_text().splitlines()) > 90 if (tmp_path / "seen-0").exists() else 0)
     listed = json.loads((tmp_path / "runs/latest/processes.json").read_text())["processes"]
     os.kill(next(each["pid"] for each in listed if each["role"] == "server"), signal.SIGKILL)
@@ -257,7 +237,7 @@ for epoch in range(1000):
 
 @pytest.mark.full
 def test_a_worker_that_is_late_meets_no_empty_epoch(tmp_path):
-    run(tmp_path, workers=2, script=LATE, floor=5, options=[*WHOLE, "--set", "cluster.restarts=3"])
+    run(tmp_path, workers=2, script=LATE, floor=5, options=[*POLICY, "--set", "cluster.restarts=3"])
     lines = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text().splitlines()
     again = [line for line in lines if line.startswith("1: ")][1]
     assert again.endswith("True"), "it saw a batch, which changed nothing"
@@ -402,7 +382,7 @@ for _ in range(5):  # as if the optimizer's state came from a checkpoint of the 
     optimizer.zero_grad()
     nn.functional.cross_entropy(model(x[:32]), y[:32]).backward()
     optimizer.step()
-model, optimizer = paceline.prepare(model, optimizer, sync="bsp", local_steps=1)
+model, optimizer = paceline.prepare(model, optimizer)
 for step in range(50):
     optimizer.param_groups[1]["lr"] = 0.02 * 0.5 ** (step // 20)
     rows = torch.arange(64 * step, 64 * step + 64).chunk(int(sys.argv[3]))[paceline.rank()]
@@ -417,17 +397,18 @@ optimizer.state_dict()
 @pytest.mark.parametrize("optimizer, servers", [
     (["AdamW", "{}"], 1), pytest.param(["SGD", "{'momentum': 0.9, 'nesterov': True}"], 3, marks=pytest.mark.full)], ids=["AdamW", "SGD"])
 def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypatch, capsys, optimizer, servers):
-    """One process trains the batches of both workers together. The script chooses the policy."""
+    """One process trains the batches of both workers together."""
     monkeypatch.setattr(sys, "argv", ["train.py", *optimizer, "1"])
     exec(CURVE, {})
     expected = list(map(float, capsys.readouterr().out.split()))
     (tmp_path / "train.py").write_text(CURVE)
-    done = run_script(tmp_path / "train.py", *optimizer, 2, options=["-np", 2, "--set", f"cluster.servers={servers}"], cwd=tmp_path)
+    options = ["-np", 2, "--sync", "bsp", "--set", f"cluster.servers={servers}"]
+    done = run_script(tmp_path / "train.py", *optimizer, 2, options=options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert list(map(float, done.stdout.split())) == pytest.approx(expected, abs=1e-4)
     assert "optimizer.state_dict() has no momentum" in done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert (summary["policy"], summary["local_steps"]) == ("bsp", 1)
+    assert summary["policy"] == "bsp"
 
 
 SCALED = '''
@@ -456,11 +437,10 @@ with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("local_steps", [1, 4])
-def test_a_script_may_scale_its_loss_and_clip_its_weights(tmp_path, local_steps):
+def test_a_script_may_scale_its_loss_and_clip_its_weights(tmp_path):
     """GradScaler skips four steps of each epoch, also the last one. The model has a mask with -inf."""
     (tmp_path / "train.py").write_text(SCALED)
-    options = ["-np", 2, "--sync", "bsp", "--local-steps", local_steps, "--set", "outer.name=average"]
+    options = ["-np", 2, "--sync", "bsp"]
     done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
     assert done.returncode == 0 and "not finite" not in done.stderr, done.stderr
     seen = [line.split() for path in tmp_path.glob("seen-*") for line in path.read_text().splitlines()]
@@ -472,8 +452,8 @@ def test_a_script_may_scale_its_loss_and_clip_its_weights(tmp_path, local_steps)
     assert saved["mask"].tolist() == [0, -torch.inf]
     for *_, follows_a_skip, by_function, by_loop in seen:
         assert float(by_function) >= -0.5
-        assert float(by_loop) >= -0.5 or (local_steps == 1 and follows_a_skip == "True")
-    assert local_steps > 1 or saved["clipped"].max() < -0.5, "the servers do not clip"
+        assert float(by_loop) >= -0.5 or follows_a_skip == "True"
+    assert saved["clipped"].max() < -0.5, "the servers do not clip"
 
 
 OTHER_MODEL = '''
@@ -508,36 +488,6 @@ def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path
     assert all(sentence in errors for sentence in cases), errors
 
 
-BRAIN_FLOAT = '''
-import pathlib, sys, torch, paceline
-
-model = torch.nn.Linear(1, 1).to(torch.bfloat16)
-torch.nn.init.constant_(model.weight, 256)  # the next number is 258
-torch.nn.init.constant_(model.bias, 0)
-loader = torch.utils.data.DataLoader(torch.zeros(120, 1))
-weight, bias = [paceline.Optimizer(torch.optim.SGD([each], lr=1.0), model) for each in model.parameters()]
-loader = paceline.Sampler(loader)
-with open(pathlib.Path(sys.argv[1]) / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
-    for number, batch in enumerate(loader):
-        model.weight.grad = torch.full_like(model.weight, -2 if paceline.is_main() and number % 2 else 0)
-        model.bias.grad = torch.full_like(model.bias, -1)
-        weight.step()
-        bias.step()
-        print(0, 0, file=seen)
-'''
-
-
-@pytest.mark.full
-def test_servers_keep_what_bf16_has_no_bits_for(tmp_path):
-    """Worker 0 moves the weight by 2 in every other step, worker 1 does not. The mean of a round, 1, is lost in bf16."""
-    run(tmp_path, workers=2, script=BRAIN_FLOAT, floor=5,
-        options=["--sync", "bsp", "--local-steps", "2", "--set", "outer.name=average"])
-    steps = [len((tmp_path / f"seen-{rank}").read_text().splitlines()) for rank in range(2)]
-    saved = safetensors.torch.load_file(next(tmp_path.glob("runs/2*/checkpoints/final.safetensors")))
-    assert saved["weight"].item() > 256 + 0.35 * steps[0]
-    assert saved["bias"].item() > 0.7 * steps[0], "both optimizers train"
-
-
 PIECES = '''
 import torch, paceline
 
@@ -555,7 +505,7 @@ for epoch in range(2):
 
 @pytest.mark.full
 def test_the_pieces_work_without_prepare(tmp_path):
-    run(tmp_path, workers=2, script=PIECES, options=["--sync", "asp", "--local-steps", 1, "--set", "optimizer.lr_scale=per_update"])
+    run(tmp_path, workers=2, script=PIECES, options=["--sync", "asp", "--set", "optimizer.lr_scale=per_update"])
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
     assert counts.unique().tolist() == [-2], "each sample counts once in each epoch"
 
@@ -583,7 +533,7 @@ print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
 
 def test_gradients_in_shared_memory_are_applied_once_whoever_dies(tmp_path):
     (tmp_path / "train.py").write_text(LARGE)
-    options = ["-n", 2, "--sync", "ssp:1", "--local-steps", 1, "--set", "cluster.backups=1", "--set", "optimizer.lr_scale=per_update"]
+    options = ["-n", 2, "--sync", "ssp:1", "--set", "cluster.backups=1", "--set", "optimizer.lr_scale=per_update"]
     done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
     assert done.returncode == 0 and done.stdout == "[] True\n", done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
@@ -614,11 +564,11 @@ print(torch.nn.functional.cross_entropy(model(x), y).item())
 
 
 @pytest.mark.full
-def test_a_worker_goes_on_with_a_fresh_optimizer_after_its_garbage_is_left_out(tmp_path):
+def test_a_worker_goes_on_after_its_garbage_is_left_out(tmp_path):
     (tmp_path / "train.py").write_text(GARBAGE_ONCE)
-    done = run_script(tmp_path / "train.py", options=["-n", 2, "--sync", "bsp", "--local-steps", 4], cwd=tmp_path)
+    done = run_script(tmp_path / "train.py", options=["-n", 2, "--sync", "bsp"], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    (alert,) = summary["alerts"]  # A spoiled momentum would raise more.
+    (alert,) = summary["alerts"]
     assert "worker 1" in alert["text"] and summary["failures"] == []
     assert float(done.stdout) < 0.5

@@ -33,7 +33,7 @@ for epoch in paceline.epochs(3):
 """
 BACK_ENDS = {
     "split": ["--split-batches", "on", "--local-steps", 1],
-    "whole": ["--sync", "asp", "--local-steps", 1, "--set", "optimizer.lr_scale=per_update"],
+    "whole": ["--sync", "asp", "--set", "optimizer.lr_scale=per_update"],
 }
 
 
@@ -87,9 +87,9 @@ for _ in loader:
 """
 
 
-@pytest.mark.parametrize("options", [[], ["--sync", "bsp"]], ids=["split", "whole"])
+@pytest.mark.parametrize("options", [["--local-steps", 4], ["--sync", "bsp"]], ids=["split", "whole"])
 def test_a_run_that_cannot_fit_says_so_before_it_trains(tmp_path, options):
     (tmp_path / "train.py").write_text(TOO_LARGE)
-    done = run_script(tmp_path / "train.py", options=["-np", 2, "--local-steps", 4, *options], cwd=tmp_path)
+    done = run_script(tmp_path / "train.py", options=["-np", 2, *options], cwd=tmp_path)
     assert done.returncode != 0 and "begun to train" not in done.stderr
     assert re.search(r"needs at least .* for 2 workers .* are free.*fewer workers", done.stderr, re.DOTALL), done.stderr

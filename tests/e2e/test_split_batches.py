@@ -36,10 +36,10 @@ if paceline.is_main():
 '''
 
 
-def run(folder, script, *options):
+def run(folder, script, *options, engine=("--split-batches", "on")):
     """Returns the words that the main script has printed, the summary and the saved weights."""
     (folder / "train.py").write_text(script)
-    done = run_script("train.py", options=["--split-batches", "on", *options], cwd=folder)
+    done = run_script("train.py", options=[*engine, *options], cwd=folder)
     assert done.returncode == 0, done.stderr + "".join(path.read_text()[-2000:] for path in folder.glob("runs/2*/logs/*"))
     latest = folder / "runs/latest"
     weights = safetensors.torch.load_file(latest / "checkpoints/final.safetensors")
@@ -60,6 +60,29 @@ def test_local_steps_keep_the_steps_and_the_schedule(tmp_path):
     printed, summary, _ = run(tmp_path, SCRIPT, "-n", 2, "--local-steps", 4, "--step-floor-ms", "30,60")
     assert printed[:2] == ["150", "150"] and all(summary["steps"])
     assert float(printed[2]) < 2 * runpy.run_path(str(tmp_path / "train.py"))["loss"]
+
+
+WHOLE = """
+import os, signal, torch, paceline
+
+model = torch.nn.Embedding(640, 1, _weight=torch.zeros(640, 1))  # parameter i counts sample i
+optimizer = torch.optim.Adagrad(model.parameters())
+loader = torch.utils.data.DataLoader(range(640), batch_size=8)
+paceline.prepare(model, optimizer, loader, split_batches=False)
+for rows in loader:
+    assert len(rows) == 8
+    if paceline.rank() == 2:
+        os.kill(os.getpid(), signal.SIGKILL)
+    optimizer.zero_grad()
+    model(rows).sum().backward()
+    optimizer.step()
+"""
+
+
+def test_whole_batches_stay_in_lockstep_and_stay_whole_after_a_death(tmp_path):
+    _, summary, weights = run(tmp_path, WHOLE, "-n", 3, "--step-floor-ms", 60, "--set", "cluster.restarts=0")
+    assert summary["policy"] is None and all(summary["steps"][:2]) and weights["weight"].all()
+    assert [each["rank"] for each in summary["failures"]] == [2]
 
 
 COUNTING = '''

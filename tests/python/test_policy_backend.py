@@ -1,4 +1,4 @@
-"""The back end for whole batches, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the real one."""
+"""The back end of the parameter server, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the real one."""
 
 import functools
 import json
@@ -6,6 +6,7 @@ import types
 
 import pytest
 import torch
+from paceline import script
 from paceline._run import policy
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
@@ -35,14 +36,14 @@ class Library:
         return len(later)
 
 
-def join(monkeypatch, positions, run_epoch=0, rank=1, local_steps=4):
+def join(monkeypatch, positions, run_epoch=0, rank=1, code=""):
     """A script with ten batches in an epoch. Batch i has the sample i."""
     library = Library(positions, {"step": 0, "epoch": run_epoch})
     monkeypatch.setattr(policy, "declare", lambda *_: library.functions)
     model = torch.nn.Linear(1, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
-    session = Session(Settings(rank=rank, split_batches="off", local_steps=local_steps))
+    session = Session(Settings(rank=rank, policy="bsp", code=code))
     session.add(model, optimizer, scheduler)
     session.use_loader(torch.utils.data.DataLoader(range(10)))
     return session, model, optimizer, scheduler
@@ -87,7 +88,7 @@ def test_the_main_worker_may_save_the_last_epoch_of_a_resumed_run(monkeypatch):
 
 
 def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
-    session, model, _, _ = join(monkeypatch, [0, 1, 2], local_steps=1)
+    session, model, _, _ = join(monkeypatch, [0, 1, 2])
     session.begin_epoch()
     session.next_turn()
     (model.weight.sum() * torch.inf).backward()  # GradScaler skips such a step.
@@ -96,6 +97,29 @@ def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
     model.weight.sum().backward()
     with pytest.raises(InvalidArgument, match="pass gradient_accumulation_steps"):
         session.next_turn()
+
+
+def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeypatch):
+    def draws(rank, positions):
+        session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1")
+        session.begin_epoch()
+        return [session.begin_pass(turn.passes[0]) or torch.rand(1).item() for turn in iter(session.next_turn, None)]
+
+    first, second = draws(0, [0, 1, 10]), draws(1, [1, 2, 10])
+    assert first[0] != first[1] == second[0] != second[1]
+
+
+@pytest.mark.parametrize("run, options, way_out", [
+    ({"policy": "bsp"}, {"local_steps": 4}, "leave out local_steps or --sync"),
+    ({"policy": "bsp"}, {"split_batches": True}, "leave out split_batches or --sync"),
+    ({"code": "frc:s=1"}, {"split_batches": False}, "add --sync bsp"),
+    ({"split_batches": "off"}, {"local_steps": 1}, "add --sync bsp"),
+])
+def test_prepare_refuses_what_the_engine_cannot_do(monkeypatch, run, options, way_out):
+    monkeypatch.setattr(script, "in_run", lambda: True)
+    monkeypatch.setattr(script, "current", lambda: Session(Settings(**run)))
+    with pytest.raises(InvalidArgument, match=way_out):
+        script.prepare(torch.nn.Linear(1, 1), **options)
 
 
 def test_a_gradient_travels_by_groups_and_buffers_by_their_change():
@@ -124,7 +148,7 @@ def test_a_gradient_travels_by_groups_and_buffers_by_their_change():
 ])
 def test_what_the_servers_cannot_apply_is_refused(make, sentence):
     model = torch.nn.Linear(1, 1)
-    with pytest.raises(InvalidArgument, match=f"{sentence}.*exact steps serve any script"):
+    with pytest.raises(InvalidArgument, match=f"{sentence}.*leave out --sync"):
         ServerOptimizer([model], make(model))
 
 

@@ -43,8 +43,8 @@ ClusterMap first_map(const Options& options, Offer first, std::string token,
   map.next_host = kFirstHost + 1;
   map.token = std::move(token);
   map.owner_key = std::move(owner_key);
-  map.backend = options.is_script ? options.backend : Backend::Policy;
-  if (map.backend == Backend::Policy) map.shards = place_shards(map, options.servers);
+  map.engine = options.engine;
+  if (map.engine == Engine::ParameterServer) map.shards = place_shards(map, options.servers);
   return map;
 }
 

@@ -22,8 +22,8 @@ struct Options {
   bool is_script = false;
   bool evaluates = false;
   bool is_resumed = false;  // The run begins from a checkpoint, which only the first host has.
-  std::optional<Backend> backend = {};  // If this is null, the first script decides.
-  std::uint32_t servers = 1;            // A run under a policy has at least so many.
+  Engine engine = Engine::ParameterServer;
+  std::uint32_t servers = 1;  // A run under a policy has at least so many.
   Backups backups = Backups::Off;
   bool can_have_backups = true;  // A low-rank code has none.
   bool has_code = false;

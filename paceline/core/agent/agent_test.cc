@@ -12,7 +12,8 @@ namespace agent_test {
 using namespace std::chrono_literals;
 using testing::HasSubstr;
 
-const Options kScript{.is_script = true, .backend = Backend::Policy, .backups = Backups::Auto};
+const Options kScript{
+    .is_script = true, .engine = Engine::ParameterServer, .backups = Backups::Auto};
 const Signalled kCtrlC{ExitCode::Interrupted, "Ctrl+C"};
 constexpr NodeId worker(std::uint32_t rank) { return worker_node({rank}); }
 
@@ -162,7 +163,7 @@ TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
 }
 
 TEST(AgentTest, AHostLeavesWhenItsWorkersAreLostButNotWhenTheyAreDismissed) {
-  Rig rig = training(3, {.is_script = true, .backend = Backend::Lockstep});
+  Rig rig = training(3, {.is_script = true, .engine = Engine::Lockstep});
   for (const std::uint32_t rank : {2U, 3U}) {
     rig.end(1, worker(rank), 1);
     rig.say(2, worker(rank + 2), Stop{.run_exit_code = ExitCode::Ok});

@@ -13,7 +13,6 @@ constexpr Duration kDying = std::chrono::seconds(5);
 struct Notes {
   Child& child;
   void operator()(const Listening&) const { child.listens = true; }
-  void operator()(const BackendChosen& chosen) const { child.backend = chosen.backend; }
   void operator()(const Stats& stats) const { child.stats = stats.stats; }
   void operator()(const ModelSaved& saved) const { child.saved = saved; }
   void operator()(const CacheSaved&) const { child.is_saving = false; }

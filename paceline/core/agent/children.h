@@ -29,7 +29,6 @@ struct Child {
   std::optional<ChildEnded> ended = {};
 
   // ---- a coordinator
-  std::optional<Backend> backend = {};
   std::shared_ptr<const RunStats> stats = {};
   std::optional<ModelSaved> saved = {};
 

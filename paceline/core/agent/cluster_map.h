@@ -8,17 +8,12 @@
 
 #include "paceline/base/exit_code.h"
 #include "paceline/base/ids.h"
+#include "paceline/core/engine.h"
 #include "paceline/core/machine.h"
 
 // The map says which hosts a run has, and where each process belongs. The leader changes it, a
 // majority commits it, and each agent makes its own processes match it (ADR 18).
 namespace paceline::core::agent {
-
-// A run has one of these back ends for its whole life (ADR 15).
-enum class Backend : std::uint8_t {
-  Policy,    // Servers hold the model, and a policy decides.
-  Lockstep,  // Each worker of a script holds the whole state. Servers only add gradients.
-};
 
 // A host tells this about itself when it joins.
 struct Offer {
@@ -100,9 +95,9 @@ struct ClusterMap {
   std::string owner_key;  // This is the fingerprint of the owner's public key.
 
   // ---- processes
-  HostId leader = 0;                    // The coordinator and the evaluator run here.
-  std::uint64_t coordinator = 0;        // So many coordinators came before the present one.
-  std::optional<Backend> backend = {};  // It is null until a script has shown which one it needs.
+  HostId leader = 0;              // The coordinator and the evaluator run here.
+  std::uint64_t coordinator = 0;  // So many coordinators came before the present one.
+  Engine engine = Engine::ParameterServer;
   // It grows when all servers begin anew from the best model that is left.
   std::uint64_t generation = 0;
   std::vector<Shard> shards = {};

@@ -10,7 +10,8 @@ constexpr Duration kSavingCache = std::chrono::seconds(30);
 constexpr std::size_t kMaxLosses = 100;
 
 bool rolls_back(const ClusterMap& map) {
-  return map.backend == Backend::Policy && map.generation > 0 && map.stage != Stage::Training;
+  return map.engine == Engine::ParameterServer && map.generation > 0 &&
+         map.stage != Stage::Training;
 }
 
 }  // namespace
@@ -54,19 +55,16 @@ void CoordinatorKeeper::start(const ClusterMap& map, Time lease) {
   machines_ = map.machines(parts_.self);
   lease_ = lease;
   const auto shards = static_cast<std::uint32_t>(map.shards.size());
-  CoordinatorStart start{
-      .term = map.coordinator,
-      .rolls_back = rolls_back(map),
-      .servers = map.backend == Backend::Policy ? shards : parts_.options.servers,
-      .machines = machines_,
-      .lease = lease,
-      .has_trained = map.stage != Stage::New,
-      .losses = std::exchange(losses_, {})};
-  parts_.children.spawn({.node = kCoordinator,
-                         .backend = map.backend,
-                         .coordinator = std::move(start),
-                         .generation = map.generation},
-                        {map.generation, map.coordinator});
+  CoordinatorStart start{.term = map.coordinator,
+                         .rolls_back = rolls_back(map),
+                         .servers = shards,
+                         .machines = machines_,
+                         .lease = lease,
+                         .has_trained = map.stage != Stage::New,
+                         .losses = std::exchange(losses_, {})};
+  parts_.children.spawn(
+      {.node = kCoordinator, .coordinator = std::move(start), .generation = map.generation},
+      {map.generation, map.coordinator});
 }
 
 void CoordinatorKeeper::inform(const ClusterMap& map, Time lease) {

@@ -22,9 +22,6 @@ using ChildId = std::uint64_t;
 // ---- what a child says ----
 
 struct Listening {};  // Other processes can reach it now.
-struct BackendChosen {
-  Backend backend = Backend::Policy;
-};
 // The coordinator sends this several times a second, and before each milestone takes effect.
 struct Stats {
   std::shared_ptr<const RunStats> stats;
@@ -53,8 +50,8 @@ struct OutOfMemory {
   std::uint64_t samples = 0;
 };
 // Stop says why the child's role has ended.
-using Event = std::variant<Listening, BackendChosen, Stats, ModelSaved, CacheSaved, CannotStart,
-                           Stop, Replicated, HandsOver, WorkerRefused, ScriptEnded, OutOfMemory>;
+using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop, Replicated,
+                           HandsOver, WorkerRefused, ScriptEnded, OutOfMemory>;
 
 // ---- what people and new hosts ask ----
 
@@ -134,7 +131,6 @@ struct CoordinatorStart {
 struct Spawn {
   ChildId child = 0;
   NodeId node;
-  std::optional<Backend> backend = {};
   std::uint32_t local = 0;            // This numbers the workers of this host.
   bool is_main = false;               // This is ClusterMap::main_worker.
   CoordinatorStart coordinator = {};  // Only a coordinator reads it.

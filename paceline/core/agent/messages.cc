@@ -7,13 +7,17 @@
 #include "paceline/base/text.h"
 #include "paceline/protocol/fields.h"
 
+namespace paceline::core {
+
+std::string_view validate(Engine engine) {
+  return protocol::require(engine <= Engine::Lockstep, "an unknown engine");
+}
+
+}  // namespace paceline::core
+
 namespace paceline::core::agent {
 
 // The reader finds these rules by the namespace of their types.
-
-std::string_view validate(Backend backend) {
-  return protocol::require(backend <= Backend::Lockstep, "an unknown back end");
-}
 
 std::string_view validate(Presence presence) {
   return protocol::require(presence <= Presence::Expelled, "an unknown presence");

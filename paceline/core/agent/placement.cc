@@ -32,7 +32,7 @@ double speed_of(const Offer& offer, double median) {
 
 bool has_room(const ClusterMap& map, const Offer& offer, double share_of_the_model) {
   const double bytes = kBytesOfAParameter * static_cast<double>(map.parameter_count);
-  return offer.memory_bytes == 0 || map.backend != Backend::Policy ||
+  return offer.memory_bytes == 0 || map.engine != Engine::ParameterServer ||
          bytes * share_of_the_model <= static_cast<double>(offer.memory_bytes);
 }
 

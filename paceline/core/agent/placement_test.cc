@@ -10,7 +10,7 @@ using testing::ElementsAre;
 using testing::UnorderedElementsAre;
 
 ClusterMap map_of(const std::vector<std::uint64_t>& bandwidths) {
-  ClusterMap map{.backend = Backend::Policy};
+  ClusterMap map{.engine = Engine::ParameterServer};
   for (const std::uint64_t bandwidth : bandwidths) {
     map.hosts.push_back({.id = map.next_host++,
                          .offer = {.address = "there", .bytes_per_second = bandwidth},

@@ -59,8 +59,8 @@ void Planner::plan(ClusterMap& map) {
   judge_hosts(map, reports_, parts_.options);
   finish_removals(map);
   if (parts_.options.is_script && !map.stopping) choose_main_worker(map, reports_);
-  if (map.backend == Backend::Policy) plan_shards(map);
-  if (map.backend == Backend::Lockstep) map.shards = place_aggregators(map);
+  if (map.engine == Engine::ParameterServer) plan_shards(map);
+  if (map.engine == Engine::Lockstep) map.shards = place_aggregators(map);
   watch_coordinator(map);
 }
 
@@ -90,12 +90,7 @@ const RunStats* Planner::stats() const {
 // Puts into the map what the coordinator has found out.
 void Planner::learn(ClusterMap& map) const {
   const Child* const child = parts_.children.find(kCoordinator);
-  if (child == nullptr) return;
-  if (!map.backend && child->backend) {
-    map.backend = child->backend;
-    if (map.backend == Backend::Policy) map.shards = place_shards(map, parts_.options.servers);
-  }
-  if (!child->stats) return;
+  if (child == nullptr || !child->stats) return;
   if (child->stats->training) map.stage = Stage::Training;
   if (const std::uint64_t count = child->stats->model.parameter_count) map.parameter_count = count;
 }
@@ -230,7 +225,7 @@ void Planner::next_coordinator(ClusterMap& map, bool needs_generation, Time not_
     const ServerReport* const server = reports_.of_server(map, index);
     needs_generation |= server != nullptr && server->death;
   }
-  if (needs_generation && map.backend == Backend::Policy) shards_.begin_generation(map);
+  if (needs_generation && map.engine == Engine::ParameterServer) shards_.begin_generation(map);
   ++map.coordinator;
   coordinator_.replace(map, not_before);
 }

@@ -85,7 +85,7 @@ Status Requests::check_training(const ClusterMap& map) const {
 }
 
 Status Requests::apply(ClusterMap& map, Open&, const Scale& scale) const {
-  if (map.backend == Backend::Lockstep) {
+  if (map.engine == Engine::Lockstep) {
     return fail(Code::InvalidArgument, "this run has no servers: each worker holds the whole model",
                 "add machines with `paceline join`");
   }

@@ -23,8 +23,8 @@ void Servers::match(const ClusterMap& map) {
     const Life server{map.generation, shard.takeovers};
     const Life backup{map.generation, shard.backups};
     if (is_wanted(map, server_node(index), server)) {
-      map.backend == Backend::Policy ? hold(map, index)
-                                     : keep_spare(map, server_node(index), server);
+      map.engine == Engine::ParameterServer ? hold(map, index)
+                                            : keep_spare(map, server_node(index), server);
     }
     if (shard.backup == parts_.self && is_wanted(map, backup_node(index), backup)) {
       keep_spare(map, backup_node(index), backup);
@@ -147,7 +147,7 @@ void Servers::keep_spare(const ClusterMap& map, NodeId node, Life life) {
 }
 
 void Servers::spawn(const ClusterMap& map, NodeId node, Life life) {
-  parts_.children.spawn({.node = node, .backend = map.backend, .generation = map.generation}, life);
+  parts_.children.spawn({.node = node, .generation = map.generation}, life);
 }
 
 void Servers::add_to(HostReport& report) const {
@@ -162,7 +162,7 @@ void Servers::start_anew(const ClusterMap& map) {
   spares_.clear();
   held_.clear();
   for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
-    if (map.backend != Backend::Policy || map.shards[index].primary != parts_.self) continue;
+    if (map.engine != Engine::ParameterServer || map.shards[index].primary != parts_.self) continue;
     held_[index] = {.report = {.index = index,
                                .generation = map.generation,
                                .takeovers = map.shards[index].takeovers,

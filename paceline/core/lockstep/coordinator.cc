@@ -370,6 +370,9 @@ void Coordinator::advance() {
   admit_early();
   has_started_ = has_started_ || may_start();
   if (has_started_) training_->advance();
+  if (stats_.training && options_.budget > 0 && stats_.samples.applied >= options_.budget) {
+    end({ExitCode::Ok, "the budget is trained"});
+  }
   if (needs_a_worker() && members_.await_lost_machine()) {
     if (ending_) ending_->since = out_.now();  // The deadlines of the ending begin after this wait.
     return;

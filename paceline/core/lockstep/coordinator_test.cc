@@ -64,6 +64,16 @@ TEST_F(TakeoverTest, WaitsForNoAbsentMachineAndLetsNoStrangerDefineTheRun) {
   EXPECT_EQ(first_step_or_end(), Time{});
 }
 
+TEST_F(TakeoverTest, IgnoresAWorkerOfTheParameterServer) {
+  take_over(false);
+  for (const std::uint32_t rank : {1U, 2U}) {
+    step(from(worker_node({rank}), protocol::Join{}));
+    enroll(rank);
+    step(from(worker_node({rank}), protocol::Push{}));
+  }
+  EXPECT_TRUE(coordinator_->stats().training);
+}
+
 TEST_F(TakeoverTest, WaitsOnlyBrieflyForAMachineThatStillCountsAsPresent) {
   take_over(true);
   enroll(1);

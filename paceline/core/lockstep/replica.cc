@@ -119,8 +119,8 @@ bool holds_replica(const Checkpoint& checkpoint) { return checkpoint.policy == k
 
 Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::Enroll& script) {
   if (!holds_replica(checkpoint)) {
-    return fail(Code::InvalidArgument, "the checkpoint comes from a run with whole batches",
-                "add --split-batches off");
+    return fail(Code::InvalidArgument, "the checkpoint comes from the parameter server",
+                "add --sync POLICY");
   }
   const std::uint64_t epoch_steps = std::max<std::uint64_t>(script.epoch_steps, 1);
   if (auto ok = fits(checkpoint, script.tensors, epoch_steps); !ok) return fail(ok.error());

@@ -14,6 +14,7 @@ struct Options {
   std::uint32_t workers = 1;  // Without `machines`, the run has so many workers on this host.
   std::vector<Machine> machines = {};  // The run has these hosts when the coordinator starts.
   std::uint64_t seed = 1;
+  std::uint64_t budget = 0;       // Batches until the run stops. With 0 the script decides.
   std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
   bool must_split = false;        // The run splits batches even if one worker alone is faster.
   std::optional<Compression> compression = {};  // of local steps. If it is null, the run chooses.

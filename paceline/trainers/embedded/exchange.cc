@@ -17,13 +17,10 @@ Exchange::Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start)
 
 std::optional<Exchange::Answer> Exchange::urgent() {
   if (over_) return Answer::Over;
-  if (withholds_ && !is_initial_) finish(Task::Read);
   is_copying_ = task_ != Task::None && task_ != Task::Step;
   if (task_ == Task::Read) return Answer::Read;
   if (task_ == Task::Write) return Answer::Write;
   if (task_ == Task::Gradient) return Answer::Gradient;
-  if (task_ == Task::Fetch) return Answer::Fetch;
-  if (task_ == Task::Restore) return Answer::Restore;
   return std::nullopt;
 }
 
@@ -70,21 +67,9 @@ void Exchange::end_step() {
   const MutexLock lock(mutex_);
   const auto now = Clock::now();
   last_.took = std::max<Duration>(now - began_.value_or(now) - waited_, Duration{1});
-  last_.waited = std::exchange(waited_, {});
+  waited_ = {};
   began_ = now;
   finish(Task::Step);
-}
-
-void Exchange::decline_steps() {
-  const MutexLock lock(mutex_);
-  declines_ = true;
-  if (task_ == Task::Step) last_.is_declined = true;
-  finish(Task::Step);
-}
-
-void Exchange::withhold_model() {
-  const MutexLock lock(mutex_);
-  withholds_ = true;
 }
 
 Exchange::Answer Exchange::await_end() {
@@ -106,18 +91,12 @@ std::vector<std::span<float>> Exchange::views() {
   return views_;
 }
 
-void Exchange::done(std::vector<float> rates, Payload state) {
+void Exchange::done(std::vector<float> rates) {
   const MutexLock lock(mutex_);
   if (!std::exchange(is_copying_, false)) return;
   rates_ = std::move(rates);
-  state_ = std::move(state);
   finish(task_);
   changed_.notify_all();
-}
-
-Payload Exchange::state() {
-  const MutexLock lock(mutex_);
-  return state_;
 }
 
 void Exchange::leave() {
@@ -158,9 +137,7 @@ void Exchange::end(const core::Stop& stop) {
 void Exchange::initial_parameters(std::span<float> parameters) {
   const MutexLock lock(mutex_);
   views_ = {parameters};
-  is_initial_ = true;
   ask(Task::Read);
-  is_initial_ = false;
   has_begun_ = true;
 }
 
@@ -172,7 +149,6 @@ void Exchange::ask(Task task) {
 
 Result<core::ps::BatchResult> Exchange::step(const core::ps::BatchRequest& batch) {
   const MutexLock lock(mutex_);
-  if (declines_) return core::ps::BatchResult{.is_declined = true};
   position_ = batch.begin;
   ask(Task::Step);
   if (over_) return fail(Code::Cancelled, "the script has ended");
@@ -195,7 +171,7 @@ Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRe
   }
   copy(Task::Write, model);
   auto result = step(batch);
-  if (!result || result->is_declined) return result;
+  if (!result) return result;
   if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
   copy(Task::Gradient, gradient);
   const MutexLock lock(mutex_);
@@ -203,20 +179,6 @@ Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRe
   if (!rates_.empty()) return result;
   return fail(Code::InvalidArgument, "the gradient is not finite",
               "a smaller learning rate may help");
-}
-
-Payload Exchange::read_optimizer() {
-  const MutexLock lock(mutex_);
-  state_ = nullptr;
-  ask(Task::Fetch);
-  return std::exchange(state_, nullptr);
-}
-
-void Exchange::write_optimizer(const Payload& state) {
-  const MutexLock lock(mutex_);
-  state_ = state;
-  ask(Task::Restore);
-  state_ = nullptr;
 }
 
 }  // namespace paceline::script

@@ -16,8 +16,8 @@
 namespace paceline::script {
 
 // The Exchange is the Trainer of a script under a policy. The script's thread owns the model and
-// trains it. The worker's compute thread knows which batches to train, and brings the merged
-// models. The two threads meet between two batches, when the script asks what comes next.
+// trains it. The worker's compute thread knows which batches to train, and brings the
+// parameters. The two threads meet between two batches, when the script asks what comes next.
 //
 // Each position of the run's stream is one batch of the script's loader, whatever its size.
 //
@@ -28,47 +28,31 @@ namespace paceline::script {
 class Exchange final : public core::ps::Trainer {
  public:
   // info.dataset_size counts the batches of an epoch. `start` is the state of the script's
-  // optimizer, if the servers apply that optimizer.
+  // optimizer.
   explicit Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start = {});
 
   // ---- for the script's thread ----
 
   // After Read or Gradient, the script copies its model or gradient to views(). After Write, it
-  // copies the model from there. After Fetch, it packs its optimizer's state. After Restore, it
-  // takes that state from state(). Then it calls done(), and asks again. After Wait it just asks
+  // copies the model from there. Then it calls done(), and asks again. After Wait it just asks
   // again.
-  enum class Answer : std::uint8_t {
-    Wait,
-    Train,
-    Return,
-    Read,
-    Write,
-    Gradient,
-    Fetch,
-    Restore,
-    Over,
-  };
+  enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Gradient, Over };
 
-  // Waits until the script may train a batch, and gives its position. The model then contains all
-  // earlier merges. The answer is Return if the position is `until` or later. The batch then waits
-  // for the script's next loop.
+  // Waits until the script may train a batch, and gives its position. The model then has the
+  // servers' parameters. The answer is Return if the position is `until` or later. The batch then
+  // waits for the script's next loop.
   Answer next(std::uint64_t until, std::uint64_t& position) PACELINE_EXCLUDES(mutex_);
   // Returns at most `most` positions that probably come after that of next(). It does not wait.
   std::vector<std::uint64_t> upcoming(std::size_t most) PACELINE_EXCLUDES(mutex_);
   // The script has trained the batch of next().
   void end_step() PACELINE_EXCLUDES(mutex_);
-  // The script has ended. It declines the current step and all later ones.
-  void decline_steps() PACELINE_EXCLUDES(mutex_);
-  // The script has ended with a model that must not be pushed, so read_model() copies nothing.
-  void withhold_model() PACELINE_EXCLUDES(mutex_);
   // The script makes no more steps and waits for the run's end.
   Answer await_end() PACELINE_EXCLUDES(mutex_);
   // Returns the worker's memory for the flat float32 vector, in shards. It is valid until done().
   std::vector<std::span<float>> views() PACELINE_EXCLUDES(mutex_);
-  Payload state() PACELINE_EXCLUDES(mutex_);
   // A gradient comes with the learning rate of each parameter group, or with none if it is not
-  // finite. After Fetch, `state` has the optimizer's state in the script's own format.
-  void done(std::vector<float> rates = {}, Payload state = nullptr) PACELINE_EXCLUDES(mutex_);
+  // finite.
+  void done(std::vector<float> rates = {}) PACELINE_EXCLUDES(mutex_);
   // Returns where the run's first script began (protocol::Welcome::start).
   std::string start() PACELINE_EXCLUDES(mutex_);
   // Returns why the run has ended, after the answer Over.
@@ -90,18 +74,10 @@ class Exchange final : public core::ps::Trainer {
   Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
                                                  core::ps::ConstShards parameters,
                                                  core::ps::Shards gradient) override;
-  Status reset_optimizer(const core::ps::LocalOptimizer&) override { return {}; }
-  void load_model(core::ps::Shards model) override { copy(Task::Write, model); }
-  Result<core::ps::BatchResult> local_step(const core::ps::BatchRequest& batch, float) override {
-    return step(batch);
-  }
-  void read_model(core::ps::Shards model) override { copy(Task::Read, model); }
-  Payload read_optimizer() override;
-  void write_optimizer(const Payload& state) override;
 
  private:
   using Clock = std::chrono::steady_clock;
-  enum class Task : std::uint8_t { None, Step, Read, Write, Gradient, Fetch, Restore };
+  enum class Task : std::uint8_t { None, Step, Read, Write, Gradient };
 
   // Returns what the script must do before anything else.
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);
@@ -120,12 +96,8 @@ class Exchange final : public core::ps::Trainer {
   Task task_ PACELINE_GUARDED_BY(mutex_) = Task::None;
   bool is_copying_ PACELINE_GUARDED_BY(mutex_) = false;  // The script uses views_.
   bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // The worker has the initial parameters.
-  bool withholds_ PACELINE_GUARDED_BY(mutex_) = false;
-  bool is_initial_ PACELINE_GUARDED_BY(mutex_) = false;  // New servers need this Read in any case.
-  bool declines_ PACELINE_GUARDED_BY(mutex_) = false;
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
   std::vector<float> rates_ PACELINE_GUARDED_BY(mutex_);
-  Payload state_ PACELINE_GUARDED_BY(mutex_);  // The optimizer's state passes through here.
   std::uint64_t position_ PACELINE_GUARDED_BY(mutex_) = 0;  // The last step has this batch.
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);

@@ -42,7 +42,9 @@ class ExchangeTest : public testing::Test {
   }
 
   Result<core::ps::BatchResult> step(std::uint64_t position) {
-    return exchange_.local_step({0, position, 1, cancelled_}, 0);
+    const std::vector<float> newest = {10, 20, 30};
+    const std::vector shards{std::span(newest).first(1), std::span(newest).last(2)};
+    return exchange_.compute_gradient({0, position, 1, cancelled_}, shards, {});
   }
 
   std::vector<float> model_ = {1, 2, 3};
@@ -52,23 +54,17 @@ class ExchangeTest : public testing::Test {
 };
 
 TEST_F(ExchangeTest, TheWorkerWaitsForTheScriptAndTheScriptForTheWorker) {
-  std::vector<float> pushed(3);
   std::thread worker([&] {
-    std::vector<float> merged = {10, 20, 30};
-    exchange_.load_model(std::vector{std::span(merged).first(1), std::span(merged).last(2)});
     EXPECT_TRUE(step(13));
-    exchange_.read_model(std::vector{std::span(pushed).first(2), std::span(pushed).last(1)});
     exchange_.end({ExitCode::Ok, "enough"});
   });
   EXPECT_EQ(next(kBatches), Answer::Return) << "the batch is of the next epoch";
   EXPECT_EQ(next(), Answer::Train);
   EXPECT_EQ(position_, 13U);
-  EXPECT_THAT(model_, ElementsAre(10, 20, 30)) << "what was merged is there before the step";
-  for (float& parameter : model_) ++parameter;
+  EXPECT_THAT(model_, ElementsAre(10, 20, 30));
   exchange_.end_step();
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
-  EXPECT_THAT(pushed, ElementsAre(11, 21, 31));
   EXPECT_EQ(exchange_.ending().why, "enough");
 }
 
@@ -92,7 +88,7 @@ TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
 
 TEST_F(ExchangeTest, TheLoaderLearnsWhichBatchesComeAfterTheCurrentOne) {
   exchange_.leased({.incarnation = 1, .samples = {0, {{8, 1}, {2, 3}, {11, 2}}}});
-  std::thread worker([&] { EXPECT_TRUE(step(3)); });
+  std::thread worker([&] { EXPECT_FALSE(step(3)); });
   EXPECT_EQ(next(), Answer::Train);
   EXPECT_THAT(exchange_.upcoming(9), ElementsAre(4, 11, 12));
   EXPECT_THAT(exchange_.upcoming(2), ElementsAre(4, 11));
@@ -100,6 +96,7 @@ TEST_F(ExchangeTest, TheLoaderLearnsWhichBatchesComeAfterTheCurrentOne) {
   EXPECT_THAT(exchange_.upcoming(9), ElementsAre(4, 11)) << "the lease has dropped the current one";
   exchange_.leased({});
   EXPECT_THAT(exchange_.upcoming(9), ElementsAre()) << "the coordinator is gone";
+  cancelled_ = true;
   exchange_.end_step();
   worker.join();
 }

@@ -40,15 +40,10 @@ core::ps::TrainerInfo info_of(const nlohmann::json& description) {
                              .dataset_size = description.at("epoch_steps"),
                              .reads_ahead = description.at("reads_ahead"),
                              .untrained = description.at("untrained"),
-                             .policy = description.at("policy"),
                              .start = description.at("start").dump(),
-                             .max_steps = description.at("last_step"),
-                             .keeps_optimizer = true};
+                             .max_steps = description.at("last_step")};
   info.profile = script::profile_of(description);
   info.memory = script::memory_of(description);
-  if (const nlohmann::json& steps = description.at("local_steps"); !steps.is_null()) {
-    info.local_steps = steps.get<std::uint64_t>();
-  }
   for (const nlohmann::json& each : description.at("optimizers")) {
     const optim::OptimizerConfig usual;
     info.optimizer_configs.push_back(
@@ -84,22 +79,14 @@ class Member {
     if (!drains_.exchange(true)) news_.add(runtime::drain_request());
   }
   // The run ends with its main script, whose worker answers until the model is saved.
-  script::Exchange::Answer finish(bool is_sound, bool has_failed) {
-    const bool has_local_steps = exchange_->info().optimizer_configs.empty();
-    const bool pushes = has_local_steps && is_sound && !has_failed;
-    const bool is_new = !std::exchange(has_finished_, true);
-    if (is_new) is_main_ = runtime::is_main_script() == true;
-    if (is_new && (is_main_ || has_failed)) {
-      news_.add(core::agent::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
+  script::Exchange::Answer finish(bool has_failed) {
+    if (!std::exchange(has_finished_, true)) {
+      is_main_ = runtime::is_main_script() == true;
+      if (is_main_ || has_failed) {
+        news_.add(core::agent::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
+      }
     }
-    if (is_new && has_local_steps) {
-      pushes ? exchange_->decline_steps() : exchange_->withhold_model();
-      news_.add(core::StopRequested{.exit_code = ExitCode::Ok,
-                                    .why = "the script has ended",
-                                    .drains = pushes,
-                                    .stays = is_main_});
-    }
-    return is_main_ || pushes ? exchange_->await_end() : script::Exchange::Answer::Return;
+    return is_main_ ? exchange_->await_end() : script::Exchange::Answer::Return;
   }
   Member(const Member&) = delete;
   Member& operator=(const Member&) = delete;
@@ -161,9 +148,9 @@ std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most)
 
 void paceline_policy_end_step() { member->exchange().end_step(); }
 
-int paceline_policy_finish(int is_sound, int has_failed) {
+int paceline_policy_finish(int has_failed) {
   const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps this script waiting.
-  return static_cast<int>(member->finish(is_sound != 0, has_failed != 0));
+  return static_cast<int>(member->finish(has_failed != 0));
 }
 
 std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std::size_t most) {
@@ -175,10 +162,8 @@ std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std:
   return views.size();
 }
 
-script::Parcel* paceline_policy_state() { return script::parcel_of(member->exchange().state()); }
-
-void paceline_policy_done(const float* rates, std::size_t count, const script::Parcel* state) {
-  member->exchange().done({rates, rates + count}, payload_in(state));
+void paceline_policy_done(const float* rates, std::size_t count) {
+  member->exchange().done({rates, rates + count});
 }
 
 void paceline_policy_start(char* text, std::size_t size) {

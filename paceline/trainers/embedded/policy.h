@@ -3,8 +3,6 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "paceline/trainers/embedded/parcel.h"
-
 // The Python package reaches a core::ps::Worker through these functions, for whole batches under a
 // policy. exchange.h explains them, and Exchange::Answer gives the numbers. One thread calls them
 // at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python can look for
@@ -15,13 +13,12 @@ extern "C" {
 //
 //   {"folder": "...", "rank": 0, "local": 0, "from_agent": 5, "to_agent": 6,
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": [], "group": 0}],
-//    "untrained": "", "epoch_steps": 100, "last_step": 0, "reads_ahead": 0, "policy": "",
-//    "local_steps": null, "start": {"step": 0, "batch_size": 32},
+//    "untrained": "", "epoch_steps": 100, "last_step": 0, "reads_ahead": 0,
+//    "start": {"step": 0, "batch_size": 32},
 //    "optimizers": [{"name": "sgd", "momentum": 0.9}], "scalars": []}
 //
-// core::ps::TrainerInfo explains most keys. `optimizers` has an entry for each parameter group if
-// the servers apply the gradients, and is empty otherwise. `vectors` and `scalars` are the state
-// that the servers begin with (core::ps::OptimizerStart).
+// core::ps::TrainerInfo explains most keys. `optimizers` has an entry for each parameter group.
+// `vectors` and `scalars` are the state that the servers begin with (core::ps::OptimizerStart).
 int paceline_policy_join(const char* description, const float* vectors, std::size_t count,
                          char* error, std::size_t size);
 
@@ -29,15 +26,13 @@ int paceline_policy_next(std::uint64_t until, std::uint64_t* position);
 // Writes at most `most` positions, and returns how many it wrote.
 std::size_t paceline_policy_upcoming(std::uint64_t* positions, std::size_t most);
 void paceline_policy_end_step();
-// The script has ended. With `is_sound` the worker pushes its last local steps. `has_failed` says
-// that the script has raised an exception. Returns Return if the script need not wait for the run.
-int paceline_policy_finish(int is_sound, int has_failed);
+// The script has ended. `has_failed` says that the script has raised an exception.
+// Returns Return if the script need not wait for the run.
+int paceline_policy_finish(int has_failed);
 
 // Writes the addresses and sizes of at most `most` shards. Returns how many exist.
 std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std::size_t most);
-paceline::script::Parcel* paceline_policy_state();
-void paceline_policy_done(const float* rates, std::size_t count,
-                          const paceline::script::Parcel* state);
+void paceline_policy_done(const float* rates, std::size_t count);
 // Writes the `start` of the run's first script. It is known once next() has given a position.
 void paceline_policy_start(char* text, std::size_t size);
 

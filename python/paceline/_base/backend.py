@@ -32,7 +32,6 @@ class Enrollment:
     must_split: bool
     has_passes: bool = False
     batching: dict[str, Any] | None = None  # This is `Batching.to_json`.
-    sync: str = ""  # The script asks for this policy.
     reads_ahead: int = 0  # The loader reads so many windows before they are trained.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # It has the fields of `protocol::Profile`.
     weight_bytes: int = 0  # These two are `core::OwnMemory`.

@@ -37,7 +37,8 @@ class Settings:
     seed: int = 1
     local: int = 0  # This is the worker's number on its machine.
     local_steps: int = 0  # With 0 the run chooses.
-    split_batches: str = "auto"  # It is "off" also if the user has named a policy without "on".
+    split_batches: str = "auto"
+    policy: str = ""  # Policy of the parameter server. Empty in lockstep.
     code: str = ""
     accept_difference: str = ""  # Commas separate the topics.
     run_id: str = ""  # It stays the same when the run resumes or gets another leader.

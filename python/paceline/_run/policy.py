@@ -1,4 +1,4 @@
-"""The back end for whole batches under a policy. It calls the functions of paceline/trainers/embedded/policy.h.
+"""The back end of the parameter server. It calls the functions of paceline/trainers/embedded/policy.h.
 
 The run hands out the positions of one stream. Position p is the script's step p since the run's start, whoever trains it.
 """
@@ -9,7 +9,6 @@ import contextlib
 import ctypes
 import dataclasses
 import enum
-import functools
 import json
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void_p
@@ -17,10 +16,10 @@ from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void
 import torch
 
 from paceline._base import process
-from paceline._base.backend import ENDLESS, Assignment, Enrollment, Part, Pause, Reason
+from paceline._base.backend import ENDLESS, Assignment, Enrollment, Part, Partition, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
+from paceline._data.generators import mix_seed
 from paceline._run import saving
-from paceline._run.parcel import Parcel
 from paceline._run.server_optimizer import ServerOptimizer
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel, FlatView
@@ -33,10 +32,9 @@ _SIGNATURES: Signatures = {
     "next": (c_int, [c_uint64, POINTER(c_uint64)]),
     "upcoming": (c_size_t, [POINTER(c_uint64), c_size_t]),
     "end_step": (None, []),
-    "finish": (c_int, [c_int, c_int]),
+    "finish": (c_int, [c_int]),
     "views": (c_size_t, [POINTER(c_void_p), POINTER(c_uint64), c_size_t]),
-    "state": (c_void_p, []),
-    "done": (None, [POINTER(c_float), c_size_t, c_void_p]),
+    "done": (None, [POINTER(c_float), c_size_t]),
     "start": (None, [c_char_p, c_size_t]),
     "drain": (None, []),
     "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
@@ -47,7 +45,7 @@ _MAX_CACHED_VIEWS = 16  # The worker reuses its buffers.
 _ENDLESS_EPOCH = 2**40  # The run's stream has epochs of this length if the workers share no loader, or one of unknown length.
 
 # This has the values of paceline/trainers/embedded/exchange.h.
-_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE GRADIENT FETCH RESTORE OVER", start=0)
+_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE GRADIENT OVER", start=0)
 
 
 class _Memory:
@@ -82,10 +80,19 @@ class _Memory:
                 shard.copy_(piece)
 
 
+def _check_repeatable(replica: Replica) -> None:
+    """The servers decode a wrong sum if two workers compute different gradients for one batch."""
+    if replica.order is None:
+        raise InvalidArgument("--sync with --code needs a shared DataLoader", "give the loader to paceline.prepare(), or leave out --sync")
+    if replica.scales_loss:
+        raise InvalidArgument("--sync with --code cannot use a GradScaler, because the workers' scales differ", "leave out --sync")
+
+
 class PolicyBackend:
     """Joins the run when it is made. It is a `Backend`.
 
-    With local steps, the script's optimizer trains and the servers merge the models. With `local_steps=1`, the servers apply each gradient.
+    The worker pushes each gradient, and the servers apply it. Under a gradient code a batch is a partition, and several workers
+    compute it with the same random numbers.
 
     Raises
     ------
@@ -96,27 +103,23 @@ class PolicyBackend:
     replicates = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
+        if settings.code:
+            _check_repeatable(replica)
         self._library = declare("paceline_policy", _SIGNATURES)
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
-        self._create_parcel = functools.partial(Parcel.create, settings.folder)
         self._position = c_uint64()  # The run gives this worker that batch now.
         self._has_position = False
         self._is_restored = False  # The session does not know yet that the run has replaced some of the script's state.
         self._trained_epoch: int | None = None  # This worker has had its last batch in it.
         self._is_pushed = False  # The servers have the gradient of the open turn.
-        self._has_stepped = False  # An optimizer has stepped in the open turn.
         self._owes_end = False  # The script has ended a turn without a step, and the run does not know that yet.
         self._is_over = False
-        self._servers: ServerOptimizer | None = None
-        if (settings.local_steps if enrollment.local_steps is None else enrollment.local_steps) == 1:
-            self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
-            replica.model = self._servers.model
+        self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
+        replica.model = self._servers.model
         self._memory = _Memory(self._library, replica.model)
-        self._sample = replica.model.sample(2)  # The last step or merge has left these weights.
-        for optimizer in replica.optimizers:
-            optimizer.register_step_post_hook(self._note_step)
+        self._own_weights = replica.model.sample(2)
         progress = replica.progress
         if enrollment.epoch_steps:
             progress.epoch_start = progress.run_start  # The stream begins with an epoch, so an interrupted one begins anew.
@@ -148,6 +151,8 @@ class PolicyBackend:
         return Pause(Reason.BEHIND, reached, progress.epoch + ahead)
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
+        if self._settings.code:  # The lease also has the partitions of other workers.
+            return
         last, positions = after.parts[0].step, (c_uint64 * (self._enrollment.reads_ahead + 2))()
         while True:  # The run leases more batches while the loader reads.
             count = self._library.paceline_policy_upcoming(positions, len(positions))
@@ -158,8 +163,6 @@ class PolicyBackend:
             yield self._whole(last)
 
     def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
-        if self._servers is None:
-            return False
         self._servers.check_update(is_first=not self._is_pushed)
         self._is_pushed = True
         self._library.paceline_policy_end_step()
@@ -169,26 +172,22 @@ class PolicyBackend:
     def end_step(self, sample: Sequence[float]) -> None:
         self._trained_epoch = self._replica.progress.epoch
         if not self._is_pushed:
-            if self._servers and self._replica.progress.open_steps:
+            if self._replica.progress.open_steps:
                 self._servers.check_skipped()
-            self._owes_end = True
-            if self._has_stepped:  # Otherwise an exception may have ended the turn. The batch must then go back to the run.
-                self._send_end()
-        self._is_pushed = self._has_stepped = False
+            self._owes_end = True  # If an exception has ended the turn, the batch must go back to the run.
+        self._is_pushed = False
 
     def flush(self) -> Pause:
-        """Only the policy decides when models merge. The script's next loop goes on where the stream is."""
+        """The script's next loop goes on where the stream is."""
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
 
     def drain(self) -> None:
         self._library.paceline_policy_drain()
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
-        # The script may have loaded other weights while its last turn was still open. That is no training.
-        is_sound = is_sound and (not self._replica.optimizers or self._has_noted_weights())
         try:
             if not self._is_over:
-                self._ask(lambda: self._library.paceline_policy_finish(is_sound, has_failed))
+                self._ask(lambda: self._library.paceline_policy_finish(has_failed))
         finally:
             self._library.paceline_policy_leave()
 
@@ -197,26 +196,23 @@ class PolicyBackend:
 
     def _join(self, settings: Settings) -> None:
         model, progress, servers = self._replica.model, self._replica.progress, self._servers
-        vectors, scalars = servers.hand_over() if servers else (torch.empty(0), [])
+        vectors, scalars = servers.hand_over()
         description = dataclasses.asdict(settings) | {
-            "tensors": servers.describe() if servers else model.describe(),
+            "tensors": servers.describe(),
             "untrained": model.frozen_hash(),
             "epoch_steps": self._enrollment.epoch_steps or _ENDLESS_EPOCH,
             "last_step": self._last_step,
-            "reads_ahead": self._enrollment.reads_ahead,
-            "policy": self._enrollment.sync,
-            "local_steps": self._enrollment.local_steps,
+            "reads_ahead": 0 if settings.code else self._enrollment.reads_ahead,
             "start": {
                 "step": progress.run_start,
                 "epoch": progress.epoch,
                 "batch_size": self._enrollment.samples or None,
                 "batching": self._enrollment.batching,
             },
-            "optimizers": servers.configs if servers else [],
+            "optimizers": servers.configs,
             "scalars": scalars,
             "profile": self._enrollment.profile,
             "weight_bytes": self._enrollment.weight_bytes,
-            "training_bytes": 0 if servers else self._enrollment.training_bytes,
         }
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_policy_join(json.dumps(description).encode(), vectors.data_ptr(), vectors.numel(), problem, len(problem)):
@@ -243,7 +239,8 @@ class PolicyBackend:
             progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
 
     def _whole(self, position: int) -> Assignment:
-        return Assignment(position, "whole", [Part(position, 0, self._enrollment.units)])
+        partition = Partition(mix_seed(self._settings.seed, position), is_last=True, run=None) if self._settings.code else None
+        return Assignment(position, "whole", [Part(position, 0, self._enrollment.units)], partition=partition)
 
     def _await_position(self, until: int, has_gradient: bool = False) -> int:
         answer = self._ask(lambda: self._library.paceline_policy_next(until, self._position), has_gradient)
@@ -254,62 +251,28 @@ class PolicyBackend:
 
     def _ask(self, question: Callable[[], int], has_gradient: bool = False) -> int:
         """Repeats the question, and serves the requests for the replica, until the session has something to do."""
-        self._send_end()
+        if self._owes_end:
+            self._owes_end = False
+            self._library.paceline_policy_end_step()
         while (answer := question()) not in (_Answer.TRAIN, _Answer.RETURN, _Answer.OVER):
             if answer == _Answer.WAIT:
                 saving.show_wait()
                 continue
-            rates, state = [], None
+            rates = []
             if answer == _Answer.READ:
                 with self._memory.open(fills=True) as flat:
                     self._replica.read_model(flat)
             elif answer == _Answer.WRITE:
                 self._write_model()
-            elif answer == _Answer.GRADIENT and self._servers:
+            elif answer == _Answer.GRADIENT:
                 with self._memory.open(fills=True) as flat:
                     rates = self._servers.read_gradient(flat, is_skipped=not has_gradient)
-            elif answer == _Answer.FETCH:
-                state = self._replica.snapshot(None, 0, self._create_parcel)
-            elif answer == _Answer.RESTORE:
-                self._restore()
-            self._library.paceline_policy_done((c_float * len(rates))(*rates), len(rates), state)
+            self._library.paceline_policy_done((c_float * len(rates))(*rates), len(rates))
         return answer
 
     def _write_model(self) -> None:
         with self._memory.open(fills=False) as flat:
             self._replica.write_model(flat)
         if not self._has_position:  # A script without a loader has computed a gradient of its own weights by now.
-            self._is_restored |= not self._has_noted_weights()
-        self._note_weights()
-        if self._servers:
-            self._servers.note_buffers()
-
-    def _restore(self) -> None:
-        """Takes another worker's optimizers and schedulers. They need not agree between workers, so a misfit is no error."""
-        handle = self._library.paceline_policy_state()
-        parcel = Parcel(handle) if handle else None
-        self._replica.is_spoiled |= not parcel  # The run has left out this worker's last push.
-        if not parcel or self._has_position:
-            return
-        own = self._replica.snapshot(None, 0, self._create_parcel)
-        try:
-            self._replica.restore(None, parcel)
-            self._is_restored = True
-        except InvalidArgument as problem:
-            process.logger.warning("paceline: the optimizer begins afresh, because %s", problem.what)
-            self._replica.restore(None, own)
-
-    def _note_step(self, *_: object) -> None:
-        self._has_stepped = True
-        self._note_weights()
-
-    def _send_end(self) -> None:
-        if self._owes_end:
-            self._owes_end = False
-            self._library.paceline_policy_end_step()
-
-    def _note_weights(self) -> None:
-        self._sample = self._replica.model.sample(2)
-
-    def _has_noted_weights(self) -> bool:
-        return all(map(torch.equal, self._sample, self._replica.model.sample(2)))
+            self._is_restored |= not all(map(torch.equal, self._own_weights, self._replica.model.sample(2)))
+        self._servers.note_buffers()

@@ -1,4 +1,4 @@
-"""Hands a script's optimizer over to the servers, for a policy with `local_steps=1`."""
+"""Hands a script's optimizer over to the servers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from paceline.errors import InvalidArgument
 
 __all__ = ["ServerOptimizer"]
 
-_WAY_OUT = "leave local_steps out, or let the workers split the batches: exact steps serve any script"
+_WAY_OUT = "leave out --sync: the workers then run the script's own optimizer"
 _NAMES = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "adamw"}
 
 
@@ -36,7 +36,7 @@ class ServerOptimizer:
 
     def __init__(self, models: Sequence[torch.nn.Module], optimizers: Sequence[Optimizer]) -> None:
         if len(optimizers) != 1:
-            raise InvalidArgument(f"under a policy with local_steps=1 the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
+            raise InvalidArgument(f"under --sync the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
         (self._optimizer,) = optimizers
         self._groups = {each: number for number, group in enumerate(self._optimizer.param_groups) for each in group["params"]}
         self.model = model = FlatModel(models, optimizers, key=lambda each: self._groups.get(each, 0))
@@ -98,10 +98,10 @@ class ServerOptimizer:
     def check_update(self, is_first: bool) -> None:
         """Raises InvalidArgument if the servers cannot make the step that the script asks for. `is_first`: of its batch."""
         if not is_first:
-            raise InvalidArgument("under a policy with local_steps=1 a batch has one optimizer.step(), and this one has more", _WAY_OUT)
+            raise InvalidArgument("under --sync a batch has one optimizer.step(), and this one has more", _WAY_OUT)
         if self._read_configs() != self.configs:
             raise InvalidArgument(
-                "under a policy with local_steps=1 only the learning rate may change, and not momentum, weight decay or the groups",
+                "under --sync only the learning rate may change, and not momentum, weight decay or the groups",
                 f"give OneCycleLR cycle_momentum=False, or {_WAY_OUT}",
             )
 
@@ -110,7 +110,7 @@ class ServerOptimizer:
         gradients = [each.grad.to_dense() for each in self.model.parameters if each.grad is not None]
         if any(each.any() for each in gradients) and all(each.isfinite().all() for each in gradients):
             raise InvalidArgument(
-                "under a policy with local_steps=1 each batch needs an optimizer.step(), and this script accumulates gradients",
+                "under --sync each batch needs an optimizer.step(), and this script accumulates gradients",
                 f"pass gradient_accumulation_steps to paceline.prepare(), or {_WAY_OUT}",
             )
 
@@ -139,7 +139,7 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
     unknown = [key for key in ("dampening", "maximize", "amsgrad") if group.get(key)]
     if name is None or unknown:
         kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
-        raise InvalidArgument(f"under a policy with local_steps=1 the servers apply SGD, Adam and AdamW, and not {kind}", _WAY_OUT)
+        raise InvalidArgument(f"under --sync the servers apply SGD, Adam and AdamW, and not {kind}", _WAY_OUT)
     config = {"name": "adamw" if group.get("decoupled_weight_decay") else name, "weight_decay": group["weight_decay"]}
     if name == "sgd":
         return config | {"momentum": group["momentum"], "nesterov": group["nesterov"]}

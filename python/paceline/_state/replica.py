@@ -130,7 +130,7 @@ class Replica:
             self._fingerprint = (-1, [])
             raise InvalidArgument(
                 f"the run's state does not fit this script: {problem}",
-                "start the same script with the same arguments on all machines, or pass split_batches=False to paceline.prepare()",
+                "start the same script with the same arguments on all machines",
             ) from problem
         self._refreshed()
 

@@ -53,8 +53,8 @@ __all__ = ["Pass", "Session", "Turn", "current"]
 
 
 def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
-    """Joins the run with the back end that the settings ask for."""
-    if setup.splits(setup.settings):
+    """Joins the run with the back end of the run's engine."""
+    if not setup.settings.policy:
         from paceline._run.lockstep import LockstepBackend
 
         return LockstepBackend(setup.settings, enrollment, replica)
@@ -352,7 +352,7 @@ class Session:
         if setup.order and not backend.replicates:
             setup.order.run_seed = self.settings.seed
         is_coded = bool(self.settings.code)
-        if is_coded:
+        if is_coded and backend.replicates:
             backend = CodedBackend(backend, replica, self.settings.seed)
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
         self.cursor.attach(setup, backend, replica)

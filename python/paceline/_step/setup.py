@@ -34,7 +34,6 @@ class Setup:
 
     settings: Settings
     local_steps: int | None = None  # None keeps the setting of `paceline run`. With 0 the run chooses.
-    sync: str | None = None
     split_batches: bool | None = None
     loss_reduction: Literal["mean", "sum"] = "mean"
     after_refresh: Callable[[], object] | None = None
@@ -49,11 +48,26 @@ class Setup:
     cutter: Cutter = Cutter()
     can_cut: bool = False  # Whether the script can compute a part in pieces.
 
-    def splits(self, settings: Settings) -> bool:
-        """Says whether the lockstep back end serves the script."""
-        if settings.code or self.split_batches is not None:
-            return bool(settings.code or self.split_batches)
-        return settings.split_batches == "on" or (settings.split_batches == "auto" and not self.sync)
+    def __post_init__(self) -> None:
+        run = self.settings
+        if run.policy and (self.split_batches or (self.local_steps or 1) > 1):
+            name = "split_batches" if self.split_batches else "local_steps"
+            raise InvalidArgument(
+                f"paceline.prepare() got {name}, but under --sync each worker pushes the gradient of each whole batch",
+                f"leave out {name} or --sync",
+            )
+        local_steps = run.local_steps if self.local_steps is None else self.local_steps
+        if self.is_indivisible and (run.code or local_steps == 1):
+            raise InvalidArgument(
+                f"{'--code' if run.code else 'local_steps=1'} asks for exact steps, and exact steps need split batches",
+                "let the workers split the batches, or add --sync bsp to average the gradients of whole batches",
+            )
+
+    @property
+    def is_indivisible(self) -> bool:
+        """Whether the user forbids the lockstep engine to divide a batch. The least part is then the whole batch."""
+        is_off = self.settings.split_batches == "off" if self.split_batches is None else not self.split_batches
+        return is_off and not self.settings.policy
 
     @property
     def stream(self) -> Stream | None:
@@ -100,9 +114,10 @@ class Setup:
 
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
         """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
-        division = dataclasses.replace(self.division, least=min(model.least_part(), max(1, self.division.batch_size)))
+        whole = max(1, self.division.batch_size)
+        division = dataclasses.replace(self.division, least=whole if self.is_indivisible else min(model.least_part(), whole))
         is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
-        can_cut = is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code
+        can_cut = is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code and not self.is_indivisible
         last_step = self.run_batching.last_step if self.run_batching and self.last_step else self.last_step
         return dataclasses.replace(self, division=division, can_cut=can_cut, last_step=last_step)
 
@@ -118,7 +133,7 @@ class Setup:
         is_even = self.order is None or self.order.has_even_windows(division.accumulation)
         return Enrollment(
             units=division.units,
-            least=division.least,
+            least=division.units if self.is_indivisible else division.least,
             grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
             capacity=self._capacity(),
             has_passes=self.can_cut,
@@ -127,8 +142,7 @@ class Setup:
             last_step=max(0, self.last_step - replica.progress.run_start),
             samples=division.batch_size * division.accumulation if is_even else 0,
             local_steps=self.local_steps,
-            must_split=self.split_batches is True,
-            sync=self.sync or "",
+            must_split=self.is_indivisible or self.split_batches is True,  # A user who names a way gets all workers.
             profile=profile,
             weight_bytes=sum(each.nbytes for each in replica.model.parameters if each.is_cpu),
             training_bytes=training_bytes(replica.model, replica.optimizers),
@@ -165,11 +179,11 @@ class Setup:
             return division.units
         accumulation = (self.run_batching or self.own_batching).accumulation
         if self.order and not self.can_cut:
-            is_too_small = cutter.limit < division.batch_size and not self.splits(self.settings)
+            is_too_small = cutter.limit < division.batch_size and (self.settings.policy or self.is_indivisible)
             if is_too_small or cutter.window not in (0, accumulation):
                 raise InvalidArgument(
                     f"this machine takes {cutter.limit} samples at once, and the run's step has {accumulation} x {division.batch_size}. "
-                    "Several passes need one optimizer without a closure, and no gradient code",
+                    "Several passes need one optimizer without a closure, batches that may be divided, and no gradient code",
                     "use split batches, and the same gradient accumulation on all machines",
                 )
         return max(division.least, min(division.units, cutter.limit * (cutter.window or accumulation) // accumulation))

@@ -61,7 +61,9 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
       computed.error = to_string(error);
       return computed;
     }
-    computed.rates = result->rates;
+    // The servers take the highest rate too, so the result does not depend on who is late.
+    computed.rates.resize(result->rates.size());
+    std::ranges::transform(result->rates, computed.rates, computed.rates.begin(), std::ranges::max);
     const double weight =
         static_cast<double>(optim::weight_of(size, std::min(compute.batch, compute.count)));
     for (std::uint32_t c = 0; c < components_; ++c) weights_[h * components_ + c] *= weight;

@@ -1,0 +1,13 @@
+#pragma once
+
+#include <cstdint>
+
+namespace paceline::core {
+
+// The command line picks the engine, and a run keeps it for its whole life (ADR 19).
+enum class Engine : std::uint8_t {
+  ParameterServer,  // Servers hold the model, and a policy decides.
+  Lockstep,         // Each worker of a script holds the whole state. Aggregators add gradients.
+};
+
+}  // namespace paceline::core
