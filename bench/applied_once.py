@@ -4,7 +4,6 @@
 A PyTorch script trains a model that counts: sample i lowers parameter i by 1, and an update of k pushes lowers it by 1/k. So the
 servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL); the last
 complete copy of a shard is spared.
-The servers' journals are a second witness: each push that all servers held is in one update, or was dropped with its worker.
 
     bench/applied_once.py
     bench/applied_once.py --sync asp ssp:3 --kills 100
@@ -46,29 +45,10 @@ def count(samples):
         optimizer.step()
 
 
-def read_journals(folder):
-    """Counts the applied `pushes` and `samples`, the pushes that all servers held and then `dropped`, and what is `wrong`."""
-    shards = collections.defaultdict(lambda: collections.defaultdict(set))
-    for path in folder.glob("logs/journal-*.jsonl"):  # Each process that has held a shard has one.
-        said = shards[path.name.split("-")[1]]
-        for line in map(json.loads, path.read_text().splitlines()):
-            what = next(iter(line))
-            pushes = tuple(map(tuple, line[what]))
-            said[what].update([(line["version"], pushes, line["samples"])] if what == "applied" else pushes)
-    first, *others = shards.values()
-    applied = collections.Counter(push for _, pushes, _ in first["applied"] for push in pushes)
-    held = first["held"].intersection(*(other["held"] for other in others))
-    wrong = sum(len(other["applied"] ^ first["applied"]) for other in others)
-    wrong += sum(applied[push] + (push in first["dropped"]) != 1 or push not in held for push in held | applied.keys())
-    return {"pushes": len(applied), "samples": sum(samples for _, _, samples in first["applied"]),
-            "dropped": len(held & first["dropped"]), "wrong": wrong}
-
-
 def run_under_fire(args, policy, base):
-    """Returns how far each sample has moved its parameter (float32 [samples]), the kills, and the journals' counts."""
+    """Returns how far each sample has moved its parameter (float32 [samples]), and the kills."""
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
-    settings = {"run.dir": base, "cluster.backups": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update",
-                "cluster.journal": "true"}
+    settings = {"run.dir": base, "cluster.backups": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update"}
     command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy,
                "--step-floor-ms", 1000 * _FLOOR, *words_of(settings), __file__, "--count", samples]
     errors = base / "errors"
@@ -91,7 +71,7 @@ def run_under_fire(args, policy, base):
         sys.exit(f"{policy}: the run failed: {errors.read_text()}")
     summary = json.loads((folder / "summary.json").read_text())
     (parameters,) = safetensors.numpy.load_file(folder / summary["model_file"]).values()
-    return -parameters.reshape(-1), kills, read_journals(folder)
+    return -parameters.reshape(-1), kills
 
 
 def main():
@@ -107,7 +87,7 @@ def main():
     is_wrong = False
     for policy in args.sync:
         with tempfile.TemporaryDirectory() as base:
-            moved, kills, journals = run_under_fire(args, policy, pathlib.Path(base))
+            moved, kills = run_under_fire(args, policy, pathlib.Path(base))
         sizes = collections.Counter()  # This counts the samples by the number of pushes in their update.
         strange = 0
         for by, samples in collections.Counter(moved.round(4).tolist()).items():
@@ -118,8 +98,8 @@ def main():
             sizes[size] += samples * is_once
             strange += samples * (not is_once)
         print(f"{policy:<18} {kills.total()} kills {dict(kills)}: {sizes.total()} samples applied once {dict(sorted(sizes.items()))}, "
-              f"{strange} otherwise; journals: {journals}", flush=True)
-        is_wrong |= strange > 0 or kills.total() < args.kills or journals["wrong"] > 0 or journals["samples"] != len(moved)
+              f"{strange} otherwise", flush=True)
+        is_wrong |= strange > 0 or kills.total() < args.kills
     sys.exit(is_wrong)
 
 

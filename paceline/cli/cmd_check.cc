@@ -101,8 +101,7 @@ std::string describe(const store::RunSpec& config, const Preview& preview) {
   std::string out;
   out += cat("processes   1 coordinator, ", count(config.cluster.servers, "server"), ", ",
              count(config.cluster.workers, "worker"),
-             config.train.evaluate ? ", 1 evaluator" : ", no evaluator", " over ",
-             to_string(config.cluster.transport), "\n");
+             config.train.evaluate ? ", 1 evaluator" : ", no evaluator", "\n");
   out += describe_model_and_data(config, preview);
   out += cat("policy      ", config.sync.policy, "\n",
              preview.policy ? wrapped(preview.policy->doc, 12) : "");

@@ -102,7 +102,6 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   spec->model = {.name = spec->model.name};
   spec->data.path.clear();
   spec->cluster.step_floor_ms.clear();
-  spec->cluster.transport = store::Transport::Unix;
   // The run has decided these.
   args.sync = args.split_batches = args.local_steps = args.code = std::nullopt;
   spec = on_this_host(std::move(*spec), args, script);

@@ -217,9 +217,9 @@ struct Log {
   std::string text;
 };
 
-// The coordinator, or a server with a journal, appends one line to a file of the run's folder.
+// The coordinator appends one line to a file of the run's folder.
 struct Record {
-  enum class File : std::uint8_t { Decisions, Metrics, Journal };
+  enum class File : std::uint8_t { Decisions, Metrics };
   File file = File::Decisions;
   std::string line;  // This is JSON without a newline.
 };

@@ -16,17 +16,16 @@ constexpr std::size_t kMaxBuffers = 64;  // One writev takes at most this many.
 
 }  // namespace
 
-Connection::Connection(std::uint64_t id, Owner& owner, const Setup& setup,
-                       std::unique_ptr<Stream> stream, protocol::Handshake handshake,
-                       bool is_outgoing)
+Connection::Connection(std::uint64_t id, Owner& owner, const Setup& setup, Socket socket,
+                       protocol::Handshake handshake, bool is_outgoing)
     : id_(id),
       owner_(&owner),
       setup_(setup),
-      stream_(std::move(stream)),
+      stream_(std::move(socket)),
       handshake_(std::move(handshake)),
       is_outgoing_(is_outgoing),
       peer_(handshake_->peer()),
-      deadline_(stream_->socket().get_executor()),
+      deadline_(stream_.socket().get_executor()),
       read_at_(Clock::now()),
       written_at_(read_at_) {}
 
@@ -55,10 +54,10 @@ std::span<std::byte> Connection::space() {
 }
 
 void Connection::read_next() {
-  stream_->read_some(space(),
-                     [self = shared_from_this()](const std::error_code& error, std::size_t n) {
-                       self->on_read(error, n);
-                     });
+  stream_.read_some(space(),
+                    [self = shared_from_this()](const std::error_code& error, std::size_t n) {
+                      self->on_read(error, n);
+                    });
 }
 
 void Connection::on_read(const std::error_code& error, std::size_t n) {
@@ -108,7 +107,7 @@ void Connection::take_frames() {
     if (!frame) return refuse(frame.error().what);
     if (!*frame) return;
     if ((*frame)->shared_bytes > 0) {
-      auto payload = os::map_shared(stream_->take_handle(), (*frame)->shared_bytes);
+      auto payload = os::map_shared(stream_.take_handle(), (*frame)->shared_bytes);
       if (!payload) return refuse(payload.error().what);
       (*frame)->payload = std::move(*payload);
     }
@@ -133,7 +132,7 @@ void Connection::send(std::string head, Payload payload) {
 bool Connection::share(const Payload& payload) {
   constexpr std::size_t kMaxAhead = 4096;  // bytes
   const bool is_next = queued_bytes_ <= kMaxAhead && 2 * outbox_.size() < kMaxBuffers;
-  return size_of(payload) > 0 && is_next && stream_->share(*payload);
+  return size_of(payload) > 0 && is_next && stream_.share(*payload);
 }
 
 void Connection::write_next() {
@@ -151,10 +150,10 @@ void Connection::write_next() {
     if (next.payload) gather(next.payload->bytes().data(), next.payload->bytes().size());
   }
   writing_ = true;
-  stream_->write_some(gathered_,
-                      [self = shared_from_this()](const std::error_code& error, std::size_t n) {
-                        self->on_written(error, n);
-                      });
+  stream_.write_some(gathered_,
+                     [self = shared_from_this()](const std::error_code& error, std::size_t n) {
+                       self->on_written(error, n);
+                     });
 }
 
 void Connection::drop_written(std::size_t n) {
@@ -185,7 +184,7 @@ void Connection::on_written(const std::error_code& error, std::size_t n) {
   written_at_ = Clock::now();
   setup_.counters.bytes_out += n;
   drop_written(n);
-  if (outbox_.empty() && state_ == State::Leaving) return stream_->end_writing();
+  if (outbox_.empty() && state_ == State::Leaving) return stream_.end_writing();
   write_next();
 }
 
@@ -203,13 +202,13 @@ void Connection::leave(Error why) {
   state_ = State::Leaving;
   leaving_because_ = why;
   set_deadline(setup_.leave_timeout, std::move(why));
-  if (outbox_.empty()) stream_->end_writing();
+  if (outbox_.empty()) stream_.end_writing();
 }
 
 void Connection::shut() {
   state_ = State::Closed;
   deadline_.cancel();
-  stream_->close();
+  stream_.close();
   if (!writing_) outbox_.clear();  // During a write, the kernel may still read it.
   queued_bytes_ = 0;
 }

@@ -58,7 +58,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   };
 
   // The id is unique in the transport, and grows. `is_outgoing` means that this side dialed.
-  Connection(std::uint64_t id, Owner& owner, const Setup& setup, std::unique_ptr<Stream> stream,
+  Connection(std::uint64_t id, Owner& owner, const Setup& setup, Socket socket,
              protocol::Handshake handshake, bool is_outgoing);
 
   void start();
@@ -120,7 +120,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   std::uint64_t id_;
   Owner* owner_;  // It is null after abandon().
   Setup setup_;
-  std::unique_ptr<Stream> stream_;
+  Stream stream_;
   std::optional<protocol::Handshake> handshake_;
   bool is_outgoing_;
   NodeId peer_;

@@ -5,6 +5,8 @@
 #include <future>
 #include <map>
 
+#include <asio/io_context.hpp>
+#include <asio/ip/tcp.hpp>
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
@@ -102,8 +104,11 @@ TEST_F(GatewayTest, EachTroubleHasItsOwnSentence) {
   };
   EXPECT_EQ(why("localhost:1", Code::NotFound), "nobody listens at localhost:1");
   EXPECT_THAT(why("no-such-host.invalid:1", Code::Unavailable), HasSubstr("cannot be found"));
-  Node closes(testing::options_of(kServer));  // A closed connection says nothing about the token.
-  EXPECT_THAT(why(closes.listen("127.0.0.1:0"), Code::Unavailable), HasSubstr("did not answer"));
+  asio::io_context io;  // A closed connection says nothing about the token.
+  asio::ip::tcp::acceptor closes(io, {asio::ip::address_v4::loopback(), 0});
+  const std::string address = "127.0.0.1:" + std::to_string(closes.local_endpoint().port());
+  const std::jthread closer([&] { closes.accept(); });
+  EXPECT_THAT(why(address, Code::Unavailable), HasSubstr("did not answer"));
   const Host without_routes;
   EXPECT_THAT(why(without_routes.gateway->address(), Code::Unavailable), HasSubstr("no run yet"));
   const auto late = request(hosts_[0].gateway->address(), {.token = "token"}, "wait", 50ms);
@@ -285,7 +290,7 @@ TEST(Sockets, AreFilesInAFolderThatOthersCannotEnter) {
 TEST(PayloadLimit, AServerTakesNoMoreThanItsShardNeeds) {
   Node server(testing::options_of(kServer));
   Node coordinator(testing::options_of(kCoordinator));
-  coordinator.connect(kServer, server.listen("127.0.0.1:0"));
+  coordinator.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(coordinator.wait_for_event("up server 0"));
   protocol::Configure configure;
   configure.count = 1000;

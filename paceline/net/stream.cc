@@ -1,7 +1,6 @@
 #include "paceline/net/stream.h"
 
 #include <algorithm>
-#include <deque>
 #include <utility>
 #include <vector>
 
@@ -16,135 +15,97 @@
 namespace paceline::net {
 namespace {
 
-asio::mutable_buffer buffer_of(std::span<std::byte> space) {
-  return asio::buffer(space.data(), space.size());
-}
-
-class PlainStream : public Stream {
- public:
-  explicit PlainStream(Socket socket) : socket_(std::move(socket)) {}
-
-  void read_some(std::span<std::byte> space, IoDone done) override {
-    socket_.async_read_some(buffer_of(space), std::move(done));
-  }
-  void write_some(std::span<const asio::const_buffer> buffers, IoDone done) override {
-    socket_.async_write_some(buffers, std::move(done));
-  }
-  Socket& socket() override { return socket_; }
-
- private:
-  Socket socket_;
-};
-
-// Each side sends a test descriptor with its first bytes. If the peer's descriptor arrives, this
-// link can carry handles to shared memory. A gateway relays only the bytes.
-class UnixStream final : public PlainStream {
- public:
-  using PlainStream::PlainStream;
-
-  void read_some(std::span<std::byte> space, IoDone done) override {
-    attempt(
-        Socket::wait_read, [this, space] { return receive(space); }, std::move(done));
-  }
-  void write_some(std::span<const asio::const_buffer> buffers, IoDone done) override {
-    if (!std::exchange(has_written_, true)) {
-      outgoing_ = os::Fd(os::open_dummy_file());
-      const os::Transferred sent = send(buffers);
-      outgoing_.reset();  // If the system refuses the descriptor, the bytes go alone.
-      if (sent.bytes > 0) return complete(sent, std::move(done));
-    }
-    if (!outgoing_.is_open()) return PlainStream::write_some(buffers, std::move(done));
-    attempt(
-        Socket::wait_write, [this, buffers] { return send(buffers); }, std::move(done));
-  }
-
-  // A peer that does not read gets copies, because the bounds of the queue count only those.
-  bool share(const Buffer& buffer) override {
-    if (!carries_handles_ || outgoing_.is_open()) return false;
-    os::Fd handle = Pool::share(buffer);
-    if (!handle.is_open()) return false;
-    const auto unread = os::unread_by_peer(socket().native_handle());
-    if (!unread || *unread > kMaxUnread) return false;
-    outgoing_ = std::move(handle);
-    return true;
-  }
-
-  os::Fd take_handle() override {
-    if (handles_.empty()) return {};
-    os::Fd handle = std::move(handles_.front());
-    handles_.pop_front();
-    return handle;
-  }
-
- private:
-  // This many bytes of the kernel's memory hold about five writes.
-  static constexpr std::size_t kMaxUnread = 4096;
-  // This many handles may arrive before their frames.
-  static constexpr std::size_t kMaxHandles = 4;
-
-  // Asio cannot pass descriptors. `call` makes a system call that does not block.
-  template <typename Call>
-  void attempt(Socket::wait_type ready, Call call, IoDone done) {
-    const os::Transferred result = call();
-    if (result.error == std::errc::operation_would_block ||
-        result.error == std::errc::interrupted) {
-      return socket().async_wait(
-          ready, [this, ready, call, done = std::move(done)](const std::error_code& error) mutable {
-            if (error) return done(error, 0);
-            attempt(ready, call, std::move(done));
-          });
-    }
-    complete(result, std::move(done));
-  }
-
-  void complete(const os::Transferred& result, IoDone done) {
-    std::error_code error = result.error;
-    if (!error && result.bytes == 0) error = asio::error::eof;
-    asio::post(socket().get_executor(),
-               [done = std::move(done), error, n = result.bytes] { done(error, n); });
-  }
-
-  // A gateway ends only its own writing if the peer has closed. It closes both directions if it has
-  // lost the other host or the route.
-  bool is_cut_off() {
-    return has_read_ && !carries_handles_ && !os::is_read_by_peer(socket().native_handle());
-  }
-
-  os::Transferred receive(std::span<std::byte> space) {
-    const os::Transferred got = os::receive_with_file(socket().native_handle(), space);
-    if (got.error) return got;
-    if (got.bytes == 0)
-      return is_cut_off() ? os::Transferred{asio::error::connection_aborted} : got;
-    os::Fd file(got.file.value_or(-1));
-    if (!std::exchange(has_read_, true)) {
-      carries_handles_ = file.is_open();
-    } else if (got.file) {
-      // A descriptor that the kernel had to drop keeps its position, so no frame gets a wrong one.
-      handles_.push_back(std::move(file));
-    }
-    if (handles_.size() > kMaxHandles) return {std::make_error_code(std::errc::protocol_error)};
-    return {.bytes = got.bytes};
-  }
-
-  os::Transferred send(std::span<const asio::const_buffer> buffers) {
-    std::vector<std::span<const std::byte>> parts;
-    for (const asio::const_buffer& buffer : buffers) {
-      parts.emplace_back(static_cast<const std::byte*>(buffer.data()), buffer.size());
-    }
-    const os::Transferred sent =
-        os::send_with_file(socket().native_handle(), parts, outgoing_.get());
-    if (sent.bytes > 0) outgoing_.reset();
-    return sent;
-  }
-
-  bool has_written_ = false;
-  bool has_read_ = false;
-  bool carries_handles_ = false;
-  os::Fd outgoing_;  // It goes with the next write.
-  std::deque<os::Fd> handles_;
-};
+constexpr std::size_t kMaxUnread = 4096;  // Bytes of the kernel's memory: about five writes.
+constexpr std::size_t kMaxHandles = 4;    // Handles that may arrive before their frames.
 
 }  // namespace
+
+void Stream::read_some(std::span<std::byte> space, IoDone done) {
+  attempt(
+      Socket::wait_read, [this, space] { return receive(space); }, std::move(done));
+}
+
+void Stream::write_some(std::span<const asio::const_buffer> buffers, IoDone done) {
+  if (!std::exchange(has_written_, true)) {
+    outgoing_ = os::Fd(os::open_dummy_file());
+    const os::Transferred sent = send(buffers);
+    outgoing_.reset();  // If the system refuses the descriptor, the bytes go alone.
+    if (sent.bytes > 0) return complete(sent, std::move(done));
+  }
+  if (!outgoing_.is_open()) return socket_.async_write_some(buffers, std::move(done));
+  attempt(
+      Socket::wait_write, [this, buffers] { return send(buffers); }, std::move(done));
+}
+
+// A peer that does not read gets copies, because the bounds of the queue count only those.
+bool Stream::share(const Buffer& buffer) {
+  if (!carries_handles_ || outgoing_.is_open()) return false;
+  os::Fd handle = Pool::share(buffer);
+  if (!handle.is_open()) return false;
+  const auto unread = os::unread_by_peer(socket().native_handle());
+  if (!unread || *unread > kMaxUnread) return false;
+  outgoing_ = std::move(handle);
+  return true;
+}
+
+os::Fd Stream::take_handle() {
+  if (handles_.empty()) return {};
+  os::Fd handle = std::move(handles_.front());
+  handles_.pop_front();
+  return handle;
+}
+
+// Asio cannot pass descriptors. `call` makes a system call that does not block.
+template <typename Call>
+void Stream::attempt(Socket::wait_type ready, Call call, IoDone done) {
+  const os::Transferred result = call();
+  if (result.error == std::errc::operation_would_block || result.error == std::errc::interrupted) {
+    return socket().async_wait(
+        ready, [this, ready, call, done = std::move(done)](const std::error_code& error) mutable {
+          if (error) return done(error, 0);
+          attempt(ready, call, std::move(done));
+        });
+  }
+  complete(result, std::move(done));
+}
+
+void Stream::complete(const os::Transferred& result, IoDone done) {
+  std::error_code error = result.error;
+  if (!error && result.bytes == 0) error = asio::error::eof;
+  asio::post(socket().get_executor(),
+             [done = std::move(done), error, n = result.bytes] { done(error, n); });
+}
+
+// A gateway ends only its own writing if the peer has closed. It closes both directions if it has
+// lost the other host or the route.
+bool Stream::is_cut_off() {
+  return has_read_ && !carries_handles_ && !os::is_read_by_peer(socket().native_handle());
+}
+
+os::Transferred Stream::receive(std::span<std::byte> space) {
+  const os::Transferred got = os::receive_with_file(socket().native_handle(), space);
+  if (got.error) return got;
+  if (got.bytes == 0) return is_cut_off() ? os::Transferred{asio::error::connection_aborted} : got;
+  os::Fd file(got.file.value_or(-1));
+  if (!std::exchange(has_read_, true)) {
+    carries_handles_ = file.is_open();
+  } else if (got.file) {
+    // A descriptor that the kernel had to drop keeps its position, so no frame gets a wrong one.
+    handles_.push_back(std::move(file));
+  }
+  if (handles_.size() > kMaxHandles) return {std::make_error_code(std::errc::protocol_error)};
+  return {.bytes = got.bytes};
+}
+
+os::Transferred Stream::send(std::span<const asio::const_buffer> buffers) {
+  std::vector<std::span<const std::byte>> parts;
+  for (const asio::const_buffer& buffer : buffers) {
+    parts.emplace_back(static_cast<const std::byte*>(buffer.data()), buffer.size());
+  }
+  const os::Transferred sent = os::send_with_file(socket().native_handle(), parts, outgoing_.get());
+  if (sent.bytes > 0) outgoing_.reset();
+  return sent;
+}
 
 void Stream::close() {
   std::error_code ignored;
@@ -154,14 +115,6 @@ void Stream::close() {
 void Stream::end_writing() {
   std::error_code ignored;
   socket().shutdown(Socket::shutdown_send, ignored);
-}
-
-std::unique_ptr<Stream> make_plain_stream(Socket socket) {
-  return std::make_unique<PlainStream>(std::move(socket));
-}
-
-std::unique_ptr<Stream> make_unix_stream(Socket socket) {
-  return std::make_unique<UnixStream>(std::move(socket));
 }
 
 Error stream_error(const std::error_code& error) {

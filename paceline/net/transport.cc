@@ -11,9 +11,7 @@
 #include <utility>
 #include <vector>
 
-#include <asio/connect.hpp>
 #include <asio/io_context.hpp>
-#include <asio/ip/tcp.hpp>
 #include <asio/local/stream_protocol.hpp>
 #include <asio/post.hpp>
 #include <asio/steady_timer.hpp>
@@ -32,7 +30,6 @@
 namespace paceline::net {
 namespace {
 
-using Tcp = asio::ip::tcp;
 using Local = asio::local::stream_protocol;
 using Clock = std::chrono::steady_clock;
 
@@ -48,36 +45,11 @@ protocol::Nonce fresh_nonce() {
   return nonce;
 }
 
-Error cannot_listen(const std::string& address, const std::error_code& error) {
-  std::string fix = "choose another address";
-  if (error == asio::error::address_in_use) {
-    fix = "choose another port, or 0 for any that is free";
-  } else if (error == asio::error::access_denied) {
-    fix = "choose a port above 1023";
-  }
-  return {Code::Refused, cat("cannot listen at ", address, ": ", stream_error(error).what),
-          std::move(fix)};
+Result<Address> parse_unix_address(const std::string& text) {
+  auto address = parse_address(text);
+  if (!address || address->kind == Address::Kind::Unix) return address;
+  return fail(Code::InvalidArgument, cat(text, " is no Unix socket"), "write unix:PATH");
 }
-
-class Listener {
- public:
-  virtual ~Listener() = default;
-  virtual void close() = 0;
-};
-
-template <typename Protocol>
-class ProtocolListener final : public Listener {
- public:
-  explicit ProtocolListener(asio::io_context& io) : acceptor(io), pause(io) {}
-  void close() override {
-    std::error_code ignored;
-    acceptor.close(ignored);
-    pause.cancel();
-  }
-
-  typename Protocol::acceptor acceptor;
-  asio::steady_timer pause;  // It delays the next accept after an error.
-};
 
 }  // namespace
 
@@ -90,7 +62,9 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
         identity_{options_.self, options_.job, options_.secret},
         setup_{options_.limits,      model_, pool, counters_, options_.handshake_timeout,
                options_.link_timeout},
-        sweep_(loop.context()) {}
+        sweep_(loop.context()),
+        acceptor_(loop.context()),
+        accept_pause_(loop.context()) {}
 
   void start() { sweep_on_loop(); }
   void close();
@@ -112,15 +86,13 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
 
   // A dialer tries to reach one peer until it succeeds.
   struct Dialer {
-    explicit Dialer(asio::io_context& io) : timer(io), resolver(io), tcp(io), local(io) {}
+    explicit Dialer(asio::io_context& io) : timer(io), local(io) {}
     Address address;
     std::optional<Address> gateway;  // It is dialed if nobody listens at the address.
     std::uint64_t attempt = 0;       // Completions of other attempts are stale.
     Duration pause{};                // The next attempt waits this long.
     Clock::time_point linked_at{};
     asio::steady_timer timer;  // It times the pause, or the deadline of the attempt.
-    Tcp::resolver resolver;
-    Tcp::socket tcp;
     Local::socket local;
     ConnectionPtr pending;
     std::string last_error;
@@ -142,17 +114,12 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   }
   void warn_once(const std::string& text);
 
-  template <typename Protocol>
-  Result<std::string> listen_at(Address address, const typename Protocol::endpoint& endpoint);
-  template <typename Protocol>
-  void accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>> listener);
-  void accepted_on_loop(Socket socket, bool is_tcp);
-  ConnectionPtr make_connection(Socket socket, bool is_tcp, protocol::Handshake handshake,
-                                bool is_outgoing);
+  void accept_on_loop();
+  void accepted_on_loop(Socket socket);
+  ConnectionPtr make_connection(Socket socket, protocol::Handshake handshake, bool is_outgoing);
 
   void dial_on_loop(NodeId peer);
-  void dial_tcp_on_loop(NodeId peer, Dialer& dialer);
-  void dial_unix_on_loop(NodeId peer, Dialer& dialer, bool via_gateway);
+  void connect_on_loop(NodeId peer, Dialer& dialer, bool via_gateway);
   void reached_on_loop(NodeId peer, std::uint64_t attempt, const std::error_code& error);
   void dial_failed_on_loop(NodeId peer, Dialer& dialer, const Error& why);
   void dial_later_on_loop(NodeId peer, Dialer& dialer);
@@ -172,9 +139,10 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   protocol::ModelSize model_;
   Connection::Setup setup_;
   asio::steady_timer sweep_;
+  Local::acceptor acceptor_;
+  asio::steady_timer accept_pause_;  // Delay of the next accept after an error.
   bool closed_ = false;
   std::uint64_t last_id_ = 0;
-  std::vector<std::shared_ptr<Listener>> listeners_;
   std::map<std::uint64_t, ConnectionPtr> unauthenticated_;  // The oldest comes first.
   std::map<std::uint64_t, ConnectionPtr> leaving_;
   std::map<NodeId, Peer> peers_;
@@ -184,81 +152,54 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
 // ---- listening ----
 
 Result<std::string> Transport::Impl::listen(const std::string& text) {
-  const auto address = parse_address(text);
+  const auto address = parse_unix_address(text);
   if (!address) return fail(address.error());
-  if (address->kind == Address::Kind::Unix) {
-    remove_socket_file(*address);
-    return listen_at<Local>(*address, file_endpoint(*address));
-  }
+  remove_socket_file(*address);
   std::error_code error;
-  Tcp::resolver resolver(io());
-  const auto found =
-      resolver.resolve(address->host, std::to_string(address->port), Tcp::resolver::passive, error);
-  if (error) return fail(cannot_listen(to_string(*address), error));
-  return listen_at<Tcp>(*address, found.begin()->endpoint());
+  acceptor_.open(Local(), error);
+  if (!error) os::close_on_exec(acceptor_.native_handle());
+  if (!error) acceptor_.bind(file_endpoint(*address), error);
+  if (!error) acceptor_.listen(asio::socket_base::max_listen_connections, error);
+  if (error) {
+    return fail(Code::Refused, cat("cannot listen at ", text, ": ", stream_error(error).what),
+                "check that its folder exists and has room");
+  }
+  accept_on_loop();
+  return text;
 }
 
-template <typename Protocol>
-Result<std::string> Transport::Impl::listen_at(Address address,
-                                               const typename Protocol::endpoint& endpoint) {
-  constexpr bool kIsTcp = std::is_same_v<Protocol, Tcp>;
-  std::error_code error;
-  auto listener = std::make_shared<ProtocolListener<Protocol>>(io());
-  auto& acceptor = listener->acceptor;
-  acceptor.open(endpoint.protocol(), error);
-  if (!error) os::close_on_exec(acceptor.native_handle());
-  if (!error && kIsTcp) acceptor.set_option(asio::socket_base::reuse_address(true), error);
-  if (!error) acceptor.bind(endpoint, error);
-  if (!error) acceptor.listen(asio::socket_base::max_listen_connections, error);
-  if (error) return fail(cannot_listen(to_string(address), error));
-  if constexpr (kIsTcp) {
-    address.host = endpoint.address().to_string();
-    address.port = acceptor.local_endpoint(error).port();
-  }
-  listeners_.push_back(listener);
-  accept_on_loop(std::move(listener));
-  return to_string(address);
-}
-
-template <typename Protocol>
-void Transport::Impl::accept_on_loop(std::shared_ptr<ProtocolListener<Protocol>> listener) {
-  auto& acceptor = listener->acceptor;
-  acceptor.async_accept(
-      [self = shared_from_this(), listener = std::move(listener)](
-          const std::error_code& error, typename Protocol::socket socket) mutable {
+void Transport::Impl::accept_on_loop() {
+  acceptor_.async_accept(
+      [self = shared_from_this()](const std::error_code& error, Local::socket socket) {
         if (self->closed_) return;
         if (!error) {
-          self->accepted_on_loop(Socket(std::move(socket)), std::is_same_v<Protocol, Tcp>);
-          return self->accept_on_loop(std::move(listener));
+          self->accepted_on_loop(Socket(std::move(socket)));
+          return self->accept_on_loop();
         }
         // The process is probably out of file descriptors, so an immediate retry would spin.
         self->warn_once(cat("cannot accept a connection: ", stream_error(error).what));
-        auto& pause = listener->pause;
-        pause.expires_after(kAcceptPause);
-        pause.async_wait([self, listener = std::move(listener)](const std::error_code&) {
-          if (!self->closed_) self->accept_on_loop(listener);
+        self->accept_pause_.expires_after(kAcceptPause);
+        self->accept_pause_.async_wait([self](const std::error_code&) {
+          if (!self->closed_) self->accept_on_loop();
         });
       });
 }
 
-Transport::Impl::ConnectionPtr Transport::Impl::make_connection(Socket socket, bool is_tcp,
+Transport::Impl::ConnectionPtr Transport::Impl::make_connection(Socket socket,
                                                                 protocol::Handshake handshake,
                                                                 bool is_outgoing) {
   os::close_on_exec(socket.native_handle());
-  os::tune_tcp(socket.native_handle(),
-               std::chrono::ceil<std::chrono::milliseconds>(options_.link_timeout));
-  auto stream = is_tcp ? make_plain_stream(std::move(socket)) : make_unix_stream(std::move(socket));
-  return std::make_shared<Connection>(++last_id_, *this, setup_, std::move(stream),
+  return std::make_shared<Connection>(++last_id_, *this, setup_, std::move(socket),
                                       std::move(handshake), is_outgoing);
 }
 
-void Transport::Impl::accepted_on_loop(Socket socket, bool is_tcp) {
+void Transport::Impl::accepted_on_loop(Socket socket) {
   if (unauthenticated_.size() >= options_.max_unauthenticated) {
     ++counters_.unauthenticated;
     unauthenticated_.begin()->second->abandon();
     unauthenticated_.erase(unauthenticated_.begin());
   }
-  auto connection = make_connection(std::move(socket), is_tcp,
+  auto connection = make_connection(std::move(socket),
                                     protocol::Handshake::acceptor(identity_, fresh_nonce()), false);
   unauthenticated_.emplace(connection->id(), connection);
   connection->start();
@@ -267,8 +208,8 @@ void Transport::Impl::accepted_on_loop(Socket socket, bool is_tcp) {
 // ---- dialing ----
 
 Status Transport::Impl::connect(NodeId peer, const std::string& text) {
-  const bool uses_folder = !options_.sockets.empty() && !parse_tcp_address(text);
-  auto address = parse_address(uses_folder ? socket_address(options_.sockets, peer) : text);
+  const bool uses_folder = !options_.sockets.empty();
+  auto address = parse_unix_address(uses_folder ? socket_address(options_.sockets, peer) : text);
   if (!address) return fail(address.error());
   auto& dialer = peers_[peer].dialer;
   if (dialer && dialer->address == *address) return {};
@@ -298,8 +239,6 @@ void Transport::Impl::stop_dialing(Dialer& dialer) {
   std::error_code ignored;
   dialer.attempt = 0;
   dialer.timer.cancel();
-  dialer.resolver.cancel();
-  dialer.tcp.close(ignored);
   dialer.local.close(ignored);
   if (auto pending = std::exchange(dialer.pending, nullptr)) pending->abandon();
 }
@@ -313,36 +252,10 @@ void Transport::Impl::dial_on_loop(NodeId peer) {
                            attempt = dialer.attempt](const std::error_code& cancelled) {
     if (!cancelled) self->reached_on_loop(peer, attempt, asio::error::timed_out);
   });
-  if (dialer.address.kind == Address::Kind::Tcp) {
-    dial_tcp_on_loop(peer, dialer);
-  } else {
-    dial_unix_on_loop(peer, dialer, /*via_gateway=*/false);
-  }
+  connect_on_loop(peer, dialer, /*via_gateway=*/false);
 }
 
-void Transport::Impl::dial_tcp_on_loop(NodeId peer, Dialer& dialer) {
-  const auto reached = [self = shared_from_this(), peer, attempt = dialer.attempt](
-                           const std::error_code& error, const auto&...) {
-    self->reached_on_loop(peer, attempt, error);
-  };
-  std::error_code no_number;
-  const auto numeric = asio::ip::make_address(dialer.address.host, no_number);
-  if (!no_number) {
-    dialer.tcp.async_connect(Tcp::endpoint(numeric, dialer.address.port), reached);
-    return;
-  }
-  dialer.resolver.async_resolve(
-      dialer.address.host, std::to_string(dialer.address.port),
-      [self = shared_from_this(), peer, attempt = dialer.attempt, reached](
-          const std::error_code& error, const Tcp::resolver::results_type& found) {
-        Dialer* mine = self->dialer_of(peer, attempt);
-        if (mine == nullptr) return;
-        if (error) return self->reached_on_loop(peer, attempt, error);
-        asio::async_connect(mine->tcp, found, reached);
-      });
-}
-
-void Transport::Impl::dial_unix_on_loop(NodeId peer, Dialer& dialer, bool via_gateway) {
+void Transport::Impl::connect_on_loop(NodeId peer, Dialer& dialer, bool via_gateway) {
   dialer.local.async_connect(file_endpoint(via_gateway ? *dialer.gateway : dialer.address),
                              [self = shared_from_this(), peer, attempt = dialer.attempt,
                               via_gateway](std::error_code error) {
@@ -351,7 +264,7 @@ void Transport::Impl::dial_unix_on_loop(NodeId peer, Dialer& dialer, bool via_ga
                                  return self->reached_on_loop(peer, attempt, error);
                                }
                                mine->local.close(error);
-                               self->dial_unix_on_loop(peer, *mine, /*via_gateway=*/true);
+                               self->connect_on_loop(peer, *mine, /*via_gateway=*/true);
                              });
 }
 
@@ -364,10 +277,9 @@ void Transport::Impl::reached_on_loop(NodeId peer, std::uint64_t attempt,
                                {Code::Unavailable, stream_error(error).what, "is it running?"});
   }
   dialer->timer.cancel();
-  const bool tcp = dialer->address.kind == Address::Kind::Tcp;
-  Socket socket = tcp ? Socket(std::move(dialer->tcp)) : Socket(std::move(dialer->local));
-  dialer->pending = make_connection(
-      std::move(socket), tcp, protocol::Handshake::initiator(identity_, peer, fresh_nonce()), true);
+  dialer->pending =
+      make_connection(Socket(std::move(dialer->local)),
+                      protocol::Handshake::initiator(identity_, peer, fresh_nonce()), true);
   dialer->pending->start();
 }
 
@@ -533,8 +445,7 @@ void Transport::Impl::warn_once(const std::string& text) {
   log(first ? LogLevel::Warning : LogLevel::Debug, text);
 }
 
-// Breaks links that should move bytes and do not. TCP has timers of its own; a Unix socket whose
-// owner is frozen has none, nor has a peer whose system answers for it.
+// Breaks links that should move bytes and do not. A Unix socket has no timers of its own.
 void Transport::Impl::sweep_on_loop() {
   sweep_.expires_after(options_.link_timeout / 4);
   sweep_.async_wait([self = shared_from_this()](const std::error_code&) {
@@ -578,7 +489,9 @@ void Transport::Impl::close() {
   closed_ = true;
   handlers_ = {};
   sweep_.cancel();
-  for (const auto& listener : listeners_) listener->close();
+  accept_pause_.cancel();
+  std::error_code ignored;
+  acceptor_.close(ignored);
   for (const auto& [id, connection] : unauthenticated_) connection->abandon();
   for (const auto& [id, connection] : leaving_) connection->abandon();
   for (const auto& [peer, entry] : peers_) {

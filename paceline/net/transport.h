@@ -77,14 +77,13 @@ class Transport {
   Transport(const Transport&) = delete;
   Transport& operator=(const Transport&) = delete;
 
-  // Lets peers connect at "127.0.0.1:0", "[::1]:7000" or "unix:path". It returns the address with
-  // the actual port. It replaces an older socket at that path. A transport may listen at several
-  // addresses.
+  // Lets peers connect at "unix:path", and returns that address. It replaces an older socket at
+  // that path. Call it once.
   Result<std::string> listen(const std::string& address);
 
   // Dials the peer, and keeps the link up until disconnect(). A new address replaces the old one.
-  // It returns InvalidArgument for a malformed address. With `sockets`, only a TCP address counts:
-  // otherwise it dials the peer's socket in that folder, and the gateway if nobody listens there.
+  // It returns InvalidArgument for a malformed address. With `sockets`, the address does not count:
+  // the transport dials the peer's socket in that folder, and the gateway if nobody listens there.
   Status connect(NodeId peer, const std::string& address);
 
   // Writes the queued messages and closes the link, without on_down. The transport stops dialing,

@@ -28,22 +28,6 @@ using testing::RawSocket;
 constexpr NodeId kServer = server_node(0);
 constexpr NodeId kWorker = worker_node(WorkerId{3});
 
-enum class Kind { Tcp, Unix };
-
-// What every kind of link promises.
-class TransportContract : public ::testing::TestWithParam<Kind> {
- protected:
-  std::string any_address() {
-    return GetParam() == Kind::Unix ? testing::unix_address() : std::string("127.0.0.1:0");
-  }
-};
-
-std::string name_of_kind(const ::testing::TestParamInfo<Kind>& param) {
-  return param.param == Kind::Unix ? "Unix" : "Tcp";
-}
-INSTANTIATE_TEST_SUITE_P(All, TransportContract, ::testing::Values(Kind::Tcp, Kind::Unix),
-                         name_of_kind);
-
 Payload random_payload(BufferPool& pool, std::size_t size, std::uint64_t seed) {
   Rng rng(seed);
   const MutablePayload payload = pool.take(size);
@@ -61,10 +45,10 @@ bool same_bytes(const Payload& a, const Payload& b) {
          (size_of(a) == 0 || std::memcmp(a->bytes().data(), b->bytes().data(), size_of(a)) == 0);
 }
 
-TEST_P(TransportContract, DeliversMessagesInOrderBothWays) {
+TEST(TransportContract, DeliversMessagesInOrderBothWays) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   worker.connect(kServer, address);
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
@@ -93,10 +77,10 @@ TEST_P(TransportContract, DeliversMessagesInOrderBothWays) {
   EXPECT_EQ(server.counters().messages_out, kMessages);
 }
 
-TEST_P(TransportContract, CarriesPayloadsOfAnySizeWhole) {
+TEST(TransportContract, CarriesPayloadsOfAnySizeWhole) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
 
@@ -122,17 +106,17 @@ TEST_P(TransportContract, CarriesPayloadsOfAnySizeWhole) {
     }
     EXPECT_EQ(node->counters().payload_bytes_in, bytes);
     EXPECT_EQ(node->counters().payload_bytes_out, bytes);
-    const std::size_t copied = GetParam() == Kind::Unix ? bytes - kSizes[0] : bytes;
+    const std::size_t copied = bytes - kSizes[0];
     EXPECT_GT(node->counters().bytes_in, copied);
     EXPECT_LT(node->counters().bytes_in, copied + 10'000);
     EXPECT_TRUE(node->wait([&] { return node->counters().bytes_out > copied; }));
   }
 }
 
-TEST_P(TransportContract, NoticesADeadPeerAndReachesItsSuccessor) {
+TEST(TransportContract, NoticesADeadPeerAndReachesItsSuccessor) {
   auto server = std::make_unique<Node>(options_of(kServer));
   Node worker(options_of(kWorker));
-  const std::string address = server->listen(any_address());
+  const std::string address = server->listen(testing::unix_address());
   worker.connect(kServer, address);
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   server.reset();
@@ -149,8 +133,8 @@ TEST_P(TransportContract, NoticesADeadPeerAndReachesItsSuccessor) {
 }
 
 // The caller may be there before the one it calls, and the caller may die too.
-TEST_P(TransportContract, ComesUpInAnyOrderAndSeesTheCallerGo) {
-  std::string address = any_address();
+TEST(TransportContract, ComesUpInAnyOrderAndSeesTheCallerGo) {
+  std::string address = testing::unix_address();
   {
     Node first(options_of(kServer));
     address = first.listen(address);
@@ -168,9 +152,9 @@ TEST_P(TransportContract, ComesUpInAnyOrderAndSeesTheCallerGo) {
   EXPECT_EQ(server.counters().unauthenticated, 0U);
 }
 
-TEST_P(TransportContract, WhoeverDoesNotKnowTheSecretChangesNothingButACounter) {
+TEST(TransportContract, WhoeverDoesNotKnowTheSecretChangesNothingButACounter) {
   Node server(options_of(kServer));
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   TransportOptions wrong = options_of(kWorker);
   wrong.secret = testing::secret_of(2);
   Node intruder(wrong);
@@ -189,41 +173,41 @@ TEST_P(TransportContract, WhoeverDoesNotKnowTheSecretChangesNothingButACounter) 
 }
 
 // It is not only the server that must be sure: a worker tells nobody anything who took its port.
-TEST_P(TransportContract, TheCallerRefusesWhoeverDoesNotKnowTheSecret) {
+TEST(TransportContract, TheCallerRefusesWhoeverDoesNotKnowTheSecret) {
   TransportOptions wrong = options_of(kServer);
   wrong.secret = testing::secret_of(2);
   Node impostor(wrong);
   Node worker(options_of(kWorker));
-  worker.connect(kServer, impostor.listen(any_address()));
+  worker.connect(kServer, impostor.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait([&] { return worker.counters().refused >= 2; }));
   EXPECT_TRUE(worker.events().empty());
 }
 
-TEST_P(TransportContract, RefusesAnotherProcessAtTheAddress) {
+TEST(TransportContract, RefusesAnotherProcessAtTheAddress) {
   Node other(options_of(server_node(7)));
   Node worker(options_of(kWorker));
-  worker.connect(kServer, other.listen(any_address()));
+  worker.connect(kServer, other.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_log("server 7"));
   ASSERT_TRUE(other.wait_for_unauthenticated(1));
   EXPECT_TRUE(worker.events().empty());
   EXPECT_TRUE(other.events().empty());
 }
 
-TEST_P(TransportContract, RefusesAnotherJob) {
+TEST(TransportContract, RefusesAnotherJob) {
   Node server(options_of(kServer));
   TransportOptions other = options_of(kWorker);
   other.job = "job-2";
   Node worker(other);
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_log("another job"));
   ASSERT_TRUE(server.wait_for_unauthenticated(1));
   EXPECT_TRUE(server.events().empty());
 }
 
-TEST_P(TransportContract, RandomBytesChangeNothingButACounter) {
+TEST(TransportContract, RandomBytesChangeNothingButACounter) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   worker.connect(kServer, address);
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
@@ -246,11 +230,11 @@ TEST_P(TransportContract, RandomBytesChangeNothingButACounter) {
   EXPECT_EQ(server.got().size(), 1U);
 }
 
-TEST_P(TransportContract, AHalfHandshakeEndsInTime) {
+TEST(TransportContract, AHalfHandshakeEndsInTime) {
   TransportOptions hasty = options_of(kServer);
   hasty.handshake_timeout = std::chrono::milliseconds(50);
   Node server(hasty);
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   RawSocket silent = RawSocket::connected(address);
   EXPECT_EQ(silent.rest(), "");
   RawSocket half = RawSocket::connected(address);
@@ -264,13 +248,13 @@ TEST_P(TransportContract, AHalfHandshakeEndsInTime) {
 }
 
 // The same on the calling side: whoever accepts and says nothing is given up, and called again.
-TEST_P(TransportContract, ASilentListenerIsGivenUp) {
+TEST(TransportContract, ASilentListenerIsGivenUp) {
   TransportOptions hasty = options_of(kWorker);
   hasty.handshake_timeout = std::chrono::milliseconds(50);
   Node worker(hasty);
   TransportOptions slow = options_of(kServer);
   Node server(slow);
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   std::promise<void> go_on;
   ASSERT_TRUE(server.loop.post([wait = go_on.get_future().share()] { wait.wait(); }));
   worker.connect(kServer, address);
@@ -280,12 +264,12 @@ TEST_P(TransportContract, ASilentListenerIsGivenUp) {
 }
 
 // A flood of connections that prove nothing: the oldest go, so that a peer still comes in.
-TEST_P(TransportContract, UnauthenticatedPeersDoNotKeepAPeerOut) {
+TEST(TransportContract, UnauthenticatedPeersDoNotKeepAPeerOut) {
   TransportOptions tight = options_of(kServer);
   tight.max_unauthenticated = 4;
   tight.handshake_timeout = testing::kDeadline;
   Node server(tight);
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   std::vector<RawSocket> intruders;
   for (int i = 0; i < 20; ++i) {
     intruders.push_back(RawSocket::connected(address));
@@ -299,9 +283,9 @@ TEST_P(TransportContract, UnauthenticatedPeersDoNotKeepAPeerOut) {
   EXPECT_EQ(server.counters().unauthenticated, 17U);
 }
 
-TEST_P(TransportContract, ANewerConnectionOfTheSameNodeTakesTheOldOnesPlace) {
+TEST(TransportContract, ANewerConnectionOfTheSameNodeTakesTheOldOnesPlace) {
   Node server(options_of(kServer));
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   TransportOptions patient = options_of(kWorker);
   patient.retry_first = testing::kDeadline;  // the old one does not come back
   Node old(patient);
@@ -318,7 +302,7 @@ TEST_P(TransportContract, ANewerConnectionOfTheSameNodeTakesTheOldOnesPlace) {
   EXPECT_TRUE(old.got().empty());
 }
 
-TEST_P(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
+TEST(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
   for (const bool by_bytes : {false, true}) {
     TransportOptions tight = options_of(kServer);
     if (by_bytes) {
@@ -328,7 +312,7 @@ TEST_P(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
     }
     Node server(tight);
     Node worker(options_of(kWorker));
-    worker.connect(kServer, server.listen(any_address()));
+    worker.connect(kServer, server.listen(testing::unix_address()));
     ASSERT_TRUE(server.wait_for_event("up worker 3"));
     const Payload payload = random_payload(server.pool, 1'000'000, 1);
     server.on_loop([&](Transport& t) {  // no turn of the loop between: nothing gets away
@@ -345,12 +329,12 @@ TEST_P(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
 }
 
 // The bound is for what waits, not for what has ever been sent.
-TEST_P(TransportContract, WhatIsWrittenNoLongerCountsForTheQueue) {
+TEST(TransportContract, WhatIsWrittenNoLongerCountsForTheQueue) {
   TransportOptions tight = options_of(kServer);
   tight.max_queued_bytes = 1'000'000;
   Node server(tight);
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   const Payload payload = random_payload(server.pool, 400'000, 1);
   for (std::size_t i = 1; i <= 20; ++i) {
@@ -365,12 +349,12 @@ TEST_P(TransportContract, WhatIsWrittenNoLongerCountsForTheQueue) {
 }
 
 // A single message may be larger than the bound: it must be possible to send it at all.
-TEST_P(TransportContract, OneMessageAlwaysFitsTheQueue) {
+TEST(TransportContract, OneMessageAlwaysFitsTheQueue) {
   TransportOptions tight = options_of(kServer);
   tight.max_queued_bytes = 10;
   Node server(tight);
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   ASSERT_TRUE(server.wait([&] {  // its own handshake has left the queue
     return server.counters().bytes_out >= protocol::kHelloBytes + protocol::kProofBytes;
@@ -379,12 +363,12 @@ TEST_P(TransportContract, OneMessageAlwaysFitsTheQueue) {
   EXPECT_TRUE(worker.wait_for_messages(1));
 }
 
-TEST_P(TransportContract, RefusesToSendWhatNobodyWouldTake) {
+TEST(TransportContract, RefusesToSendWhatNobodyWouldTake) {
   TransportOptions tight = options_of(kServer);
   tight.limits.payload_bytes = 1000;
   Node server(tight);
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   server.send(kWorker, protocol::Probe{}, random_payload(server.pool, 1001, 1));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
@@ -392,12 +376,12 @@ TEST_P(TransportContract, RefusesToSendWhatNobodyWouldTake) {
 }
 
 // Else the sender would see a link that breaks for no reason, and send the same again for ever.
-TEST_P(TransportContract, WhoCannotReadAMessageTellsItsSenderWhy) {
+TEST(TransportContract, WhoCannotReadAMessageTellsItsSenderWhy) {
   TransportOptions tight = options_of(kServer);
   tight.limits.head_bytes = 100;
   Node server(tight);
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   worker.send(kServer, protocol::Finish{.why = std::string(500, 'x')});
   ASSERT_TRUE(worker.wait_for_event("down server 0"));
@@ -409,12 +393,12 @@ TEST_P(TransportContract, WhoCannotReadAMessageTellsItsSenderWhy) {
 }
 
 // A proven peer gone mad is cut off before its payload takes memory.
-TEST_P(TransportContract, APayloadAboveTheLimitBreaksTheLink) {
+TEST(TransportContract, APayloadAboveTheLimitBreaksTheLink) {
   TransportOptions tight = options_of(kServer);
   tight.limits.payload_bytes = 1000;
   Node server(tight);
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   worker.send(kServer, protocol::Probe{}, random_payload(worker.pool, 1001, 1));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
@@ -423,10 +407,10 @@ TEST_P(TransportContract, APayloadAboveTheLimitBreaksTheLink) {
   EXPECT_EQ(server.pool.statistics().taken, 0U);
 }
 
-TEST_P(TransportContract, DisconnectSendsWhatWasSaidAndStaysAway) {
+TEST(TransportContract, DisconnectSendsWhatWasSaidAndStaysAway) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   const Payload payload = random_payload(worker.pool, 5'000'000, 1);
@@ -445,13 +429,13 @@ TEST_P(TransportContract, DisconnectSendsWhatWasSaidAndStaysAway) {
   EXPECT_EQ(server.counters().links, 1U);
 }
 
-TEST_P(TransportContract, DisconnectInTheMiddleOfWhatIsReceived) {
+TEST(TransportContract, DisconnectInTheMiddleOfWhatIsReceived) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
   worker.on_message = [&](NodeId from, const protocol::Message&, const Payload&) {
     worker.on_loop_now([from](Transport& t) { t.disconnect(from); });
   };
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   server.on_loop([](Transport& t) {
     for (int i = 0; i < 10; ++i) t.send(kWorker, protocol::Ping{});
@@ -461,23 +445,23 @@ TEST_P(TransportContract, DisconnectInTheMiddleOfWhatIsReceived) {
   EXPECT_EQ(worker.got().size(), 1U);
 }
 
-TEST_P(TransportContract, AnotherAddressForAPeerIsTaken) {
+TEST(TransportContract, AnotherAddressForAPeerIsTaken) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
   std::string gone;
   {
     Node first(options_of(kServer));
-    gone = first.listen(any_address());
+    gone = first.listen(testing::unix_address());
   }
   worker.connect(kServer, gone);
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   EXPECT_TRUE(worker.wait_for_event("up server 0"));
 }
 
-TEST_P(TransportContract, FlushWaitsUntilAllIsWithTheSystem) {
+TEST(TransportContract, FlushWaitsUntilAllIsWithTheSystem) {
   Node server(options_of(kServer));
   auto worker = std::make_unique<Node>(options_of(kWorker));
-  worker->connect(kServer, server.listen(any_address()));
+  worker->connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker->wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   HeapPool heap;  // It never uses shared memory.
@@ -494,10 +478,10 @@ TEST_P(TransportContract, FlushWaitsUntilAllIsWithTheSystem) {
   EXPECT_TRUE(same_bytes(server.got()[0].payload, payload));
 }
 
-TEST_P(TransportContract, FlushGivesUpAtItsDeadline) {
+TEST(TransportContract, FlushGivesUpAtItsDeadline) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   std::promise<void> go_on;
@@ -515,10 +499,10 @@ TEST_P(TransportContract, FlushGivesUpAtItsDeadline) {
 }
 
 // A program that a process starts does not keep its links open when it dies.
-TEST_P(TransportContract, SocketsStayWithTheirProcess) {
+TEST(TransportContract, SocketsStayWithTheirProcess) {
   Node server(options_of(kServer));
   Node worker(options_of(kWorker));
-  worker.connect(kServer, server.listen(any_address()));
+  worker.connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker.wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   // By what the system says: asking the sockets themselves would race with their loops.
@@ -541,11 +525,11 @@ TEST_P(TransportContract, SocketsStayWithTheirProcess) {
 
 // Every link is busy both ways and called anew while all stops: nothing hangs, nothing is touched
 // afterwards (the sanitizers look).
-TEST_P(TransportContract, StopsInTheMiddleOfEverything) {
+TEST(TransportContract, StopsInTheMiddleOfEverything) {
   for (int round = 0; round < 5; ++round) {
     Node server(options_of(kServer));
     std::vector<std::unique_ptr<Node>> workers;
-    const std::string address = server.listen(any_address());
+    const std::string address = server.listen(testing::unix_address());
     for (std::uint32_t i = 0; i < 4; ++i) {
       workers.push_back(std::make_unique<Node>(options_of(worker_node(WorkerId{i}))));
       workers.back()->connect(kServer, address);
@@ -584,42 +568,35 @@ RawSocket authenticated_worker(const std::string& address) {
   return socket;
 }
 
-class StalledPeer : public ::testing::TestWithParam<bool> {
+class StalledPeer : public ::testing::Test {
  protected:
-  std::string any_address() {
-    return GetParam() ? testing::unix_address() : std::string("127.0.0.1:0");
-  }
   static TransportOptions hasty() {
     TransportOptions options = options_of(kServer);
     options.link_timeout = std::chrono::milliseconds(200);
     return options;
   }
 };
-std::string name_of_stalled(const ::testing::TestParamInfo<bool>& param) {
-  return param.param ? "Unix" : "Tcp";
-}
-INSTANTIATE_TEST_SUITE_P(All, StalledPeer, ::testing::Bool(), name_of_stalled);
 
-TEST_P(StalledPeer, ThatTakesNoBytesLosesItsLink) {
+TEST_F(StalledPeer, ThatTakesNoBytesLosesItsLink) {
   Node server(hasty());
-  const RawSocket worker = authenticated_worker(server.listen(any_address()));
+  const RawSocket worker = authenticated_worker(server.listen(testing::unix_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   server.send(kWorker, protocol::Probe{}, random_payload(server.pool, 30'000'000, 1));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("worker 3"));
 }
 
-TEST_P(StalledPeer, ThatStopsWithinAMessageLosesItsLink) {
+TEST_F(StalledPeer, ThatStopsWithinAMessageLosesItsLink) {
   Node server(hasty());
-  RawSocket worker = authenticated_worker(server.listen(any_address()));
+  RawSocket worker = authenticated_worker(server.listen(testing::unix_address()));
   worker.write(protocol::encode_frame(protocol::Initialise{}, 1000) + "only a part");
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("in the middle"));
 }
 
-TEST_P(StalledPeer, ThatHasNothingToSayKeepsItsLink) {
+TEST_F(StalledPeer, ThatHasNothingToSayKeepsItsLink) {
   Node server(hasty());
-  RawSocket worker = authenticated_worker(server.listen(any_address()));
+  RawSocket worker = authenticated_worker(server.listen(testing::unix_address()));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   std::promise<void> later;
   server.on_loop([&](Transport&) {
@@ -632,9 +609,9 @@ TEST_P(StalledPeer, ThatHasNothingToSayKeepsItsLink) {
   EXPECT_THAT(server.events(), ElementsAre("up worker 3"));
 }
 
-TEST_P(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
+TEST_F(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
   Node server(hasty());
-  const std::string address = server.listen(any_address());
+  const std::string address = server.listen(testing::unix_address());
   RawSocket worker = authenticated_worker(address);
   worker.write("this is no frame, whatever it is");
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
@@ -650,9 +627,9 @@ TEST_P(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
   EXPECT_EQ(server.counters().unauthenticated, 0U);  // it had proven who it is
 }
 
-TEST_P(StalledPeer, ThatFalselyClaimsSharedMemoryLosesItsLink) {
+TEST_F(StalledPeer, ThatFalselyClaimsSharedMemoryLosesItsLink) {
   Node server(hasty());
-  RawSocket worker = authenticated_worker(server.listen(any_address()));
+  RawSocket worker = authenticated_worker(server.listen(testing::unix_address()));
   worker.write(protocol::encode_frame(protocol::Initialise{}, 1000, true));
   ASSERT_TRUE(server.wait_for_event("down worker 3"));
   EXPECT_THAT(server.reasons()[0], HasSubstr("without its shared memory"));
@@ -691,19 +668,9 @@ Error listen_error(const std::string& address) {
   return failed ? Error{} : failed.error();
 }
 
-TEST(TransportAddress, APortInUseIsNamedWithAWayOut) {
-  Node first(options_of(kServer));
-  const std::string address = first.listen("127.0.0.1:0");
-  const Error error = listen_error(address);
-  EXPECT_EQ(error.code, Code::Refused);
-  EXPECT_THAT(error.what, HasSubstr(address));
-  EXPECT_THAT(error.what, HasSubstr("in use"));
-  EXPECT_THAT(error.fix, HasSubstr("0 for any that is free"));
-}
-
 TEST(TransportAddress, RefusesWhatIsNoAddress) {
-  for (const std::string bad :
-       {"", "7000", "host", "host:", "host:x", "host:65536", ":1", "::1:7", "unix:", "host:-1"}) {
+  for (const std::string bad : {"", "7000", "host", "host:", "host:x", "host:65536", ":1", "::1:7",
+                                "unix:", "host:-1", "host:1"}) {
     const Error error = listen_error(bad);
     EXPECT_EQ(error.code, Code::InvalidArgument) << bad;
     EXPECT_FALSE(error.fix.empty());
@@ -728,31 +695,6 @@ TEST(TransportAddress, ASuccessorTakesASocketOverButNoOtherFile) {
   const std::string file = testing::fresh_path();
   std::ofstream(file) << "a model";
   EXPECT_THAT(listen_error("unix:" + file).what, HasSubstr(file));
-}
-
-TEST(TransportAddress, HostsByNameAndIPv6) {
-  Node server(options_of(kServer));
-  Node worker(options_of(kWorker));
-  const std::string address = server.listen("localhost:0");
-  worker.connect(kServer, "localhost" + address.substr(address.rfind(':')));
-  EXPECT_TRUE(worker.wait_for_event("up server 0"));
-
-  const auto v6 = server.on_loop([](Transport& t) { return t.listen("[::1]:0"); });
-  if (!v6) {  // a machine without IPv6 says so
-    EXPECT_FALSE(v6.error().fix.empty());
-    return;
-  }
-  Node other(options_of(worker_node(WorkerId{4})));
-  other.connect(kServer, *v6);
-  EXPECT_TRUE(other.wait_for_event("up server 0"));
-}
-
-TEST(TransportAddress, AHostThatNobodyKnowsIsTriedAgain) {
-  // Longer than a name may be: known to be unknown without asking a name server.
-  const std::string host(70, 'x');
-  Node worker(options_of(kWorker));
-  worker.connect(kServer, host + ":1");
-  EXPECT_TRUE(worker.wait_for_log(host + ":1"));
 }
 
 }  // namespace transport_test

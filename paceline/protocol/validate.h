@@ -85,7 +85,7 @@ inline std::string_view validate(const SampleStream& stream) {
   return {};
 }
 inline std::string_view validate(const PolicyState& state) {
-  return require(state.staleness >= 0 && state.behind >= 0, "a negative staleness");
+  return require(state.behind >= 0, "a negative staleness");
 }
 inline std::string_view validate(const RunProgress& progress) {
   std::uint64_t end = 0;

@@ -173,8 +173,8 @@ TEST(SummaryTest, ErrorsHaveTheExitCodeThatScriptsKeyOn) {
   EXPECT_EQ(code(Code::DeadlineExceeded), 4);
   EXPECT_EQ(code(Code::Refused), 5);
   EXPECT_EQ(code(Code::Cancelled), 130);
-  EXPECT_EQ(error_json({Code::Refused, "port 80 is taken", "choose another", "cluster.listen"}),
-            Json::parse(R"({"error": {"code": 5, "where": "cluster.listen",
+  EXPECT_EQ(error_json({Code::Refused, "port 80 is taken", "choose another", "--open"}),
+            Json::parse(R"({"error": {"code": 5, "where": "--open",
                             "what": "port 80 is taken", "fix": "choose another"}})"));
   EXPECT_TRUE(error_json({.what = "x"})["error"]["where"].is_null());
 }

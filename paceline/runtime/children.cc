@@ -6,7 +6,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/net/gateway.h"
 #include "paceline/os/events.h"
 #include "paceline/os/self.h"
 #include "paceline/runtime/watchdog.h"
@@ -92,9 +91,9 @@ std::string ExitReport::cause(os::Ending how, const std::string& log) const {
 
 // ---- what the agent asks ----
 
-void Children::start(agent::ChildId id, NodeId node, const os::ProcessSpec& command, Job job) {
+void Children::start(agent::ChildId id, NodeId node, const os::ProcessSpec& command,
+                     const Job& job) {
   logs_[node] = node;
-  if (node.role == Role::Server) addresses_.erase(node);  // Its port will be another one.
   auto process = os::Child::start(command);
   if (!process) {
     news_.push_back({id, node, Event(agent::CannotStart{process.error()})});
@@ -103,8 +102,8 @@ void Children::start(agent::ChildId id, NodeId node, const os::ProcessSpec& comm
     return;
   }
   const int out = process->out.get();
-  children_.emplace(id,
-                    Member{node, node, std::move(*process), os::LineReader(out), std::move(job)});
+  children_.emplace(
+      id, Member{node, node, std::move(*process), os::LineReader(out), cat(to_line(job), "\n")});
   flush(children_.at(id));
 }
 
@@ -128,27 +127,7 @@ void Children::tell(agent::ChildId id, const Command& command) {
   flush(child);
 }
 
-// Under TCP only a process itself can say where it listens.
-std::string Children::address_of(NodeId node, const Job& job) const {
-  if (!uses_tcp_) return net::socket_address(job.sockets, node);
-  const auto found = addresses_.find(node);
-  return found == addresses_.end() ? "" : found->second;
-}
-
-// The job is the first line. It waits until the addresses in it are known.
-void Children::flush(Member& child) {
-  if (child.job) {
-    Job& job = *child.job;
-    const bool is_backup = child.born_as.role == Role::Backup;
-    job.coordinator = address_of(kCoordinator, job);
-    if (is_backup) job.follows = address_of(server_node(child.node.index), job);
-    if (job.coordinator.empty() && child.node != kCoordinator) return;
-    if (is_backup && job.follows.empty()) return;
-    child.unsent.insert(0, cat(to_line(job), "\n"));
-    child.job.reset();
-  }
-  os::write_some(child.process.in.get(), child.unsent);
-}
+void Children::flush(Member& child) { os::write_some(child.process.in.get(), child.unsent); }
 
 void Children::close_inputs() {
   for (auto& [id, child] : children_) {
@@ -163,7 +142,7 @@ void Children::wait(std::vector<int> readers, Duration timeout) const {
   std::vector<int> writers;
   for (const auto& [id, child] : children_) {
     if (!child.lines.closed()) readers.push_back(child.process.out.get());
-    if (!child.job && !child.unsent.empty()) writers.push_back(child.process.in.get());
+    if (!child.unsent.empty()) writers.push_back(child.process.in.get());
   }
   os::wait_until_ready(readers, writers, news_.empty() ? timeout : Duration{});
 }
@@ -193,7 +172,6 @@ void Children::read(agent::ChildId id, Member& child) {
       continue;
     }
     if (const auto* said = std::get_if<agent::Event>(&*event)) child.exit_report.note(*said);
-    if (const auto* at = std::get_if<ListensAt>(&*event)) addresses_[child.node] = at->address;
     if (const auto* script = std::get_if<ScriptProcess>(&*event)) {
       child.wrapped_pid = script->pid == child.process.pid ? 0 : script->pid;
     }

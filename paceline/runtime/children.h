@@ -41,11 +41,9 @@ class ExitReport {
 // Invariant: each child that start() has got ends with one ChildEnded, after all its events.
 class Children {
  public:
-  Children(store::RunFolder folder, bool uses_tcp)
-      : folder_(std::move(folder)), uses_tcp_(uses_tcp) {}
+  explicit Children(store::RunFolder folder) : folder_(std::move(folder)) {}
 
-  // It fills in the job's addresses.
-  void start(core::agent::ChildId id, NodeId node, const os::ProcessSpec& command, Job job);
+  void start(core::agent::ChildId id, NodeId node, const os::ProcessSpec& command, const Job& job);
   // These two ignore a child that has ended.
   void kill(core::agent::ChildId id);
   void tell(core::agent::ChildId id, const Command& command);
@@ -75,22 +73,18 @@ class Children {
     NodeId born_as;  // A backup that has taken over keeps its log.
     os::Child process;
     os::LineReader lines;
-    std::optional<Job> job;  // It is null once it is queued.
-    std::string unsent = {};
+    std::string unsent;  // Lines for the child. The job comes first.
     ExitReport exit_report = {};
     int wrapped_pid = 0;  // The script lives in this process, if that is not `process`.
     bool is_killed = false;
   };
 
-  std::string address_of(NodeId node, const Job& job) const;
   void flush(Member& child);
   void read(core::agent::ChildId id, Member& child);
   bool end(core::agent::ChildId id, Member& child, os::Ending how);
 
   const store::RunFolder folder_;
-  const bool uses_tcp_;
   std::map<core::agent::ChildId, Member> children_;
-  std::map<NodeId, std::string> addresses_;
   std::map<NodeId, NodeId> logs_;  // Each node's last process was born as that node.
   std::vector<News> news_;
   // So many kills of the kernel are explained, or came before the run.

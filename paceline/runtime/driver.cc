@@ -194,12 +194,8 @@ void Driver::carry_out(core::MakeInitial&& initial) {
 
 void Driver::carry_out(core::Log&& log) { effects_.log(log.level, log.text); }
 
-// A journal's line is on disk before any message reports what it says.
 void Driver::carry_out(core::Record&& record) {
-  if (effects_.recorder != nullptr) return effects_.recorder->add(record);
-  if (effects_.journal == nullptr) return;
-  effects_.journal->append(record.line);
-  effects_.journal->flush();
+  if (effects_.recorder != nullptr) effects_.recorder->add(record);
 }
 
 // Another thread writes the checkpoint, so that the run does not wait for a large model.

@@ -27,7 +27,6 @@ struct Effects {
   Payload optimizer;                       // This holds a worker's OptimizerStart::vectors.
   core::Evaluation* evaluation = nullptr;  // The evaluator uses it.
   Recorder* recorder = nullptr;            // The coordinator uses it.
-  store::LineFile* journal = nullptr;      // Servers use it.
   std::function<void(core::Level, const std::string&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const core::Save&)> save;

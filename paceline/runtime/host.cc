@@ -133,8 +133,7 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
       signals_(signals),
       programs_{options.paceline, membership_.size, cat(port().sockets(), "/status.json")},
       files_(options.folder),
-      children_({store::absolute_path(options.folder.path), files_.folder().link},
-                options.config.cluster.transport == store::Transport::Tcp),
+      children_({store::absolute_path(options.folder.path), files_.folder().link}),
       agent_(options_of_agent(options.config, port().identity()), membership_.admission.self,
              membership_.admission.map, now()),
       view_{membership_.admission.self,
@@ -231,8 +230,6 @@ void Host::take(Children::News news) {
     if (const auto* stats = std::get_if<agent::Stats>(said); stats && is_current)
       take(stats->stats);
     feed(agent::ChildSaid{news.child, *said});
-  } else if (std::holds_alternative<ListensAt>(event)) {
-    feed(agent::ChildSaid{news.child, agent::Listening{}});
   } else if (const auto* made = std::get_if<NewFrame>(&event)) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
@@ -412,7 +409,7 @@ void Host::carry_out(const agent::Spawn& spawn) {
     job.names = view_.names();
   }
   children_.start(spawn.child, spawn.node, command_of(spawn, options_.config, folder, programs_),
-                  std::move(job));
+                  job);
 }
 
 void Host::carry_out(const agent::Tell& tell) {

@@ -35,7 +35,7 @@ std::string trains(const std::string& then) {
   core::RunStats stats;
   stats.phase = core::Phase::Training;
   stats.training = true;
-  return cat(send(ListensAt{"unix:x"}),
+  return cat(send(core::agent::Listening{}),
              send(core::agent::Stats{std::make_shared<core::RunStats>(stats)}),
              send(Notice{"training"}), then, "\n");
 }
@@ -60,7 +60,7 @@ class HostTest : public testing::Test {
     options_.folder = store::make_run_folder(options_.config, {}).value();
     options_.paceline = root_ / "paceline";
     options_.config.model.program = root_ / "worker";
-    server(send(ListensAt{"unix:y"}) + "cat >/dev/null");
+    server(send(core::agent::Listening{}) + "cat >/dev/null");
     worker("cat >/dev/null");
   }
   ~HostTest() override {

@@ -124,11 +124,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SavedFiles, model, problem, left_out, is_comp
 namespace paceline::runtime {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(HostNames, of_workers)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, run, folder, link, sockets, epoch, coordinator,
-                                   follows, generation, local, is_main, caches_model, workers,
-                                   all_workers, hosts, start, before, frame, names)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, run, folder, link, sockets, epoch, generation,
+                                   local, is_main, caches_model, workers, all_workers, hosts, start,
+                                   before, frame, names)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ShowOutput, name)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ListensAt, address)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ScriptProcess, pid)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NewFrame, json)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Notice, text)

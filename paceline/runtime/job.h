@@ -27,19 +27,16 @@ struct HostNames {
 struct Job {
   std::string id;
   protocol::Secret secret{};
-  std::string run = {};      // The run has this name on all hosts.
-  std::string folder = {};   // This is the first absolute path of this host's run folder.
-  std::string link = {};     // This is store::RunFolder::link.
-  std::string sockets = {};  // The processes of this host listen in this folder.
-  std::int64_t epoch = 0;    // This host's time is zero at this nanosecond of the steady clock.
-  // This is the coordinator's address. Under TCP it is empty for the first coordinator.
-  std::string coordinator = {};
-  std::string follows = {};       // A backup gets the address of its server.
-  std::uint64_t generation = 0;   // This is ClusterMap::generation.
-  std::uint32_t local = 0;        // This numbers the workers of one host.
-  bool is_main = false;           // This worker's script prints and saves.
-  bool caches_model = false;      // This worker answers SaveNow with its newest model.
-  std::uint32_t workers = 1;      // This host has so many,
+  std::string run = {};          // The run has this name on all hosts.
+  std::string folder = {};       // This is the first absolute path of this host's run folder.
+  std::string link = {};         // This is store::RunFolder::link.
+  std::string sockets = {};      // The processes of this host listen in this folder.
+  std::int64_t epoch = 0;        // This host's time is zero at this nanosecond of the steady clock.
+  std::uint64_t generation = 0;  // This is ClusterMap::generation.
+  std::uint32_t local = 0;       // This numbers the workers of one host.
+  bool is_main = false;          // This worker's script prints and saves.
+  bool caches_model = false;     // This worker answers SaveNow with its newest model.
+  std::uint32_t workers = 1;     // This host has so many,
   std::uint32_t all_workers = 1;  // and the run so many
   std::uint32_t hosts = 1;        // on so many hosts.
 
@@ -59,9 +56,6 @@ struct ShowOutput {
 using Command = std::variant<core::agent::Command, HostNames, ShowOutput>;
 
 // A child sends events. Most are for the agent, and these are for its driver.
-struct ListensAt {
-  std::string address;
-};
 struct ScriptProcess {
   int pid = 0;  // A script's worker lives in this process.
 };
@@ -71,8 +65,7 @@ struct NewFrame {
 struct Notice {
   std::string text;  // The user reads it.
 };
-using Event =
-    std::variant<core::agent::Event, ListensAt, ScriptProcess, NewFrame, Notice, store::SavedFiles>;
+using Event = std::variant<core::agent::Event, ScriptProcess, NewFrame, Notice, store::SavedFiles>;
 
 // These lines have no newline.
 std::string to_line(const Job& job);

@@ -222,8 +222,7 @@ TEST(ComputeThread, DoesOneJobAfterTheOther) {
 }
 
 TEST(Job, ComesThroughAsItWas) {
-  Job job{
-      .id = "run-1", .folder = "/tmp/a \"b\"", .epoch = 123456789012345, .coordinator = "unix:c"};
+  Job job{.id = "run-1", .folder = "/tmp/a \"b\"", .epoch = 123456789012345};
   job.secret[3] = std::byte{7};
   const auto parsed = parse_job(to_line(job));
   ASSERT_TRUE(parsed) << to_string(parsed.error());
@@ -240,7 +239,7 @@ TEST(Job, CommandsAndEventsArrive) {
   const auto& died = std::get<core::ProcessDied>(std::get<core::agent::Command>(command.value()));
   EXPECT_EQ(died.node, server_node(2));
   EXPECT_EQ(died.signal, 9);
-  const Error error{Code::Refused, "port 1 is in use", "choose another", "cluster.listen"};
+  const Error error{Code::Refused, "port 1 is in use", "choose another", "--open"};
   const auto event = parse_event(to_line(Event(core::agent::CannotStart{error})));
   EXPECT_EQ(std::get<core::agent::CannotStart>(std::get<core::agent::Event>(event.value())).error,
             error);

@@ -164,9 +164,7 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
   core::Leased<Coordinator> leased(process.job().start.lease,
                                    std::forward<Arguments>(arguments)...);
   const Coordinator& coordinator = leased.inner();
-  if (auto address = process.listen(process.job().coordinator); !address) {
-    return fail(address.error());
-  }
+  if (auto ok = process.listen(); !ok) return fail(ok.error());
   report::Observer observer(observer_options(process));
   FrameOutbox frames;
   const auto make_frame = [&] {
@@ -281,45 +279,36 @@ struct Watched {
 
 Result<int> aggregate(RunProcess& process) {
   process.make_driver({});
-  if (auto address = process.listen(); !address) return fail(address.error());
+  if (auto ok = process.listen(); !ok) return fail(ok.error());
   core::lockstep::Aggregator aggregator(process.pool());
   return process.end(process.run(aggregator));
 }
 
 Result<int> serve(RunProcess& process) {
   if (process.config().is_lockstep()) return aggregate(process);
-  constexpr std::uint64_t kMaxJournal = 256U << 20U;  // bytes
-  const std::uint64_t process_id = draw_process_id();
-  std::optional<store::LineFile> journal;
-  if (process.config().cluster.journal) {
-    journal.emplace(process.folder().journal(process.self().index, process_id).string(),
-                    kMaxJournal, store::LineFile::Full::KeepFirst);
-  }
   const auto make_driver = [&] {
-    process.make_driver(
-        {.journal = journal ? &*journal : nullptr, .replicated = [&](const core::Replicated& now) {
-           process.send(now);
-           process.log(core::Level::Info, now.is_replicated ? "its backup has all that it has"
-                                                            : "nobody could take its place now");
-         }});
+    process.make_driver({.replicated = [&](const core::Replicated& now) {
+      process.send(now);
+      process.log(core::Level::Info, now.is_replicated ? "its backup has all that it has"
+                                                       : "nobody could take its place now");
+    }});
   };
   make_driver();
-  const std::string& follows = process.job().follows;
-  auto address = follows.empty() ? process.listen() : Result<std::string>(follows);
-  if (!address) return fail(address.error());
+  const std::string address = process.address_of(server_node(process.self().index));
+  const bool is_backup = process.self().role != Role::Server;
+  if (auto ok = is_backup ? Status{} : process.listen(); !ok) return fail(ok.error());
   core::ps::ReplicatedServer server({.index = process.self().index,
-                                     .coordinator = process.job().coordinator,
-                                     .address = *address,
-                                     .process_id = process_id,
+                                     .coordinator = process.address_of(kCoordinator),
+                                     .address = address,
+                                     .process_id = draw_process_id(),
                                      .codes = &core::ps::coded::library(),
-                                     .keeps_journal = journal.has_value(),
                                      .generation = process.job().generation},
-                                    process.pool(), follows);
+                                    process.pool(), is_backup ? address : "");
   const core::Stop stop = process.run(server);
-  if (follows.empty() || server.follows()) return process.end(stop);
+  if (!is_backup || server.follows()) return process.end(stop);
   process.become(server_node(process.self().index));  // The server has died.
   make_driver();
-  if (auto again = process.listen(follows); !again) return fail(again.error());
+  if (auto ok = process.listen(); !ok) return fail(ok.error());
   return process.end(process.run(server));
 }
 
@@ -340,7 +329,7 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
   const WorkerId id{process.self().index};
   core::ps::Worker worker(
       {.id = id,
-       .coordinator = process.job().coordinator,
+       .coordinator = process.address_of(kCoordinator),
        .process_id = draw_process_id(),
        .trainer = info,
        .state_vectors = state_vectors,
@@ -358,7 +347,7 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
 
 Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
   process.make_driver({.evaluation = &evaluation});
-  core::ps::Evaluator evaluator({.coordinator = process.job().coordinator,
+  core::ps::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
                                  .process_id = draw_process_id(),
                                  .parameter_count = evaluation.parameter_count()});
   return process.end(process.run(evaluator));

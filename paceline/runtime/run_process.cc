@@ -9,7 +9,6 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/aggregator.h"
-#include "paceline/net/address.h"
 #include "paceline/net/gateway.h"
 #include "paceline/os/events.h"
 #include "paceline/os/file.h"
@@ -187,21 +186,16 @@ void RunProcess::make_driver(Effects effects) {
   driver_->every(kTrimPool, [this] { pool_.trim(); });
 }
 
-Result<std::string> RunProcess::listen(std::string wanted) {
-  const bool is_unix = config_.cluster.transport == store::Transport::Unix;
-  if (wanted.empty() && is_unix) wanted = net::socket_address(job_.sockets, self_);
-  if (wanted.empty() && self_ == kCoordinator) wanted = config_.cluster.listen;
-  if (wanted.empty()) {  // The configured port belongs to the coordinator.
-    auto address = net::parse_address(config_.cluster.listen);
-    if (!address) return fail(address.error());
-    address->port = 0;
-    wanted = net::to_string(*address);
-  }
-  auto address = driver_->listen(wanted);
-  if (!address) return address;
+std::string RunProcess::address_of(NodeId node) const {
+  return net::socket_address(job_.sockets, node);
+}
+
+Status RunProcess::listen() {
+  const auto address = driver_->listen(address_of(self_));
+  if (!address) return fail(address.error());
   log(core::Level::Info, cat("listening at ", *address));
-  send(ListensAt{*address});
-  return address;
+  send(core::agent::Listening{});
+  return {};
 }
 
 void RunProcess::become(NodeId node) {

@@ -99,9 +99,8 @@ class RunProcess {
   void make_driver(Effects effects);
   Driver& driver() { return *driver_; }
   void drop_driver() { driver_.reset(); }  // This closes all links.
-  // Listens, and returns the address that the other processes get. Pass `wanted` if they know an
-  // address already.
-  Result<std::string> listen(std::string wanted = {});
+  std::string address_of(NodeId node) const;
+  Status listen();
   // Turns this process into another node of the run, and drops its driver.
   void become(NodeId node);
 

@@ -110,10 +110,8 @@ class Drawer {
     if (one_in(3)) run.optimizer.momentum = 0.9;
     if (run.optimizer.momentum > 0 && one_in(2)) run.optimizer.nesterov = true;
     if (run.optimizer.momentum > 0) {
-      constexpr optim::MomentumScale kScales[] = {
-          optim::MomentumScale::None, optim::MomentumScale::Samples,
-          optim::MomentumScale::Staleness, optim::MomentumScale::Backdated};
-      run.momentum_scale = kScales[rng_.below(std::size(kScales))];
+      run.momentum_scale =
+          rng_.below(4) == 0 ? optim::MomentumScale::None : optim::MomentumScale::Backdated;
     }
     if (one_in(4)) run.optimizer.weight_decay = 0.01;
     if (one_in(5)) run.optimizer = {.name = one_in(2) ? "adam" : "adamw"};

@@ -60,7 +60,7 @@ TEST(Resume, ThePolicyGoesOnWhereItWas) {
   Scenario scenario = plain("elastic_bsp:2");
   const core::Checkpoint then = checkpoints_of(scenario).at(3).checkpoint;
   ASSERT_GT(then.policy_state.superstep, 1U);
-  ASSERT_GT(then.policy_state.staleness, 0);
+  ASSERT_GT(then.policy_state.behind, 0);
   // Stopped before its first push, the run saves what it began with.
   scenario.speeds = {{.step = seconds(60)}};
   scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(1)}};

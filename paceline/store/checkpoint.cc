@@ -28,7 +28,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Tensor, name, shape, kind, saved_as, aliases,
 }  // namespace paceline
 namespace paceline::protocol {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Range, begin, count)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, staleness, behind)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, behind)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(OptimizerConfig, name, momentum, nesterov, weight_decay, beta1,
                                    beta2, eps)
 }  // namespace paceline::protocol
@@ -291,8 +291,7 @@ bool is_sound(const core::Checkpoint& checkpoint) {
   }
   return checkpoint.samples <= settled && checkpoint.samples_skipped <= settled &&
          checkpoint.samples + checkpoint.samples_skipped == settled &&
-         checkpoint.dataset_size > 0 && checkpoint.policy_state.staleness >= 0 &&
-         checkpoint.policy_state.behind >= 0;
+         checkpoint.dataset_size > 0 && checkpoint.policy_state.behind >= 0;
 }
 
 // A Manifest holds the file NAME.json.

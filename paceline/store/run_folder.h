@@ -40,11 +40,6 @@ struct RunFolder {
     return path / "join-token";
   }  // This file holds the net::JoinToken while the run lasts.
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
-  // Each process that holds a shard, as its server or as a backup, has its own journal.
-  std::filesystem::path journal(std::uint32_t shard, std::uint64_t process_id) const {
-    return path / "logs" /
-           ("journal-" + std::to_string(shard) + "-" + std::to_string(process_id) + ".jsonl");
-  }
 };
 
 // Says which files a run has left in its folder.

@@ -190,12 +190,6 @@ std::string advice(const Limits& limits, const T& value) {
 }
 
 // These functions parse the names of enum values.
-Result<Transport> parse_transport(std::string_view name) {
-  for (const Transport transport : {Transport::Unix, Transport::Tcp}) {
-    if (name == to_string(transport)) return transport;
-  }
-  return wrong(cat("\"", name, "\" is no transport"), "use \"unix\" or \"tcp\"");
-}
 Result<SplitBatches> parse_split_batches(std::string_view name) {
   for (const SplitBatches each : {SplitBatches::Auto, SplitBatches::On, SplitBatches::Off}) {
     if (name == to_string(each)) return each;
@@ -214,7 +208,6 @@ Result<T> parse_word(std::string_view word) {
   if constexpr (std::same_as<T, Trust>) return parse_either(word, Trust::All, Trust::Owner);
   if constexpr (std::same_as<T, TwoHosts>) return parse_either(word, T::Both, T::First);
   if constexpr (std::same_as<T, SplitBatches>) return parse_split_batches(word);
-  if constexpr (std::same_as<T, Transport>) return parse_transport(word);
   if constexpr (std::same_as<T, Compression>) return compression::parse_compression(word);
   if constexpr (std::same_as<T, optim::LrScale>) return optim::parse_lr_scale(word);
   if constexpr (std::same_as<T, optim::MomentumScale>) return optim::parse_momentum_scale(word);
@@ -499,13 +492,6 @@ Status Reader::check_cluster() const {
     return wrong(cat("the run compares nothing that is called '", topic, "'"),
                  cat("take some of these: ", join(topics, ",")), "cluster.accept_difference");
   }
-  const std::string_view listen = cluster.listen;
-  const std::size_t colon = listen.rfind(':');
-  const auto port = parse_uint(listen.substr(std::min(colon, listen.size() - 1) + 1));
-  if (colon == 0 || colon == std::string_view::npos || !port || *port > 65535) {
-    return wrong(cat("cluster.listen = \"", listen, "\" is no address and port"),
-                 "write \"127.0.0.1:0\" (port 0: any free one)", "cluster.listen");
-  }
   return {};
 }
 
@@ -524,10 +510,6 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
 }
 
 }  // namespace
-
-std::string_view to_string(Transport transport) {
-  return transport == Transport::Unix ? "unix" : "tcp";
-}
 
 std::string_view to_string(Trust trust) { return trust == Trust::All ? "all" : "owner"; }
 

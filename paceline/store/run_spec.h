@@ -27,9 +27,6 @@ struct CoordinatorOptions;
 // one table of keys in key_table.h.
 namespace paceline::store {
 
-enum class Transport : std::uint8_t { Unix, Tcp };
-std::string_view to_string(Transport transport);
-
 // This says which machines may vote, lead and hold shards.
 enum class Trust : std::uint8_t { All, Owner };
 std::string_view to_string(Trust trust);
@@ -116,9 +113,6 @@ struct RunSpec {
     std::uint32_t workers = 4;
     std::uint32_t servers = 2;
     BackupCount backups{.is_auto = true};
-    Transport transport = Transport::Unix;
-    bool journal = false;
-    std::string listen = "127.0.0.1:0";
     std::vector<std::uint64_t> batch_sizes;  // [workers]
     std::vector<double> step_floor_ms;       // [workers]
     std::uint32_t min_machines = 1;

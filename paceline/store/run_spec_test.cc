@@ -61,8 +61,6 @@ scheme = "none"
 [cluster]
 workers = 4
 servers = 2
-transport = "tcp"
-listen = "127.0.0.1:0"
 batch_sizes = [64, 64, 64, 16]
 step_floor_ms = [60, 60, 60, 180]
 lost_after = 20
@@ -79,7 +77,6 @@ TEST(RunSpecTest, ReadsEveryKeyOfTheContract) {
   EXPECT_EQ(config->optimizer.lr, 0.4);
   EXPECT_EQ(config->optimizer.schedule.name, optim::ScheduleName::Step);
   EXPECT_THAT(config->optimizer.schedule.at, ElementsAre(0.5, 0.75));
-  EXPECT_EQ(config->cluster.transport, Transport::Tcp);
   EXPECT_THAT(config->cluster.step_floor_ms, ElementsAre(60, 60, 60, 180));
 }
 
@@ -167,7 +164,6 @@ TEST(RunSpecTest, WhatCannotBeTogetherIsAnError) {
               AllOf(HasSubstr("demo.toml:4: "), HasSubstr("elastic_bsp")));
   EXPECT_THAT(with("[code]\nscheme = \"frc:s=1\""),
               HasSubstr("demo.toml:4: a gradient code goes with bsp"));
-  EXPECT_THAT(with("[cluster]\ntransport = \"udp\""), HasSubstr("use \"unix\" or \"tcp\""));
   EXPECT_THAT(with("[cluster]\nstep_floor_ms = [1, 2]"), HasSubstr("has 2 numbers for 4 workers"));
   EXPECT_THAT(with("[cluster]\nstep_floor_ms = [1, 2, 3, -4]"),
               HasSubstr("numbers from 0 to 3600000"));
@@ -175,10 +171,6 @@ TEST(RunSpecTest, WhatCannotBeTogetherIsAnError) {
   EXPECT_THAT(with("[cluster]\nbatch_sizes = [64]"), HasSubstr("has 1 numbers for 4 workers"));
   EXPECT_THAT(with("[cluster]\nbatch_sizes = [64, 64, 0, 1]"), HasSubstr("from 1 to 1000000"));
   EXPECT_THAT(with("[cluster]\nlost_after = 0"), HasSubstr("a number above 0"));
-  for (const char* listen : {"", "localhost", ":1", "localhost:65536", "localhost:x", "a:-1"}) {
-    EXPECT_THAT(with(cat("[cluster]\nlisten = \"", listen, "\"")), HasSubstr("demo.toml:4: "))
-        << listen;
-  }
 }
 
 TEST(RunSpecTest, OptionsAreStrongerThanTheFile) {
@@ -324,15 +316,11 @@ RunSpec random_config(Rng& rng) {
       .lr_scale = rng.chance(1, 2) ? optim::LrScale::PerSample : optim::LrScale::PerUpdate,
       .schedule = random_schedule(rng)};
   if (config.optimizer.config.name == "sgd" && rng.chance(1, 2)) {
-    config.optimizer.momentum_scale = optim::MomentumScale::Staleness;
+    config.optimizer.momentum_scale = optim::MomentumScale::None;
   }
   config.sync.policy = kPolicies[rng.below(std::size(kPolicies))];
   config.cluster.workers = static_cast<std::uint32_t>(1 + rng.below(10));
   config.cluster.servers = static_cast<std::uint32_t>(1 + rng.below(10));
-  if (rng.chance(1, 2)) {
-    config.cluster.transport = Transport::Tcp;
-  }
-  config.cluster.listen = rng.chance(1, 2) ? "127.0.0.1:0" : "[::1]:8123";
   const bool has_floors = rng.chance(1, 2);
   const bool has_sizes = rng.chance(1, 2);
   for (std::uint32_t i = 0; i < config.cluster.workers; ++i) {
@@ -416,7 +404,6 @@ TEST(RunSpecTest, TheTableOfKeysHasEachOnceWithItsDefault) {
   EXPECT_THAT(table, HasSubstr("| `train.samples` | a whole number | scripts: `0` | "));
   EXPECT_THAT(table, HasSubstr("| `cluster.start_timeout` | a number | `600`; scripts: `7200` | "));
   EXPECT_THAT(table, HasSubstr("| `optimizer.beta1` | a number | `0.9` | "));
-  EXPECT_THAT(table, HasSubstr("| `cluster.transport` | text | `\"unix\"` | "));
 }
 
 TEST(RunSpecFromAPeer, CannotOverflowTheStack) {

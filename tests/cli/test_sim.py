@@ -172,7 +172,7 @@ def test_wrong_words(refused, words, where):
     (["--set", "run.dir=elsewhere"], "--set", "leave it out"),
     (["--set", "sync.policy=ssp:3"], "--set", "--compare ssp:3"),
     (["--set", "code.scheme=frc:s=1"], "--set", "--compare frc:s=1"),
-    (["--set", "cluster.transport=tcp"], "--set", "leave it out"),
+    (["--set", "cluster.trust=owner"], "--set", "leave it out"),
     (["--cluster", "uneven4", "--set", "cluster.workers=3"], "--set", "--cluster"),
     (["--workers", "2", "--set", "cluster.workers=3"], "--set", "--workers"),
     (["--workers", "2", "--set", "cluster.step_floor_ms=[1, 2]"], "--set", "--cluster"),

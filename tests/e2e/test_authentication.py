@@ -5,18 +5,14 @@ import random
 import re
 import socket
 
-import pytest
 from conftest import HELD
 
 
 def open_socket(address):
-    if address.startswith("unix:"):
-        connection = socket.socket(socket.AF_UNIX)
-        connection.settimeout(60)
-        connection.connect(address.removeprefix("unix:"))
-        return connection
-    host, port = address.rsplit(":", 1)
-    return socket.create_connection((host, int(port)), 60)
+    connection = socket.socket(socket.AF_UNIX)
+    connection.settimeout(60)
+    connection.connect(address.removeprefix("unix:"))
+    return connection
 
 
 def pester(address):
@@ -38,12 +34,11 @@ def unauthenticated_peers(run):
     return int(re.search(r"(\d+) unauthenticated peers", run.log("coordinator")).group(1))
 
 
-@pytest.mark.parametrize("transport", ["tcp"])
-def test_unauthenticated_peers_at_every_port_change_only_a_counter(train, transport):
-    quiet = train("bsp", **HELD, cluster__transport=transport)
+def test_unauthenticated_peers_at_every_socket_change_only_a_counter(train):
+    quiet = train("bsp", **HELD)
     calm = quiet.finish()
     assert unauthenticated_peers(quiet) == 0
-    run = train("bsp", **HELD, cluster__transport=transport)
+    run = train("bsp", **HELD)
     run.wait_for_pushes(10)
     held = []
     for role, rank in [("coordinator", 0), ("server", 0), ("server", 1)]:

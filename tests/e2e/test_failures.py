@@ -1,7 +1,6 @@
 """Processes that are stopped and killed: the run goes on, or ends and says why; nobody is left."""
 
 import fcntl
-import json
 import os
 import signal
 import subprocess
@@ -60,11 +59,10 @@ def test_a_death_changes_no_bit(train, role, sentence):
     assert run.left_over() == []
 
 
-@pytest.mark.parametrize("transport", ["unix", pytest.param("tcp", marks=pytest.mark.full)])
-def test_a_backup_takes_its_servers_place_with_the_same_bits(train, transport):
-    settings = {**HELD, "optimizer__momentum": 0.9, "cluster__transport": transport}
+def test_a_backup_takes_its_servers_place_with_the_same_bits(train):
+    settings = {**HELD, "optimizer__momentum": 0.9}
     whole = train("bsp", **settings).finish()
-    run = train("bsp", **settings, cluster__backups=1, cluster__journal="true")
+    run = train("bsp", **settings, cluster__backups=1)
     for death in range(4):
         run.wait_for_pushes(20 * (death + 1))
         shard = death % 2
@@ -78,10 +76,6 @@ def test_a_backup_takes_its_servers_place_with_the_same_bits(train, transport):
     assert [failure["role"] for failure in summary["failures"]] == 4 * ["server"]
     assert summary["ledger"]["again"]["server"] == summary["ledger"]["lost"] == 0
     assert run.left_over() == []
-    for shard in range(2):
-        lines = {line for path in run.folder().glob(f"logs/journal-{shard}-*") for line in path.read_text().splitlines()}
-        updates = [line for line in map(json.loads, lines) if "applied" in line]
-        assert sum(update["samples"] for update in updates) == summary["ledger"]["trained"]
 
 
 @pytest.mark.full

@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-import socket
 import subprocess
 
 import pytest
@@ -47,13 +46,6 @@ def test_data_with_a_wrong_checksum(train, tmp_path, data):
     run = train(data=torn)
     refused(run, 3, "train-images-idx3-ubyte")
     assert run.left_over() == []
-
-
-def test_a_port_in_use(train):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
-        run = train(cluster__transport="tcp", cluster__listen=f"127.0.0.1:{port}")
-        refused(run, 5, str(port), "in use")
 
 
 def test_a_run_folder_that_is_a_file(train, tmp_path):

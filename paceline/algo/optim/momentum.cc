@@ -1,6 +1,5 @@
 #include "paceline/algo/optim/momentum.h"
 
-#include <algorithm>
 #include <cmath>
 
 #include "paceline/algo/optim/names.h"
@@ -9,8 +8,6 @@ namespace paceline::optim {
 namespace {
 
 constexpr Named<MomentumScale> kMomentumScales[] = {{"none", MomentumScale::None},
-                                                    {"samples", MomentumScale::Samples},
-                                                    {"staleness", MomentumScale::Staleness},
                                                     {"backdated", MomentumScale::Backdated}};
 
 }  // namespace
@@ -24,22 +21,9 @@ std::string_view to_string(MomentumScale scale) {
 
 std::optional<Momentum> scale_momentum(MomentumScale scale, double momentum, bool nesterov,
                                        const UpdateFacts& facts) {
-  if (momentum == 0) return std::nullopt;
-  double kept = momentum;
-  double late = 1;
-  switch (scale) {
-    case MomentumScale::None:
-      return std::nullopt;
-    case MomentumScale::Staleness:
-      if (facts.staleness > 0) kept = std::max(0.0, 1 - (1 - momentum) * (1 + facts.staleness));
-      break;
-    case MomentumScale::Backdated:
-      late = std::pow(momentum, kBackdating * facts.behind);
-      [[fallthrough]];
-    case MomentumScale::Samples:
-      kept = std::pow(momentum, facts.share);
-      break;
-  }
+  if (momentum == 0 || scale == MomentumScale::None) return std::nullopt;
+  const double kept = std::pow(momentum, facts.share);
+  const double late = std::pow(momentum, kBackdating * facts.behind);
   if (kept == momentum && late == 1 && facts.rate == 1) return std::nullopt;
   double carried = (1 - kept) * momentum / (1 - momentum);
   double displaced = (1 - late * kept) / (1 - momentum) * facts.rate;

@@ -8,25 +8,20 @@
 
 // Corrects the momentum when gradients come late. Asynchrony itself acts as momentum, on top of the
 // momentum that the user set (Mitliagkas et al., "Asynchrony begets momentum, with an application
-// to deep learning", Allerton 2016). Each scale removes some of this excess. No scale changes the
-// total distance that a gradient moves the parameters, lr / (1 - momentum). No scale has an effect
+// to deep learning", Allerton 2016). Backdating removes this excess. It keeps the
+// total distance that a gradient moves the parameters, lr / (1 - momentum). It has no effect
 // under BSP, where an update is the mean of all live workers' gradients and no gradient is late.
 namespace paceline::optim {
 
 enum class MomentumScale {
   None,  // Applies the momentum once per update, as the papers do.
-  // Momentum counts samples, not updates: an update of m pushes of n workers keeps momentum^(m/n).
-  Samples,
-  // The explicit momentum is max(0, 1 - (1 - momentum)(1 + s)), where s is the mean staleness. This
-  // subtracts the momentum that asynchrony adds (Mitliagkas et al. 2016, Theorem 1, with measured
-  // staleness).
-  Staleness,
-  // Works like Samples, but treats a late gradient as if it had come on time. The gradient moves
-  // the parameters at once as far as it would have by now, and the velocity holds the rest.
+  // Treats a late gradient as if it had come on time. The gradient moves the parameters at once as
+  // far as it would have by now, and the velocity holds the rest. Momentum counts samples: an
+  // update of m pushes of n workers keeps momentum^(m/n).
   Backdated,
 };
 
-// Accepts "none", "samples", "staleness" and "backdated".
+// Accepts "none" and "backdated".
 Result<MomentumScale> parse_momentum_scale(std::string_view name);
 std::string_view to_string(MomentumScale scale);
 
@@ -43,10 +38,9 @@ struct Momentum {
 
 // Holds what the caller knows about an update when it makes the update.
 struct UpdateFacts {
-  double share = 1;      // m/M: its samples / the samples planned for its superstep
-  double rate = 1;       // its learning rate / the schedule's; equals `share` with PerSample
-  double staleness = 0;  // mean over recent pushes, in updates
-  double behind = 0;     // the same, in supersteps
+  double share = 1;   // m/M: its samples / the samples planned for its superstep
+  double rate = 1;    // its learning rate / the schedule's; equals `share` with PerSample
+  double behind = 0;  // mean staleness of recent pushes, in supersteps
 };
 
 // A late gradient is backdated by this factor times its lateness. A factor of 1 treats it as if it

@@ -11,8 +11,7 @@
 namespace paceline::optim {
 namespace momentum_test {
 
-constexpr MomentumScale kAll[] = {MomentumScale::None, MomentumScale::Samples,
-                                  MomentumScale::Staleness, MomentumScale::Backdated};
+constexpr MomentumScale kAll[] = {MomentumScale::None, MomentumScale::Backdated};
 
 std::optional<Momentum> scaled(MomentumScale scale, double momentum, const UpdateFacts& facts) {
   return scale_momentum(scale, momentum, false, facts);
@@ -34,28 +33,15 @@ TEST(Momentum, NothingChangesUnderBsp) {
 
 TEST(Momentum, WithoutAnyNothingIsScaled) {
   for (const MomentumScale scale : kAll) {
-    const UpdateFacts late{.share = 0.25, .rate = 0.25, .staleness = 3, .behind = 0.75};
+    const UpdateFacts late{.share = 0.25, .rate = 0.25, .behind = 0.75};
     EXPECT_EQ(scaled(scale, 0, late), std::nullopt);
   }
 }
 
 TEST(Momentum, SamplesForgetAsFastWhateverTheUpdate) {
   // Four updates of one push forget as much as one of four.
-  const auto one = scaled(MomentumScale::Samples, 0.9, alone(4));
+  const auto one = scaled(MomentumScale::Backdated, 0.9, alone(4));
   EXPECT_NEAR(std::pow(one->kept, 4), 0.9, 1e-6);
-}
-
-TEST(Momentum, StalenessTakesOffWhatAsynchronyGives) {
-  const auto kept = [](double staleness) {
-    UpdateFacts facts = alone(4);
-    facts.staleness = staleness;
-    return scaled(MomentumScale::Staleness, 0.9, facts)->kept;
-  };
-  EXPECT_FLOAT_EQ(kept(0), 0.9F);
-  EXPECT_FLOAT_EQ(kept(1), 0.8F);
-  EXPECT_FLOAT_EQ(kept(3), 0.6F);
-  EXPECT_NEAR(kept(9), 0, 1e-6);
-  EXPECT_EQ(kept(100), 0);
 }
 
 TEST(Momentum, ABackdatedGradientHasMovedAsFarAsIfOnTime) {
@@ -69,35 +55,31 @@ TEST(Momentum, ABackdatedGradientHasMovedAsFarAsIfOnTime) {
 }
 
 // One gradient among updates of all kinds that bring nothing: how far it moves in the end.
-TEST(Momentum, AGradientMovesAsFarInTheEndUnderEveryScaleAndAmongAllUpdates) {
+TEST(Momentum, AGradientMovesAsFarInTheEndAmongAllUpdates) {
   Rng rng(1);
   const auto draw = [&](std::int64_t n) {
     const double share = static_cast<double>(rng.between(1, n)) / static_cast<double>(n);
-    return UpdateFacts{.share = share,
-                       .rate = share,
-                       .staleness = 10 * rng.unit(),
-                       .behind = 20 * rng.unit() / static_cast<double>(n)};
+    return UpdateFacts{
+        .share = share, .rate = share, .behind = 20 * rng.unit() / static_cast<double>(n)};
   };
   for (int i = 0; i < 40; ++i) {
     const double momentum = 0.3 + 0.6 * rng.unit();
     const std::int64_t n = rng.between(1, 12);
-    for (const MomentumScale scale :
-         {MomentumScale::Samples, MomentumScale::Staleness, MomentumScale::Backdated}) {
-      for (const bool nesterov : {false, true}) {
-        const auto optimizer =
-            std::move(*make_optimizer({.momentum = momentum, .nesterov = nesterov}, 1));
-        std::vector<float> w{0};
-        const auto move = [&](float gradient, const UpdateFacts& facts) {
-          const auto scaled = scale_momentum(scale, momentum, nesterov, facts);
-          optimizer->step(w, std::vector<float>{gradient}, static_cast<float>(0.01 * facts.rate),
-                          scaled ? &*scaled : nullptr);
-        };
-        const UpdateFacts its = draw(n);
-        move(1, its);
-        for (int step = 0; step < 3000; ++step) move(0, draw(n));
-        EXPECT_NEAR(-w[0], 0.01 * its.rate / (1 - momentum), 2e-5)
-            << to_string(scale) << (nesterov ? " nesterov" : "");
-      }
+    const auto scale = MomentumScale::Backdated;
+    for (const bool nesterov : {false, true}) {
+      const auto optimizer =
+          std::move(*make_optimizer({.momentum = momentum, .nesterov = nesterov}, 1));
+      std::vector<float> w{0};
+      const auto move = [&](float gradient, const UpdateFacts& facts) {
+        const auto scaled = scale_momentum(scale, momentum, nesterov, facts);
+        optimizer->step(w, std::vector<float>{gradient}, static_cast<float>(0.01 * facts.rate),
+                        scaled ? &*scaled : nullptr);
+      };
+      const UpdateFacts its = draw(n);
+      move(1, its);
+      for (int step = 0; step < 3000; ++step) move(0, draw(n));
+      EXPECT_NEAR(-w[0], 0.01 * its.rate / (1 - momentum), 2e-5)
+          << to_string(scale) << (nesterov ? " nesterov" : "");
     }
   }
 }
@@ -154,7 +136,7 @@ TEST(MeanStaleness, ForgetsAfterAHundredPushes) {
 }
 
 TEST(Momentum, NamesGoBothWays) {
-  for (const auto* name : {"none", "samples", "staleness", "backdated"}) {
+  for (const auto* name : {"none", "backdated"}) {
     EXPECT_EQ(to_string(parse_momentum_scale(name).value()), name);
   }
   EXPECT_EQ(to_string(parse_momentum_scale("stale").error()).substr(0, 24),

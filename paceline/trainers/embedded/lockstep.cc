@@ -77,7 +77,7 @@ class SharedWorker {
     process_.make_driver({.save = process_.model_cache()});
     const MutexLock lock(mutex_);
     worker_.emplace(core::lockstep::WorkerOptions{.id = {embedded_.index},
-                                                  .coordinator = process_.job().coordinator,
+                                                  .coordinator = process_.address_of(kCoordinator),
                                                   .script = std::move(script),
                                                   .seed = process_.config().run.seed,
                                                   .step_floor = store::step_floor(

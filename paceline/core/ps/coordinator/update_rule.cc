@@ -11,14 +11,10 @@ double scheduled_lr(const CoordinatorOptions& options, const Ledger& ledger) {
 }
 
 void UpdateRule::restore(const protocol::PolicyState& state, Version version) {
-  staleness_ = {state.staleness, version};
   behind_ = {state.behind, version};
 }
 
-void UpdateRule::save(protocol::PolicyState& state) const {
-  state.staleness = staleness_.value();
-  state.behind = behind_.value();
-}
+void UpdateRule::save(protocol::PolicyState& state) const { state.behind = behind_.value(); }
 
 protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Weights& weights,
                                   const Situation& run) {
@@ -31,16 +27,15 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
                           .weights = weights.each};
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
-    staleness_.note(static_cast<double>(run.version - push.version));
     behind_.note(static_cast<double>(run.samples_applied - push.samples_applied) /
                  static_cast<double>(push.first.planned));
   }
 
   const optim::OptimizerConfig& optimizer = options_.optimizer;
   if (optimizer.name != "sgd" || share == 0 || run.has_workers_optimizers) return update;
-  const auto momentum = optim::scale_momentum(
-      options_.momentum_scale, optimizer.momentum, optimizer.nesterov,
-      {.share = share, .rate = rate, .staleness = staleness_.value(), .behind = behind_.value()});
+  const auto momentum =
+      optim::scale_momentum(options_.momentum_scale, optimizer.momentum, optimizer.nesterov,
+                            {.share = share, .rate = rate, .behind = behind_.value()});
   if (momentum) {
     update.momentum = {momentum->carried, momentum->displaced, momentum->kept, momentum->entered};
   }

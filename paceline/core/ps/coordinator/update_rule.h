@@ -34,8 +34,7 @@ class UpdateRule {
 
  private:
   const CoordinatorOptions& options_;
-  optim::MeanStaleness staleness_;  // in updates
-  optim::MeanStaleness behind_;     // in supersteps
+  optim::MeanStaleness behind_;  // in supersteps
 };
 
 }  // namespace paceline::core::ps

@@ -3,8 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/text.h"
 
 namespace paceline::core::ps {
@@ -154,20 +152,6 @@ void Server::forget(const PushId& push) {
   worker.is_over = worker.is_over || (worker.released && push > push_of(*worker.released));
 }
 
-// Writes pushes to the journal. The server must still hold them.
-void Server::note(std::string_view what, const std::vector<PushId>& pushes) {
-  if (!options_.keeps_journal || pushes.empty()) return;
-  std::uint64_t samples = 0;
-  nlohmann::ordered_json line;
-  for (const PushId& push : pushes) {
-    line[what].push_back({push.worker.value, push.incarnation, push.step});
-    if (const HeldPush* const held = find(push)) samples += held->samples;
-  }
-  line["samples"] = samples;
-  line["version"] = version_;
-  out_.emplace_back(Record{Record::File::Journal, line.dump()});
-}
-
 std::vector<HeldPush*> Server::held_in_order() {
   std::vector<HeldPush*> all;
   all.reserve(held_count_);
@@ -196,7 +180,6 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   worker->held.push_back({push, message.samples, payload, message.rates, message.failed,
                           message.norm, worker->version});
   ++held_count_;
-  if (options_.keeps_journal) note("held", {push});
   unreported_.push_back(push);
   follow();
 }
@@ -274,7 +257,6 @@ bool Server::carry_out(const protocol::Decide& decide) {
     const bool is_sent = i + 1 == decide.updates.size() && !decide.recipients.empty();
     if (!apply(decide.updates[i], is_sent)) return false;
   }
-  note("dropped", decide.drop);
   for (const PushId& push : decide.drop) forget(push);
   if (decide.recode && !recode(*decide.recode)) return false;
   for (const protocol::Recipient& recipient : decide.recipients) {
@@ -298,7 +280,6 @@ bool Server::carry_out(const protocol::Decide& decide) {
 bool Server::recode(const protocol::Coding& coding) {
   std::vector<PushId> pushes;
   for (const HeldPush* held : held_in_order()) pushes.push_back(held->push);
-  note("dropped", pushes);
   for (const PushId& push : pushes) forget(push);
   workers_.for_each([](WorkerPushes& worker) { worker.released.reset(); });
   configure_.coding = coding;
@@ -355,7 +336,6 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
     fail(ExitCode::Bug, to_string(applied.error()));
     return false;
   }
-  note("applied", update.pushes);
   for (const PushId& push : update.pushes) forget(push);
   return true;
 }

@@ -26,7 +26,6 @@ struct ServerOptions {
   const CodeLibrary* codes = nullptr;  // With null, the server refuses a run with a code.
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);  // It waits this long for more of a sketch.
-  bool keeps_journal = false;    // It records each push that it holds, applies or drops.
   std::uint64_t generation = 0;  // See RunHistory::generation. A backup takes its server's.
 };
 
@@ -92,7 +91,6 @@ class Server {
   bool carry_out(const protocol::Decide& decide);
   bool recode(const protocol::Coding& coding);
   bool apply(const protocol::Update& update, bool is_sent);
-  void note(std::string_view what, const std::vector<PushId>& pushes);
   void serve(const protocol::Recipient& recipient);
   void give_checkpoint(Step number);
   bool* served_flag(NodeId node);
