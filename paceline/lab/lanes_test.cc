@@ -49,7 +49,7 @@ sim::lockstep::Setup script_on(const std::vector<double>& slowdowns) {
 
 // Expects that each lane has the time of the worker's samples as computing.
 sim::lockstep::Outcome watch_script(const sim::lockstep::Setup& setup, Watch& watch) {
-  sim::lockstep::Outcome outcome = run(setup, false, watch.tap());
+  sim::lockstep::Outcome outcome = run(setup, {.tap = watch.tap()});
   EXPECT_EQ(outcome.failure, "");
   for (std::uint32_t w = 0; w < setup.run.workers; ++w) {
     const double batches = static_cast<double>(outcome.stats.workers[w].applied.samples) / 32;

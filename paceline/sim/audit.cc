@@ -41,7 +41,7 @@ std::vector<std::uint32_t> CheckedCode::slots_of(const std::vector<PushId>& push
 }
 
 Audit::Audit(const Scenario& scenario, core::GradientSource& source, const World& world,
-             std::vector<Process>& processes, const Topology& topology, const HostChecker& hosts)
+             std::deque<Process>& processes, const Topology& topology, const HostChecker& hosts)
     : scenario_(scenario),
       world_(world),
       processes_(processes),
@@ -288,7 +288,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     const Duration waits = scenario_.hosts.empty() ? Duration{} : scenario_.agent.minority_timeout;
     if (now - std::max(*ended, scenario_.hosts_calm_from()) > scenario_.give_up + waits + kCalm) {
       for (const Process& process : processes_) {
-        if (process.is_alive && !process.is_paused) {
+        if (process.is_alive && now >= process.paused_until) {
           return cat("promise 5: the run has ended, ", to_string(process.node), " has not");
         }
       }
@@ -306,7 +306,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     if (cut.end < scenario_.limit) calm = std::max(calm, cut.end);
   }
   for (const Process& process : processes_) {
-    if (process.is_alive && process.is_paused) return {};
+    if (process.is_alive && now <= process.paused_until) return {};
   }
   // A coordinator waits for workers for a while before it gives them up.
   const Time led = processes_[coordinator_pid].progressed;  // It started then.

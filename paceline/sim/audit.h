@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <deque>
 #include <map>
 #include <memory>
 #include <optional>
@@ -25,7 +26,7 @@ class Audit {
  public:
   // All arguments outlive the audit.
   Audit(const Scenario& scenario, core::GradientSource& source, const World& world,
-        std::vector<Process>& processes, const Topology& topology, const HostChecker& hosts);
+        std::deque<Process>& processes, const Topology& topology, const HostChecker& hosts);
 
   // Starts to check decisions against a new policy with this spec. Without this call, no policy is
   // checked.
@@ -67,7 +68,7 @@ class Audit {
 
   const Scenario& scenario_;
   const World& world_;
-  std::vector<Process>& processes_;
+  std::deque<Process>& processes_;
   const Topology& topology_;
   const HostChecker& hosts_;
   std::map<std::uint32_t, std::uint64_t>

@@ -2,8 +2,6 @@
 
 #include <algorithm>
 #include <atomic>
-#include <bit>
-#include <cmath>
 #include <utility>
 
 #include "paceline/algo/sync/registry.h"
@@ -16,7 +14,6 @@ namespace paceline::sim {
 namespace {
 
 constexpr std::uint64_t kMaxEvents = 20'000'000;
-constexpr std::uint64_t kTellEvery = 256;  // events
 // An unchecked run is stuck if nobody computes for this long.
 constexpr Duration kStill = std::chrono::hours(1);
 // It is also stuck if its policy drops this many pushes of each worker for one that it applies.
@@ -37,14 +34,9 @@ core::agent::Options agent_options(const Scenario& scenario) {
 
 }  // namespace
 
-Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source)
-    : scenario_(scenario),
-      options_(options),
-      source_(source),
-      rng_(Rng(scenario.seed).stream("cluster")),
-      topology_(world_, scenario_),
-      network_(world_, *this, topology_, scenario_, options.check),
-      hosts_(world_, scenario_, agent_options(scenario), topology_, network_, *this) {
+Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::GradientSource& source,
+                 SimResult& result)
+    : Driver(scenario, agent_options(scenario), options, result), source_(source) {
   const std::uint32_t workers = scenario_.run.workers;
   scenario_.run.codes = &core::ps::coded::library();
   if (options_.policy) scenario_.policy.clear();
@@ -82,61 +74,43 @@ void Cluster::expect_policy() {
   if (audit_ && !options_.policy) audit_->expect_policy(make_policy()->spec());
 }
 
-SimResult Cluster::run() {
+void Cluster::run() {
   await_first_workers();
   hosts_.begin();
   plan_faults();
-  while (result_.failure.empty() && !world_.is_empty() && !is_over()) {
-    if (is_cut_before(world_.next())) {
-      world_.stop_at(*cut_);
-      sum_up();
-      return std::move(result_);
-    }
-    if (options_.check && result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
-    if (world_.next() > scenario_.limit) {
-      give_up(cat("the run has not ended after ", fixed(to_seconds(scenario_.limit), 0),
-                  " s of virtual time"));
-      break;
-    }
-    world_.run_next();
-    if (hosts_.end()) take_end();
-    if (audit_ && result_.failure.empty()) {
-      fail(audit_->check_progress(coordinator(), coordinator_pid_, coordinator_ended_));
-    }
-    if (options_.progress && result_.events % kTellEvery == 0) options_.progress(share_done());
+  if (run_events()) {
+    const bool was_cut = !result_.error.empty() || !result_.endless.empty();
+    if (!ended_ && (options_.check || !was_cut))
+      fail("promise 5: nothing is left to happen, and no end");
+    scenario_.may_fail = scenario_.may_fail || hosts_.checker().may_end_early();
+    if (audit_ && result_.failure.empty()) fail(audit_->check_end(coordinator(), result_));
   }
-  const bool was_cut = !result_.error.empty() || !result_.endless.empty();
-  if (!coordinator_ended_ && (options_.check || !was_cut))
-    fail("promise 5: nothing is left to happen, and no end");
-  scenario_.may_fail = scenario_.may_fail || hosts_.checker().may_end_early();
-  result_.is_forked = hosts_.checker().is_forked();
-  if (audit_ && result_.failure.empty()) fail(audit_->check_end(coordinator(), result_));
-  sum_up();
-  return std::move(result_);
+  sum_up(ended_ ? coordinator().stats() : coordinator().stats_at(world_.now()));
+  sum_up_queues();
+  if (audit_) result_.hash = audit_->final_hash();
+  if (result_.endless.empty()) return;
+  result_.endless += cat(": ", result_.stats.pushes.applied, " pushes are applied, ",
+                         activity_.computing, " of ", scenario_.run.workers, " workers compute");
 }
 
-void Cluster::take_end() {
-  if (!coordinator_ended_ && scenario_.has_timetable()) end_timetable();
-  if (!coordinator_ended_) coordinator_ended_ = world_.now();
-  result_.exit_code = to_int(hosts_.end()->how.exit_code);
-  if (!hosts_.end()->how.why.empty()) result_.why = hosts_.end()->how.why;
+void Cluster::after_event() {
+  if (!audit_ || !result_.failure.empty()) return;
+  if (result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
+  fail(audit_->check_progress(coordinator(), coordinator_pid_, ended_));
 }
 
-bool Cluster::is_over() const {
-  if (options_.check) return coordinator_ended_ && activity_.alive == 0 && !hosts_.is_running();
-  // A process that is still paused has no part in the run any more.
-  return (coordinator_ended_ && activity_.alive == activity_.paused) || !result_.error.empty() ||
-         !result_.endless.empty();
-}
-
-void Cluster::give_up(const std::string& why) {
-  if (options_.check) return fail(cat("promise 5: ", why));
-  result_.endless = cat(why, ": ", coordinator().stats().pushes.applied, " pushes are applied, ",
-                        activity_.computing, " of ", scenario_.run.workers, " workers compute");
+// An unchecked run does not wait for a process that is still paused.
+bool Cluster::is_over() {
+  if (!options_.check && !result_.error.empty()) return true;
+  if (!ended_) return false;
+  for (; awaited_ < processes_.size(); ++awaited_) {
+    if (options_.check ? is_alive(awaited_) : answers(awaited_)) return false;
+  }
+  return !options_.check || !hosts_.is_running();
 }
 
 void Cluster::give_up_if_stuck() {
-  if (options_.check || coordinator_ == nullptr || coordinator_ended_) return;
+  if (options_.check || coordinator_ == nullptr || ended_) return;
   const core::RunStats& stats = coordinator().stats();
   if (stats.pushes.dropped / (stats.pushes.applied + 1) > kMaxDropped * scenario_.run.workers &&
       !scenario_.stop_at) {
@@ -147,41 +121,11 @@ void Cluster::give_up_if_stuck() {
               " s of virtual time"));
 }
 
-double Cluster::share_done() const {
-  if (coordinator_ == nullptr) return 0;
-  const core::RunStats& stats = coordinator_->stats();
-  if (scenario_.stop_at) {
-    return std::clamp(to_seconds(world_.now() - stats.started) / to_seconds(*scenario_.stop_at),
-                      0.0, 1.0);
-  }
-  return static_cast<double>(stats.samples.applied) /
-         static_cast<double>(std::max<std::uint64_t>(stats.samples.budget, 1));
-}
-
-// Returns true if Scenario::stop_at comes before the next event.
-bool Cluster::is_cut_before(Time next) {
-  if (!scenario_.stop_at || coordinator_ended_) return false;
-  if (!cut_ && coordinator().stats().training) {
-    cut_ = coordinator().stats().started + *scenario_.stop_at;
-  }
-  return cut_ && next > *cut_;
-}
-
-void Cluster::sum_up() {
+void Cluster::sum_up_queues() {
   const Time now = world_.now();
-
-  result_.ended = now;
-  result_.stats = coordinator_ended_ ? coordinator().stats() : coordinator().stats_at(now);
-  const auto scaled = [&](std::uint64_t bytes) {
-    return static_cast<std::uint64_t>(
-        std::llround(static_cast<double>(bytes) * scenario_.payload_scale));
-  };
-  result_.stats.bytes.pushed = scaled(result_.stats.bytes.pushed);
-  result_.stats.bytes.pulled = scaled(result_.stats.bytes.pulled);
   std::uint64_t pushes = 0;
   Duration waited{};
-  const double seconds =
-      to_seconds(coordinator_ended_.value_or(now) - coordinator().stats().started);
+  const double seconds = to_seconds(ended_.value_or(now) - coordinator().stats().started);
   for (const Queue& queue : queues_) {
     pushes += queue.pushes;
     waited += queue.waited;
@@ -189,34 +133,14 @@ void Cluster::sum_up() {
     result_.server_busy_share.push_back(seconds > 0 ? to_seconds(busy) / seconds : 0);
   }
   if (pushes > 0) result_.server_queue_seconds = to_seconds(waited) / static_cast<double>(pushes);
-  if (audit_) result_.hash = audit_->final_hash();
-  result_.lost_messages = network_.lost();
-  result_.link_breaks = network_.breaks();
 }
 
 // ---- inputs ----
 
-// The input gets an event of its own, so the process first finishes its current step.
-void Cluster::deliver(Pid pid, core::Input input) {
-  world_.plan(world_.now(),
-              [this, pid, input = std::move(input)]() mutable { take_in(pid, input); });
-}
-
-void Cluster::take_in(Pid pid, core::Input& input) {
-  Process& process = processes_[pid];
-  if (!process.is_alive) return;
-  if (process.is_paused) {
-    process.inbox.push_back(std::move(input));
-  } else {
-    perform(pid, input);
-  }
-}
-
 // A server takes one push after the other. A question after a push waits behind it, as on a link.
 void Cluster::receive(Pid pid, core::Input& input) {
   const Process& process = processes_[pid];
-  if (scenario_.service_time == Duration{} || process.node.role != Role::Server ||
-      process.is_paused) {
+  if (scenario_.service_time == Duration{} || process.node.role != Role::Server || !answers(pid)) {
     return take_in(pid, input);
   }
   const protocol::Message& message = std::get<core::Received>(input).message;
@@ -242,10 +166,11 @@ void Cluster::perform(Pid pid, const core::Input& input) {
                         std::holds_alternative<core::MoreComputed>(input) ||
                         std::holds_alternative<core::Measured>(input);
   if (is_event) ++result_.events;
+  if (std::holds_alternative<core::TimerFired>(input)) give_up_if_stuck();
   const auto* received = std::get_if<core::Received>(&input);
   if (received != nullptr && std::holds_alternative<protocol::Interrupt>(received->message)) {
     const Fault* const hang = process.thread.hang;
-    return hang != nullptr ? kill(pid, *hang) : fail("a healthy worker is interrupted");
+    return hang != nullptr ? hit(pid, *hang) : fail("a healthy worker is interrupted");
   }
   hosts_.took(pid, input);
   if (process.cached && std::holds_alternative<core::SaveNow>(input)) save_cache(pid);
@@ -278,10 +203,7 @@ void Cluster::perform(Pid pid, const core::Input& input) {
     hosts_.stepped(pid, std::get<Leased>(process.role)->inner().stats());
   }
   if (audit_ && process.node.role == Role::Server) fail(audit_->see_step(pid));
-  for (core::Output& output : outputs_) {
-    if (!result_.failure.empty()) break;
-    carry_out(pid, output);
-  }
+  carry_out_all(pid, outputs_);
   // The input may have brought the lease that a script waits for.
   if (scenario_.script && is_alive(pid) && processes_[pid].thread.is_blocked && !script_blocks(pid))
     begin_compute(pid);
@@ -289,15 +211,9 @@ void Cluster::perform(Pid pid, const core::Input& input) {
 
 // ---- outputs ----
 
-void Cluster::carry_out(Pid pid, core::Output& output) {
+void Cluster::on_output(Pid pid, core::Output& output) {
   if (auto* send = std::get_if<core::Send>(&output)) {
-    carry_out(pid, *send);
-  } else if (auto* connect = std::get_if<core::Connect>(&output)) {
-    network_.connect(pid, connect->node);
-  } else if (auto* disconnect = std::get_if<core::Disconnect>(&output)) {
-    network_.disconnect(pid, disconnect->node);
-  } else if (auto* timer = std::get_if<core::SetTimer>(&output)) {
-    carry_out(pid, *timer);
+    on_send(pid, *send);
   } else if (auto* compute = std::get_if<core::Compute>(&output)) {
     carry_out(pid, *compute);
   } else if (const auto* more = std::get_if<core::ComputeMore>(&output)) {
@@ -308,8 +224,6 @@ void Cluster::carry_out(Pid pid, core::Output& output) {
     carry_out(pid, *measure);
   } else if (auto* initial = std::get_if<core::MakeInitial>(&output)) {
     carry_out(*initial);
-  } else if (auto* line = std::get_if<core::Log>(&output)) {
-    log(pid, line->text);
   } else if (auto* record = std::get_if<core::Record>(&output)) {
     if (pid == coordinator_pid_) carry_out(*record);
   } else if (auto* save = std::get_if<core::Save>(&output)) {
@@ -321,31 +235,15 @@ void Cluster::carry_out(Pid pid, core::Output& output) {
   }
 }
 
-void Cluster::carry_out(Pid pid, core::Send& send) {
+void Cluster::on_send(Pid pid, core::Send& send) {
   auto* const pong = std::get_if<protocol::Pong>(&send.message);
   if (pong != nullptr && processes_[pid].thread.hang != nullptr) {
     const Duration lasted = world_.now() - processes_[pid].thread.hung_since;
     const auto nanoseconds = static_cast<std::uint64_t>(lasted.count());
     pong->activity = {protocol::Activity::Kind::Loading, nanoseconds, nanoseconds, 1};
   }
-  if (audit_) fail(hosts_.checker().see_send(pid, send.message));
   if (audit_) fail(audit_->see_send(pid, send));
   if (watch_ && pid == coordinator_pid_) watch_->sent(send, since_release());
-  network_.send(pid, send);
-}
-
-// The event captures 16 bytes, which std::function stores without an allocation.
-void Cluster::carry_out(Pid pid, const core::SetTimer& timer) {
-  const auto id = static_cast<std::uint32_t>(timer.id);
-  constexpr auto kIds = static_cast<std::uint32_t>(std::bit_ceil(core::kTimers));
-  const std::uint32_t ticket = (processes_[pid].timers.at(id) += kIds) + id;
-  world_.plan(std::max(timer.at, world_.now()), [this, pid, ticket] {
-    const std::uint32_t which = ticket % kIds;
-    if (processes_[pid].timers[which] + which != ticket) return;  // The timer was set again.
-    give_up_if_stuck();
-    core::Input fired = core::TimerFired{static_cast<core::TimerId>(which)};
-    take_in(pid, fired);
-  });
 }
 
 void Cluster::carry_out(Pid pid, core::Compute& compute) {
@@ -545,11 +443,6 @@ void Cluster::carry_out(Pid pid, const core::Stop& stop) {
   end_process(pid, to_int(stop.exit_code), stop.why);
 }
 
-void Cluster::fail(const std::string& what) {
-  if (what.empty() || !result_.failure.empty()) return;
-  result_.failure = cat(what, " (at ", fixed(to_seconds(world_.now()), 6), " s)");
-}
-
 void Cluster::log_input(Pid pid, const core::Input& input) {
   static constexpr const char* kNames[] = {"Started",       "Received",        "PeerUp",
                                            "PeerDown",      "TimerFired",      "GradientComputed",
@@ -563,16 +456,6 @@ void Cluster::log_input(Pid pid, const core::Input& input) {
   } else if (!std::holds_alternative<core::TimerFired>(input)) {
     log(pid, kNames[input.index()]);
   }
-}
-
-void Cluster::log(Pid pid, const std::string& text) {
-  if (!options_.keep_log) return;
-  note(topology_.site_of(pid), cat(to_string(node_of(pid)), "/", pid + 1, ": ", text));
-}
-
-void Cluster::note(Site site, const std::string& text) {
-  if (!options_.keep_log) return;
-  result_.log.push_back(cat(fixed(to_seconds(world_.now()), 6), " ", key_of(site), " ", text));
 }
 
 }  // namespace paceline::sim

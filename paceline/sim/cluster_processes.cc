@@ -9,24 +9,16 @@
 namespace paceline::sim {
 namespace {
 
-constexpr Duration kDeathNoticed = std::chrono::milliseconds(5);
 constexpr Duration kSpared = std::chrono::milliseconds(20);
 constexpr Duration kStatsEvery = std::chrono::milliseconds(250);
-// An unchecked run may be long and have thousands of workers, whose statistics are large.
-constexpr Duration kStatsRarely = std::chrono::seconds(60);
 
 }  // namespace
 
 // ---- the children of the agents ----
 
-std::optional<Pid> Cluster::spawn(Site site, const core::agent::Spawn& spawn) {
+Pid Cluster::start_child(Site site, const core::agent::Spawn& spawn) {
   const NodeId node = spawn.node;
-  if (node.role == Role::Worker && scenario_.has_timetable()) {
-    const std::vector<Duration>& times = scenario_.start_at;
-    start_on_time(node, (node.index < times.size() ? times[node.index] : Duration{}) + boot_time());
-    return std::nullopt;
-  }
-  const Pid pid = start(node, site);
+  const Pid pid = add_process(node, site);
   Process& process = processes_[pid];
   process.generation = spawn.generation;
   process.is_main = spawn.is_main;
@@ -61,19 +53,16 @@ std::optional<Pid> Cluster::spawn(Site site, const core::agent::Spawn& spawn) {
 }
 
 // The caller gives the process its role.
-Pid Cluster::start(NodeId node, Site site) {
-  const auto pid = static_cast<Pid>(processes_.size());
-  Process& process = processes_.emplace_back();
-  process.node = node;
-  process.progressed = world_.now();
-  ++activity_.alive;
-  network_.process_started(pid, node, site);
-  deliver(pid, core::Started{});
-  return pid;
+Pid Cluster::add_process(NodeId node, Site site) {
+  processes_.emplace_back().progressed = world_.now();
+  return start(processes_.back(), node, site);
 }
 
-// A host that was cut off may start a coordinator that the run has replaced already. The scenario
-// always describes the newest one.
+void Cluster::start_scheduled(NodeId worker, Site site) {
+  start_worker(add_process(worker, site), false);
+}
+
+// The scenario always describes the newest coordinator.
 void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
   const core::agent::CoordinatorStart& start = spawn.coordinator;
   const Disk& disk = hosts_.disk(topology_.site_of(pid));
@@ -86,17 +75,14 @@ void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
       std::make_unique<core::Leased<core::ps::Coordinator>>(start.lease, options, make_policy());
   core::ps::Coordinator& inner = role->inner();
   processes_[pid].role = std::move(role);
-  hosts_.watch(pid, inner.stats(), options_.check ? kStatsEvery : kStatsRarely);
+  if (!adopt_coordinator(pid, start.term, inner.stats(), kStatsEvery)) return;
   const bool is_first = coordinator_ == nullptr;
-  if (!is_first && start.term < scenario_.run.history.term) return;
   const bool has_new_servers = spawn.generation != scenario_.run.history.generation;
   scenario_.run.servers = options.servers;
   scenario_.run.history = std::move(options.history);
   queues_.resize(std::max<std::size_t>(queues_.size(), start.servers));
-  coordinator_pid_ = pid;
   coordinator_ = &inner;
   if (is_first) return;
-  if (scenario_.has_timetable() && scenario_.reports_deaths) report_earlier_deaths();
   expect_policy();
   if (!audit_) return;
   const auto& model = scenario_.run.history.resume;
@@ -144,29 +130,17 @@ void Cluster::end_script(Pid pid) {
   world_.plan(soon, [this, pid, stop] { deliver(pid, stop); });
 }
 
-void Cluster::end_process(Pid pid, int exit_code, const std::string& why, bool returns) {
-  Process& process = processes_[pid];
-  process.is_alive = false;
-  --activity_.alive;
-  if (process.is_paused) --activity_.paused;
-  if (process.thread.job) --activity_.computing;
+void Cluster::on_end(Pid pid) {
+  if (processes_[pid].thread.job) --activity_.computing;
   activity_.last = world_.now();
-  process.is_paused = false;
-  process.inbox.clear();
   if (audit_) audit_->see_end(pid);
-  result_.ends.push_back({process.node, pid + 1, exit_code, why, world_.now()});
-  log(pid, cat("ends with ", exit_code, ": ", why));
-  hosts_.ended(pid, exit_code, why);
-  if (process.node.role == Role::Worker && scenario_.has_timetable() && scenario_.reports_deaths)
-    report_death(process.node, exit_code, why, returns);
-  network_.process_ended(pid);
 }
 
 // A backup has stopped, and its process begins again as the server.
 void Cluster::promote(Pid backup) {
   const std::uint32_t index = node_of(backup).index;
   const Site site = topology_.site_of(backup);
-  const Pid pid = start(server_node(index), site);
+  const Pid pid = add_process(server_node(index), site);
   Process& server = processes_[pid];
   server.role = std::move(processes_[backup].role);
   server.generation = processes_[backup].generation;
@@ -177,45 +151,12 @@ void Cluster::promote(Pid backup) {
   if (audit_) fail(audit_->see_promotion(pid));
 }
 
-// ---- workers on a timetable (Scenario::has_timetable) ----
-
 void Cluster::await_first_workers() {
   std::vector<Duration> times = scenario_.start_at;
   if (scenario_.run.start_workers > 0 || times.empty()) return;
   times.resize(scenario_.run.workers);
   scenario_.run.start_workers =
       static_cast<std::uint32_t>(std::ranges::count(times, std::ranges::min(times)));
-}
-
-void Cluster::start_on_time(NodeId worker, Duration after) {
-  ++slot_of(worker.index).returning;
-  world_.plan(world_.now() + after, [this, worker] {
-    --slot_of(worker.index).returning;
-    if (!coordinator_ended_) start_worker(start(worker, 0), false);
-  });
-}
-
-void Cluster::report_death(NodeId worker, int exit_code, const std::string& why, bool returns) {
-  const core::ProcessDied died{worker, std::max(exit_code, 0), std::max(-exit_code, 0), why,
-                               returns};
-  world_.plan(world_.now() + kDeathNoticed, [this, died] { deliver(coordinator_pid_, died); });
-}
-
-// A new coordinator would otherwise wait for workers that never return.
-void Cluster::report_earlier_deaths() {
-  for (std::uint32_t w = 0; w < slots_.size(); ++w) {
-    if (slots_[w].returning == 0 && topology_.processes_at(worker_node({w})).empty())
-      report_death(worker_node({w}), 0, "it has ended before", false);
-  }
-}
-
-// A worker that has missed the end of the run would wait for ever.
-void Cluster::end_timetable() {
-  world_.plan(world_.now() + std::chrono::seconds(2), [this] {
-    for (Pid pid = 0; pid < processes_.size(); ++pid) {
-      if (is_alive(pid) && node_of(pid).role == Role::Worker) kill(pid, "the run has ended");
-    }
-  });
 }
 
 // ---- faults ----
@@ -231,28 +172,23 @@ void Cluster::plan_faults() {
 }
 
 void Cluster::carry_out(const Fault& fault) {
-  if (coordinator_ended_) return;
+  if (ended_) return;
   if (fault.kind == Fault::Kind::BreakLink) return network_.break_link(fault.node, fault.peer);
-  if (fault.kind == Fault::Kind::Twin) return start_worker(start(fault.node, 0), false);
+  if (fault.kind == Fault::Kind::Twin) return start_scheduled(fault.node, 0);
   if (fault.kind == Fault::Kind::Stop && fault.node == kCoordinator)
     return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
-  const std::vector<Pid> hit = topology_.processes_at(fault.node);
+  const std::vector<Pid> victims = topology_.processes_at(fault.node);
   const auto is_too_early = [this](Pid pid) { return hosts_.is_too_early_to_kill(pid); };
   if (fault.kind == Fault::Kind::Kill &&
-      (is_last_copy(fault.node) || std::ranges::any_of(hit, is_too_early)))
+      (is_last_copy(fault.node) || std::ranges::any_of(victims, is_too_early)))
     return world_.plan(world_.now() + kSpared, [this, &fault] { carry_out(fault); });
-  for (const Pid pid : hit) {
+  for (const Pid pid : victims) {
     Process& process = processes_[pid];
-    if (fault.kind == Fault::Kind::Kill) {
-      kill(pid, fault);
-    } else if (fault.kind == Fault::Kind::Hang) {
+    if (fault.kind == Fault::Kind::Hang) {
       if (std::exchange(process.thread.hang, &fault) == nullptr)
         process.thread.hung_since = world_.now();
-    } else if (fault.kind == Fault::Kind::Stop) {
-      deliver(pid, core::StopRequested{ExitCode::Interrupted, "Ctrl+C"});
-      bring_back(fault);
-    } else if (!process.is_paused) {
-      pause(pid, fault.length);
+    } else if (fault.kind != Fault::Kind::Pause || answers(pid)) {
+      hit(pid, fault, {ExitCode::Interrupted, "Ctrl+C"});
     }
   }
 }
@@ -265,39 +201,6 @@ bool Cluster::is_last_copy(NodeId node) const {
   const std::vector<Pid> backups = topology_.processes_at(backup_node(node.index));
   return !has_server || node.index >= shards.size() || shards[node.index].synced == 0 ||
          backups.empty() || !answers(backups.back());
-}
-
-void Cluster::kill(Pid pid, const Fault& fault) {
-  end_process(pid, -9, "killed by signal 9 (SIGKILL)", fault.restart_after.has_value());
-  bring_back(fault);
-}
-
-void Cluster::bring_back(const Fault& fault) {
-  if (fault.restart_after && fault.node.role == Role::Worker && scenario_.has_timetable())
-    start_on_time(fault.node, kDeathNoticed + *fault.restart_after);
-}
-
-void Cluster::pause(Pid pid, Duration length) {
-  Process& process = processes_[pid];
-  if (!std::exchange(process.is_paused, true)) ++activity_.paused;
-  process.paused_until = std::max(process.paused_until, world_.now() + length);
-  log(pid, "is paused");
-  world_.plan(process.paused_until, [this, pid] { resume(pid); });
-}
-
-void Cluster::resume(Pid pid) {
-  Process& process = processes_[pid];
-  if (!process.is_paused || world_.now() < process.paused_until) return;
-  process.is_paused = false;
-  --activity_.paused;
-  log(pid, "goes on");
-  for (core::Input& input : std::exchange(process.inbox, {})) {
-    if (std::holds_alternative<core::Received>(input)) {
-      receive(pid, input);
-    } else {
-      take_in(pid, input);
-    }
-  }
 }
 
 }  // namespace paceline::sim

@@ -14,11 +14,13 @@ constexpr Duration kAskAgain = std::chrono::seconds(1);
 core::agent::Offer Hosts::offer_of(Site site) const {
   const HostSpec alone{.workers = scenario_.run.workers};
   const HostSpec& plan = scenario_.hosts.empty() ? alone : scenario_.hosts[site];
+  const LinkOptions link = plan.link.value_or(LinkOptions{});
+  const auto rate = static_cast<double>(link.upload > 0 ? link.upload : link.bytes_per_second);
   return {.name = key_of(site),
           .key = key_of(site),
           .address = topology_.is_reachable(site) ? key_of(site) : "",
           .workers = plan.workers,
-          .bytes_per_second = plan.link ? plan.link->bytes_per_second : 0};
+          .bytes_per_second = static_cast<std::uint64_t>(rate / scenario_.payload_scale)};
 }
 
 // Two hosts may both believe that they lead. The one with the later term counts.

@@ -20,7 +20,7 @@ TEST(Hosts, KeepEveryPromiseUnderFaults) {
     if (seed % 2 == 0) {
       const lockstep::Outcome outcome = run(lockstep::draw_hosts(seed));
       EXPECT_EQ(outcome.failure, "");
-      complete += outcome.end.exit_code == ExitCode::Ok;
+      complete += outcome.exit_code == 0;
     } else {
       const SimResult result = run(draw_hosts(seed));
       EXPECT_EQ(result.failure, "");
@@ -54,7 +54,7 @@ Scenario model_on(std::uint32_t hosts) {
 lockstep::Outcome complete(const lockstep::Setup& setup) {
   lockstep::Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
-  EXPECT_EQ(outcome.end.exit_code, ExitCode::Ok) << outcome.end.why;
+  EXPECT_EQ(outcome.exit_code, 0) << outcome.why;
   return outcome;
 }
 

@@ -1,9 +1,7 @@
 #include "paceline/sim/lockstep.h"
 
 #include <algorithm>
-#include <array>
 #include <deque>
-#include <functional>
 #include <map>
 #include <memory>
 #include <utility>
@@ -12,7 +10,7 @@
 #include "paceline/core/leased.h"
 #include "paceline/core/lockstep/aggregator.h"
 #include "paceline/protocol/codec.h"
-#include "paceline/sim/hosts.h"
+#include "paceline/sim/driver.h"
 #include "paceline/sim/lockstep_promises.h"
 #include "paceline/sim/lockstep_script.h"
 
@@ -21,7 +19,6 @@ namespace {
 
 using core::lockstep::count_of;
 
-constexpr Duration kNoticeEnd = std::chrono::milliseconds(5);
 constexpr Duration kWrite = std::chrono::milliseconds(30);  // of a checkpoint
 constexpr Duration kStuck = std::chrono::seconds(200);      // No step has ended for so long.
 constexpr Duration kHung = std::chrono::minutes(20);        // A script that hangs adds so much.
@@ -62,22 +59,20 @@ Scenario scenario_of(const Setup& setup) {
   return scenario;
 }
 
-// A Run drives all processes of one `paceline run`. The agents of its Hosts start and end them.
-class Run final : Children, Script::Listener {
+// A Run gives the Driver the roles of one `paceline run`, their scripts and their checkers.
+class Run final : Driver, Script::Listener {
  public:
-  // The run adds to the outcome. All arguments outlive it.
-  Run(const Setup& setup, Promises& promises, Outcome& outcome, bool keeps_log, const Tap& tap)
-      : setup_(setup),
-        cluster_(scenario_of(setup)),
+  // The run adds to the outcome. All arguments outlive it. An unchecked run has no `promises`.
+  Run(const Setup& setup, const SimOptions& options, Learner& learner, Promises* promises,
+      Outcome& outcome)
+      : Driver(scenario_of(setup), options_of_agents(setup), options, outcome),
+        setup_(setup),
+        learner_(learner),
         promises_(promises),
-        outcome_(outcome),
-        keeps_log_(keeps_log),
-        tap_(tap),
-        topology_(world_, cluster_),
-        network_(world_, *this, topology_, cluster_, true),
-        hosts_(world_, cluster_, options_of_agents(setup), topology_, network_, *this) {
-    for (const Speed& speed : cluster_.speeds) {
-      clocks_.emplace_back(speed, Rng(cluster_.seed).stream("speed", clocks_.size()));
+        outcome_(outcome) {
+    const Rng rng(scenario_.seed);
+    for (const Speed& speed : scenario_.speeds) {
+      clocks_.emplace_back(speed, rng.stream("speed", clocks_.size()), rng.stream("together"));
     }
     outcome_.steps.resize(clocks_.size());
     hosts_.disk(0).checkpoint = setup.run.history.resume;
@@ -86,45 +81,43 @@ class Run final : Children, Script::Listener {
   // Returns the setup with which somebody resumes the run, if a fault asks for that.
   std::optional<Setup> run() {
     hosts_.begin();
-    for (const Fault& fault : cluster_.faults) world_.plan(fault.at, [&] { inject(fault); });
-    while (outcome_.failure.empty() && !world_.is_empty() && hosts_.is_running()) {
-      world_.run_next();
-      check_progress();
-    }
-    if (coordinator_ != nullptr) outcome_.stats = coordinator_->stats();
+    for (const Fault& fault : scenario_.faults) world_.plan(fault.at, [&] { inject(fault); });
+    const bool is_cut = !run_events() || learner_.is_done() || !outcome_.endless.empty();
+    if (coordinator_ != nullptr) sum_up(coordinator_->stats());
+    if (is_cut) return std::nullopt;
     if (hosts_.is_running()) fail("promise 5: nothing is left to happen, and no end");
     if (!outcome_.failure.empty()) return std::nullopt;
     const Hosts::End end =
         hosts_.end().value_or(Hosts::End{{ExitCode::Failed, "all hosts are lost"}});
-    outcome_.end = {end.how.exit_code, end.how.why};
+    outcome_.exit_code = to_int(end.how.exit_code);
+    outcome_.why = end.how.why;
     outcome_.saved = saved_[end.site];
-    outcome_.is_forked = hosts_.checker().is_forked();
-    if (hosts_.checker().may_end_early()) promises_.allow_failure();
-    fail(promises_.check_end(outcome_));
+    if (promises_ == nullptr) return std::nullopt;
+    if (hosts_.checker().may_end_early()) promises_->allow_failure();
+    fail(promises_->check_end(outcome_));
     if (end.how.exit_code != ExitCode::Interrupted || !resumes_) return std::nullopt;
     return resumed(hosts_.disk(end.site).best());
   }
 
  private:
-  struct Process {
+  struct Process : ProcessState {
     // A process has one of these roles.
     std::unique_ptr<core::Leased<core::lockstep::Coordinator>> coordinator = {};
     std::unique_ptr<core::lockstep::Aggregator> aggregator = {};
     std::unique_ptr<Script> script = {};
-    bool is_alive = true;
-    bool is_main = false;
     bool has_thrown = false;
     bool is_interrupted = false;
-    Time frozen_until{};
-    std::array<std::uint64_t, core::kTimers> timers{};  // Each counts how often it was set.
     std::optional<Time> wakes = {};
   };
 
+  bool is_over() override { return !hosts_.is_running() || learner_.is_done(); }
+
   // A host that has missed the end, or has lost its majority, waits for the others.
-  void check_progress() {
-    Duration limit = promises_.has_hung() ? kStuck + kHung : kStuck;
+  void after_event() override {
+    if (promises_ == nullptr) return;
+    Duration limit = promises_->has_hung() ? kStuck + kHung : kStuck;
     if (hosts_.end() || hosts_.checker().has_lost_majority())
-      limit += cluster_.agent.minority_timeout;
+      limit += scenario_.agent.minority_timeout;
     if (world_.now() - std::max(progressed_, calm_from_) > limit)
       fail("promise 5: the run is stuck");
     if (outcome_.events > kEndless) fail("promise 5: the run does not end");
@@ -143,27 +136,34 @@ class Run final : Children, Script::Listener {
 
   // ---- the children of the agents
 
-  std::optional<Pid> spawn(Site site, const core::agent::Spawn& spawn) override {
-    const auto pid = static_cast<Pid>(processes_.size());
-    Process& process = processes_.emplace_back(Process{.is_main = spawn.is_main});
-    network_.process_started(pid, spawn.node, site);
-    log(pid, "starts");
-    deliver(pid, core::Started{});
+  Pid start_child(Site site, const core::agent::Spawn& spawn) override {
+    Process& process = processes_.emplace_back();
+    process.is_main = spawn.is_main;
+    const Pid pid = start(process, spawn.node, site);
     if (spawn.node == kCoordinator) {
       start_coordinator(pid, spawn);
     } else if (spawn.node.role == Role::Server) {
       process.aggregator = std::make_unique<core::lockstep::Aggregator>(pool_);
     } else {
       const std::uint32_t rank = spawn.node.index;
-      process.script =
-          std::make_unique<Script>(setup_, WorkerId{rank}, pid + 1, clocks_[rank % clocks_.size()],
-                                   promises_.judge(), static_cast<Listener&>(*this), pool_);
-      if (rank < cluster_.start_at.size()) pause(pid, cluster_.start_at[rank]);
+      start_script(pid);
+      if (rank < scenario_.start_at.size()) pause(pid, scenario_.start_at[rank]);
     }
     return pid;
   }
 
-  // A host that was cut off may start a coordinator that the run has replaced already.
+  void start_scheduled(NodeId worker, Site site) override {
+    if (worker.index != site) fail("the hosts have joined in another order than their workers");
+    start_script(start(processes_.emplace_back(), worker, site));
+  }
+
+  void start_script(Pid pid) {
+    const std::uint32_t rank = node_of(pid).index;
+    processes_[pid].script =
+        std::make_unique<Script>(setup_, WorkerId{rank}, pid + 1, clocks_[rank % clocks_.size()],
+                                 learner_, static_cast<Listener&>(*this), pool_);
+  }
+
   void start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
     core::lockstep::Options options = setup_.run;
     options.machines = spawn.coordinator.machines;
@@ -172,42 +172,30 @@ class Run final : Children, Script::Listener {
     auto& role = processes_[pid].coordinator =
         std::make_unique<core::Leased<core::lockstep::Coordinator>>(spawn.coordinator.lease,
                                                                     std::move(options), pool_);
-    hosts_.watch(pid, role->inner().stats(), kReportEvery);
-    if (spawn.coordinator.term < term_) return;
-    term_ = spawn.coordinator.term;
-    coordinator_ = &role->inner();
+    if (adopt_coordinator(pid, spawn.coordinator.term, role->inner().stats(), kReportEvery))
+      coordinator_ = &role->inner();
   }
 
-  void kill(Pid pid, const std::string& why) override { end_process(pid, -9, why); }
-
-  void pause(Pid pid, Duration length) override {
-    processes_[pid].frozen_until = std::max(processes_[pid].frozen_until, world_.now() + length);
-  }
-
-  void end_process(Pid pid, int exit_code, const std::string& why) {
-    log(pid, cat("ends: ", why));
-    processes_[pid].is_alive = false;
-    hosts_.ended(pid, exit_code, why);
-    network_.process_ended(pid);
+  // A long run on a timetable starts thousands of scripts, and each one has a model.
+  void on_end(Pid pid) override {
+    if (scenario_.has_timetable())
+      world_.plan(world_.now(), [this, pid] { processes_[pid].script.reset(); });
   }
 
   void inject(const Fault& fault) {
-    const std::vector<Pid> hit = topology_.processes_at(fault.node);
-    if (hosts_.end() || hit.empty()) return;
-    const Pid pid = hit.back();
+    const std::vector<Pid> victims = topology_.processes_at(fault.node);
+    if (hosts_.end() || victims.empty()) return;
+    const Pid pid = victims.back();
     if (fault.kind == Fault::Kind::Kill && hosts_.is_too_early_to_kill(pid))
       return world_.plan(world_.now() + kWrite, [this, &fault] { inject(fault); });
     calm_from_ = std::max(calm_from_, world_.now());
     log(pid, cat("fault ", static_cast<int>(fault.kind)));
     if (fault.kind == Fault::Kind::BreakLink) return network_.break_link(fault.node, fault.peer);
-    if (fault.kind == Fault::Kind::Pause) return pause(pid, fault.length);
-    if (fault.kind == Fault::Kind::Kill) return kill(pid, "killed");
-    if (fault.node == kCoordinator) {
+    if (fault.kind == Fault::Kind::Stop && fault.node == kCoordinator) {
       resumes_ = fault.restart_after.has_value();
       return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
     }
-    deliver(pid, core::StopRequested{
-                     .exit_code = ExitCode::Terminated, .why = "SIGTERM", .drains = true});
+    hit(pid, fault, {.exit_code = ExitCode::Terminated, .why = "SIGTERM", .drains = true});
   }
 
   void interrupt(Pid pid, const protocol::Interrupt& order) {
@@ -220,26 +208,11 @@ class Run final : Children, Script::Listener {
     when_awake(pid, world_.now() + kNoRescue, [this, pid] { kill(pid, "hung"); });
   }
 
-  // ---- the drivers
+  // ---- inputs and outputs
 
-  bool is_alive(Pid pid) const override { return processes_[pid].is_alive; }
-  bool answers(Pid pid) const override {
-    return is_alive(pid) && world_.now() >= processes_[pid].frozen_until;
-  }
   void receive(Pid pid, core::Input& input) override { deliver(pid, std::move(input)); }
-  void deliver(Pid pid, core::Input input) override {
-    when_awake(pid, world_.now(), [this, pid, input = std::move(input)] { perform(pid, input); });
-  }
 
-  // Actions that wait for a frozen process keep their order.
-  void when_awake(Pid pid, Time at, std::function<void()> action) {
-    world_.plan(std::max(at, world_.now()), [this, pid, action = std::move(action)]() mutable {
-      if (answers(pid)) return action();
-      if (is_alive(pid)) when_awake(pid, processes_[pid].frozen_until, std::move(action));
-    });
-  }
-
-  void perform(Pid pid, const core::Input& input) {
+  void perform(Pid pid, const core::Input& input) override {
     ++outcome_.events;
     hosts_.took(pid, input);
     Process& process = processes_[pid];
@@ -248,14 +221,14 @@ class Run final : Children, Script::Listener {
     core::Outputs outputs = process.coordinator->step(world_.now(), input);
     const core::RunStats& stats = process.coordinator->inner().stats();
     hosts_.stepped(pid, stats);
-    if (tap_) tap_(world_.now(), input, outputs, stats);
+    if (options_.tap) options_.tap(world_.now(), input, outputs, stats);
     carry_out(pid, std::move(outputs));
   }
 
   void perform_script(Pid pid, const core::Input& input) {
     Process& process = processes_[pid];
     running_ = pid;
-    if (hosts_.checker().is_forked()) promises_.judge().forget_ids();
+    if (promises_ && hosts_.checker().is_forked()) promises_->judge().forget_ids();
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
       process.is_main = main->is_main;
       if (process.script->has_ended()) ended(false);
@@ -274,46 +247,28 @@ class Run final : Children, Script::Listener {
     when_awake(pid, *wakes, [this, pid, poke] { perform(pid, poke); });
   }
 
-  void carry_out(Pid pid, core::Outputs outputs) {
-    for (core::Output& output : outputs) {
-      if (!is_alive(pid)) return;
-      if (auto* send = std::get_if<core::Send>(&output)) {
-        carry_out(pid, *send);
-      } else if (const auto* connect = std::get_if<core::Connect>(&output)) {
-        network_.connect(pid, connect->node);
-      } else if (const auto* disconnect = std::get_if<core::Disconnect>(&output)) {
-        network_.disconnect(pid, disconnect->node);
-      } else if (const auto* timer = std::get_if<core::SetTimer>(&output)) {
-        const auto id = static_cast<std::size_t>(timer->id);
-        when_awake(pid, timer->at, [this, pid, id, count = ++processes_[pid].timers[id]] {
-          if (processes_[pid].timers[id] == count)
-            perform(pid, core::TimerFired{static_cast<core::TimerId>(id)});
-        });
-      } else if (const auto* line = std::get_if<core::Log>(&output)) {
-        log(pid, line->text);
-      } else if (const auto* save = std::get_if<core::Save>(&output)) {
-        write(pid, *save);
-      } else if (const auto* stop = std::get_if<core::Stop>(&output)) {
-        carry_out(pid, *stop);
-      }
-    }
+  void carry_out(Pid pid, core::Outputs outputs) { carry_out_all(pid, outputs); }
+
+  void on_output(Pid pid, core::Output& output) override {
+    if (auto* send = std::get_if<core::Send>(&output)) on_send(pid, *send);
+    if (const auto* save = std::get_if<core::Save>(&output)) write(pid, *save);
+    if (const auto* stop = std::get_if<core::Stop>(&output)) carry_out(pid, *stop);
   }
 
-  void carry_out(Pid pid, core::Send& send) {
+  void on_send(Pid pid, core::Send& send) {
     auto* const ping = std::get_if<protocol::Ping>(&send.message);
     if (ping != nullptr && processes_[pid].script)
       ping->activity = processes_[pid].script->activity(world_.now());
-    if (const auto* assign = std::get_if<protocol::Assign>(&send.message))
-      fail(promises_.see(*assign));
-    fail(hosts_.checker().see_send(pid, send.message));
-    if (keeps_log_ && ping == nullptr && !std::holds_alternative<protocol::Pong>(send.message))
+    const auto* assign = std::get_if<protocol::Assign>(&send.message);
+    if (promises_ && assign) fail(promises_->see(*assign));
+    if (options_.keep_log && ping == nullptr &&
+        !std::holds_alternative<protocol::Pong>(send.message))
       log(pid, cat("-> ", to_string(send.to), " ", text_of(send.message)));
-    network_.send(pid, send);
   }
 
   void carry_out(Pid pid, const core::Stop& stop) {
     if (stop.exit_code == ExitCode::Bug || stop.why.find("does not fit") != std::string::npos)
-      fail(cat(to_string(topology_.node_of(pid)), " ends: ", stop.why));
+      fail(cat(to_string(node_of(pid)), " ends: ", stop.why));
     if (processes_[pid].is_interrupted) return kill(pid, "hung");
     hosts_.say(pid, stop);
     end_process(pid, processes_[pid].has_thrown ? kExceptionExitCode : to_int(stop.exit_code),
@@ -324,7 +279,7 @@ class Run final : Children, Script::Listener {
     const auto checkpoint = std::make_shared<const core::Checkpoint>(save.checkpoint);
     const Site site = topology_.site_of(pid);
     protocol::Position position;
-    fail(promises_.see_save(save, Rng(outcome_.events).next(), position));
+    if (promises_) fail(promises_->see_save(save, Rng(outcome_.events).next(), position));
     if (processes_[pid].script) {
       hosts_.disk(site).cached = checkpoint;
       return hosts_.say(pid, core::agent::CacheSaved{});
@@ -343,6 +298,7 @@ class Run final : Children, Script::Listener {
 
   void stepped(WorkerId worker, Time began, const protocol::Position& position,
                bool has_trained) override {
+    if (promises_ == nullptr) return;
     ++outcome_.steps[worker.value % outcome_.steps.size()];
     outcome_.shares.clear();
     for (const core::WorkerStats& each : coordinator_->stats().workers)
@@ -351,14 +307,15 @@ class Run final : Children, Script::Listener {
     if (has_trained) outcome_.steps_ended.emplace_back(topology_.site_of(running_), progressed_);
     first_step_ = std::min(first_step_, began);
     outcome_.seconds = to_seconds(progressed_ - first_step_);
-    promises_.see_step(position);
+    promises_->see_step(position);
   }
 
   void restored(const protocol::Position& before, const protocol::Position& now) override {
+    if (promises_ == nullptr) return;
     const HostChecker& checker = hosts_.checker();
     const Program& program = setup_.program;
     const bool is_healthy = checker.is_healthy(topology_.site_of(running_)) &&
-                            processes_[running_].frozen_until == Time{} && cluster_.cuts.empty();
+                            processes_[running_].paused_until == Time{} && scenario_.cuts.empty();
     const bool is_sound = !program.garbage && program.spike_every == 0 && !program.skips_alone;
     if (!is_healthy || !is_sound || checker.is_forked() || !before.is_exact) return;
     if (count_of(now.trained) >= count_of(before.trained)) return;
@@ -366,68 +323,57 @@ class Run final : Children, Script::Listener {
   }
 
   void returned(std::uint64_t epoch, const Model& model) override {
-    fail(promises_.see_epoch(epoch, model));
+    if (promises_) fail(promises_->see_epoch(epoch, model));
   }
 
   void ended(bool has_failed) override {
     log(running_, has_failed ? "the script has failed" : "the script has ended");
-    if (has_failed) promises_.see_exception();
+    if (promises_ && has_failed) promises_->see_exception();
     processes_[running_].has_thrown |= has_failed;
     if (!has_failed && !processes_[running_].is_main) return;
     const core::agent::ScriptEnded event{has_failed ? ExitCode::Failed : ExitCode::Ok};
-    world_.plan(world_.now() + kNoticeEnd * static_cast<std::int64_t>(cluster_.seed % 2),
+    world_.plan(world_.now() + kDeathNoticed * static_cast<std::int64_t>(scenario_.seed % 2),
                 [this, pid = running_, event] { hosts_.say(pid, event); });
   }
 
-  bool may_hang() override { return promises_.may_hang(); }
+  bool may_hang() override { return promises_ && promises_->may_hang(); }
 
-  void fail(const std::string& what) override {
-    if (what.empty() || !outcome_.failure.empty()) return;
-    outcome_.failure = cat(what, " (at ", fixed(to_seconds(world_.now()), 6), " s)");
-  }
+  void fail(const std::string& what) override { Driver::fail(what); }
+  using Driver::note;
   void note(const std::string& text) override { log(running_, text); }
-  void log(Pid pid, const std::string& text) {
-    if (keeps_log_)
-      note(topology_.site_of(pid), cat(to_string(topology_.node_of(pid)), ": ", text));
-  }
-  void note(Site site, const std::string& text) override {
-    if (!keeps_log_) return;
-    outcome_.log.push_back(cat(fixed(to_seconds(world_.now()), 6), " ", key_of(site), " ", text));
-  }
 
   const Setup& setup_;
-  const Scenario cluster_;
-  Promises& promises_;
+  Learner& learner_;
+  Promises* promises_;
   Outcome& outcome_;
-  bool keeps_log_;
-  const Tap& tap_;
-  HeapPool pool_;
-  World world_;
-  Topology topology_;
-  Network network_;
-  Hosts hosts_;
   std::vector<StepClock> clocks_;
   std::deque<Process> processes_;
   Pid running_ = 0;                                           // This script calls the Listener.
   const core::lockstep::Coordinator* coordinator_ = nullptr;  // It is the newest one.
-  std::uint64_t term_ = 0;
   std::map<Site, std::optional<protocol::Position>> saved_{{0, outcome_.saved}};
   bool resumes_ = false;
   Time first_step_ = Time::max();
   Time progressed_{};
-  Time calm_from_ = cluster_.hosts_calm_from();
+  Time calm_from_ = scenario_.hosts_calm_from();
 };
 
 }  // namespace
 
-Outcome run(const Setup& setup, bool keeps_log, const Tap& tap) {
+Outcome run(const Setup& setup, const SimOptions& options) {
   Promises promises(setup);
   Outcome outcome;
   for (std::optional<Setup> next = setup; next && outcome.failure.empty();) {
     const Setup current = std::move(*next);
     promises.judge().forget_ids();
-    next = Run(current, promises, outcome, keeps_log, tap).run();
+    next = Run(current, options, promises.judge(), &promises, outcome).run();
   }
+  return outcome;
+}
+
+Outcome run(const Setup& setup, Learner& learner, SimOptions options) {
+  options.check = false;
+  Outcome outcome;
+  Run(setup, options, learner, nullptr, outcome).run();
   return outcome;
 }
 

@@ -57,6 +57,8 @@ struct Program {
   Duration copy{};            // A copy of the model takes so long.
   bool counts = true;         // The model counts how often it has seen each position.
   std::uint64_t padding = 0;  // It has so many further floats.
+
+  bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
 };
 
 struct Setup {
@@ -69,18 +71,12 @@ struct Setup {
   std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
 };
 
-struct Outcome {
-  std::string failure;  // This names the first broken promise, if there is one.
-  core::Stop end;       // The run ended with this.
-  core::RunStats stats;
+struct Outcome : SimResult {
   std::optional<protocol::Position> saved;  // The last checkpoint has this position.
   double seconds = 0;                 // from the begin of the first step to the last one's end
   std::vector<std::uint64_t> steps;   // [workers] The scripts have made so many.
   std::vector<std::uint64_t> shares;  // [workers] The last step was divided so.
   std::vector<std::pair<Site, Time>> steps_ended;  // A script has trained a step there and then.
-  bool is_forked = false;                          // Each of two hosts has gone on alone.
-  std::uint64_t events = 0;
-  std::vector<std::string> log;
 };
 
 Setup draw_setup(std::uint64_t seed);
@@ -98,6 +94,10 @@ std::string describe(const Setup& setup);
 //   (8) the run restarts a script that hangs, and suspects no other one;
 //   (9) no exact step is lost while a healthy script has it.
 // The HostChecker adds the promises about leaders.
-Outcome run(const Setup& setup, bool keeps_log = false, const Tap& tap = {});
+Outcome run(const Setup& setup, const SimOptions& options = {});
+
+// Trains the learner's model, and checks no promise. The run is cut when the learner is done.
+class Learner;
+Outcome run(const Setup& setup, Learner& learner, SimOptions options);
 
 }  // namespace paceline::sim::lockstep

@@ -183,7 +183,7 @@ class SetupDrawer {
   bool skips_last_step(std::uint32_t worker) const {
     const Program& program = setup_.program;
     const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
-    return program.skips_alone && Judge(program, true).skips(program.steps - 1, worker, workers);
+    return program.skips_alone && program.skips(program.steps - 1, worker, workers);
   }
 
   // The guard needs a second opinion, so these runs lose no worker in another way.

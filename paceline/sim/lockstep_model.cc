@@ -26,9 +26,9 @@ Judge::Judge(const Program& program, bool has_faults)
   model.values.resize(kWeights);
   alone_.push_back(model.values);
   for (std::uint64_t step = 0; step < program.steps; ++step) {
-    for (std::uint32_t pass = 0; pass < program.exchanges && !skips(step, 0, 1); ++pass) {
+    for (std::uint32_t pass = 0; pass < program.exchanges && !program.skips(step, 0, 1); ++pass) {
       gradient(model, {{step * program.units, program.units}}, false, true, mean);
-      update(model, mean, 0);
+      update(model, mean, 0, step);
     }
     alone_.push_back(model.values);
   }
@@ -40,7 +40,7 @@ std::vector<Tensor> Judge::tensors() const {
 }
 
 // A script that sets no seed has other first weights on each worker.
-Model Judge::first_model(std::uint64_t seed) const {
+Model Judge::first_model(std::uint64_t seed) {
   Model model{std::vector<float>(kWeights + 2 * counters_ + program_.padding + 1)};
   model.values.back() = static_cast<float>(seed % 7);
   return model;
@@ -66,7 +66,7 @@ void Judge::gradient(const Model& model, const Ranges& parts, bool is_last, bool
   }
 }
 
-void Judge::update(Model& model, std::span<const float> gradient, double weight) const {
+void Judge::update(Model& model, std::span<const float> gradient, double weight, std::uint64_t) {
   model.momentum = 0.8F * model.momentum + gradient[0] * gradient[0];
   for (std::size_t i = 0; i < kWeights; ++i) {
     model.values[i] -= 0.1F * gradient[i] / (1 + model.momentum);
@@ -76,9 +76,9 @@ void Judge::update(Model& model, std::span<const float> gradient, double weight)
   }
 }
 
-bool Judge::skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const {
-  if (program_.skips_every == 0 || (step + 1) % program_.skips_every != 0) return false;
-  return !program_.skips_alone || step / program_.skips_every % workers == worker;
+bool Program::skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const {
+  if (skips_every == 0 || (step + 1) % skips_every != 0) return false;
+  return !skips_alone || step / skips_every % workers == worker;
 }
 
 void Judge::skipped(const Ranges& parts) {
@@ -94,7 +94,7 @@ void Judge::skipped(const Ranges& parts) {
 void Judge::see(const protocol::Assign& assign) {
   is_rounded_ = is_rounded_ || assign.compression != Compression::Float32;
   const bool is_skipped =
-      core::lockstep::exchanges_gradients(assign.mode) && skips(assign.step, 0, 1);
+      core::lockstep::exchanges_gradients(assign.mode) && program_.skips(assign.step, 0, 1);
   if (is_skipped && (has_faults_ || !program_.skips_alone)) skipped(assign.covers);
 }
 

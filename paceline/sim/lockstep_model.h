@@ -20,27 +20,41 @@ struct Model {
   static constexpr std::size_t kWeights = 3;
   std::vector<float> values;  // weights, counters, tags, padding
   float momentum = 0;
+  std::vector<float> optimizer = {};  // State of a real optimizer. The Judge has none.
 
   std::span<const float> weights() const { return std::span(values).first(kWeights); }
 };
 
-// The Judge trains the models of all scripts, and checks promises 1 to 3 of lockstep.h.
-class Judge {
+// A Learner does the arithmetic of all scripts of a run.
+class Learner {
+ public:
+  virtual ~Learner() = default;
+  virtual std::vector<Tensor> tensors() const = 0;
+  virtual Model first_model(std::uint64_t seed) = 0;
+  // Writes the mean gradient of these parts. `is_last` marks the last pass of a step.
+  virtual void gradient(const Model& model, const core::lockstep::Ranges& parts, bool is_last,
+                        bool is_shared, std::span<float> gradient) = 0;
+  // The gradient is the mean over `weight` positions.
+  virtual void update(Model& model, std::span<const float> gradient, double weight,
+                      std::uint64_t step) = 0;
+  virtual void skipped(const core::lockstep::Ranges&) {}
+  // Sees each replica that has changed. Returns what is wrong, or nothing.
+  virtual std::string check(std::span<const float> model, const protocol::Position& position) = 0;
+  virtual bool is_done() const { return false; }
+};
+
+// The Judge trains the model above, and checks promises 1 to 3 of lockstep.h.
+class Judge final : public Learner {
  public:
   // `has_faults` is false if the run loses no worker and no link.
   Judge(const Program& program, bool has_faults);
 
-  std::vector<Tensor> tensors() const;
-  Model first_model(std::uint64_t seed) const;
-
-  // Writes the mean gradient of these parts. Only the last pass of a step counts positions.
+  std::vector<Tensor> tensors() const override;
+  Model first_model(std::uint64_t seed) override;
   void gradient(const Model& model, const core::lockstep::Ranges& parts, bool is_last,
-                bool is_shared, std::span<float> gradient);
-  // The gradient is the mean over `weight` positions.
-  void update(Model& model, std::span<const float> gradient, double weight) const;
-
-  bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
-  void skipped(const core::lockstep::Ranges& parts);
+                bool is_shared, std::span<float> gradient) override;
+  void update(Model& model, std::span<const float> gradient, double weight, std::uint64_t) override;
+  void skipped(const core::lockstep::Ranges& parts) override;
   void see(const protocol::Assign& assign);
 
   void forget_ids() { sums_.clear(); }  // A resumed or forked run repeats its round numbers.
@@ -48,7 +62,7 @@ class Judge {
   static bool is_garbage(std::span<const float> model);
 
   // These return what is wrong, or nothing.
-  std::string check(std::span<const float> model, const protocol::Position& position);
+  std::string check(std::span<const float> model, const protocol::Position& position) override;
   std::string check_id(std::span<const float> model, const protocol::Position& position);
 
  private:

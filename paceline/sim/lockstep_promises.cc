@@ -62,7 +62,7 @@ std::string Promises::see_save(const core::Save& save, std::uint64_t id,
 
 std::string Promises::check_end(const Outcome& outcome) const {
   const Program& program = setup_.program;
-  const ExitCode exit_code = outcome.end.exit_code;
+  const auto exit_code = static_cast<ExitCode>(outcome.exit_code);
   const protocol::Position saved = outcome.saved.value_or(protocol::Position{});
   const std::uint64_t trained = core::lockstep::count_of(saved.trained);
   for (const core::Alert& alert : outcome.stats.alerts) {
@@ -76,19 +76,19 @@ std::string Promises::check_end(const Outcome& outcome) const {
     return cat("promise 6: the run saves ", trained, " of ", most_trained_, " trained positions");
   }
   if (exit_code == ExitCode::Interrupted) return {};
-  if (has_failed_ && outcome.end.why.find("the script has failed") != std::string::npos) return {};
+  if (has_failed_ && outcome.why.find("the script has failed") != std::string::npos) return {};
   // Nobody can train what is owed when a script ends without notice.
   const bool ends_early =
       program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
   if (exit_code != ExitCode::Ok) {
-    const std::string& why = outcome.end.why;
+    const std::string& why = outcome.why;
     const bool has_no_copy =
         !setup_.cluster.host_faults.empty() &&
         (why.ends_with("lost before the first checkpoint") ||
          (why.ends_with("lost before they gave it") && trained < most_trained_));
     const bool may_fail =
         may_fail_ || has_no_copy || (ends_early && has_whole_batches_ && !loses_nothing);
-    return may_fail ? "" : cat("promise 5: the run fails: ", outcome.end.why);
+    return may_fail ? "" : cat("promise 5: the run fails: ", outcome.why);
   }
   // Such a script may have counted steps that are lost, or that belong to other workers.
   if (ends_early && outcome.saved && (has_whole_batches_ || !loses_nothing)) return {};

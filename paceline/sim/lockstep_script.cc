@@ -23,18 +23,18 @@ std::uint64_t capacity_of(const Setup& setup, WorkerId id) {
 }  // namespace
 
 Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
-               Judge& judge, Listener& listener, BufferPool& pool)
+               Learner& learner, Listener& listener, BufferPool& pool)
     : setup_(setup),
       program_(setup.program),
       id_(id),
       clock_(clock),
-      judge_(judge),
+      learner_(learner),
       listener_(listener),
       pool_(pool),
       worker_({.id = id,
                .coordinator = to_string(kCoordinator),
                .script = {.process_id = process_id,
-                          .tensors = judge.tensors(),
+                          .tensors = learner.tensors(),
                           .units = program_.units,
                           .least = program_.least,
                           .grain = program_.grain,
@@ -42,7 +42,7 @@ Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepCl
                           .epoch_steps = program_.epoch_steps,
                           .last_step = program_.names_last_step ? program_.steps : 0}},
               pool),
-      model_(judge.first_model(process_id)) {}
+      model_(learner.first_model(process_id)) {}
 
 std::optional<Time> Script::advance(Time now) {
   now_ = now;
@@ -147,21 +147,25 @@ bool Script::copy() {
   } else {
     std::ranges::copy(shared, model_.values.begin());
   }
+  const auto optimizer = std::as_writable_bytes(std::span(model_.optimizer));
   MutablePayload state;
   if (copying_ == Action::Snapshot) {
     loop_.momentum = model_.momentum;
-    state = pool_.take(sizeof loop_);
+    state = pool_.take(sizeof loop_ + optimizer.size());
+    std::ranges::copy(optimizer, state->bytes().subspan(sizeof loop_).begin());
     std::memcpy(state->bytes().data(), &loop_, sizeof loop_);
   } else if (copying_ == Action::Restore) {
     std::memcpy(&loop_, worker_.state()->bytes().data(), sizeof loop_);
     model_.momentum = loop_.momentum;
+    std::ranges::copy(worker_.state()->bytes().subspan(sizeof loop_, optimizer.size()),
+                      optimizer.begin());
     listener_.note(cat("restores step ", worker_.position().step, " of epoch ", loop_.epoch));
     listener_.restored(std::exchange(had_, worker_.position()), worker_.position());
   }
   worker_.done(now_, state);
   if (worker_.ending()) return go(&Script::rest);
   if (copying_ == Action::WriteModel || copying_ == Action::Restore) {
-    check(judge_.check(model_.values, worker_.position()));
+    check(learner_.check(model_.values, worker_.position()));
   }
   return go(after_copy_);
 }
@@ -195,11 +199,11 @@ bool Script::begin_step() {
     hung_since_ = now_;
     return go(&Script::rest);
   }
-  if (!judge_.skips(turn.step, id_.value, workers)) {
+  if (!program_.skips(turn.step, id_.value, workers)) {
     const bool is_slow = turn.step % 7 == 6 && turn.step / 7 % workers == id_.value;
     return go(&Script::load, is_slow ? program_.slow_load : Duration{});
   }
-  judge_.skipped(turn.parts);
+  learner_.skipped(turn.parts);
   return go(&Script::end_step, std::chrono::milliseconds(1));
 }
 
@@ -216,8 +220,8 @@ core::lockstep::Ranges Script::parts_of_pass() const {
 
 bool Script::begin_pass() {
   const core::lockstep::Ranges parts = parts_of_pass();
-  judge_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
-                  worker_.model());
+  learner_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
+                    worker_.model());
   spoil(false);
   const double part = static_cast<double>(count_of(parts)) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
@@ -265,7 +269,7 @@ void Script::update(double weight) {
   spoil(true);
   const bool is_screened = worker_.turn().is_screened;
   if (is_screened && !worker_.may_apply(std::sqrt(sum_of_squares(worker_.model())))) return;
-  judge_.update(model_, worker_.model(), weight);
+  learner_.update(model_, worker_.model(), weight, worker_.turn().step);
 }
 
 bool Script::end_exchange() {
@@ -278,7 +282,7 @@ bool Script::end_step() {
   const protocol::Position& position = worker_.position();
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   // After a skipped step only the coordinator knows whether the others have skipped it too.
-  if (exchanges_ > 0) check(judge_.check(model_.values, position));
+  if (exchanges_ > 0) check(learner_.check(model_.values, position));
   listener_.stepped(id_, began_, position, has_trained);
   const bool breaks = !program_.breaks_in_step && is_past_break(position.step);
   return go(breaks ? &Script::flush : &Script::ask);

@@ -27,8 +27,8 @@ class Script {
   };
 
   // The references outlive the script.
-  Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock, Judge& judge,
-         Listener& listener, BufferPool& pool);
+  Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
+         Learner& learner, Listener& listener, BufferPool& pool);
 
   core::lockstep::Worker& worker() { return worker_; }
   // Runs until the script waits. Returns when it goes on by itself, or null.
@@ -78,7 +78,7 @@ class Script {
   const Program& program_;
   WorkerId id_;
   StepClock& clock_;
-  Judge& judge_;
+  Learner& learner_;
   Listener& listener_;
   BufferPool& pool_;
   core::lockstep::Worker worker_;

@@ -44,7 +44,7 @@ TEST(Lockstep, KeepsEveryPromiseUnderFaults) {
     const Outcome outcome = run(draw_setup(seed));
     EXPECT_EQ(outcome.failure, "")
         << "again: paceline-swarm --lockstep --seed " << seed << " --verbose";
-    complete += outcome.end.exit_code == ExitCode::Ok;
+    complete += outcome.exit_code == 0;
   }
   EXPECT_GT(complete, 160U);
 }

@@ -1,11 +1,9 @@
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <memory>
 #include <optional>
 #include <variant>
-#include <vector>
 
 #include "paceline/core/leased.h"
 #include "paceline/core/ps/coordinator/coordinator.h"
@@ -13,6 +11,7 @@
 #include "paceline/core/ps/worker/cached_model.h"
 #include "paceline/core/ps/worker/evaluator.h"
 #include "paceline/core/ps/worker/worker.h"
+#include "paceline/sim/driver.h"
 #include "paceline/sim/script.h"
 
 namespace paceline::sim {
@@ -30,20 +29,12 @@ struct ComputeThread {
   Time hung_since{};
 };
 
-// A simulated process runs one role. The fields that every event needs share one cache line.
-struct alignas(64) Process {
-  NodeId node;
-  bool is_alive = true;
-  bool is_paused = false;
+struct Process : ProcessState {
   std::variant<std::monostate, std::unique_ptr<core::Leased<core::ps::Coordinator>>,
                std::unique_ptr<core::ps::ReplicatedServer>, std::unique_ptr<core::ps::Worker>,
                std::unique_ptr<core::ps::Evaluator>>
       role;
-  std::array<std::uint32_t, core::kTimers> timers{};  // Each counts how often it was set.
   ComputeThread thread;
-  std::vector<core::Input> inbox;  // Inputs wait here while the process is paused.
-  Time paused_until{};
-  bool is_main = false;
   std::unique_ptr<core::ps::CachedModel> cached;  // The first worker of a host has one.
 
   // Only the Audit uses these.

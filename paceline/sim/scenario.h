@@ -167,6 +167,7 @@ struct Scenario {
 
   // Without hosts the run has one, with `run.workers` workers. Otherwise they have so many in all.
   std::vector<HostSpec> hosts;
+  bool schedules_hosts = false;  // Their workers follow the timetable too (has_timetable).
   std::vector<HostCut> host_cuts;
   std::vector<HostFault> host_faults;
   Ratio agent_faults;  // This share of the agents' messages is lost, repeated or late.
@@ -197,7 +198,7 @@ struct Scenario {
   std::size_t sites() const { return std::max<std::size_t>(hosts.size(), 1); }
   // Workers of a C++ model on one host come and go as `start_at` and `faults` say, as if a job
   // scheduler ran them. The laboratory and many tests need such exact times, which no agent keeps.
-  bool has_timetable() const { return hosts.empty() && !script; }
+  bool has_timetable() const { return hosts.empty() ? !script : schedules_hosts; }
 
   // After this time no new fault hits a host, and none joins.
   Time hosts_calm_from() const {

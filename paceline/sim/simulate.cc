@@ -10,8 +10,9 @@ SimResult run(const Scenario& scenario, const SimOptions& options) {
   LayeredQuadratic layered(scenario.tensors);
   core::GradientSource& builtin =
       scenario.tensors.empty() ? static_cast<core::GradientSource&>(quadratic) : layered;
-  Cluster cluster(scenario, options, options.source != nullptr ? *options.source : builtin);
-  return cluster.run();
+  SimResult result;
+  Cluster(scenario, options, options.source != nullptr ? *options.source : builtin, result).run();
+  return result;
 }
 
 }  // namespace paceline::sim

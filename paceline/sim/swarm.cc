@@ -5,6 +5,8 @@
 //   paceline-swarm tests/scenarios/fast --seeds 1-200    runs the scenarios of a file or folder
 //   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep.h)
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
+//   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
+//   paceline-swarm --saved FILE           runs such a file, or a folder of them
 #include <algorithm>
 #include <chrono>
 #include <cstdio>
@@ -17,8 +19,7 @@
 #include <vector>
 
 #include "paceline/base/text.h"
-#include "paceline/sim/lockstep.h"
-#include "paceline/sim/scenario.h"
+#include "paceline/sim/saved.h"
 #include "paceline/sim/simulate.h"
 
 namespace paceline::sim {
@@ -30,6 +31,8 @@ struct Arguments {
   bool verbose = false;
   bool is_lockstep = false;
   bool has_hosts = false;
+  bool saves = false;
+  bool are_files_saved = false;
   std::vector<std::filesystem::path> files;  // Without files, everything is drawn.
 };
 
@@ -40,6 +43,10 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
       arguments.verbose = true;
     } else if (words[i] == "--lockstep") {
       arguments.is_lockstep = true;
+    } else if (words[i] == "--save") {
+      arguments.saves = true;
+    } else if (words[i] == "--saved") {
+      arguments.are_files_saved = true;
     } else if (words[i] == "--hosts") {
       arguments.has_hosts = true;
     } else if (words[i] == "--seeds" && i + 1 < words.size()) {
@@ -63,6 +70,10 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
       return std::nullopt;
     }
   }
+  if (arguments.are_files_saved) arguments.last = arguments.first;
+  if (arguments.are_files_saved && arguments.files.empty()) return std::nullopt;
+  if (arguments.saves && (arguments.first != arguments.last || arguments.files.size() > 1))
+    return std::nullopt;
   std::ranges::sort(arguments.files);
   return arguments;
 }
@@ -74,63 +85,64 @@ struct Sum {
   std::uint64_t events = 0;
 };
 
-// `how` holds the arguments, besides the seed, that repeat this run.
-void note_failure(std::uint64_t seed, const std::string& failure, const std::string& description,
-                  const std::string& how, Sum& sum) {
-  ++sum.failed;
-  std::printf("%s\n", cat("seed ", seed, ": ", failure, "\n  ", description,
-                          "\n  again: paceline-swarm ", how, "--seed ", seed, " --verbose")
-                          .c_str());
-  std::fflush(stdout);
-}
-
-void run_one(std::uint64_t seed, const Scenario& scenario, const std::string& how, bool verbose,
-             Sum& sum) {
-  const SimResult result = run(scenario, {.keep_log = verbose});
+// `how` holds the arguments that repeat this run.
+void run_one(SavedRun saved, const std::string& how, const Arguments& arguments, Sum& sum) {
+  const SimResult result = run(saved, {.keep_log = arguments.verbose});
+  if (arguments.saves) {
+    if (saved.about.empty()) saved.about = cat("It was drawn by ", how, ".");
+    saved.failure = result.failure.substr(0, result.failure.rfind(" (at "));
+    std::puts(to_text(saved).c_str());
+    return;
+  }
   sum.events += result.events;
   sum.forked += result.is_forked;
   if (result.exit_code != 0) ++sum.ended_early;
-  for (const std::string& line : result.log) std::printf("%s\n", line.c_str());
-  if (verbose) {
-    std::printf("%s\nended with %d (%s) after %s s, hash %016llx\n", describe(scenario).c_str(),
-                result.exit_code, result.why.c_str(), fixed(to_seconds(result.ended), 3).c_str(),
-                static_cast<unsigned long long>(result.hash));
+  const std::string description = saved.ps ? describe(*saved.ps) : describe(*saved.lockstep);
+  for (const std::string& line : result.log) std::puts(line.c_str());
+  if (arguments.verbose) {
+    std::printf("%s\nended with %d (%s) after %llu events\n", description.c_str(), result.exit_code,
+                result.why.c_str(), static_cast<unsigned long long>(result.events));
   }
-  if (!result.failure.empty()) note_failure(seed, result.failure, describe(scenario), how, sum);
+  if (result.failure.empty()) return;
+  ++sum.failed;
+  std::printf("%s\n  %s\n  again: paceline-swarm %s --verbose\n", result.failure.c_str(),
+              description.c_str(), how.c_str());
+  std::fflush(stdout);
 }
 
-void run_one(std::uint64_t seed, const lockstep::Setup& setup, const std::string& how, bool verbose,
-             Sum& sum) {
-  const lockstep::Outcome outcome = lockstep::run(setup, verbose);
-  sum.events += outcome.events;
-  sum.forked += outcome.is_forked;
-  if (outcome.end.exit_code != ExitCode::Ok) ++sum.ended_early;
-  for (const std::string& line : outcome.log) std::printf("%s\n", line.c_str());
-  if (!outcome.failure.empty()) note_failure(seed, outcome.failure, describe(setup), how, sum);
+SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
+  if (arguments.has_hosts && seed % 2 == 0) return {.lockstep = lockstep::draw_hosts(seed)};
+  if (arguments.has_hosts) return {.ps = draw_hosts(seed)};
+  if (arguments.is_lockstep) return {.lockstep = lockstep::draw_setup(seed)};
+  return {.ps = draw_scenario(seed)};
+}
+
+Result<SavedRun> read(const std::filesystem::path& path, bool is_saved, std::uint64_t seed) {
+  std::ifstream file(path);
+  const std::string text{std::istreambuf_iterator<char>(file), {}};
+  if (is_saved) return parse_saved_run(text);
+  const auto scenario = draw_scenario(seed, text);
+  if (!scenario) return fail(scenario.error());
+  return SavedRun{.ps = *scenario};
 }
 
 // Returns null if a file is not a scenario.
 std::optional<Sum> run_all(const Arguments& arguments) {
   Sum sum;
+  const char* const kind = arguments.has_hosts     ? "--hosts "
+                           : arguments.is_lockstep ? "--lockstep "
+                                                   : "";
   for (std::uint64_t seed = arguments.first; seed <= arguments.last; ++seed) {
-    if (arguments.has_hosts && seed % 2 == 0) {
-      run_one(seed, lockstep::draw_hosts(seed), "--hosts ", arguments.verbose, sum);
-    } else if (arguments.has_hosts) {
-      run_one(seed, draw_hosts(seed), "--hosts ", arguments.verbose, sum);
-    } else if (arguments.is_lockstep) {
-      run_one(seed, lockstep::draw_setup(seed), "--lockstep ", arguments.verbose, sum);
-    } else if (arguments.files.empty()) {
-      run_one(seed, draw_scenario(seed), "", arguments.verbose, sum);
-    }
+    if (arguments.files.empty())
+      run_one(draw(arguments, seed), cat(kind, "--seed ", seed), arguments, sum);
     for (const std::filesystem::path& path : arguments.files) {
-      std::ifstream file(path);
-      const std::string text{std::istreambuf_iterator<char>(file), {}};
-      const auto scenario = draw_scenario(seed, text);
-      if (!scenario) {
-        std::fprintf(stderr, "%s: %s\n", path.c_str(), to_string(scenario.error()).c_str());
+      const auto saved = read(path, arguments.are_files_saved, seed);
+      if (!saved) {
+        std::fprintf(stderr, "%s: %s\n", path.c_str(), to_string(saved.error()).c_str());
         return std::nullopt;
       }
-      run_one(seed, *scenario, cat(path.string(), " "), arguments.verbose, sum);
+      const std::string how = arguments.are_files_saved ? " --saved" : cat(" --seed ", seed);
+      run_one(*saved, path.string() + how, arguments, sum);
     }
   }
   return sum;
@@ -140,6 +152,7 @@ int swarm(const Arguments& arguments) {
   const auto begin = std::chrono::steady_clock::now();
   const auto sum = run_all(arguments);
   if (!sum) return 2;
+  if (arguments.saves) return 0;
   const std::chrono::duration<double> took = std::chrono::steady_clock::now() - begin;
   const std::uint64_t runs =
       (arguments.last - arguments.first + 1) * std::max<std::uint64_t>(arguments.files.size(), 1);
@@ -161,7 +174,7 @@ int main(int argc, char** argv) {
     std::fprintf(
         stderr,
         "usage: paceline-swarm [FILE|FOLDER|--lockstep|--hosts] [--seeds FIRST-LAST | --seed "
-        "SEED] [--verbose]\n");
+        "SEED [--save] | --saved] [--verbose]\n");
     return 2;
   }
   return paceline::sim::swarm(*arguments);
