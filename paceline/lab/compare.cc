@@ -12,6 +12,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/lab/sim_observer.h"
+#include "paceline/lab/split.h"
 #include "paceline/sim/simulate.h"
 
 namespace paceline::lab {
@@ -30,7 +31,7 @@ constexpr Duration kLimit = std::chrono::seconds(10'000'000);
 
 struct Spelling {
   std::string policy;
-  std::optional<std::uint64_t> local_steps;  // 0 means auto; null keeps the configured value.
+  std::optional<std::uint64_t> local_steps;  // 0 means auto; null means 1.
 };
 
 // Parses a policy, "split:local_steps=16" or "split,local_steps=16".
@@ -110,10 +111,11 @@ class Recorder final : public sim::Observer {
 // Returns the stream positions that each worker trained per second while there was work for all. So
 // the wait for the last slow step does not count. A worker's time ends with its last push, unless
 // it was then silent for longer than a usual push takes. `cut` is the time at which the run was
-// stopped.
+// stopped. Workers in lockstep have one rate together.
 std::vector<double> throughputs(const core::RunStats& stats, std::optional<double> cut) {
   const bool ran_out = stats.supplied_until < stats.last_applied;
   const double end = cut && !ran_out ? *cut : to_seconds(stats.supplied_until - stats.started);
+  if (stats.split) return {end > 0 ? static_cast<double>(stats.samples.applied) / end : 0};
   std::vector<double> rates;
   for (const core::WorkerStats& worker : stats.workers) {
     double& rate = rates.emplace_back();
@@ -160,14 +162,16 @@ class Job {
     if (history != nullptr) options.tap = std::bind_front(&SimObserver::see, &frames);
 
     const double began = machine_.processor_seconds();
-    const sim::SimResult result = sim::run(scenario, options);
+    const Result<sim::SimResult> ran = simulate(scenario, options);
+    if (!ran) return fail(ran.error());
+    const sim::SimResult& result = *ran;
     const double took = machine_.processor_seconds() - began;
     if (auto failed = failure_of(result); !failed) return fail(failed.error());
     if (observer) observer->finish();
     if (history != nullptr) *history = frames.finish(result.ended, result.stats);
     Outcome outcome = outcome_of(result, scenario.run);
     outcome.compute_seconds = took;
-    if (is_first()) outcome.decisions_sha256 = hash.hex();
+    if (is_first() && !splits()) outcome.decisions_sha256 = hash.hex();
     return outcome;
   }
 
@@ -175,6 +179,22 @@ class Job {
 
  private:
   bool is_first() const { return seed_ == experiment_.first_seed; }
+
+  bool splits() const {
+    const Candidate& candidate = experiment_.candidates[candidate_];
+    return !candidate.make && is_split(candidate.policy);
+  }
+
+  Result<sim::SimResult> simulate(const sim::Scenario& scenario,
+                                  const sim::SimOptions& options) const {
+    if (!splits()) return sim::run(scenario, options);
+    if (experiment_.decisions) {
+      return fail(Code::InvalidArgument, "split has no policy, so it makes no decisions",
+                  "leave out --decisions or split");
+    }
+    const Spelling spelling = *read_spelling(experiment_.candidates[candidate_].policy);
+    return run_split(scenario, spelling.local_steps.value_or(1), options);
+  }
 
   sim::Scenario scenario_with(const Sources& sources) {
     sim::Scenario scenario;
@@ -201,7 +221,7 @@ class Job {
                                    : 1;
     } else {
       run.samples = kUnbounded;
-      run.batch_size = 1;
+      run.batch_size = splits() ? kPartsOfWorker * run.workers : 1;
       run.timeouts.start = kPatience;
       scenario.dataset_size = kDataset;
     }
@@ -303,6 +323,7 @@ class Job {
                     .failures = stats.failures.size(),
                     .events = result.events,
                     .local_steps = stats.local_steps,
+                    .local_steps_reason = stats.split ? stats.split->reason : "",
                     .param_sha256 = stats.model.sha256,
                     .evaluations = stats.evaluations};
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;

@@ -60,7 +60,7 @@ struct Outcome {
   std::optional<double> seconds_to_target;
   std::optional<double> test_accuracy;  // The last evaluation measured it.
   std::uint64_t local_steps = 1;        // A worker makes this many between two merges, on average.
-  std::string local_steps_reason;       // It explains the choice of "auto".
+  std::string local_steps_reason;       // What split has chosen, and why.
   std::string param_sha256;             // A live run's summary has the same hash.
   std::vector<core::EvaluationStats> evaluations;
   std::string decisions_sha256;  // Only the first seed has it.
@@ -103,7 +103,7 @@ struct Training {
   bool is_example = false;
 };
 
-// This candidate splits each batch, and so makes the steps of one worker alone.
+// The candidate that runs the lockstep engine (split.h).
 inline constexpr std::string_view kSplit = "split";
 
 struct Candidate {

@@ -251,6 +251,38 @@ Experiment trained(std::initializer_list<const char*> policies) {
   return experiment;
 }
 
+TEST(Split, LearnsWhatOneWorkerLearnsAloneAndSooner) {
+  Experiment experiment = trained({"split"});
+  experiment.training->run.batch_size = 24;
+  experiment.training->run.optimizer.momentum = 0.9;
+  experiment.cluster.workers[1].presence = {{.joins = 10}};  // It needs the optimizer's state.
+  const Outcome split = compared(experiment).policies.at(0).outcomes[0];
+  experiment.candidates = {{.policy = "bsp"}};
+  experiment.cluster.workers.resize(1);
+  const Outcome alone = compared(experiment).policies.at(0).outcomes[0];
+  EXPECT_NEAR(split.test_accuracy.value(), alone.test_accuracy.value(), 1e-5);
+  EXPECT_LT(split.seconds, alone.seconds / 2);
+  EXPECT_GT(split.steps[1], 50U);
+}
+
+TEST(Split, UsesAWorkerAgainThatReturns) {
+  for (const bool dies : {false, true}) {
+    Experiment experiment = plain({"split"});
+    experiment.steps.reset();
+    experiment.seconds = 40;
+    experiment.cluster.workers[0].presence = {{.leaves = 5, .dies = dies}, {.joins = 15}};
+    const Outcome outcome = compared(experiment).policies.at(0).outcomes[0];
+    EXPECT_NEAR(outcome.batches_per_second, 2.7, 0.25);  // The speeds allow 2.93.
+    EXPECT_LT(outcome.steps[0] + 15, outcome.steps[1]);
+  }
+}
+
+TEST(Split, RefusesAClusterThatIsTooLarge) {
+  Experiment experiment = plain({"split"});
+  experiment.cluster = equal_cluster(65);
+  EXPECT_THAT(compared(experiment).failed.at(0).error.what, HasSubstr("at most 64 workers"));
+}
+
 TEST(Train, GivesAccuracyAgainstVirtualSeconds) {
   Experiment experiment = trained({"bsp", "asp"});
   experiment.training->run.evaluation.target_accuracy = 0.5;

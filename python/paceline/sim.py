@@ -196,9 +196,12 @@ class Comparison:
           when the push was in the model.
         - `version` is that of the parameters which the worker used. `staleness` counts the updates since then.
 
-        Pushes that were never applied come last, and their `applied` is NaN.
+        Pushes that were never applied come last, and their `applied` is NaN. `split` makes no pushes.
         """
         import numpy
+
+        if _is_split(policy):
+            raise InvalidArgument("split makes no pushes", "`paceline sim --report` shows its steps", "policy")
 
         columns = self._result.pushes(self._index(policy))
         return {
@@ -210,7 +213,7 @@ class Comparison:
     def frame(self) -> pandas.DataFrame:
         """Returns the `pushes` of all policies as one pandas table, with a column `policy`."""
         pandas = _pandas()
-        names = [outcome.policy for outcome in self.policies]
+        names = [outcome.policy for outcome in self.policies if not _is_split(outcome.policy)]
         frames = [pandas.DataFrame(self.pushes(name)) for name in names]
         joined = pandas.concat(frames, keys=names, names=["policy", None])
         return joined.reset_index("policy").reset_index(drop=True)
@@ -274,6 +277,10 @@ class Comparison:
     def __repr__(self) -> str:
         names = ", ".join(outcome.policy for outcome in self.policies)
         return f"<comparison of {names} on {self.cluster}>"
+
+
+def _is_split(policy: str) -> bool:
+    return policy == "split" or policy.startswith(("split:", "split,"))
 
 
 def _pandas() -> Any:

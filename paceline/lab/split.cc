@@ -1,0 +1,226 @@
+#include "paceline/lab/split.h"
+
+#include <algorithm>
+#include <atomic>
+
+#include "paceline/algo/optim/shard_optimizer.h"
+#include "paceline/base/text.h"
+#include "paceline/core/ps/push/model_trainer.h"
+#include "paceline/core/ps/shards.h"
+#include "paceline/protocol/validate.h"
+#include "paceline/report/observer/lanes.h"
+#include "paceline/sim/lockstep_model.h"
+#include "paceline/sim/quadratic.h"
+
+namespace paceline::lab {
+namespace {
+
+using sim::lockstep::Model;
+
+constexpr std::uint32_t kMaxSplitWorkers = 64;  // An exchange has a message for each pair of hosts.
+// Size of a model that stands in for a larger one. It must travel in several pieces, as that does.
+constexpr double kStandInFloats = 128U << 10U;
+constexpr std::size_t kDrainEvery = 1024;  // inputs
+
+sim::lockstep::Setup setup_of(const sim::Scenario& scenario, std::uint64_t floats) {
+  const core::ps::CoordinatorOptions& run = scenario.run;
+  sim::lockstep::Setup setup{.cluster = scenario,
+                             .run = {.seed = run.seed, .timeouts = run.timeouts}};
+  sim::Scenario& cluster = setup.cluster;
+  cluster.schedules_hosts = true;
+  cluster.servers_at_first = false;
+  cluster.links.resize(run.workers);
+  const sim::NetworkOptions& network = scenario.network;
+  bool has_bandwidth = false;
+  for (const auto& own : std::exchange(cluster.links, {})) {
+    const auto link = own.value_or(sim::LinkOptions{network.latency, network.bytes_per_second,
+                                                    network.upload, network.uneven});
+    has_bandwidth = has_bandwidth || link.bytes_per_second + link.upload > 0;
+    cluster.hosts.push_back({.link = link});
+  }
+  cluster.start_at.resize(run.workers);
+  setup.run.quorum.machines = static_cast<std::uint32_t>(
+      std::ranges::count(cluster.start_at, std::ranges::min(cluster.start_at)));
+  // The timetable reports each death, and a scaled probe may keep a link busy for minutes.
+  setup.run.timeouts.silence = setup.run.recording.metrics_every = scenario.limit;
+  setup.run.timeouts.hang = {};
+
+  setup.program.units = run.batch_size;
+  setup.program.steps = std::min((run.samples - 1) / run.batch_size + 1, protocol::kMaxSteps / 2);
+  const double size = scenario.payload_scale * static_cast<double>(scenario.parameter_count);
+  const auto wanted =
+      static_cast<std::uint64_t>(std::min(size, has_bandwidth ? kStandInFloats : 1024));
+  setup.program.padding = std::max(wanted, floats + 1) - floats;
+  cluster.payload_scale = size / static_cast<double>(floats + setup.program.padding);
+  return setup;
+}
+
+// Trains and evaluates the source's model, and keeps the figures that the coordinator lacks.
+class SourceLearner final : public sim::lockstep::Learner {
+ public:
+  SourceLearner(const sim::lockstep::Setup& setup, core::GradientSource& source,
+                optim::ShardOptimizer optimizer, const sim::SimOptions& options)
+      : run_(setup.cluster.run),
+        program_(setup.program),
+        options_(options),
+        trainer_(source, setup.cluster.dataset_size),
+        optimizer_(std::move(optimizer)),
+        part_(source.parameter_count()),
+        first_{std::vector<float>(part_.size() + program_.padding)} {
+    source.initial_parameters(std::span(first_.values).first(part_.size()));
+    save_optimizer(first_);
+  }
+
+  std::vector<Tensor> tensors() const override {
+    std::vector<Tensor> all = trainer_.info().tensors;
+    all.push_back({.name = "padding", .shape = {program_.padding}});
+    return all;
+  }
+  Model first_model(std::uint64_t) override { return first_; }
+
+  void gradient(const Model& model, const core::lockstep::Ranges& parts, bool, bool,
+                std::span<float> gradient) override {
+    std::ranges::fill(gradient, 0.0F);
+    const std::span<const float> parameters(model.values.data(), part_.size());
+    const std::span<float> out(part_);
+    const std::atomic<bool> never;
+    for (const protocol::Range& part : parts) {
+      const auto result = trainer_.compute_gradient(
+          {.seed = run_.seed, .begin = part.begin, .count = part.count, .cancelled = never},
+          {&parameters, 1}, {&out, 1});
+      if (!result) {
+        error_ = cat("no gradient: ", to_string(result.error()));
+        return;
+      }
+      loss_ += (loss_ == 0 ? 1 : 0.05) * (static_cast<double>(result->loss) - loss_);
+      const float share =
+          static_cast<float>(part.count) / static_cast<float>(core::lockstep::count_of(parts));
+      for (std::size_t i = 0; i < part_.size(); ++i) gradient[i] += share * part_[i];
+    }
+  }
+
+  // All replicas share one optimizer, and each brings its own state.
+  void update(Model& model, std::span<const float> gradient, double, std::uint64_t step) override {
+    const std::span<const float> state(model.optimizer);
+    const std::size_t vectors = optimizer_.state_vectors() * part_.size();
+    optimizer_.write_state(state.first(vectors), state.subspan(vectors));
+    const double done = static_cast<double>(step) / static_cast<double>(program_.steps);
+    optimizer_.begin(static_cast<float>(optim::lr_at(run_.schedule, run_.lr, done)), 1);
+    optimizer_.move(0, std::span(model.values).first(part_.size()), gradient.first(part_.size()));
+    save_optimizer(model);
+  }
+
+  // Evaluates the first replica that has trained enough samples.
+  std::string check(std::span<const float> model, const protocol::Position& position) override {
+    if (options_.evaluation == nullptr) return {};
+    const std::uint64_t samples = core::lockstep::count_of(position.trained);
+    const std::uint64_t budget = program_.steps * program_.units;
+    const std::uint64_t every =
+        run_.evaluation.every_samples > 0 ? run_.evaluation.every_samples : budget;
+    const std::uint64_t last = evaluations_.empty() ? 0 : evaluations_.back().samples;
+    if (samples <= last || samples < std::min((last / every + 1) * every, budget)) return {};
+    const auto result = options_.evaluation->evaluate(model.first(part_.size()));
+    if (!result) return cat("no evaluation: ", to_string(result.error()));
+    evaluations_.push_back({elapsed_, position.step, samples, result->accuracy, result->loss});
+    const std::optional<double>& target = run_.evaluation.target_accuracy;
+    if (!reached_ && target && result->accuracy >= *target) reached_ = elapsed_;
+    return {};
+  }
+
+  bool is_done() const override {
+    return is_complete_ || !error_.empty() || (reached_ && run_.evaluation.stop_at_target);
+  }
+
+  // Call this after each step of the coordinator.
+  void see(Time now, const core::Input& input, const core::Outputs& outputs,
+           const core::RunStats& stats) {
+    elapsed_ = now - stats.started;
+    is_complete_ = stats.samples.applied >= program_.steps;
+    lanes_.on_input(now, input);
+    for (const core::Output& output : outputs) lanes_.on_output(now, output);
+    if (stats.training && inputs_++ % kDrainEvery == 0) drain(now, stats);
+    if (options_.tap) options_.tap(now, input, outputs, in_samples(stats));
+  }
+
+  sim::SimResult finish(sim::SimResult result) {
+    core::RunStats& stats = result.stats;
+    drain(result.ended, stats);
+    for (std::uint32_t w = 0; w < stats.workers.size(); ++w) {
+      stats.workers[w].waited =
+          from_seconds(lanes_.totals(w)[static_cast<std::size_t>(report::Occupation::Waiting)]);
+    }
+    stats = in_samples(stats);
+    stats.pushes.barriers = barriers_;
+    stats.evaluations = evaluations_;
+    stats.target_reached = reached_;
+    result.error = error_;
+    if (is_done()) result.exit_code = 0;
+    return result;
+  }
+
+ private:
+  void save_optimizer(Model& model) {
+    model.optimizer.resize(optimizer_.state_vectors() * part_.size());
+    optimizer_.read_state(model.optimizer);
+    for (const float scalar : optimizer_.scalars()) model.optimizer.push_back(scalar);
+  }
+
+  void drain(Time now, const core::RunStats& stats) {
+    report::Frame frame{.seconds = to_seconds(now - stats.started)};
+    lanes_.drain_into(frame, stats);
+    barriers_ += frame.barriers.size();
+  }
+
+  core::RunStats in_samples(core::RunStats stats) const {
+    stats.samples.applied *= program_.units;
+    stats.samples.budget *= program_.units;
+    stats.train_loss = loss_;
+    return stats;
+  }
+
+  const core::ps::CoordinatorOptions& run_;
+  const sim::lockstep::Program& program_;
+  const sim::SimOptions& options_;
+  core::ps::ModelTrainer trainer_;
+  optim::ShardOptimizer optimizer_;
+  std::vector<float> part_;  // Gradient of one part.
+  Model first_;
+  double loss_ = 0;  // Running mean.
+  std::string error_;
+  std::vector<core::EvaluationStats> evaluations_;
+  std::optional<Time> reached_;
+  Time elapsed_{};  // Time of the coordinator's last step, since the training began.
+  bool is_complete_ = false;
+  report::Lanes lanes_;
+  std::size_t inputs_ = 0;
+  std::uint64_t barriers_ = 0;
+};
+
+}  // namespace
+
+Result<sim::SimResult> run_split(const sim::Scenario& scenario, std::uint64_t local_steps,
+                                 const sim::SimOptions& options) {
+  if (scenario.run.workers > kMaxSplitWorkers) {
+    return fail(Code::InvalidArgument,
+                cat("split is simulated with at most ", kMaxSplitWorkers, " workers"),
+                "give a smaller cluster, or leave split out");
+  }
+  if (!scenario.run.batch_sizes.empty()) {
+    return fail(Code::InvalidArgument, "split chooses each worker's share of the batch itself",
+                "give one batch size, or leave split out");
+  }
+  sim::Quadratic quadratic(Model::kWeights);
+  core::GradientSource& source = options.source != nullptr ? *options.source : quadratic;
+  const std::uint64_t floats = source.parameter_count();
+  auto optimizer = optim::ShardOptimizer::make({&scenario.run.optimizer, 1}, floats,
+                                               core::ps::parts_in(source.tensors(), 0, floats));
+  if (!optimizer) return fail(optimizer.error());
+  sim::lockstep::Setup setup = setup_of(scenario, floats);
+  setup.run.local_steps = local_steps;
+  SourceLearner learner(setup, source, std::move(*optimizer), options);
+  return learner.finish(
+      run(setup, learner,
+          {.tap = std::bind_front(&SourceLearner::see, &learner), .progress = options.progress}));
+}
+
+}  // namespace paceline::lab
