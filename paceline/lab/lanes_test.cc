@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-#include "paceline/sim/lockstep.h"
+#include "paceline/sim/lockstep/run.h"
 #include "paceline/sim/simulate.h"
 
 // The simulators know how long each worker has computed, so they can check the lanes.

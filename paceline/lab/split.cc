@@ -9,7 +9,7 @@
 #include "paceline/core/ps/shards.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/report/observer/lanes.h"
-#include "paceline/sim/lockstep_model.h"
+#include "paceline/sim/lockstep/model.h"
 #include "paceline/sim/quadratic.h"
 
 namespace paceline::lab {

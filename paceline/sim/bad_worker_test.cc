@@ -3,8 +3,8 @@
 #include <limits>
 
 #include "paceline/base/text.h"
+#include "paceline/sim/ps/script.h"
 #include "paceline/sim/quadratic.h"
-#include "paceline/sim/script.h"
 #include "paceline/sim/testing.h"
 
 namespace paceline::sim {

@@ -1,8 +1,8 @@
 #include <algorithm>
 
 #include "paceline/base/text.h"
+#include "paceline/sim/ps/script.h"
 #include "paceline/sim/scenario.h"
-#include "paceline/sim/script.h"
 
 // This file draws hosts, and the faults that hit them.
 namespace paceline::sim {

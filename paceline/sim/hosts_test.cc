@@ -1,7 +1,7 @@
 #include <set>
 
-#include "paceline/sim/lockstep.h"
-#include "paceline/sim/script.h"
+#include "paceline/sim/lockstep/run.h"
+#include "paceline/sim/ps/script.h"
 #include "paceline/sim/testing.h"
 
 // The checkers hold all promises in each of these runs, so a test says only what else must happen.

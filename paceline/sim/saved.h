@@ -4,7 +4,7 @@
 #include <string>
 #include <string_view>
 
-#include "paceline/sim/lockstep.h"
+#include "paceline/sim/lockstep/run.h"
 #include "paceline/sim/scenario.h"
 
 namespace paceline::sim {

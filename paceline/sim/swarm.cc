@@ -3,7 +3,7 @@
 //   paceline-swarm --seeds 1-1000         runs all seeds, and prints each first broken promise
 //   paceline-swarm --seed 17 --verbose    runs one seed, and prints every message
 //   paceline-swarm tests/scenarios/fast --seeds 1-200    runs the scenarios of a file or folder
-//   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep.h)
+//   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep/run.h)
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
 //   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
 //   paceline-swarm --saved FILE           runs such a file, or a folder of them

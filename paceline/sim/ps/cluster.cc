@@ -1,4 +1,4 @@
-#include "paceline/sim/cluster.h"
+#include "paceline/sim/ps/cluster.h"
 
 #include <algorithm>
 #include <atomic>

@@ -5,7 +5,7 @@
 #include <string>
 
 #include "paceline/core/lockstep/worker.h"
-#include "paceline/sim/lockstep_model.h"
+#include "paceline/sim/lockstep/model.h"
 
 namespace paceline::sim::lockstep {
 

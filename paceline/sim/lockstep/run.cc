@@ -1,4 +1,4 @@
-#include "paceline/sim/lockstep.h"
+#include "paceline/sim/lockstep/run.h"
 
 #include <algorithm>
 #include <deque>
@@ -11,8 +11,8 @@
 #include "paceline/core/lockstep/aggregator.h"
 #include "paceline/protocol/codec.h"
 #include "paceline/sim/driver.h"
-#include "paceline/sim/lockstep_promises.h"
-#include "paceline/sim/lockstep_script.h"
+#include "paceline/sim/lockstep/promises.h"
+#include "paceline/sim/lockstep/script.h"
 
 namespace paceline::sim::lockstep {
 namespace {

@@ -1,4 +1,4 @@
-#include "paceline/sim/lockstep_model.h"
+#include "paceline/sim/lockstep/model.h"
 
 #include <algorithm>
 #include <cmath>

@@ -1,4 +1,4 @@
-#include "paceline/sim/script.h"
+#include "paceline/sim/ps/script.h"
 
 #include <algorithm>
 #include <utility>

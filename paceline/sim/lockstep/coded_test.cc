@@ -1,6 +1,6 @@
 #include <gmock/gmock.h>
 
-#include "paceline/sim/lockstep.h"
+#include "paceline/sim/lockstep/run.h"
 
 namespace paceline::sim::lockstep {
 namespace lockstep_coded_test {

@@ -12,7 +12,7 @@
 #include "paceline/core/ps/worker/evaluator.h"
 #include "paceline/core/ps/worker/worker.h"
 #include "paceline/sim/driver.h"
-#include "paceline/sim/script.h"
+#include "paceline/sim/ps/script.h"
 
 namespace paceline::sim {
 

@@ -1,4 +1,4 @@
-#include "paceline/sim/lockstep_script.h"
+#include "paceline/sim/lockstep/script.h"
 
 #include <algorithm>
 #include <cmath>

@@ -3,7 +3,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/ps/push/model_trainer.h"
-#include "paceline/sim/cluster.h"
+#include "paceline/sim/ps/cluster.h"
 
 // This file starts and ends the simulated processes, and injects their faults.
 namespace paceline::sim {

@@ -1,4 +1,4 @@
-#include "paceline/sim/lockstep.h"
+#include "paceline/sim/lockstep/run.h"
 
 #include <cmath>
 

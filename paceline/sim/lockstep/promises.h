@@ -7,11 +7,11 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/sim/lockstep_model.h"
+#include "paceline/sim/lockstep/model.h"
 
 namespace paceline::sim::lockstep {
 
-// This checks the promises of lockstep.h that span a whole run, also across a resume. A method that
+// This checks the promises of run.h that span a whole run, also across a resume. A method that
 // returns text returns the broken promise, or nothing.
 class Promises {
  public:

@@ -3,7 +3,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/sim/checkers.h"
+#include "paceline/sim/ps/checkers.h"
 
 namespace paceline::sim {
 

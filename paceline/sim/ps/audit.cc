@@ -1,4 +1,4 @@
-#include "paceline/sim/audit.h"
+#include "paceline/sim/ps/audit.h"
 
 #include <algorithm>
 #include <utility>

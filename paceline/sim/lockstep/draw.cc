@@ -3,7 +3,7 @@
 #include <set>
 
 #include "paceline/base/text.h"
-#include "paceline/sim/lockstep_model.h"
+#include "paceline/sim/lockstep/model.h"
 
 // This file draws a Setup from a seed.
 namespace paceline::sim::lockstep {

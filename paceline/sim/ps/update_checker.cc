@@ -10,7 +10,7 @@
 #include "paceline/core/ps/sample_stream.h"
 #include "paceline/core/ps/shards.h"
 #include "paceline/core/sample_order.h"
-#include "paceline/sim/checkers.h"
+#include "paceline/sim/ps/checkers.h"
 
 namespace paceline::sim {
 namespace {

@@ -6,8 +6,8 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/sim/ps/script.h"
 #include "paceline/sim/scenario.h"
-#include "paceline/sim/script.h"
 
 // This file reads scenario files (tests/scenarios). The seed decides whatever a file leaves open.
 namespace paceline::sim {

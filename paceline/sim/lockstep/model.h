@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "paceline/core/lockstep/stepper.h"
-#include "paceline/sim/lockstep.h"
+#include "paceline/sim/lockstep/run.h"
 
 namespace paceline::sim::lockstep {
 
@@ -43,7 +43,7 @@ class Learner {
   virtual bool is_done() const { return false; }
 };
 
-// The Judge trains the model above, and checks promises 1 to 3 of lockstep.h.
+// The Judge trains the model above, and checks promises 1 to 3 of run.h.
 class Judge final : public Learner {
  public:
   // `has_faults` is false if the run loses no worker and no link.

@@ -11,9 +11,9 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/sim/checkers.h"
 #include "paceline/sim/host_checker.h"
-#include "paceline/sim/process.h"
+#include "paceline/sim/ps/checkers.h"
+#include "paceline/sim/ps/process.h"
 #include "paceline/sim/simulate.h"
 #include "paceline/sim/world.h"
 

@@ -7,10 +7,10 @@
 #include <string>
 #include <vector>
 
-#include "paceline/sim/audit.h"
-#include "paceline/sim/process.h"
+#include "paceline/sim/ps/audit.h"
+#include "paceline/sim/ps/process.h"
+#include "paceline/sim/ps/step_watch.h"
 #include "paceline/sim/quadratic.h"
-#include "paceline/sim/step_watch.h"
 
 namespace paceline::sim {
 

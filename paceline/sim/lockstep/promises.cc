@@ -1,4 +1,4 @@
-#include "paceline/sim/lockstep_promises.h"
+#include "paceline/sim/lockstep/promises.h"
 
 #include <algorithm>
 
