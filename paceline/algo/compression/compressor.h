@@ -1,8 +1,6 @@
 #pragma once
 
 #include <cstddef>
-#include <cstdint>
-#include <memory>
 #include <span>
 #include <string_view>
 
@@ -11,16 +9,15 @@
 
 namespace paceline::compression {
 
-// A compressor encodes a fixed number of floats in fewer bytes. Sender and receiver each have one.
-class Compressor {
- public:
-  virtual ~Compressor() = default;
-  // Returns the size of the compressed form in bytes.
-  virtual std::size_t size() const = 0;
-  // All values must be finite. `compressed` has size() bytes and is aligned for floats.
-  virtual void compress(std::span<const float> values, std::span<std::byte> compressed) = 0;
-  virtual void decompress(std::span<const std::byte> compressed, std::span<float> values) const = 0;
-};
+// BFloat16 keeps the upper 2 bytes of each float. It rounds to the nearest value, and ties to even.
+// Int8 has one scale for each block of 256 floats, and then integers from -127 to 127. That
+// makes 1.016 bytes for each float. The error is at most 1/254 of the largest value in the block.
+
+// Returns the bytes that `count` floats need.
+std::size_t compressed_size(Compression compression, std::size_t count);
+// `bytes` has that size and is aligned for floats. A lossy compression needs finite values.
+void compress(Compression compression, std::span<const float> values, std::span<std::byte> bytes);
+void decompress(Compression compression, std::span<const std::byte> bytes, std::span<float> values);
 
 // The names are "float32", "bf16" and "int8".
 Result<Compression> parse_compression(std::string_view name);

@@ -1,21 +1,21 @@
+#include "paceline/algo/compression/compressor.h"
+
 #include <algorithm>
 #include <cmath>
 #include <vector>
 
 #include <gtest/gtest.h>
 
-#include "paceline/algo/compression/bf16.h"
-#include "paceline/algo/compression/int8.h"
 #include "paceline/base/random.h"
 
 namespace paceline::compression {
 namespace compressor_test {
 
-std::vector<float> sent_by(Compressor& compressor, const std::vector<float>& values) {
-  std::vector<std::byte> compressed(compressor.size());
-  compressor.compress(values, compressed);
+std::vector<float> sent_by(Compression compression, const std::vector<float>& values) {
+  std::vector<std::byte> compressed(compressed_size(compression, values.size()));
+  compress(compression, values, compressed);
   std::vector<float> again(values.size());
-  compressor.decompress(compressed, again);
+  decompress(compression, compressed, again);
   return again;
 }
 
@@ -27,8 +27,8 @@ TEST(Compressor, RoundsToTheNearest) {
     for (float& value : values) {
       value = static_cast<float>((rng.unit() - 0.5) * std::pow(10, 4 * rng.unit() - 3));
     }
-    const std::vector<float> bf16 = sent_by(*make_bf16(count), values);
-    const std::vector<float> int8 = sent_by(*make_int8(count), values);
+    const std::vector<float> bf16 = sent_by(Compression::BFloat16, values);
+    const std::vector<float> int8 = sent_by(Compression::Int8, values);
     for (std::size_t i = 0; i < count; ++i) {
       float largest = 0;
       for (std::size_t k = i / 256 * 256; k < std::min(count, (i / 256 + 1) * 256); ++k) {

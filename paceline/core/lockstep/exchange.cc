@@ -3,8 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/compression/bf16.h"
-#include "paceline/algo/compression/int8.h"
+#include "paceline/algo/compression/compressor.h"
 #include "paceline/base/finite.h"
 #include "paceline/protocol/validate.h"
 
@@ -16,13 +15,6 @@ constexpr std::size_t kWantedPieces = 16;
 constexpr std::size_t kMinPieceFloats = 32U << 10U;
 constexpr std::size_t kMaxWantedFloats = 1U << 20U;
 constexpr Duration kDialDeadline = std::chrono::seconds(5);
-
-// Returns null for float32.
-std::unique_ptr<compression::Compressor> compressor_of(Compression compression, std::size_t count) {
-  if (compression == Compression::Float32) return nullptr;
-  return compression == Compression::BFloat16 ? compression::make_bf16(count)
-                                              : compression::make_int8(count);
-}
 
 }  // namespace
 
@@ -66,8 +58,7 @@ std::size_t Layout::bytes(std::uint32_t index, Compression compression) const {
 }
 
 std::size_t Layout::packed_size(std::size_t floats, Compression compression) {
-  const auto compressor = compressor_of(compression, floats);
-  return compressor ? compressor->size() : floats * sizeof(float);
+  return compression::compressed_size(compression, floats);
 }
 
 std::size_t Layout::bytes(Compression compression) const {
@@ -82,21 +73,13 @@ double Layout::squares(std::span<const float> vector, std::size_t begin, std::si
 }
 
 Payload Layout::pack(std::span<const float> values, Compression compression, BufferPool& pool) {
-  const auto compressor = compressor_of(compression, values.size());
-  const MutablePayload payload = pool.take(compressor ? compressor->size() : values.size_bytes());
-  if (compressor) {
-    compressor->compress(values, payload->bytes());
-  } else {
-    std::copy(values.begin(), values.end(), floats(payload).begin());
-  }
+  const MutablePayload payload = pool.take(packed_size(values.size(), compression));
+  compression::compress(compression, values, payload->bytes());
   return payload;
 }
 
 void Layout::unpack(const Payload& payload, Compression compression, std::span<float> values) {
-  if (const auto compressor = compressor_of(compression, values.size())) {
-    return compressor->decompress(payload->bytes(), values);
-  }
-  std::copy_n(floats(payload).data(), values.size(), values.data());
+  if (!values.empty()) compression::decompress(compression, payload->bytes(), values);
 }
 
 // ---- links ----
