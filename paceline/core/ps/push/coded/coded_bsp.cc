@@ -3,8 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/coding/registry.h"
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::ps::coded {
@@ -46,21 +44,6 @@ sync::Decision CodedBSP::left(WorkerId worker, Time) {
   waits_.erase(worker);
   return {.reason = cat("worker ", worker, " left; superstep ", superstep_, " goes on with ",
                         waits_.size())};
-}
-
-Result<std::unique_ptr<sync::SyncPolicy>> make_run_policy(const std::string& policy,
-                                                          const std::string& code,
-                                                          std::uint32_t workers,
-                                                          std::uint64_t seed) {
-  auto plain = sync::make_policy(policy);
-  if (!plain || code.empty()) return plain;
-  if ((*plain)->spec() != "bsp") {
-    return fail(Code::InvalidArgument,
-                cat("a gradient code goes with bsp, not with '", policy, "'"), "take policy 'bsp'");
-  }
-  auto made = coding::make_run_code(code, workers, seed);
-  if (!made) return fail(made.error());
-  return std::make_unique<CodedBSP>(std::move(made->linear));
 }
 
 }  // namespace paceline::core::ps::coded

@@ -45,11 +45,4 @@ class CodedBSP final : public sync::PolicyBase {
   std::vector<std::uint32_t> present_;  // These number the keys of pushes_ in the code.
 };
 
-// The policy of a run: that spelling's; with a code (not empty), bsp under it. A code goes with bsp
-// only.
-Result<std::unique_ptr<sync::SyncPolicy>> make_run_policy(const std::string& policy,
-                                                          const std::string& code,
-                                                          std::uint32_t workers,
-                                                          std::uint64_t seed);
-
 }  // namespace paceline::core::ps::coded

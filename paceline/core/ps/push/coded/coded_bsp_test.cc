@@ -3,6 +3,7 @@
 #include <gmock/gmock.h>
 
 #include "paceline/algo/sync/testing.h"
+#include "paceline/core/ps/push/coded/library.h"
 
 namespace paceline::core::ps::coded {
 namespace coded_bsp_test {
@@ -13,7 +14,7 @@ using ::testing::IsEmpty;
 
 // Workers 0 and 1 compute the same partitions, and so do 2 and 3.
 TEST(CodedBSP, ClosesOverADecodableSetAndCancelsTheRest) {
-  const auto bsp = *make_run_policy("bsp", "frc:s=1", 4, 1);
+  const auto bsp = library().plan({"frc:s=1", 4, 1}).value()->make_policy();
   for (const std::uint32_t w : {0U, 1U, 2U, 3U})
     EXPECT_EQ(bsp->step(join(w)).release, workers({w}));
   EXPECT_THAT(bsp->step(push(3, 0)).apply, IsEmpty());
@@ -26,18 +27,13 @@ TEST(CodedBSP, ClosesOverADecodableSetAndCancelsTheRest) {
 }
 
 TEST(CodedBSP, WhoeverComesBackPushesForNothing) {
-  const auto bsp = *make_run_policy("bsp", "frc:s=1", 4, 1);
+  const auto bsp = library().plan({"frc:s=1", 4, 1}).value()->make_policy();
   for (const std::uint32_t w : {0U, 1U, 2U, 3U}) bsp->step(join(w));
   bsp->step(push(0, 0));
   bsp->step(leave(0));
   bsp->step(join(0));
   EXPECT_THAT(bsp->step(push(0, 0, 0, 2)).drop, ElementsAre(id(0, 0, 2)));
   EXPECT_THAT(bsp->step(push(3, 0)).apply, ElementsAre(sync::Apply{{id(0, 0), id(3, 0)}}));
-}
-
-TEST(CodedBSP, ACodeGoesWithBspAlone) {
-  EXPECT_TRUE(make_run_policy("asp", "", 4, 1));
-  EXPECT_FALSE(make_run_policy("asp", "frc:s=1", 4, 1));
 }
 
 }  // namespace coded_bsp_test
