@@ -59,7 +59,7 @@ Preview make_preview(const store::RunSpec& config) {
     if (policy.name == name) preview.policy = &policy;
   }
   if (config.code.scheme != "none") {  // load_config() has checked that the code exists.
-    preview.code = std::move(*core::ps::coded::library().preview(
+    preview.code = std::move(*core::ps::coded::library().plan(
         {config.code.scheme, config.cluster.workers, config.run.seed}));
   }
   if (!config.model.program.empty()) return preview;
