@@ -22,7 +22,7 @@ Scenario scripts(const std::string& policy, ScriptOptions script = {}) {
 }
 
 TEST(Script, WaitsForItsLoaderOnlyWhileMoreBatchesMayCome) {
-  const Scenario scenario = scripts("bsp", 1, {.reads_ahead = 2});
+  const Scenario scenario = scripts("bsp", {.reads_ahead = 2});
   Quadratic source(scenario.parameter_count);
   const Script script(scenario, 0, source);
   EXPECT_FALSE(script.can_begin(4, {.samples = {0, {{4, 2}}}, .more = true}));

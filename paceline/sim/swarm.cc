@@ -123,7 +123,9 @@ Result<SavedRun> read(const std::filesystem::path& path, bool is_saved, std::uin
   if (is_saved) return parse_saved_run(text);
   const auto scenario = draw_scenario(seed, text);
   if (!scenario) return fail(scenario.error());
-  return SavedRun{.ps = *scenario};
+  Result<SavedRun> drawn;
+  drawn->ps = *scenario;
+  return drawn;
 }
 
 // Returns null if a file is not a scenario.
