@@ -1,13 +1,9 @@
 paceline_module(store DEPS os ps agent net LINK_PUBLIC nlohmann_json::nlohmann_json)
 
 find_path(TOML_INCLUDE_DIR toml++/toml.h)
-if(NOT TOML_INCLUDE_DIR)  # Ubuntu 22.04 has no package of it.
-  message(NOTICE "toml++ is not installed, so CMake downloads it. To use your own copy, set TOML_INCLUDE_DIR.")
-  include(FetchContent)
-  FetchContent_Declare(toml URL https://github.com/marzer/tomlplusplus/archive/refs/tags/v3.4.0.tar.gz
-    URL_HASH SHA256=8517f65938a4faae9ccf8ebb36631a38c1cadfb5efa85d9a72e15b9e97d25155 SOURCE_SUBDIR include)
-  FetchContent_MakeAvailable(toml)
-  set(TOML_INCLUDE_DIR ${toml_SOURCE_DIR}/include)
+if(NOT TOML_INCLUDE_DIR)
+  message(FATAL_ERROR "toml++ is missing, and Ubuntu 22.04 has no package of it. Install Paceline with conda, as environment.yml says. "
+                      "Or unpack toml++ 3.3 or newer, and set the environment variable CMAKE_PREFIX_PATH to its folder.")
 endif()
 target_include_directories(paceline_store SYSTEM PRIVATE ${TOML_INCLUDE_DIR})
 
