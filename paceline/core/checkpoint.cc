@@ -1,9 +1,11 @@
 #include "paceline/core/checkpoint.h"
 
 #include <algorithm>
+#include <cmath>
 #include <map>
 #include <string_view>
 
+#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core {
@@ -73,6 +75,23 @@ void Checkpoint::read(std::size_t vector, std::uint64_t begin, std::uint64_t cou
     begin -= from;
     count -= some;
   }
+}
+
+Status check_finite(const Checkpoint& checkpoint) {
+  const auto is_allowed = [](float value) { return value < HUGE_VALF; };
+  std::uint64_t end = 0;
+  for (const Tensor& tensor : checkpoint.tensors) {
+    end += tensor.size();
+    if (tensor.kind != TensorKind::Trained) continue;
+    bool is_sound = true;
+    checkpoint.read(0, end - tensor.size(), tensor.size(), [&](std::span<const float> values) {
+      is_sound = is_sound && (is_finite(values) || std::ranges::all_of(values, is_allowed));
+    });
+    if (is_sound) continue;
+    return fail(Code::Corruption, cat("training has diverged: '", tensor.name,
+                                      "' is NaN or infinite at step ", checkpoint.version));
+  }
+  return {};
 }
 
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,

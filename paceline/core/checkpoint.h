@@ -60,6 +60,10 @@ struct Checkpoint {
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
             std::uint64_t dataset_size);
 
+// Checks that training has not diverged. The error names the first trained tensor with a NaN or a
+// positive infinity. Negative infinity is allowed, because models use it as a mask.
+Status check_finite(const Checkpoint& checkpoint);
+
 // Returns a server's part of the checkpoint: `count` parameters from `begin` on, followed by the
 // optimizer's vectors. The run's `tensors` must fit the checkpoint, but may have another order. If
 // `optimizer_configs` differ from the checkpoint's, the result has only the parameters.

@@ -56,6 +56,35 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert counts.flatten().tolist() == [epochs] * 80
 
 
+# From step 15 on, the loss is a mean of nothing. The model has a mask, which is no sign of divergence.
+DIVERGES = '''
+import sys, torch, paceline
+
+model = torch.nn.Linear(2, 1)
+model.mask = torch.nn.Parameter(torch.tensor(-torch.inf))
+optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(128, 2), batch_size=8))
+for epoch in paceline.epochs(int(sys.argv[1])):
+    for batch in loader:
+        optimizer.zero_grad()
+        known = torch.full((len(batch), 1), paceline.steps() < 15)
+        ((model(batch) * known).sum() / known.sum()).backward()
+        optimizer.step()
+'''
+
+
+@pytest.mark.parametrize("workers, epochs", [(2, 10**6), (1, 1)], ids=["while training", "in the last step"])
+def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, epochs):
+    (tmp_path / "train.py").write_text(DIVERGES)
+    options = ["-np", workers, "--split-batches", "on", "--local-steps", 1, "--set", "run.checkpoint_every_samples=1"]
+    done = run_script("train.py", epochs, options=options, cwd=tmp_path)
+    assert done.returncode == 4 and "training has diverged: 'weight' is NaN" in done.stderr, done.stderr
+    saved = {path.stem: safetensors.torch.load_file(path) for path in (tmp_path / "runs/latest/checkpoints").glob("*.safetensors")}
+    models = [each for each in saved.values() if "weight" in each]
+    assert "final" not in saved and all(each["weight"].isfinite().all() for each in models)
+    assert models or workers == 1  # One worker may make all its steps in one round.
+
+
 # The main worker once spoils its gradient after the exchange. Worker 1 later spoils each one before the exchange.
 GARBAGE = '''
 import torch

@@ -373,6 +373,7 @@ void Coordinator::advance() {
   if (stats_.training && options_.budget > 0 && stats_.samples.applied >= options_.budget) {
     end({ExitCode::Ok, "the budget is trained"});
   }
+  if (has_started_ && training_->divergence()) end({ExitCode::Failed, *training_->divergence()});
   if (needs_a_worker() && members_.await_lost_machine()) {
     if (ending_) ending_->since = out_.now();  // The deadlines of the ending begin after this wait.
     return;
@@ -440,7 +441,9 @@ void Coordinator::advance_ending() {
     const bool is_secure = training_->secure();
     if (!is_secure && waited <= std::min(kLastReplica, options_.timeouts.save)) return;
     Stop& reason = ending_->reason;
-    if (!is_secure || lacks_the_result()) {
+    if (training_->divergence()) {
+      reason = {ExitCode::Failed, *training_->divergence()};
+    } else if (!is_secure || lacks_the_result()) {
       const std::string problem =
           is_secure ? kResultLost : cat("no worker gave its model within ", seconds_text(waited));
       out_.log(Level::Warning,

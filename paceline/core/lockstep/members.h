@@ -28,7 +28,8 @@ struct Presence {
   bool is_leaving = false;
   bool has_drifted = false;  // Its weights differ from those of the others, whatever their id says.
   bool is_spoiled = false;   // They are garbage.
-  bool is_benched = false;   // The run does not trust its gradients now.
+  bool has_diverged = false;  // Its weights are not finite, so they count as no replica.
+  bool is_benched = false;    // The run does not trust its gradients now.
 
   // The report describes its replica, which does not change until the coordinator says so.
   bool is_idle() const { return report && (report->released >= assigned || report->has_ended); }
@@ -38,7 +39,7 @@ struct Presence {
   }
   // A script that passes an epoch without training it has no replica of the run.
   bool has_replica() const {
-    if (!is_idle() || report->position.epoch != report->epoch) return false;
+    if (has_diverged || !is_idle() || report->position.epoch != report->epoch) return false;
     return !has_left_loop() || told->run_epoch <= told->epoch || told->run_epoch == kAfterTraining;
   }
   bool is_willing() const { return report && !report->has_ended && !is_leaving; }

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <utility>
 
+#include "paceline/base/finite.h"
 #include "paceline/core/lockstep/stepper.h"
 #include "paceline/protocol/validate.h"
 
@@ -280,6 +281,7 @@ Rounds::Closed Rounds::close(const Round& round) {
     if (share.state != State::Finished) continue;
     closed.positions = count_of(round.assign.covers);
     gradients.push_back({worker, share.evidence.norm});
+    closed.is_finite &= std::isfinite(share.evidence.norm) && is_finite(share.evidence.sample);
     if (round.committed == 0) continue;
     closed.exchange_seconds = std::min(closed.exchange_seconds.value_or(HUGE_VAL),
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));

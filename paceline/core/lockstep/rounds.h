@@ -35,6 +35,7 @@ class Rounds {
     std::uint64_t positions = 0;
     std::optional<double> exchange_seconds = {};  // The worker that came last waited so long.
     DriftCheck::Verdict verdict = {};
+    bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   };
 
   // The numbers of rounds begin after `after`.

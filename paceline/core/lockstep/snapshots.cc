@@ -52,21 +52,24 @@ bool Snapshots::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
   return fetch_->incoming.has_value();
 }
 
-bool Snapshots::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
-  if (!fetch_ || fetch_->worker != worker || !fetch_->incoming) return true;
-  if (!fetch_->incoming->take(chunk, payload, out_)) return false;
-  if (!fetch_->incoming->is_done()) return true;
+Snapshots::Taken Snapshots::take(WorkerId worker, const protocol::Chunk& chunk,
+                                 const Payload& payload) {
+  if (!fetch_ || fetch_->worker != worker || !fetch_->incoming) return {};
+  if (!fetch_->incoming->take(chunk, payload, out_)) return {.fits = false};
+  if (!fetch_->incoming->is_done()) return {};
   const Fetch fetch = *std::exchange(fetch_, std::nullopt);
   fetched_ = out_.now();
   took_ = std::max(3 * (fetched_ - fetch.offered),
                    kCostOfAByte * static_cast<std::int64_t>(model_bytes_));
   Replica replica = fetch.incoming->replica();
+  const Status finite = check_finite(to_checkpoint(replica, script_, seed_));
+  if (!finite) return {.finite = finite};
   if (!replica_ || count_of(replica.position.trained) >= count_of(replica_->position.trained)) {
     replica_ = std::move(replica);
     source_ = fetch.is_spare ? std::nullopt : std::optional(worker);
   }
   write_if_wanted();
-  return true;
+  return {};
 }
 
 void Snapshots::forget(WorkerId worker) {

@@ -13,9 +13,15 @@ namespace paceline::core::lockstep {
 // Keeps the coordinator's copy of a replica. It fetches the copy from a worker, and writes it as a
 // checkpoint. A large copy lies in a file (BufferPool::draft).
 //
-// Invariant: the copy is never replaced by one that has seen less training, unless it is wrong.
+// Invariants: (1) the copy is never replaced by one that has seen less training, unless it is
+// wrong; (2) its weights are finite.
 class Snapshots {
  public:
+  struct Taken {
+    bool fits = true;    // False if the sender is broken.
+    Status finite = {};  // Result of check_finite() after the last chunk.
+  };
+
   Snapshots(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
             std::optional<Replica> first, Outbox& out, RunStats& stats, BufferPool& pool);
 
@@ -28,7 +34,7 @@ class Snapshots {
   bool is_fetching() const { return fetch_.has_value(); }
   // False: the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::ReplicaOffer& offer);
-  bool take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
+  Taken take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void forget(WorkerId worker);  // It will not answer.
   // Its replica is wrong, and so is a copy of it. True: the copy is dropped.
   bool distrust(WorkerId worker);

@@ -18,6 +18,7 @@ constexpr Duration kPatience = std::chrono::seconds(2);
 constexpr double kRoundingDrift = 1e-5;  // The run repairs more than this if that is cheap,
 constexpr double kGrossDrift = 1e-2;     // and more than this at once.
 constexpr double kLeastStepsLeft = 200;
+constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 % of the time.
 
 Situation situation_of(const Options& options, const protocol::Enroll& script) {
   const Layout layout(script.tensors);
@@ -84,7 +85,9 @@ bool Training::take(WorkerId worker, const protocol::ReplicaOffer& offer, const 
 }
 
 bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
-  return snapshots_.take(worker, chunk, payload);
+  const Snapshots::Taken taken = snapshots_.take(worker, chunk, payload);
+  if (!taken.finite) discard_replica(worker, taken.finite.error());
+  return taken.fits;
 }
 
 void Training::take(WorkerId worker, const protocol::Report& report) {
@@ -255,6 +258,29 @@ void Training::learn(const Rounds::Closed& closed) {
         *closed.exchange_seconds / exchange_seconds(situation_, all, closed.compression));
   }
   repair(closed.verdict);
+  // The script may have skipped that update, so only the whole model shows whether it has diverged.
+  if (!closed.is_finite && !closed.verdict.spoiled && !plan_.shares.empty() &&
+      !snapshots_.is_fetching() && snapshots_.is_cheap(kIntervalOverCheck)) {
+    snapshots_.fetch(copies_.nearest(plan_));
+  }
+}
+
+// One bad machine may have spoiled only its own weights. So the barrier first tries the replicas of
+// the other workers that train.
+void Training::discard_replica(WorkerId worker, const Error& why) {
+  out_.log(Level::Info, cat("the weights of worker ", worker, " are not finite"));
+  members_.find(worker)->has_diverged = wants_barrier_ = true;
+  const bool is_another_left = std::ranges::any_of(members_.present(), [&](WorkerId other) {
+    const Presence& presence = *members_.find(other);
+    if (plan_.shares.contains(other)) return !presence.has_diverged;
+    return presence.has_replica() && presence.report->position.step >= stats_.version;
+  });
+  if (is_another_left || divergence_) return;
+  divergence_ =
+      cat(to_string(why),
+          ". If the script also diverges alone, lower its learning rate. Otherwise its loss "
+          "may be undefined on a part of a batch: try --split-batches off");
+  wind_down(StopMode::Cancel);
 }
 
 // The barrier copies a good replica to each worker that is marked here.
@@ -527,7 +553,7 @@ bool Training::has_copy_of(const Lead& lead) {
 void Training::restore(WorkerId worker) {
   Presence& presence = *members_.find(worker);
   presence.assigned = rounds_.next_number();
-  presence.has_drifted = presence.is_spoiled = false;
+  presence.has_drifted = presence.is_spoiled = presence.has_diverged = false;
   presence.told.reset();
   copies_.deliver(worker, presence.assigned);
   out_.log(Level::Info, cat("worker ", worker, " gets the replica of step ",

@@ -87,6 +87,8 @@ class Training {
   // The coordinator lacks steps of a script that has ended, or has fewer than so many batches.
   bool has_lost_the_result(std::uint64_t batches) const;
   bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
+  // Why the run must end, once no worker that trains has finite weights.
+  const std::optional<std::string>& divergence() const { return divergence_; }
   double step_seconds() const { return plan_.step_seconds; }
   Snapshots& snapshots() { return snapshots_; }
 
@@ -119,6 +121,7 @@ class Training {
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void learn(const Rounds::Closed& closed);
   void repair(const DriftCheck::Verdict& verdict);
+  void discard_replica(WorkerId worker, const Error& why);
   void obey_guard();
   void note_progress(const protocol::Position& position);
   void checkpoint_if_due();
@@ -143,6 +146,7 @@ class Training {
   bool wants_barrier_ = false;
   std::optional<StopMode> stop_mode_;  // It is set when the run winds down.
   bool is_complete_ = false;
+  std::optional<std::string> divergence_;
   // It is null until a script ends. Only scripts that end in order raise it, to their positions.
   std::optional<std::uint64_t> ended_after_;
 };

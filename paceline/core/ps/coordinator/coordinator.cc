@@ -416,6 +416,9 @@ void Coordinator::remove_silent() {
 void Coordinator::write_if_collected() {
   std::optional<Checkpoint> checkpoint = checkpointer_.finish();
   if (!checkpoint) return;
+  if (const Status finite = check_finite(*checkpoint); !finite) {  // The earlier checkpoints stay.
+    return finish({ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
+  }
   if (shutdown_) return shutdown_->save(std::move(*checkpoint));
   checkpointer_.write(Save::When::Running, std::move(*checkpoint));
 }

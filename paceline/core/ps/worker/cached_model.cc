@@ -60,6 +60,7 @@ std::optional<Checkpoint> CachedModel::checkpoint() const {
     if (size_of(parameters) != shard.count * sizeof(float)) return std::nullopt;
     checkpoint.shards.push_back({shard.count, parameters});
   }
+  if (!check_finite(checkpoint)) return std::nullopt;
   return checkpoint;
 }
 
