@@ -104,7 +104,8 @@ class Run:
 
     def status(self, i):
         done = self.hosts.run(i, live.PACELINE, "status", "--json", cwd=self.folders[i], check=False)
-        return {} if done.returncode else json.loads(done.stdout)
+        status = {} if done.returncode else json.loads(done.stdout)
+        return {} if status.get("phase") == "ended" else status
 
     def await_status(self, condition, what):
         def holds():

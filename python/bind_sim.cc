@@ -19,7 +19,6 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/load_config.h"
-#include "paceline/lab/advise.h"
 #include "paceline/lab/cluster_spec.h"
 #include "paceline/lab/compare.h"
 #include "paceline/lab/compare_json.h"
@@ -34,10 +33,10 @@ namespace nb = nanobind;
 namespace paceline::python {
 namespace {
 
-// Follows the runs of a question: says how many are done, and ends them after Ctrl+C.
+// Follows the runs of a comparison: says how many are done, and ends them after Ctrl+C.
 class Watch {
  public:
-  explicit Watch(std::optional<std::size_t> runs) : counter_(runs) {}
+  explicit Watch(std::size_t runs) : counter_(runs) {}
 
   // On the thread of a run.
   void progress(double runs) {
@@ -85,32 +84,8 @@ class Watch {
 
 using Named = std::tuple<std::string, std::optional<nb::callable>>;
 
-// What compare() and advise() have in common.
-struct Question {
-  lab::Experiment experiment;
-  bool is_python = false;  // a policy is
-};
-
-Question question_of(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
-                     std::uint64_t seeds, std::uint64_t seed) {
-  Question question{.experiment = {.cluster = cluster, .first_seed = seed, .seeds = seeds}};
-  for (const auto& [name, make] : candidates) {
-    lab::Candidate& candidate = question.experiment.candidates.emplace_back();
-    candidate.policy = name;
-    if (!make) continue;
-    question.is_python = true;
-    candidate.make = [make = *make] { return adopt(make()); };
-  }
-  return question;
-}
-
 // A file, or "" for the example; and settings, "a.b=value".
 using Config = std::optional<std::tuple<std::string, std::vector<std::string>>>;
-
-cli::ConfigArgs args_of(const Config& train) {
-  if (!train) return {};
-  return {.config = std::get<0>(*train), .set = std::get<1>(*train)};
-}
 
 lab::Training training_of(const cli::ConfigArgs& args) {
   const auto loaded = args.config.empty() ? lab::example_config(args) : cli::load_config(args);
@@ -131,57 +106,33 @@ lab::Training training_of(const cli::ConfigArgs& args) {
   return *std::move(training);
 }
 
-// runs: null: nobody knows.
-template <typename Ask>
-auto answer(Question& question, std::optional<std::size_t> runs, Ask ask) {
-  Watch watch(runs);
-  question.experiment.progress = [&watch](double share) { watch.progress(share); };
-  const lab::Machine machine = lab::machine_of(0);
-  const auto answers = [&] { return ask(machine); };
-  return question.is_python ? watch.here(answers) : watch.aside(answers);
-}
-
 lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
                         const Config& train, std::optional<std::uint64_t> steps,
                         std::optional<double> seconds, std::uint64_t seeds, std::uint64_t seed) {
-  Question question = question_of(cluster, candidates, seeds, seed);
-  question.experiment.steps = steps;
-  question.experiment.seconds = seconds;
-  question.experiment.pushes = true;
-  if (train) {
-    question.experiment.training = training_of(args_of(train));
-    lab::grow_budget(question.experiment, args_of(train));
+  lab::Experiment experiment{.cluster = cluster,
+                             .steps = steps,
+                             .seconds = seconds,
+                             .first_seed = seed,
+                             .seeds = seeds,
+                             .pushes = true};
+  bool has_python_policy = false;
+  for (const auto& [name, make] : candidates) {
+    experiment.candidates.push_back({.policy = name});
+    if (!make) continue;
+    has_python_policy = true;
+    experiment.candidates.back().make = [make = *make] { return adopt(make()); };
   }
-  const auto compared = answer(
-      question, candidates.size() * seeds,
-      [&](const lab::Machine& machine) { return lab::compare(question.experiment, machine); });
+  if (train) {
+    const cli::ConfigArgs args{.config = std::get<0>(*train), .set = std::get<1>(*train)};
+    experiment.training = training_of(args);
+    lab::grow_budget(experiment, args);
+  }
+  Watch watch(candidates.size() * seeds);
+  experiment.progress = [&watch](double share) { watch.progress(share); };
+  const auto run = [&] { return lab::compare(experiment, lab::machine_of(0)); };
+  const auto compared = has_python_policy ? watch.here(run) : watch.aside(run);
   if (compared && compared->policies.empty()) raise(compared->failed.front().error);
   return value_of(compared);
-}
-
-std::string advise(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
-                   const Config& train, std::optional<double> target, std::uint64_t seeds,
-                   std::uint64_t seed, double within) {
-  Question question = question_of(cluster, candidates, seeds, seed);
-  question.experiment.training = training_of(args_of(train));
-  if (target) question.experiment.training->run.evaluation.target_accuracy = target;
-  lab::complete_for_advice(question.experiment, args_of(train));
-  const auto deadline = std::chrono::steady_clock::now() + std::chrono::duration<double>(within);
-  const auto advice = answer(question, std::nullopt, [&](const lab::Machine& machine) {
-    return lab::advise(question.experiment, machine,
-                       [deadline] { return std::chrono::steady_clock::now() >= deadline; });
-  });
-  if (!advice) {
-    Error error = advice.error();
-    if (error.where == "--compare") error.where = "policies";
-    raise(error);
-  }
-  nlohmann::ordered_json json = lab::to_json(*advice);
-  json["failed"] = nlohmann::ordered_json::object();
-  for (const lab::FailedPolicy& each : advice->failed) {
-    json["failed"][each.policy] = to_string(each.error);
-  }
-  return json.dump();
 }
 
 // A column of all pushes of a policy, as bytes that NumPy reads.
@@ -200,12 +151,6 @@ std::vector<std::tuple<std::size_t, std::string>> failed_of(const lab::Compariso
     failed.emplace_back(each.candidate, to_string(each.error));
   }
   return failed;
-}
-
-std::string json_of(const lab::Comparison& comparison) {
-  nlohmann::ordered_json json = lab::to_json(comparison);
-  json["failed"] = lab::failed_json(comparison.failed);
-  return json.dump();
 }
 
 nb::dict pushes_of(const lab::Comparison& comparison, std::size_t policy) {
@@ -246,14 +191,12 @@ void bind_sim(nb::module_& module) {
     return value_of(lab::cluster_of_run(lines, where));
   });
   nb::class_<lab::Comparison>(module, "Result")
-      .def_prop_ro("json", &json_of)
+      .def_prop_ro("json", [](const lab::Comparison& self) { return lab::to_json(self).dump(); })
       .def_prop_ro("failed", &failed_of)
       .def("pushes", &pushes_of);
   module.def("compare", &compare, nb::arg("cluster"), nb::arg("candidates"),
              nb::arg("train").none(), nb::arg("steps").none(), nb::arg("seconds").none(),
              nb::arg("seeds"), nb::arg("seed"));
-  module.def("advise", &advise, nb::arg("cluster"), nb::arg("candidates"), nb::arg("train").none(),
-             nb::arg("target").none(), nb::arg("seeds"), nb::arg("seed"), nb::arg("within"));
 }
 
 }  // namespace paceline::python

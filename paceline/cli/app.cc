@@ -105,7 +105,7 @@ std::string help_of(const Command& command) {
                  takes_many(option) ? " ..." : "");
   }
   std::string out =
-      cat("  ", command.example, "\n\n", command.doc, "\n\n", usage, " [OPTIONS]\n\n");
+      cat("  ", command.example, "\n\n", wrapped(command.doc, 0), "\n", usage, " [OPTIONS]\n\n");
   for (const Option& option : command.options) {
     std::string name = option.name;
     name.resize(width + 2, ' ');

@@ -35,9 +35,11 @@ struct Option {
   std::vector<std::string> choices = {};
 };
 
-// Returns the option --json.
 inline Option json_option(bool& json) {
-  return {"--json", "One JSON value on standard output, and nothing else", &json};
+  return {"--json", "Prints one JSON value, and nothing else", &json};
+}
+inline Option set_option(std::vector<std::string>& settings) {
+  return {"--set KEY=VALUE", "Sets a key of the configuration; repeatable", &settings};
 }
 
 // `paceline --help` lists the commands in these groups. Only an agent starts internal ones.

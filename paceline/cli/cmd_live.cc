@@ -1,7 +1,6 @@
 // The commands `status`, `scale`, `stop` and `remove` reach a live run from any of its machines.
 
 #include <chrono>
-#include <functional>
 #include <string>
 #include <thread>
 
@@ -12,7 +11,9 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
 #include "paceline/cli/output.h"
+#include "paceline/report/report.h"
 #include "paceline/report/status_text.h"
+#include "paceline/report/summary.h"
 
 namespace paceline::cli {
 namespace {
@@ -44,11 +45,26 @@ auto ask_as_owner(const OwnerArgs& args, const Ask& ask) -> decltype(ask(runtime
   return ask_patiently(*run, [&](const net::JoinToken& at) { return ask({at.address, *key}); });
 }
 
+int print_ended_run(const store::RunFolder& run, bool json) {
+  auto summary = report::read_summary(run);
+  if (!summary) return report_error(summary.error(), json);
+  (*summary)["phase"] = "ended";
+  (*summary)["path"] = run.path.string();
+  const std::vector<report::ReportRun> runs{{*summary, {}}};
+  json ? print_json(*summary)
+       : print(cat(report::report_text(runs), "\nfolder  ", run.path.string(), "\n"));
+  return 0;
+}
+
 }  // namespace
 
-int cmd_status(const ShowArgs& args) {
-  const auto status = NamedRun::find(args).and_then(
-      [](const NamedRun& run) { return ask_patiently(run, runtime::ask_for_status); });
+int cmd_status(const StatusArgs& args) {
+  const auto run = NamedRun::find(args);
+  if (!run) return report_error(run.error(), args.json);
+  if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
+  const auto status = ask_patiently(*run, runtime::ask_for_status);
+  // The run may have ended while this command waited.
+  if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
   if (!status) return report_error(status.error(), args.json);
   args.json ? print_json(*status) : print(report::status_report(*status));
   return 0;

@@ -40,7 +40,7 @@ bool file_exists(const std::filesystem::path& file) {
 void show_end(const NamedRun& run, monitor::Monitor& monitor) {
   const auto& folder = run.folder();
   if (!folder) return monitor.end("The run has ended, or none of its machines answers.");
-  if (file_exists(folder->summary())) {
+  if (run.has_summary()) {
     monitor.read_folder(*folder);
   } else if (file_exists(folder->join_token())) {
     return monitor.end("The run does not answer, and has left no summary. It was probably killed.");
@@ -57,7 +57,7 @@ bool follow_run(const NamedRun& run, monitor::Monitor& monitor) {
   std::optional<monitor::Poller> poller;
   std::string polled;
   auto seen = std::chrono::steady_clock::now();
-  while (!folder || !file_exists(folder->summary())) {
+  while (!run.has_summary()) {
     const auto key = run.token();
     if (key && std::exchange(polled, net::to_string(*key)) != net::to_string(*key))
       poller.emplace(monitor, *key);

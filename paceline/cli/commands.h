@@ -1,10 +1,8 @@
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <optional>
 #include <string>
-#include <string_view>
 #include <vector>
 
 #include "paceline/cli/app.h"
@@ -59,21 +57,22 @@ struct RoleArgs {
   std::uint32_t index = 0;  // This is a server's index.
 };
 struct ListArgs {
+  std::string what;
   bool json = false;
 };
 struct RunsArgs {
   std::string dir = "runs";
   bool json = false;
 };
-struct ShowArgs {
+struct StatusArgs {
   std::string run;  // If this is empty, the command takes the latest run.
   std::string dir = "runs";
   bool json = false;
 };
-struct WatchArgs : ShowArgs {
+struct WatchArgs : StatusArgs {
   std::optional<std::string> page;
 };
-struct OwnerArgs : ShowArgs {
+struct OwnerArgs : StatusArgs {
   std::string key;  // This file holds the owner's key.
 };
 struct RemoveArgs : OwnerArgs {
@@ -97,33 +96,14 @@ int cmd_train(const TrainArgs& args);
 int cmd_run(const RunArgs& args);
 int cmd_join(const JoinArgs& args);
 int cmd_watch(const WatchArgs& args);
-int cmd_status(const ShowArgs& args);
+int cmd_status(const StatusArgs& args);
 int cmd_doctor(const DoctorArgs& args);
 int cmd_scale(const ScaleArgs& args);
 int cmd_stop(const OwnerArgs& args);
 int cmd_remove(const RemoveArgs& args);
 int cmd_check(const CheckArgs& args);
-int cmd_policies(const ListArgs& args);
-int cmd_models(const ListArgs& args);
-int cmd_datasets(const ListArgs& args);
+int cmd_list(const ListArgs& args);
 int cmd_runs(const RunsArgs& args);
-int cmd_show(const ShowArgs& args);
 int cmd_report(const ReportArgs& args);
-
-// The commands of paceline/lab need the simulator, and training does not. So they live in the
-// program paceline-lab, which `paceline sim` and the others start.
-struct LabCommand {
-  std::string_view name;
-  std::string_view doc;
-};
-inline constexpr std::array<LabCommand, 6> kLabCommands{{
-    {"sim",
-     "Policies on a simulated cluster, side by side: the roles of a live run on virtual time."},
-    {"advise", "Which policy for this cluster, and why: by virtual time to a target accuracy."},
-    {"replay", "A run's events, fed to its policy again: are the decisions the same?"},
-    {"zipline", "The next barrier for a matrix of predicted ends, one row a worker."},
-    {"codes", "Gradient codes: spelling, an example, source."},
-    {"code", "A gradient code: who computes what, what travels, how exact it is."},
-}};
 
 }  // namespace paceline::cli

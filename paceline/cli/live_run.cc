@@ -17,7 +17,7 @@ Result<net::JoinToken> read_token(const std::string& word) {
   return key;
 }
 
-Result<NamedRun> NamedRun::find(const ShowArgs& args) {
+Result<NamedRun> NamedRun::find(const StatusArgs& args) {
   NamedRun run;
   const bool is_token = args.run.empty() ? !variable(kJoinVariable).empty()
                                          : args.run == "-" || net::parse_join_token(args.run);
@@ -31,6 +31,11 @@ Result<NamedRun> NamedRun::find(const ShowArgs& args) {
   if (!folder) return fail(folder.error());
   run.folder_ = std::move(*folder);
   return run;
+}
+
+bool NamedRun::has_summary() const {
+  std::error_code error;
+  return folder_ && std::filesystem::exists(folder_->summary(), error);
 }
 
 Result<net::JoinToken> NamedRun::token() const {

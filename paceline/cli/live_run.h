@@ -17,9 +17,10 @@ Result<net::JoinToken> read_token(const std::string& word);
 class NamedRun {
  public:
   // Without args.run it takes PACELINE_JOIN, or else the latest run.
-  static Result<NamedRun> find(const ShowArgs& args);
+  static Result<NamedRun> find(const StatusArgs& args);
 
   const std::optional<store::RunFolder>& folder() const { return folder_; }
+  bool has_summary() const;
   // It reads a folder's token anew, because `paceline remove` changes it. It returns NotFound if
   // that run is over.
   Result<net::JoinToken> token() const;

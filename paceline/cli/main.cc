@@ -137,8 +137,7 @@ int main(int argc, char** argv) {
   CheckArgs check;
   ListArgs list;
   RunsArgs runs;
-  ShowArgs show{.run = "latest"};
-  ShowArgs status;
+  StatusArgs status;
   WatchArgs watch;
   ScaleArgs scale;
   OwnerArgs stop;
@@ -165,8 +164,8 @@ int main(int argc, char** argv) {
       run_options.begin() + 1,
       {{"--split-batches auto|on|off", "The workers divide each batch (auto)", &run.split_batches},
        {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},
-       {"--sync POLICY", "Whole batches under one of `paceline policies`", &run.sync},
-       {"--code CODE", "Exact steps under one of `paceline codes`", &run.code},
+       {"--sync POLICY", "Whole batches under one of `paceline list policies`", &run.sync},
+       {"--code CODE", "Exact steps under one of `paceline list codes`", &run.code},
        resume(run)});
   const std::vector<Option> opening = open_options(run);
   run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());
@@ -232,12 +231,6 @@ int main(int argc, char** argv) {
        {{"--dir DIR", kRuns, &runs.dir}, json_option(runs.json)},
        [&] { return cmd_runs(runs); },
        Group::Past},
-      {"show",
-       "paceline show latest",
-       "One run in detail: metrics, workers, staleness, decisions.",
-       {{"RUN", kRun, &show.run}, {"--dir DIR", kRuns, &show.dir}, json_option(show.json)},
-       [&] { return cmd_show(show); },
-       Group::Past},
       {"report",
        "paceline report latest -o report.html",
        "Several runs side by side in one HTML file that needs nothing else.",
@@ -247,24 +240,13 @@ int main(int argc, char** argv) {
         json_option(report.json)},
        [&] { return cmd_report(report); },
        Group::Past},
-      {"policies",
-       "paceline policies",
-       "When may a worker go on: the policies.",
-       {json_option(list.json)},
-       [&] { return cmd_policies(list); },
-       Group::Laboratory},
-      {"models",
-       "paceline models",
-       "Models, their sizes and sources.",
-       {json_option(list.json)},
-       [&] { return cmd_models(list); },
-       Group::BuiltIn},
-      {"datasets",
-       "paceline datasets",
-       "Data sets, and whether they are here.",
-       {json_option(list.json)},
-       [&] { return cmd_datasets(list); },
-       Group::BuiltIn},
+      {"list",
+       "paceline list policies",
+       "Lists the built-in policies, gradient codes, models or data sets.",
+       {{"policies|codes|models|datasets", "What to list", &list.what, true},
+        json_option(list.json)},
+       [&] { return cmd_list(list); },
+       Group::Setup},
       {.name = "coordinator",
        .example = "paceline train demo.toml",
        .doc = "Started by `paceline train`, one a run.",
@@ -292,11 +274,10 @@ int main(int argc, char** argv) {
       return body();
     };
   }
-  for (const LabCommand& command : kLabCommands) {
-    commands.push_back({.name = std::string(command.name),
-                        .doc = std::string(command.doc),
-                        .run = [&] { return start_laboratory(argv); },
-                        .group = Group::Laboratory});
+  // These commands need the simulator, so lab/program.cc defines them.
+  for (const char* name : {"sim", "zipline", "code"}) {
+    commands.push_back(
+        {.name = name, .run = [&] { return start_laboratory(argv); }, .group = Group::Laboratory});
   }
   return run_program(argc, argv, commands);
 }

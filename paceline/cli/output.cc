@@ -7,10 +7,8 @@
 
 #include <nlohmann/json.hpp>
 
-#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/report/summary.h"
-#include "paceline/report/table.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {
@@ -34,27 +32,6 @@ std::string wrapped(std::string_view text, std::size_t indent) {
 }
 
 void print_json(const nlohmann::ordered_json& value) { print(report::summary_text(value)); }
-
-int print_list(const char* what, const std::vector<Listed>& list, bool json) {
-  if (json) {
-    auto out = nlohmann::ordered_json::array();
-    for (const Listed& each : list) {
-      out.push_back({{"name", each.name},
-                     {"spec", each.spec},
-                     {"example", each.example},
-                     {"doc", each.doc},
-                     {"source", each.source},
-                     {"file", each.file}});
-    }
-    print_json(out);
-    return 0;
-  }
-  report::Table table({{what}, {"for example"}, {"source"}, {"file"}});
-  for (const Listed& each : list) table.add({each.spec, each.example, each.source, each.file});
-  print(table.text());
-  for (const Listed& each : list) print(cat("\n", each.spec, "\n", wrapped(each.doc, 2)));
-  return 0;
-}
 
 int report_error(const Error& raw, bool json) {
   const Error error{raw.code, printable_lines(raw.what), printable_lines(raw.fix),

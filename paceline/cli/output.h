@@ -3,7 +3,6 @@
 #include <cstddef>
 #include <string>
 #include <string_view>
-#include <vector>
 
 #include <nlohmann/json_fwd.hpp>
 
@@ -18,13 +17,6 @@ void print(std::string_view text);
 std::string wrapped(std::string_view text, std::size_t indent);
 // Writes one JSON value to standard output.
 void print_json(const nlohmann::ordered_json& value);
-
-// This describes a policy or a code that a configuration may name.
-struct Listed {
-  std::string name, spec, example, doc, source, file;
-};
-// Prints a JSON array, or a table and a paragraph for each entry. Returns the exit code.
-int print_list(const char* what, const std::vector<Listed>& list, bool json);
 
 // Writes "paceline: where: what; fix" to standard error. With `json` it also writes the error
 // object to standard output. Returns the exit code.

@@ -1,7 +1,7 @@
 # The laboratory has `paceline sim` and the other commands that need the simulator.
 set(commands barrier_searches* cmd_* code_* commands.h comparison_report* laboratory.* program.cc run_counter.* training.*)
 
-# Cluster files, comparisons and advice are as pure as the simulator.
+# Cluster files and comparisons are as pure as the simulator.
 paceline_module(compare DEPS sim report EXCEPT ${commands} jemalloc_settings.cc *main.cc LINK nlohmann_json::nlohmann_json TEST_SOURCES cluster_fuzz.cc)
 if(TARGET compare_test)
   target_compile_definitions(compare_test PRIVATE PACELINE_CORPUS="${PROJECT_SOURCE_DIR}/tests/corpus")

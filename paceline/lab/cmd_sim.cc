@@ -17,6 +17,7 @@
 #include "paceline/lab/comparison_report.h"
 #include "paceline/lab/laboratory.h"
 #include "paceline/lab/run_counter.h"
+#include "paceline/lab/winner.h"
 #include "paceline/report/table.h"
 #include "paceline/store/run_folder.h"
 
@@ -195,7 +196,6 @@ int cmd_sim(const SimArgs& args, const Laboratory& laboratory) {
     json["report"] = nullptr;
     if (!args.report.empty()) json["report"] = args.report;
     json["decisions"] = decisions;
-    json["failed"] = failed_json(comparison->failed);
     print_json(json);
     return 0;
   }
@@ -205,9 +205,12 @@ int cmd_sim(const SimArgs& args, const Laboratory& laboratory) {
     const std::string& reason = policy.outcomes.front().local_steps_reason;
     if (!reason.empty()) print(cat("\n", policy.policy, ": ", reason, "\n"));
   }
-  print(failed_text(comparison->failed));
+  for (const FailedPolicy& each : comparison->failed) {
+    print(cat("\nno metrics of ", each.policy, ": ", to_string(each.error), "\n"));
+  }
   if (!args.report.empty()) print(cat("\nreport: ", args.report, "\n"));
   for (const std::string& name : decisions) print(cat("decisions: ", name, "\n"));
+  if (const auto winner = winner_of(*comparison)) print(cat("\n", wrapped(winner->text, 0)));
   return 0;
 }
 

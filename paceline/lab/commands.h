@@ -20,8 +20,7 @@ using cli::wrapped;
 
 struct Laboratory;  // laboratory.h
 
-// These options name a cluster and what is simulated on it.
-struct LabArgs {
+struct SimArgs {
   std::string cluster;  // It names a profile, a file or a run. Empty means equal workers.
   std::optional<std::uint32_t> workers;  // The default is the configuration's, or kDefaultWorkers.
   cli::ConfigArgs train;                 // Without a configuration, nothing is trained.
@@ -30,22 +29,9 @@ struct LabArgs {
   std::optional<std::uint64_t> seed;  // The default is the configuration's, or 1.
   std::uint64_t seeds = 1;
   std::uint32_t jobs = 0;  // With 0, there is one thread for each processor.
-  bool json = false;
-};
-struct SimArgs : LabArgs {
   std::string compare = "bsp,asp,ssp:3,dssp:3-15,elastic_bsp:15";
   std::string decisions;  // The decisions go to this file, if it is named.
   std::string report;     // The report goes to this file, if it is named.
-};
-struct AdviseArgs : LabArgs {
-  std::string compare;           // The default is usual_candidates().
-  std::optional<double> target;  // This is a test accuracy.
-  std::optional<double> within;  // No seed starts after this many real seconds (default 120).
-  std::string report;            // The report goes to this file, if it is named.
-};
-struct ReplayArgs {
-  std::string run = "latest";
-  std::string dir = "runs";
   bool json = false;
 };
 struct ZiplineArgs {
@@ -67,10 +53,7 @@ struct CodeArgs {
 };
 
 int cmd_sim(const SimArgs& args, const Laboratory& laboratory);
-int cmd_advise(const AdviseArgs& args, const Laboratory& laboratory);
-int cmd_replay(const ReplayArgs& args);
 int cmd_zipline(const ZiplineArgs& args);
-int cmd_codes(bool json);
 int cmd_code(const CodeArgs& args);
 
 }  // namespace paceline::lab

@@ -6,6 +6,8 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/lab/winner.h"
+#include "paceline/report/summary.h"
 
 namespace paceline::lab {
 namespace {
@@ -119,6 +121,20 @@ double events_per_second(const PolicyOutcome& policy) {
   return seconds > 0 ? events / seconds : 0;
 }
 
+Json failed_json(const std::vector<FailedPolicy>& failed) {
+  Json json = Json::array();
+  for (const FailedPolicy& each : failed) {
+    json.push_back({{"policy", each.policy}, {"error", report::error_json(each.error)["error"]}});
+  }
+  return json;
+}
+
+Json winner_json(const Comparison& comparison) {
+  const auto winner = winner_of(comparison);
+  if (!winner) return nullptr;
+  return {{"policies", winner->policies}, {"measure", winner->measure}, {"text", winner->text}};
+}
+
 }  // namespace
 
 Json to_json(const PolicyOutcome& policy) {
@@ -195,7 +211,9 @@ Json to_json(const Comparison& comparison) {
           {"compute_seconds", compute_seconds},
           {"target_accuracy",
            comparison.target_accuracy ? Json(*comparison.target_accuracy) : Json(nullptr)},
-          {"policies", std::move(policies)}};
+          {"policies", std::move(policies)},
+          {"failed", failed_json(comparison.failed)},
+          {"winner", winner_json(comparison)}};
 }
 
 }  // namespace paceline::lab

@@ -6,19 +6,15 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/lab/advise.h"
 #include "paceline/lab/compare_json.h"
+#include "paceline/lab/winner.h"
 #include "paceline/sim/quadratic.h"
 
 namespace paceline::lab {
 namespace compare_test {
 
-using ::testing::AnyOf;
-using ::testing::Contains;
-using ::testing::Each;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
-using ::testing::Not;
 
 Machine one_by_one() {
   return {.run_all =
@@ -346,159 +342,25 @@ TEST(Json, ATimeToTargetIsOneOnlyIfEverySeedHasIt) {
   EXPECT_EQ(to_json(comparison)["policies"][0]["seconds_to_target"], 15);
 }
 
-// ---- advice ----
-
-TEST(Advise, TakesTheFastestToTheTargetAndSaysWhy) {
-  Experiment experiment = trained({"bsp", "ssp:3", "asp", "elastic_bsp:15"});
-  experiment.training->run.evaluation.target_accuracy = 0.5;
-  experiment.seeds = 4;
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
-  const std::string& best = advice->ranking.front().policy;
-  EXPECT_TRUE(best == "asp" || best == "elastic_bsp:15") << best;
-  EXPECT_EQ(advice->ranking.front().reached, advice->ranking.front().seeds);
-  EXPECT_EQ(advice->ranking.size(), 4U);
-  EXPECT_THAT(advice->gain, HasSubstr("bsp takes "));
-  EXPECT_THAT(advice->why, HasSubstr("the workers wait"));
-  EXPECT_NE(advice->how_sure, "");
-  for (std::size_t i = 2; i < 4; ++i) {
-    EXPECT_LE(advice->ranking[i - 1].relative, advice->ranking[i].relative);
-  }
-}
-
-// Two of a group leave for good: a code that bears one cannot go on, the others can, and are
-// ranked.
-TEST(Advise, ACandidateThatFailsIsOutAndTheOthersAreRanked) {
-  Experiment experiment = trained({"bsp", "frc:s=1", "asp"});
-  experiment.training->run.evaluation.target_accuracy = 0.5;
-  experiment.seeds = 3;
-  experiment.training->run.evaluation.every_samples = 0;
-  // 150 steps of a second fit before all leave, but not if a code computes each batch twice.
-  for (auto& worker : experiment.cluster.workers) {
-    worker = experiment.cluster.workers.front();
-    worker.presence = {{.leaves = 225.0}};
-  }
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
-  EXPECT_EQ(advice->ranking.size(), 2U);
-  ASSERT_EQ(advice->failed.size(), 1U);
-  EXPECT_EQ(advice->failed[0].policy, "frc:s=1");
-  EXPECT_THAT(advice->failed[0].error.what, HasSubstr("no worker is left"));
-  const Comparison comparison = compared(experiment);
-  EXPECT_EQ(comparison.policies.size(), 2U);
-  EXPECT_EQ(comparison.policies[1].policy, "asp");
-  EXPECT_EQ(comparison.failed.size(), 1U);
-  experiment.candidates = {{.policy = "frc:s=1"}};
-  EXPECT_FALSE(advise(experiment, one_by_one()).has_value());
-}
-
-TEST(Advise, WithoutATargetItIsAPointBelowBsp) {
-  Experiment experiment = trained({"bsp", "asp"});
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value());
-  EXPECT_TRUE(advice->target_is_ours);
-  const Comparison bsp = compared(trained({"bsp"}));
-  EXPECT_DOUBLE_EQ(advice->target, *bsp.policies[0].outcomes[0].test_accuracy - 0.01);
-}
-
-TEST(Advise, SaysWhenNothingReachesTheTarget) {
-  Experiment experiment = trained({"bsp", "asp"});
-  experiment.training->run.evaluation.target_accuracy = 0.9999;
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value());
-  EXPECT_EQ(advice->certainty, Certainty::None);
-  EXPECT_EQ(advice->ranking.front().reached, 0U);
-  EXPECT_THAT(advice->gain, HasSubstr("Nothing reaches"));
-}
-
-// Seeds differ more than policies: two that are the same are not told apart by any of them, and no
-// more seeds are spent on them than an interval needs.
-TEST(Advise, ComparesSeedBySeed) {
-  Experiment experiment = trained({"ssp:3", "ssp:4", "ssp:5"});
-  for (WorkerSpec& worker : experiment.cluster.workers) {
-    worker.speed = {.step = from_seconds(0.1), .jitter = 0.01};
-  }
-  experiment.training->run.evaluation.target_accuracy = 0.5;
-  experiment.seeds = 20;
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
-  EXPECT_EQ(advice->certainty, Certainty::Sure);
-  EXPECT_EQ(advice->runs, 3 * 3U);
-  for (const Ranked& each : advice->ranking) {
-    EXPECT_NEAR(each.relative_low, 1, 0.02) << each.policy;
-    EXPECT_NEAR(each.relative_high, 1, 0.02) << each.policy;
-  }
-}
-
-// The slower of two steps that vary by 12 % takes 1 + 0.12 / 3 times the mean: 1.04. That is what
-// BSP waits for in each step. One seed alone once said 1.24.
-TEST(Advise, GivesTheRatioOfManySeedsWithItsInterval) {
-  Experiment experiment = trained({"asp", "bsp"});
-  experiment.cluster.workers.resize(2);
-  for (WorkerSpec& worker : experiment.cluster.workers) {
-    worker.speed = {.step = from_seconds(0.1), .jitter = 0.12};
-  }
-  experiment.training->run.evaluation.target_accuracy = 0.9;
-  experiment.training->run.samples = 9600;
-  experiment.seeds = 20;
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
-  const Ranked& asp = advice->ranking.back();
-  ASSERT_EQ(asp.policy, "asp") << "a few per cent are not worth old gradients";
-  EXPECT_NEAR(1 / asp.relative, 1.04, 0.005);
-  EXPECT_LT(1 / asp.relative_high, 1.04);
-  EXPECT_GT(1 / asp.relative_low, 1.04);
-  EXPECT_EQ(advice->certainty, Certainty::Sure) << "more seeds would change nothing";
-  EXPECT_THAT(advice->gain, HasSubstr("asp takes 0.96 times as long (0.9"));
-
-  experiment.seeds = 1;
-  const auto hasty = advise(experiment, one_by_one());
-  ASSERT_TRUE(hasty.has_value());
-  EXPECT_EQ(hasty->certainty, Certainty::Open) << "one seed has no interval";
-}
-
-TEST(Advise, StopsWhenTheTimeIsUp) {
-  Experiment experiment = trained({"bsp", "asp"});
-  experiment.seeds = 20;
-  const auto advice = advise(experiment, one_by_one(), [] { return true; });
-  ASSERT_TRUE(advice.has_value());
-  EXPECT_EQ(advice->runs, 2U);
-  EXPECT_EQ(advice->certainty, Certainty::Open);
-}
-
-TEST(Advise, EqualAndSteadyWorkersGetBsp) {
-  Experiment experiment = trained({"asp", "dssp:3-15", "elastic_bsp:15", "bsp"});
-  for (WorkerSpec& worker : experiment.cluster.workers) {
-    worker.speed = {.step = from_seconds(0.1), .jitter = 0.03};
-  }
-  experiment.training->run.evaluation.target_accuracy = 0.5;
-  experiment.seeds = 2;
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
-  EXPECT_EQ(advice->ranking.front().policy, "bsp") << advice->why;
-  EXPECT_THAT(advice->gain, HasSubstr("with older gradients"));
-}
-
-TEST(Advise, ATieGoesToTheLeastStaleness) {
-  Experiment experiment = trained({"asp", "ssp:3", "k_sync:4"});
-  for (WorkerSpec& worker : experiment.cluster.workers) worker.speed = {.step = from_seconds(0.1)};
-  experiment.training->run.evaluation.target_accuracy = 0.5;
-  const auto advice = advise(experiment, one_by_one());
-  ASSERT_TRUE(advice.has_value()) << to_string(advice.error());
-  EXPECT_NEAR(advice->ranking.back().relative, 1, 0.01) << "it is a tie";
-  EXPECT_EQ(advice->ranking.front().policy, "k_sync:4");
-}
-
-TEST(Advise, TriesLocalStepsAndCodesOnlyWhereTheyHelp) {
-  ClusterSpec cluster = equal_cluster(8);  // steps of a second, a model of 4 MB
-  cluster.network = {.latency = 1e-4, .bandwidth = 1.25e9};
-  EXPECT_THAT(usual_candidates(cluster),
-              Each(Not(AnyOf(HasSubstr("local"), HasSubstr("ye_abbe")))));
-  cluster.network.bandwidth = 12.5e6;
-  EXPECT_THAT(usual_candidates(cluster), Contains("elastic_bsp:15,local_steps=16"));
-  cluster.network = {};
-  cluster.service_time = 0.5;
-  EXPECT_THAT(usual_candidates(cluster), Contains("elastic_bsp:15,local_steps=16"));
+TEST(Winner, IsTheFirstAtTheTargetAndElseTheFastest) {
+  const auto policy = [](const char* name, double speed) {
+    return PolicyOutcome{.policy = name,
+                         .outcomes = std::vector(2, Outcome{.batches_per_second = speed})};
+  };
+  EXPECT_FALSE(winner_of({.policies = {policy("bsp", 2)}}));
+  EXPECT_FALSE(winner_of({.policies = {policy("bsp", 0), policy("asp", 0)}}));
+  Comparison comparison{.policies = {policy("bsp", 2), policy("asp", 3), policy("ssp:3", 2.99)}};
+  const auto reach = [&](std::size_t index, double first, std::optional<double> second) {
+    comparison.policies[index].outcomes[0].seconds_to_target = first;
+    comparison.policies[index].outcomes[1].seconds_to_target = second;
+    return winner_of(comparison)->text;
+  };
+  EXPECT_THAT(reach(1, 1, {}),
+              HasSubstr("asp and ssp:3 tie on throughput, 1.50 times as fast as bsp."));
+  EXPECT_EQ(reach(0, 10, 20), "bsp wins on time to the target accuracy.");
+  EXPECT_EQ(reach(2, 4, 6),
+            "ssp:3 wins on time to the target accuracy, 3.00 times as fast as bsp.");
+  EXPECT_THAT(reach(2, 4, 11), HasSubstr("ranges over the seeds overlap"));
 }
 
 TEST(Spelling, SplitBatchesHaveOnlyLocalStepsAsAnOption) {

@@ -95,7 +95,7 @@ ClusterSpec cluster_of_config(const store::RunSpec& config) {
   return cluster;
 }
 
-Result<ClusterSpec> load_cluster(const LabArgs& args, const store::RunSpec* config) {
+Result<ClusterSpec> load_cluster(const SimArgs& args, const store::RunSpec* config) {
   if (!args.cluster.empty() && args.workers) {
     return fail(Code::InvalidArgument, "--cluster and --workers exclude each other",
                 "a cluster says how many workers it has", "--workers");
@@ -132,9 +132,8 @@ Status wrong(std::string what, std::string fix, std::string where) {
 }
 
 // The laboratory ignores some keys of a configuration, so setting them is an error.
-Status check_set(const LabArgs& args) {
-  const bool config_is_cluster =
-      !args.train.config.empty() && args.cluster.empty() && !args.workers;
+Status check_set(const SimArgs& args) {
+  const bool config_is_cluster = args.cluster.empty() && !args.workers;
   for (const std::string& text : args.train.set) {
     const auto set = store::parse_override(text);
     if (!set) return fail(set.error());
@@ -155,7 +154,7 @@ Status check_set(const LabArgs& args) {
   return {};
 }
 
-Status check(const LabArgs& args, bool trains) {
+Status check(const SimArgs& args) {
   if (args.seeds == 0 || args.seeds > kMaxSeeds) {
     return wrong(cat(args.seeds, " seeds"), cat("1 to ", kMaxSeeds), "--seeds");
   }
@@ -170,7 +169,7 @@ Status check(const LabArgs& args, bool trains) {
     return wrong(cat(*args.seconds, " seconds"), cat("above 0, at most ", kMaxSeconds),
                  "--seconds");
   }
-  if (!trains && !args.train.set.empty()) {
+  if (args.train.config.empty() && !args.train.set.empty()) {
     return wrong("there is no configuration to set anything in", "give --train CONFIG.toml",
                  "--set");
   }
@@ -185,25 +184,15 @@ std::vector<std::string> cluster_names() {
   return names;
 }
 
-std::string failed_text(const std::vector<FailedPolicy>& failed) {
-  std::string text;
-  for (const FailedPolicy& each : failed) {
-    text += cat("\nno metrics of ", each.policy, ": ", to_string(each.error), "\n");
-  }
-  return text;
-}
-
-Result<Experiment> make_experiment(const LabArgs& args, const Laboratory& laboratory,
-                                   bool always_trains) {
-  const bool is_told = !args.train.config.empty();
-  if (auto ok = check(args, is_told || always_trains); !ok) return fail(ok.error());
+Result<Experiment> make_experiment(const SimArgs& args, const Laboratory& laboratory) {
+  if (auto ok = check(args); !ok) return fail(ok.error());
   std::optional<store::RunSpec> config;
-  if (is_told || always_trains) {
-    auto loaded = is_told ? cli::load_config(args.train) : example_config(args.train);
+  if (!args.train.config.empty()) {
+    auto loaded = cli::load_config(args.train);
     if (!loaded) return fail(loaded.error());
     config = std::move(*loaded);
   }
-  auto cluster = load_cluster(args, is_told ? &*config : nullptr);
+  auto cluster = load_cluster(args, config ? &*config : nullptr);
   if (!cluster) return fail(cluster.error());
   Experiment experiment{.cluster = std::move(*cluster),
                         .steps = args.steps,

@@ -15,7 +15,7 @@ constexpr auto kNextLine = std::chrono::milliseconds(10000);
 
 }  // namespace
 
-RunCounter::RunCounter(std::optional<std::size_t> all)
+RunCounter::RunCounter(std::size_t all)
     : all_(all),
       is_terminal_(os::is_terminal(os::kStandardError)),
       next_(std::chrono::steady_clock::now() + (is_terminal_ ? kFirstLine : kNextLine)) {}
@@ -31,10 +31,8 @@ void RunCounter::add(double runs) {
   if (now < next_) return;
   next_ = now + (is_terminal_ ? kRefresh : kNextLine);
   has_told_ = true;
-  const double share = all_ ? 100 * done_ / static_cast<double>(*all_) : 0;
-  const std::string text = !all_        ? cat(fixed(done_, 0), " runs are done")
-                           : *all_ == 1 ? cat(fixed(share, 0), " % is done")
-                                        : cat(fixed(share, 0), " % of ", *all_, " runs is done");
+  const std::string text = cat(fixed(100 * done_ / static_cast<double>(all_), 0), " %",
+                               all_ == 1 ? "" : cat(" of ", all_, " runs"), " is done");
   std::fprintf(stderr, is_terminal_ ? "\r%s\033[K" : "%s\n", text.c_str());
 }
 

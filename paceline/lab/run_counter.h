@@ -3,14 +3,13 @@
 #include <chrono>
 #include <cstddef>
 #include <mutex>
-#include <optional>
 
 namespace paceline::lab {
 
 // Says on standard error how many runs are done, if they take more than some seconds.
 class RunCounter {
  public:
-  explicit RunCounter(std::optional<std::size_t> all);  // The total may be unknown.
+  explicit RunCounter(std::size_t all);
   ~RunCounter();
   RunCounter(const RunCounter&) = delete;
   RunCounter& operator=(const RunCounter&) = delete;
@@ -19,7 +18,7 @@ class RunCounter {
  private:
   std::mutex mutex_;
   double done_ = 0;
-  std::optional<std::size_t> all_;
+  std::size_t all_;
   bool is_terminal_;
   std::chrono::steady_clock::time_point next_;  // It prints next at this time.
   bool has_told_ = false;

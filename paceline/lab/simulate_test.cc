@@ -1,8 +1,7 @@
 #include "paceline/sim/simulate.h"
 
-#include <sstream>
-
-#include "paceline/lab/replay.h"
+#include "paceline/algo/sync/registry.h"
+#include "paceline/core/ps/decision_json.h"
 #include "paceline/sim/testing.h"
 
 namespace paceline::lab {
@@ -41,27 +40,12 @@ TEST_P(EveryPolicy, RecordedEventsGiveTheSameDecisions) {
   Scenario scenario = plain(GetParam());
   scenario.faults = {{.kind = Fault::Kind::Kill, .node = worker_node({2}), .step = 3}};
   const SimResult result = run_well(scenario);
-  std::stringstream lines;
-  for (const std::string& line : result.decisions) lines << line << "\n";
-  const auto replayed = replay(lines, GetParam());
-  ASSERT_TRUE(replayed.has_value());
-  EXPECT_EQ(replayed->decisions, result.decisions.size());
-  EXPECT_EQ(replayed->difference, 0U) << replayed->recorded << "\n" << replayed->decided;
-}
-
-TEST(Replay, NamesTheFirstDifferenceAndTheLineThatIsNone) {
-  const SimResult result = run_well(plain("ssp:2"));
-  std::stringstream lines;
-  for (const std::string& line : result.decisions) lines << line << "\n";
-  const auto other = replay(lines, "ssp:1");
-  ASSERT_TRUE(other.has_value());
-  EXPECT_GT(other->difference, 0U);
-  EXPECT_NE(other->recorded, other->decided);
-  std::stringstream broken("{\"now\": 1}\n");
-  const auto none = replay(broken, "bsp");
-  ASSERT_FALSE(none.has_value());
-  EXPECT_EQ(none.error().where, "decisions.jsonl:1");
-  EXPECT_FALSE(replay(broken, "bps").has_value());
+  const auto policy = sync::make_policy(GetParam());
+  ASSERT_FALSE(result.decisions.empty());
+  for (const std::string& text : result.decisions) {
+    const core::ps::DecisionLine line = core::ps::parse_decision(text).value();
+    ASSERT_EQ((*policy)->step(line.event), line.decision) << text;
+  }
 }
 
 // ---- promise 4: bsp with a fixed set of workers ----

@@ -1,4 +1,4 @@
-// paceline-lab-torch runs `paceline sim` and `paceline advise` on models that need LibTorch.
+// paceline-lab-torch runs `paceline sim` on models that need LibTorch.
 
 #include "paceline/lab/laboratory.h"
 #include "paceline/trainers/libtorch/builtin.h"

@@ -6,8 +6,8 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/ps/decision_json.h"
 #include "paceline/lab/cluster_spec.h"
-#include "paceline/lab/decision_reader.h"
 
 namespace paceline::lab {
 namespace {
@@ -119,17 +119,23 @@ Result<ClusterSpec> Recording::cluster(const std::string& where) && {
 
 Result<ClusterSpec> cluster_of_run(std::istream& decisions, const std::string& where) {
   Recording recording;
-  DecisionReader reader(decisions, where);
-  while (true) {
-    const auto line = reader.next();
-    if (!line) return fail(line.error());
-    if (!*line) return std::move(recording).cluster(where);
-    if (const Status added = recording.add(**line); !added) {
-      Error error = added.error();
-      error.where = reader.place();
-      return fail(std::move(error));
+  std::string text;
+  for (std::uint64_t number = 1; std::getline(decisions, text); ++number) {
+    if (trim(text).empty()) continue;
+    const auto line = core::ps::parse_decision(text);
+    const Status added = line ? recording.add(*line) : fail(line.error());
+    if (added) continue;
+    Error error = added.error();
+    error.where = cat(where, ":", number);
+    if (!line && decisions.eof()) {
+      error.what = "the last line is torn: its end was never written";
+      error.fix = "delete this line; those before it are whole";
+    } else if (error.fix.empty()) {
+      error.fix = "the file is damaged: copy it again from where the run was";
     }
+    return fail(std::move(error));
   }
+  return std::move(recording).cluster(where);
 }
 
 }  // namespace paceline::lab

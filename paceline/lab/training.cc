@@ -9,12 +9,8 @@
 #include <thread>
 #include <utility>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/text.h"
 #include "paceline/cli/load_config.h"
-#include "paceline/lab/advise.h"
-#include "paceline/report/summary.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/eigen/native_source.h"
@@ -91,7 +87,7 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
                              const TorchSources& others) {
   if (!config.model.program.empty()) {
     return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
-                "name one of `paceline models`", "model.program");
+                "name one of `paceline list models`", "model.program");
   }
   if (const Status data = cli::check_data(config); !data) return fail(data.error());
   auto make = sources_of(config, others);
@@ -114,20 +110,6 @@ Machine machine_of(std::uint32_t threads) {
   return {.run_all = std::bind_front(side_by_side, threads), .processor_seconds = thread_seconds};
 }
 
-void complete_for_advice(Experiment& experiment, const cli::ConfigArgs& args) {
-  grow_budget(experiment, args);
-  if (!experiment.candidates.empty()) return;
-  ClusterSpec cluster = experiment.cluster;
-  if (!experiment.training->is_example) {
-    // If the model cannot be made, the first run says why.
-    const auto model = experiment.training->make(experiment.first_seed);
-    if (model) cluster.parameters = model->gradients->parameter_count();
-  }
-  for (const std::string& policy : usual_candidates(cluster)) {
-    experiment.candidates.push_back({.policy = policy});
-  }
-}
-
 void grow_budget(Experiment& experiment, const cli::ConfigArgs& args) {
   const bool has_budget = sets(args, "train.samples") || sets(args, "train.epochs") ||
                           sets(args, "train.eval_every_samples");
@@ -136,14 +118,6 @@ void grow_budget(Experiment& experiment, const cli::ConfigArgs& args) {
   const std::uint64_t times = (experiment.cluster.workers.size() + 7) / 8;
   experiment.training->run.samples *= times;
   experiment.training->run.evaluation.every_samples *= times;
-}
-
-nlohmann::ordered_json failed_json(const std::vector<FailedPolicy>& failed) {
-  nlohmann::ordered_json json = nlohmann::ordered_json::array();
-  for (const FailedPolicy& each : failed) {
-    json.push_back({{"policy", each.policy}, {"error", report::error_json(each.error)["error"]}});
-  }
-  return json;
 }
 
 }  // namespace paceline::lab

@@ -2,9 +2,6 @@
 
 #include <cstdint>
 #include <functional>
-#include <vector>
-
-#include <nlohmann/json_fwd.hpp>
 
 #include "paceline/base/result.h"
 #include "paceline/cli/commands.h"
@@ -21,20 +18,15 @@ using TorchSources = std::function<Result<core::SourcesFactory>(const store::Run
 Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs& args,
                              const TorchSources& others);
 
-// Returns what advise() trains by default: ten blurred classes that a small network learns in a few
-// hundred steps. `args` may override it.
+// Returns what Python's compare() trains by default: ten blurred classes that a small network
+// learns in a few hundred steps. `args` may override it.
 Result<store::RunSpec> example_config(const cli::ConfigArgs& args);
 
 // If the example is trained, its budget grows with the workers. A budget that args set stays.
 void grow_budget(Experiment& experiment, const cli::ConfigArgs& args);
-// Prepares an experiment for advise(). It adds the default candidates and grows the budget.
-void complete_for_advice(Experiment& experiment, const cli::ConfigArgs& args);
 
 // Makes a machine with this many threads, or with one for each processor if it is 0. If a run
 // throws, all runs end and the exception is thrown again.
 Machine machine_of(std::uint32_t threads);
-
-// Lists each failed policy with its error, in the format of all commands.
-nlohmann::ordered_json failed_json(const std::vector<FailedPolicy>& failed);
 
 }  // namespace paceline::lab

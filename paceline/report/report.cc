@@ -113,7 +113,7 @@ std::string pushes(const Json& summary) {
 
 std::string left_out(const Json& summary) {
   std::vector<std::string> parts;
-  for (const char* file : {"decisions.jsonl", "metrics.jsonl", "trace.json", "logs"}) {
+  for (const char* file : {"decisions.jsonl", "metrics.jsonl", "logs"}) {
     const auto count = number(field(summary, "left_out"), file);
     if (count && *count > 0) parts.push_back(cat(whole(count), " lines of ", file));
   }

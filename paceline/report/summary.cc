@@ -230,7 +230,7 @@ std::string outcome_text(const store::RunSpec& config, const core::RunStats& sta
   if (stats.samples.skipped > 0) line += cat(", and skipped ", stats.samples.skipped);
   if (stats.split) line += cat(is_exact(stats) ? ", " : ", not ", "exactly as one machine would");
   if (const std::size_t alerts = stats.alerts.size(); alerts > 0) {
-    line += cat("; `paceline show` lists ", alerts, alerts == 1 ? " alert" : " alerts");
+    line += cat("; `paceline status` lists ", alerts, alerts == 1 ? " alert" : " alerts");
   }
   return line;
 }

@@ -68,7 +68,7 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
                    {.run = "a-run",
                     .exit_code = ExitCode::Ok,
                     .setup_seconds = 2.1,
-                    .saved = {.model = "final.safetensors", .left_out = {{"trace.json", 3}}}});
+                    .saved = {.model = "final.safetensors", .left_out = {{"metrics.jsonl", 3}}}});
   // As in docs/reference/json.md, in its order; other fields may stand between.
   const Json contract = Json::parse(R"({
     "run": "a-run", "exit": "ok", "policy": "elastic_bsp:15", "code": "none", "seed": 7,
@@ -77,7 +77,7 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
     "steps": [15, 5], "wait_share": [0.1, 0.25], "staleness": {"p50": 1, "p95": 2, "max": 7},
     "pushes": {"applied": 20, "dropped": 2, "repeated": 3, "failed": 2, "cancelled": 0},
     "evaluated_version": 19, "saved_version": 19, "model_file": "checkpoints/final.safetensors",
-    "model_problem": null, "samples_skipped": 64, "left_out": {"trace.json": 3},
+    "model_problem": null, "samples_skipped": 64, "left_out": {"metrics.jsonl": 3},
     "skipped": [{"begin": 96, "count": 1, "worker": 1, "step": 2, "why": "one sample"}],
     "bytes": {"pushed": 8000000000, "pulled": 9000000000, "saved": 0}, "param_sha256": "ab12"})");
   for (const auto& [name, value] : contract.items()) {

@@ -221,7 +221,7 @@ void Driver::carry_out(core::Save&& save) {
 
 void Driver::carry_out(core::Stop&& stop) {
   stopped_ = std::move(stop);
-  if (effects_.recorder != nullptr) warn(effects_.recorder->finish());
+  if (effects_.recorder != nullptr) warn(effects_.recorder->flush());
   stop_if_saved();
 }
 

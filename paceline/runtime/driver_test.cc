@@ -223,8 +223,7 @@ class Cluster {
     const std::string decisions = options.decisions_file.empty()
                                       ? (folder_ / "decisions.jsonl").string()
                                       : options.decisions_file;
-    recorder_.emplace(decisions, (folder_ / "metrics.jsonl").string(),
-                      (folder_ / "trace.json").string());
+    recorder_.emplace(decisions, (folder_ / "metrics.jsonl").string());
     core::ps::CoordinatorOptions wanted;
     wanted.workers = options.workers;
     wanted.servers = options.servers;
@@ -378,7 +377,6 @@ TEST(Driver, TheRunsFilesAreWholeWhenItEnds) {
   for (const std::string& line : run.lines("metrics.jsonl")) {
     EXPECT_TRUE(nlohmann::json::accept(line)) << line;
   }
-  EXPECT_TRUE(nlohmann::json::accept(run.text("trace.json")));
 }
 
 TEST(Driver, AVanishedWorkerIsMissedAndTheOthersFinish) {

@@ -18,7 +18,6 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
-#include "paceline/report/trace.h"
 #include "paceline/runtime/compute.h"
 #include "paceline/runtime/job.h"
 #include "paceline/store/line_file.h"
@@ -148,8 +147,8 @@ class LineFileTest : public ::testing::Test {
 TEST_F(LineFileTest, KeepsTheFirstLinesAndCountsTheRest) {
   store::LineFile file(path_, 10, store::LineFile::Full::KeepFirst);
   for (const char* line : {"one", "two", "three", "4"}) file.append(line);
-  file.finish("end");
-  EXPECT_EQ(text(), "one\ntwo\nend\n") << "nothing follows what was left out";
+  file.flush();
+  EXPECT_EQ(text(), "one\ntwo\n") << "nothing follows what was left out";
   EXPECT_EQ(file.left_out(), 2U);
 }
 
@@ -199,7 +198,7 @@ TEST_F(LineFileTest, EndsWithAWholeLineWhenItCannotGrow) {
 TEST(LineFile, OneThatCannotBeMadeIsGivenUp) {
   store::LineFile file("/nonexistent/file", 100, store::LineFile::Full::KeepFirst);
   file.append("one");
-  file.finish("end");
+  file.flush();
   EXPECT_EQ(file.left_out(), 1U);
   EXPECT_EQ(file.problem(), "No such file or directory");
 }
@@ -285,22 +284,6 @@ TEST(Job, MetricsArriveWhole) {
   EXPECT_EQ(parse_stats(stats_to_line(stats)).value(), stats);
   stats.train_loss = std::nan("");  // a run that has diverged
   EXPECT_TRUE(std::isnan(parse_stats(stats_to_line(stats))->train_loss));
-}
-
-TEST(Trace, JoinsTheSpansOfFramesAndIsWholeJson) {
-  using enum report::Occupation;
-  const std::string path = cat(::testing::TempDir(), "paceline-trace-", getpid(), ".json");
-  report::Trace trace(store::LineFile(path, 1'000'000, store::LineFile::Full::KeepFirst));
-  trace.add({.spans = {{0, Computing, 0, 6e-6}, {0, Waiting, 6e-6, 7e-6}}});
-  trace.add({.spans = {{0, Waiting, 7e-6, 10e-6}, {0, Sending, 10e-6, 11e-6}}, .barriers = {1e-5}});
-  trace.finish();
-  std::vector<std::string> spans;
-  for (const auto& event : nlohmann::json::parse(*store::read_file(path))) {
-    if (event.at("ph") != "X") continue;
-    spans.push_back(cat(event.at("name").get<std::string>(), " ", event.at("dur").get<double>()));
-  }
-  EXPECT_THAT(spans, ElementsAre("computing 6", "waiting 4", "sending 1"));
-  unlink(path.c_str());
 }
 
 }  // namespace process_test

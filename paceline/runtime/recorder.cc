@@ -9,17 +9,14 @@ namespace {
 
 constexpr std::uint64_t kMaxDecisions = 256U << 20U;  // These bytes hold about a million pushes.
 constexpr std::uint64_t kMaxMetrics = 32U << 20U;
-constexpr std::uint64_t kMaxTrace = 128U << 20U;
 
 }  // namespace
 
-// A replay needs the first decisions, so that file keeps its beginning. The metrics are a curve, so
-// they are thinned out.
-Recorder::Recorder(const std::string& decisions, const std::string& metrics,
-                   const std::string& trace, bool goes_on)
+// `sim --cluster` needs the first decisions, so that file keeps its beginning. The metrics are a
+// curve, so they are thinned out.
+Recorder::Recorder(const std::string& decisions, const std::string& metrics, bool goes_on)
     : decisions_(decisions, kMaxDecisions, store::LineFile::Full::KeepFirst),
-      metrics_(metrics, kMaxMetrics, store::LineFile::Full::ThinOut, goes_on),
-      trace_(store::LineFile(trace, kMaxTrace, store::LineFile::Full::KeepFirst)) {}
+      metrics_(metrics, kMaxMetrics, store::LineFile::Full::ThinOut, goes_on) {}
 
 void Recorder::add(const core::Record& record) {
   (record.file == core::Record::File::Decisions ? decisions_ : metrics_).append(record.line);
@@ -36,21 +33,13 @@ std::string Recorder::flush() {
   };
   flush_one(decisions_, "decisions.jsonl");
   flush_one(metrics_, "metrics.jsonl");
-  flush_one(trace_.file(), "trace.json");
   if (given_up.empty()) return {};
   return cat("cannot write ", paceline::join(given_up), " any more: ", why,
              "; the run goes on without");
 }
 
-std::string Recorder::finish() {
-  trace_.finish();
-  return flush();
-}
-
 std::map<std::string, std::uint64_t> Recorder::left_out() const {
-  return {{"decisions.jsonl", decisions_.left_out()},
-          {"metrics.jsonl", metrics_.left_out()},
-          {"trace.json", trace_.file().left_out()}};
+  return {{"decisions.jsonl", decisions_.left_out()}, {"metrics.jsonl", metrics_.left_out()}};
 }
 
 }  // namespace paceline::runtime

@@ -6,31 +6,23 @@
 #include <string>
 
 #include "paceline/core/io.h"
-#include "paceline/report/trace.h"
 #include "paceline/store/line_file.h"
 
 namespace paceline::runtime {
 
-// A Recorder writes the coordinator's decisions, metrics and trace while the run lasts. Each file
+// A Recorder writes the coordinator's decisions and metrics while the run lasts. Each file
 // has a size limit, and a failed write never stops the run. The loop owns it.
 class Recorder {
  public:
   // If `goes_on` is set, the metrics are appended to those of an earlier coordinator.
-  Recorder(const std::string& decisions, const std::string& metrics, const std::string& trace,
-           bool goes_on = false);
+  Recorder(const std::string& decisions, const std::string& metrics, bool goes_on = false);
 
   void add(const core::Record& record);
-  void add(const report::Frame& frame) { trace_.add(frame); }
   // Returns a warning, once for each file that can no longer be written.
   std::string flush();
-  // Closes the trace, and returns a warning as flush() does. Only metrics may follow.
-  std::string finish();
 
-  // Notes that both files were emptied to make room for the model.
-  void emptied_decisions_and_trace() {
-    decisions_.emptied();
-    trace_.file().emptied();
-  }
+  // Notes that the decisions were emptied to make room for the model.
+  void emptied_decisions() { decisions_.emptied(); }
 
   // Returns how many lines each file lacks.
   std::map<std::string, std::uint64_t> left_out() const;
@@ -38,7 +30,6 @@ class Recorder {
  private:
   store::LineFile decisions_;
   store::LineFile metrics_;
-  report::Trace trace_;
   std::set<std::string> given_up_;  // The user was warned about these files.
 };
 

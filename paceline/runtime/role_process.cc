@@ -147,15 +147,11 @@ report::Observer::Options observer_options(const RunProcess& process) {
 template <typename Coordinator, typename... Arguments>
 Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
   const store::RunFolder folder = process.folder();
-  // A replay must begin with a coordinator's first decision, so each coordinator has its own file.
+  // Each coordinator has its own clock, so it writes its decisions to its own file.
   const std::uint64_t term = process.job().start.term;
-  const auto of_term = [&](std::filesystem::path path) {
-    if (term == 0) return path.string();
-    const std::string name = cat(path.stem().string(), "-", term, path.extension().string());
-    return path.replace_filename(name).string();
-  };
-  Recorder recorder(of_term(folder.decisions()), folder.metrics().string(), of_term(folder.trace()),
-                    term > 0);
+  std::filesystem::path decisions = folder.decisions();
+  if (term > 0) decisions.replace_filename(cat("decisions-", term, ".jsonl"));
+  Recorder recorder(decisions.string(), folder.metrics().string(), term > 0);
   Saver saver(
       process.config(), {process.job().folder, process.job().link},
       [&](core::Level level, const std::string& text) { process.log(level, text); },
@@ -168,10 +164,7 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
   report::Observer observer(observer_options(process));
   FrameOutbox frames;
   const auto make_frame = [&] {
-    report::Frame frame =
-        observer.frame(process.now(), coordinator.stats(), process.names().of_workers);
-    recorder.add(frame);
-    frames.add(std::move(frame));
+    frames.add(observer.frame(process.now(), coordinator.stats(), process.names().of_workers));
     for (std::string& line : observer.take_lines()) {
       recorder.add(core::Record{core::Record::File::Metrics, std::move(line)});
     }
@@ -200,7 +193,7 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
                     " points, because this command did not read them in time"));
   }
   store::SavedFiles saved = saver.saved();
-  if (saver.has_made_room()) recorder.emptied_decisions_and_trace();
+  if (saver.has_made_room()) recorder.emptied_decisions();
   saved.left_out = recorder.left_out();
   process.send(std::move(saved));
   const net::Counters counters = process.driver().counters();

@@ -105,16 +105,14 @@ bool Saver::has_room(const core::Checkpoint& checkpoint) const {
   return std::filesystem::space(folder_.now().path, error).available > bytes || error;
 }
 
-// Empties the trace and the decisions if the model has no room.
+// Empties the decisions if the model has no room.
 void Saver::make_room(const core::Checkpoint& checkpoint) {
   if (has_room(checkpoint)) return;
   std::error_code error;
-  for (const auto& file : {folder_.now().trace(), folder_.now().decisions()}) {
-    std::filesystem::resize_file(file, 0, error);
-  }
+  std::filesystem::resize_file(folder_.now().decisions(), 0, error);
   if (error) return;
   has_made_room_ = true;
-  log_(core::Level::Warning, "emptied trace.json and decisions.jsonl to make room for the model");
+  log_(core::Level::Warning, "emptied decisions.jsonl to make room for the model");
 }
 
 }  // namespace paceline::runtime

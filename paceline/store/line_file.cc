@@ -48,11 +48,6 @@ void LineFile::flush() {
   buffer_.clear();
 }
 
-void LineFile::finish(std::string_view last_line) {
-  buffer_ += cat(last_line, "\n");
-  flush();
-}
-
 void LineFile::thin_out() {
   every_ *= 2;
   const auto text = read_file(path_);

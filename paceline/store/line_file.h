@@ -8,7 +8,7 @@
 
 namespace paceline::store {
 
-// A LineFile grows while a run lasts, as decisions.jsonl, metrics.jsonl and trace.json do. No run
+// A LineFile grows while a run lasts, as decisions.jsonl and metrics.jsonl do. No run
 // depends on it. It counts the lines that it leaves out at its size limit, and it stops after a
 // failed write. It buffers lines, and writes only whole ones. The loop owns it.
 class LineFile {
@@ -24,8 +24,6 @@ class LineFile {
   // The line must not contain a newline.
   void append(std::string_view line);
   void flush();
-  // Writes a last line, whatever the limit. Nothing may follow.
-  void finish(std::string_view last_line);
 
   // Notes that somebody has emptied the file.
   void emptied() { left_out_ = offered_; }

@@ -29,7 +29,6 @@ struct RunFolder {
   std::filesystem::path summary() const { return path / "summary.json"; }
   std::filesystem::path metrics() const { return path / "metrics.jsonl"; }
   std::filesystem::path decisions() const { return path / "decisions.jsonl"; }
-  std::filesystem::path trace() const { return path / "trace.json"; }
   std::filesystem::path history() const { return path / "history.json"; }
   std::filesystem::path tensorboard() const { return path / "tensorboard"; }
   std::filesystem::path report() const { return path / "report.html"; }

@@ -63,12 +63,3 @@ def compare(
     seeds: int,
     seed: int,
 ) -> Result: ...
-def advise(
-    cluster: Cluster,
-    candidates: list[tuple[str, Callable[[], object] | None]],
-    train: tuple[str, list[str]] | None,
-    target: float | None,
-    seeds: int,
-    seed: int,
-    within: float,
-) -> str: ...

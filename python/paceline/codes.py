@@ -47,7 +47,7 @@ class Code:
     Parameters
     ----------
     spec
-        The code, as `paceline codes` spells it: `"grouped:s=1"`, `"ye_abbe:s=1,d=3"`.
+        The code, as `paceline list codes` spells it: `"grouped:s=1"`, `"ye_abbe:s=1,d=3"`.
     workers
         The number n of workers, from 1 to 1024.
     seed

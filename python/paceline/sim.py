@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import pandas
     from numpy.typing import NDArray
 
-__all__ = ["Advice", "Cluster", "Comparison", "PolicyOutcome", "advise", "cluster", "compare", "profiles"]
+__all__ = ["Cluster", "Comparison", "PolicyOutcome", "cluster", "compare", "profiles"]
 
 Cluster = _paceline.Cluster
 Candidate = str | Callable[[], SyncPolicy]
@@ -38,7 +38,7 @@ def profiles() -> list[Cluster]:
 
 
 def cluster(source: str | os.PathLike[str] | Mapping[str, Any] | int) -> Cluster:
-    """Returns a cluster for `compare` and `advise`.
+    """Returns a cluster for `compare`.
 
     Parameters
     ----------
@@ -238,7 +238,7 @@ class Comparison:
         pushes = self.pushes(policy)
         length = pushes["end"] - pushes["start"]
         usual = 20 * float(length.mean()) if len(length) else 1.0
-        until = usual if seconds is None else _seconds("seconds", seconds, 1e8)
+        until = usual if seconds is None else _seconds(seconds)
         ax = _axes(ax)
         for worker in range(self.workers):
             mine = (pushes["worker"] == worker) & (pushes["start"] < until)
@@ -303,15 +303,15 @@ def _axes(ax: Any) -> matplotlib.axes.Axes:
     return cast("matplotlib.axes.Axes", ax)
 
 
-def _seconds(name: str, value: Any, high: float) -> float:
+def _seconds(value: Any) -> float:
     try:
         if isinstance(value, (bool, str)):
             raise TypeError
         number = float(value)
     except (TypeError, ValueError):
-        raise TypeError(f"{name} is {value!r}; it must be a number") from None
-    if not 0 < number <= high:  # also for NaN
-        raise InvalidArgument(f"{name} is {number:g}", f"above 0, at most {high:g}")
+        raise TypeError(f"seconds is {value!r}; it must be a number") from None
+    if not 0 < number <= 1e8:  # also for NaN
+        raise InvalidArgument(f"seconds is {number:g}", "above 0, at most 1e+08")
     return number
 
 
@@ -375,11 +375,6 @@ def _candidates(policies: Any) -> list[tuple[str, Callable[[], object] | None]]:
     return candidates
 
 
-def _check_cluster(cluster: Any) -> None:
-    if not isinstance(cluster, Cluster):
-        raise TypeError(f"cluster is {cluster!r}, no cluster; make one by paceline.sim.cluster()")
-
-
 def compare(
     cluster: Cluster,
     policies: Sequence[Candidate],
@@ -425,7 +420,8 @@ def compare(
     Ctrl+C ends the runs. A long comparison shows its progress on standard error.
     """
     candidates = _candidates(policies)
-    _check_cluster(cluster)
+    if not isinstance(cluster, Cluster):
+        raise TypeError(f"cluster is {cluster!r}, no cluster; make one by paceline.sim.cluster()")
     if not candidates:
         raise InvalidArgument("policies is empty", "name one: ['bsp']")
     if steps is not None and seconds is not None:
@@ -438,77 +434,8 @@ def compare(
         candidates,
         _training(train),
         None if steps is None else _count("steps", steps, 1, 2**32),
-        None if seconds is None else _seconds("seconds", seconds, 1e8),
+        None if seconds is None else _seconds(seconds),
         seeds,
         _count("seed", seed, 0, 2**64 - 1 - seeds),
     )
     return Comparison(result, [name for name, _ in candidates])
-
-
-@dataclass(frozen=True)
-class Advice:
-    """The result of `advise`. The names are those of `paceline advise --json`."""
-
-    policy: str
-    gain: str
-    why: str
-    how_sure: str
-    certainty: str
-    target_accuracy: float
-    ranking: list[dict[str, Any]]
-    failed: dict[str, str]  # policies of which a run could not go on, and why
-
-    def frame(self) -> pandas.DataFrame:
-        """Returns the ranking as a pandas table, with the best policy in the first row."""
-        return _pandas().DataFrame(self.ranking)
-
-    def __str__(self) -> str:
-        return "\n".join([self.policy, self.gain, self.why, self.how_sure])
-
-
-def advise(
-    cluster: Cluster,
-    policies: Sequence[Candidate] = (),
-    *,
-    train: str | os.PathLike[str] | Mapping[str, Any] | None = None,
-    target: float | None = None,
-    seeds: int = 60,
-    seed: int = 1,
-    within: float = 120,
-) -> Advice:
-    """Finds the policy that reaches a target accuracy first on this cluster.
-
-    It raises the same errors as `compare`.
-
-    Parameters
-    ----------
-    cluster
-        A result of `paceline.sim.cluster`.
-    policies
-        As for `compare`. By default, Paceline chooses the candidates.
-    train
-        As for `compare`. By default, the policies train a small network on generated data.
-    target
-        A test accuracy from 0 to 1. The default is that of the configuration, or one point below the last accuracy of `bsp`.
-    seeds
-        The most runs for each policy. The search stops earlier if the answer is clear.
-    seed
-        The seed of the first run.
-    within
-        After so many real seconds, the search starts no further seed.
-    """
-    candidates = _candidates(policies)
-    _check_cluster(cluster)
-    seeds = _count("seeds", seeds, 1, 1000)
-    told = json.loads(
-        _paceline.advise(
-            cluster,
-            candidates,
-            _training(train),
-            None if target is None else _seconds("target", target, 1),
-            seeds,
-            _count("seed", seed, 0, 2**64 - 1 - seeds),
-            _seconds("within", within, 1e6),
-        )
-    )
-    return Advice(**{field.name: told[field.name] for field in fields(Advice)})

@@ -393,7 +393,7 @@ def make_policy(spec: str) -> SyncPolicy:
 
 
 class PolicyEntry(NamedTuple):
-    """A built-in policy, as `paceline policies` lists it."""
+    """A built-in policy, as `paceline list policies` lists it."""
 
     name: str
     spec: str

@@ -245,11 +245,11 @@ def test_what_makes_no_code_is_refused(refused, words, where, fix):
 
 
 def test_codes_lists_the_registry(paceline):
-    entries = paceline("codes", "--json").json
+    entries = paceline("list", "codes", "--json").json
     names = [entry["name"] for entry in entries]
     assert names == ["uncoded", "grouped", "frc", "crc", "cyclic_mds", "ye_abbe", "heterogeneous",
                      "approximate", "lowrank"]
-    table = paceline("codes").out
+    table = paceline("list", "codes").out
     for entry in entries:
         assert list(entry) == ["name", "spec", "example", "doc", "source", "file"]
         assert all(entry.values()) and entry["spec"] in table

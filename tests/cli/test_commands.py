@@ -11,8 +11,8 @@ import pytest
 from conftest import PACELINE, commands_in
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMANDS = ["run", "join", "watch", "status", "stop", "remove", "doctor", "completion", "runs", "show", "report", "train", "scale", "check",
-            "models", "datasets", "policies", "sim", "advise", "replay", "zipline", "codes", "code"]
+COMMANDS = ["run", "join", "watch", "status", "stop", "remove", "doctor", "completion", "list", "runs", "report", "train", "scale", "check",
+            "sim", "zipline", "code"]
 
 
 def test_help_fits_a_screen_and_begins_with_an_example(paceline):
@@ -56,9 +56,9 @@ def test_a_command_whose_program_is_not_built_says_so(tmp_path):
 
 
 def test_policies(paceline):
-    entries = paceline("policies", "--json").json
+    entries = paceline("list", "policies", "--json").json
     assert {"bsp", "asp", "ssp", "dssp", "dssp_literal", "elastic_bsp"} <= {e["name"] for e in entries}
-    table = paceline("policies").out
+    table = paceline("list", "policies").out
     for entry in entries:
         assert list(entry) == ["name", "spec", "example", "doc", "source", "file"]
         assert all(entry.values())
@@ -68,36 +68,36 @@ def test_policies(paceline):
 
 def test_every_example_of_a_policy_is_one(paceline, tmp_path):
     (tmp_path / "a.toml").write_text("train.samples = 10\n")
-    for entry in paceline("policies", "--json").json:
+    for entry in paceline("list", "policies", "--json").json:
         done = paceline("check", "a.toml", "--sync", entry["example"])
         assert done.code in (0, 3), done.err  # 3: the data set is not installed here
         assert f'policy = "{entry["example"]}"' in done.out
 
 
 def test_models_and_data_sets(paceline):
-    models = {m["name"]: m for m in paceline("models", "--json").json}
-    data = {d["name"]: d for d in paceline("datasets", "--json").json}
+    models = {m["name"]: m for m in paceline("list", "models", "--json").json}
+    data = {d["name"]: d for d in paceline("list", "datasets", "--json").json}
     assert models["lenet"]["parameters"] == 61706
     assert models["resnet20"]["parameters"] == 269722  # He et al.: 0.27 M
     assert data["fashion_mnist"]["train_samples"] == 60000
     for entry in [*models.values(), *data.values()]:
         assert (ROOT / entry["file"]).is_file() and entry["doc"] and entry["source"]
     assert all(m["data"] in data for m in models.values())
-    assert all(name in paceline("models").out for name in models)
-    assert all(name in paceline("datasets").out for name in data)
+    assert all(name in paceline("list", "models").out for name in models)
+    assert all(name in paceline("list", "datasets").out for name in data)
 
 
 @pytest.mark.parametrize("words, near", [
-    (["trian"], "train"), (["polices"], "policies"), (["zip-line"], "zipline"),
-    (["models", "--jsno"], "--json"), (["check", "a.toml", "--sycn=bsp"], "--sync"),
+    (["trian"], "train"), (["lisst"], "list"), (["zip-line"], "zipline"),
+    (["list", "models", "--jsno"], "--json"), (["check", "a.toml", "--sycn=bsp"], "--sync"),
 ])
 def test_a_word_misspelt_finds_the_right_one(refused, words, near):
     assert f"did you mean {near}?" in refused(2, *words)["fix"]
 
 
 @pytest.mark.parametrize("words", [
-    ["qwerty"], ["--qwerty"], ["check"], ["zipline"], ["report"], ["models", "extra"],
-    ["check", "a.toml", "b.toml"], [""],
+    ["qwerty"], ["--qwerty"], ["check"], ["zipline"], ["report"], ["list", "models", "extra"],
+    ["check", "a.toml", "b.toml"], [""], ["list"], ["list", "runs"],
 ])
 def test_a_wrong_command_line(refused, words):
     refused(2, *words)
@@ -115,17 +115,17 @@ def test_a_wrong_address(paceline, words, sentence):
 
 
 def test_an_option_without_its_value(paceline):
-    done = paceline("show", "--dir")
+    done = paceline("status", "--dir")
     assert done.code == 2 and done.err.startswith("paceline: --dir: a value is missing; see: ")
 
 
 def test_an_unknown_variable_of_ours_is_an_error(paceline):
-    done = paceline("models", "--json", env={"PACELINE_WORKERS": "4"})
+    done = paceline("list", "models", "--json", env={"PACELINE_WORKERS": "4"})
     assert done.code == 2 and done.json["error"]["where"] == "PACELINE_WORKERS"
-    assert paceline("models", env={"PACELINE_TORCH": "/opt/libtorch"}).code == 0
+    assert paceline("list", "models", env={"PACELINE_TORCH": "/opt/libtorch"}).code == 0
 
 
 def test_what_cannot_be_printed_is_not_done():
     with open("/dev/full", "w") as full:
-        done = subprocess.run([PACELINE, "models"], stdout=full, stderr=subprocess.PIPE, text=True)
+        done = subprocess.run([PACELINE, "list", "models"], stdout=full, stderr=subprocess.PIPE, text=True)
     assert done.returncode == 5 and "standard output" in done.stderr

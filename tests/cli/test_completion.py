@@ -19,11 +19,12 @@ COMPLETIONS = {
     "join host:1/token tra": "in.py ",
     "train --set run.se": "ed=",
     "train --report=tra": "in.py ",
-    "show 2026": "-bsp-1 ",
-    "show --dir old 2025": "-asp-1 ",
-    "show --dir ol": "d/",
+    "status 2026": "-bsp-1 ",
+    "status --dir old 2025": "-asp-1 ",
+    "status --dir ol": "d/",
     "sim --cluster one_slow_of_e": "ight ",
     "sim --compare bsp,as": "p ",
+    "list po": "licies ",
     "completion z": "sh ",
 }
 

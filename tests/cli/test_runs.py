@@ -1,4 +1,4 @@
-"""runs, show, report on folders as a run leaves them, or as a killed one does."""
+"""runs, status and report on folders as a run leaves them, or as a killed one does."""
 
 import json
 
@@ -19,9 +19,6 @@ SUMMARY = {
     "accuracy": [{"seconds": 20, "samples": 50000, "version": 1, "accuracy": 0.85, "loss": 0.5}],
     "staleness_histogram": [[0, 1875]],
 }
-DECISION = ('{"now": 60000000, "event": "pushed", "push": [1, 1, %d], "version": 3, '
-            '"apply": [[[0, 1, %d], [1, 1, %d]]], "drop": [], "release": [0, 1], '
-            '"reason": "superstep %d is whole"}\n')
 
 
 @pytest.fixture
@@ -33,8 +30,6 @@ def runs(tmp_path):
             f'[train]\nsamples = 150000\n[sync]\npolicy = "{policy}"\n')
         folder.joinpath("summary.json").write_text(
             json.dumps(SUMMARY | {"run": name, "policy": policy}))
-        folder.joinpath("decisions.jsonl").write_text(
-            "".join(DECISION % (i, i, i, i + 8) for i in range(4)) + '{"now": 6')
     (tmp_path / "runs" / "latest").symlink_to(name)
     killed = tmp_path / "runs" / "20260103-000000-ssp-1"
     killed.mkdir()
@@ -57,27 +52,23 @@ def test_no_runs_yet(paceline, refused, tmp_path):
     assert "paceline train" in paceline("runs").out
     (tmp_path / "file").write_text("x")
     refused(2, "runs", "--dir", "file")
-    assert "paceline train" in refused(3, "show")["fix"]
+    assert "paceline train" in refused(3, "status")["fix"]
 
 
-def test_show_is_the_summary_and_more(paceline, runs):
-    shown = paceline("show", "--json").json
+def test_the_status_of_an_ended_run_is_its_summary(paceline, runs):
+    shown = paceline("status", "--json").json
     assert shown["run"] == "20260102-000000-asp-1", "the latest, if none is named"
-    assert SUMMARY.keys() <= shown.keys()
-    assert shown["decisions"]["events"] == 4 and shown["decisions"]["updates"] == 4
-    assert shown["decisions"]["pushes"] == 8 and shown["decisions"]["unreadable"] == 1
-    assert shown["decisions"]["frequent_reasons"] == [{"reason": "superstep N is whole", "times": 4}]
-    text = paceline("show", runs / "20260101-000000-bsp-1").out
-    for word in ("bsp", "84.6 s", "88.90 %", "66.0 %", "1406", "worker 1: signal at 31.4 s, step 517",
-                 "4 x  superstep N is whole"):
+    assert SUMMARY.keys() <= shown.keys() and shown["phase"] == "ended"
+    text = paceline("status", runs / "20260101-000000-bsp-1").out
+    for word in ("bsp", "84.6 s", "88.90 %", "66.0 %", "1406", "worker 1: signal at 31.4 s, step 517"):
         assert word in text
 
 
 def test_a_run_that_is_not_there_or_has_no_summary(refused, runs):
-    assert "20260101-000000-bsp-1" in refused(3, "show", "20260101-000000-bsp-2")["fix"]
-    assert "no summary" in refused(3, "show", "20260103-000000-ssp-1")["what"]
+    assert "20260101-000000-bsp-1" in refused(3, "status", "20260101-000000-bsp-2")["fix"]
+    assert "is not running" in refused(3, "status", "20260103-000000-ssp-1")["what"]
     (runs / "20260101-000000-bsp-1" / "summary.json").write_text('{"run": ')
-    refused(3, "show", "20260101-000000-bsp-1")
+    refused(3, "status", "20260101-000000-bsp-1")
 
 
 def test_report_compares_in_one_file(paceline, refused, runs, tmp_path):

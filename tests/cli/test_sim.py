@@ -1,4 +1,4 @@
-"""sim and advise: the interface's fields, bytes that repeat, and every wrong word refused by name."""
+"""sim: the interface's fields, bytes that repeat, and every wrong word refused by name."""
 
 import hashlib
 import json
@@ -73,6 +73,7 @@ def test_several_policies_have_a_file_each(paceline, tmp_path):
 def test_a_table_for_people(paceline):
     out = paceline(*SIM, "--compare", "bsp,elastic_bsp:15,predictor=last").out
     assert "uneven4: 4 workers" in out and "elastic_bsp:15,predictor=last" in out
+    assert out.split("\n\n")[-1].startswith("elastic_bsp:15,predictor=last wins on throughput")
 
 
 def data_of(report):
@@ -134,6 +135,7 @@ def test_training_gives_accuracy(paceline, tmp_path):
         evaluations = policy["by_seed"][0]["evaluations"]
         assert [e["samples"] for e in evaluations][:2] == [960, 1920]
     assert out["policies"][1]["seconds"] < 0.6 * out["policies"][0]["seconds"]
+    assert (out["winner"]["policies"], out["winner"]["measure"]) == (["asp"], "seconds_to_target")
     same = paceline(*words, "--jobs", 1).json["policies"]
     for a, b in zip(out["policies"], same):
         assert a["test_accuracy"] == b["test_accuracy"]
@@ -179,10 +181,9 @@ def test_wrong_words(refused, words, where):
 ])
 def test_a_setting_that_the_laboratory_does_not_read_is_refused(refused, tmp_path, words, where, fix):
     (tmp_path / "c.toml").write_text(CONFIG)
-    for command in (["sim"], ["advise"]):
-        error = refused(2, *command, "--train", "c.toml", *words)
-        assert error["where"] == where and fix in error["fix"], error
-        assert words[-1].split("=")[0] in error["what"]
+    error = refused(2, "sim", "--train", "c.toml", *words)
+    assert error["where"] == where and fix in error["fix"], error
+    assert words[-1].split("=")[0] in error["what"]
 
 
 def test_a_configuration_with_a_code_is_trained_under_what_is_compared(paceline, tmp_path):
@@ -195,29 +196,25 @@ def test_a_configuration_with_a_code_is_trained_under_what_is_compared(paceline,
         assert a["decisions_sha256"] == b["decisions_sha256"]
 
 
-def test_the_configuration_is_the_cluster_and_may_be_set(paceline, refused, tmp_path):
+def test_the_configuration_is_the_cluster_and_may_be_set(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     out = paceline("sim", "--train", "c.toml", "--set", "cluster.workers=2", "--set", "cluster.servers=3",
                    "--set", "cluster.step_floor_ms=[10, 20]", "--set", "train.samples=960", "--compare",
                    "asp", "--json").json
     assert (out["workers"], out["servers"]) == (2, 3)
     assert out["policies"][0]["steps"] == [20, 10]
-    error = refused(2, "advise", "--set", "cluster.workers=2")
-    assert error["where"] == "--set" and "--workers" in error["fix"]
 
 
-@pytest.mark.parametrize("command", ["sim", "advise"])
 @pytest.mark.parametrize("option", ["--report", "--cluster", "--train", "--compare"])
-def test_an_empty_word_is_not_one_left_out(refused, command, option):
-    assert refused(2, command, "--workers", 2, option, "")["where"] == option
+def test_an_empty_word_is_not_one_left_out(refused, option):
+    assert refused(2, "sim", "--workers", 2, option, "")["where"] == option
 
 
 @pytest.mark.parametrize("option", ["--seed", "--seeds", "--workers", "--steps", "--jobs"])
 @pytest.mark.parametrize("value", ["-1", "1.5", "x", "99999999999999999999"])
 def test_a_number_that_cannot_be_one(refused, option, value):
-    for command in ("sim", "advise"):
-        error = refused(2, command, f"{option}={value}")
-        assert error["where"] == option and value in error["what"]
+    error = refused(2, "sim", f"{option}={value}")
+    assert error["where"] == option and value in error["what"]
 
 
 def test_missing_files(refused):
@@ -267,11 +264,6 @@ def test_a_policy_that_fails_leaves_the_others_their_metrics(paceline, refused, 
     assert "No metrics of grouped" in (tmp_path / "r.html").read_text()
     assert "no metrics of grouped" in paceline(*words, "bsp,grouped:s=1").out
     refused(4, *words, "grouped:s=1")
-    (tmp_path / "c.toml").write_text(CONFIG.replace("9600", "6400").replace("960", "6400"))  # It evaluates only at the end.
-    words = ["advise", "--cluster", "c.json", "--train", "c.toml", "--seeds", 2, "--compare"]
-    advice = paceline(*words, "bsp,grouped:s=1,asp", "--json").json
-    assert {ranked["policy"] for ranked in advice["ranking"]} == {"bsp", "asp"}
-    assert [failed["policy"] for failed in advice["failed"]] == ["grouped:s=1,d=2"]
 
 
 def test_files_are_tried_before_the_work_that_is_for_them(refused, tmp_path):
@@ -290,49 +282,17 @@ def test_the_first_seed_is_the_configurations(paceline, tmp_path):
     assert paceline(*words, "--seed", 9).json["seed"] == 9
 
 
-def test_a_target_that_was_never_measured_is_not_missed(paceline, refused, tmp_path):
+def test_a_target_that_was_never_measured_is_not_missed(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     words = ["--train", "c.toml", "--compare", "bsp,asp", "--seconds", 0.05]
     assert paceline("sim", *words).out.count("never measured") == 2
-    error = refused(2, "advise", *words)
-    assert "ever measured" in error["what"] and "960 samples" in error["what"]
-
-
-def test_advice(paceline, tmp_path):
-    (tmp_path / "c.toml").write_text(CONFIG)
-    out = paceline("advise", "--train", "c.toml", "--seeds", 3, "--compare", "bsp,asp,ssp:3",
-                   "--json").json
-    assert out["policy"] == out["ranking"][0]["policy"] == "asp"
-    assert out["target_accuracy"] == 0.5 and not out["target_is_ours"]
-    assert out["certainty"] in {"sure", "likely", "open"} and out["how_sure"]
-    ratios = [r["relative"] for r in out["ranking"]]
-    assert ratios[0] == 1 and ratios[1:] == sorted(ratios[1:])
-    low, high = next(r["interval"] for r in out["ranking"] if r["policy"] == "bsp")
-    assert 1 < low < high
-    assert out["report"] is None
-
-
-def test_advice_begins_with_four_lines(paceline, tmp_path):
-    """What to type, what it gains, one reason, and how sure that is."""
-    (tmp_path / "c.toml").write_text(CONFIG)
-    words = ["advise", "--train", "c.toml", "--seeds", 4, "--compare"]
-    command, gain, why, sure, empty, *_ = paceline(*words, "bsp,asp").out.splitlines()
-    assert command == "Type: paceline train c.toml --sync asp"
-    assert "; bsp takes " in gain and "as long" in gain
-    assert "the workers wait 0 % of the time, with bsp " in why
-    assert "after 4 seeds" in sure or "after 3 seeds" in sure
-    assert empty == ""
-    local = "elastic_bsp:15,local_steps=4"
-    assert paceline(*words, local).out.startswith(
-        "Type: paceline train c.toml --sync elastic_bsp:15 --local-steps 4\n")
-    assert paceline(*words, "frc:s=1,d=2").code == 2  # three workers make no groups of two
 
 
 OFFICE = {"parameters": 5_000_000, "network": {"latency": 0.02, "bandwidth": 12.5e6},
           "workers": [{"step": 0.3, "count": 3}, {"step": 0.9}]}
 
 
-def test_a_slow_network_is_seen_by_sim_and_by_advise(paceline, tmp_path):
+def test_a_slow_network_is_seen(paceline, tmp_path):
     """Pushes and models of 20 MB: without local steps the network is nearly all there is."""
     (tmp_path / "office.json").write_text(json.dumps(OFFICE))
     words = ["--cluster", "office.json", "--json"]
@@ -340,16 +300,6 @@ def test_a_slow_network_is_seen_by_sim_and_by_advise(paceline, tmp_path):
     bsp, local = (policy["batches_per_second"] for policy in out["policies"])
     joint = 3 / 0.3 + 1 / 0.9
     assert bsp < 0.1 * joint and local > 0.9 * joint
-    advice = paceline("advise", *words, "--seeds", 1, "--compare", "bsp,elastic_bsp,local_steps=64").json
-    assert advice["policy"] == "elastic_bsp:15,local_steps=64"
-    assert advice["why"].startswith("It trains "), "they hardly wait for each other"
-    assert advice["command"] == "paceline run --open --sync elastic_bsp:15 --local-steps 64 SCRIPT.py"
-    told = {each["policy"]: each["samples_per_second"] for each in advice["ranking"]}
-    homes = paceline("advise", "--cluster", "homes", "--seeds", 1, "--compare", "bsp,asp", "--json").json
-    assert homes["certainty"] == "open" and "the example ends before" in homes["how_sure"]
-    assert homes["command"] == "paceline advise --cluster homes --train CONFIG.toml"
-    # Both know the same network. Here an evaluator fetches the model, too.
-    assert told["bsp"] / 32 == pytest.approx(bsp, rel=0.1)
 
 
 def test_k_sync_makes_the_pushes_that_its_formula_says(paceline, tmp_path):
@@ -375,12 +325,6 @@ def test_nobodys_last_slow_step_counts(paceline, tmp_path):
     assert code["batches_per_second"] == pytest.approx(4, rel=0.01)
 
 
-def test_one_seed_does_not_talk_equal_workers_out_of_bsp(paceline):
-    told = paceline("advise", "--workers", 4, "--compare", "bsp,asp", "--seeds", 1, "--json").json
-    assert 1 / 1.15 < told["ranking"][1]["relative"] < 1 / 1.05, "with this seed asp is faster by chance"
-    assert (told["policy"], told["certainty"]) == ("bsp", "open")
-
-
 def test_a_stall_counts_until_the_run_is_cut(paceline, tmp_path):
     workers = [{"step": 1, "count": 3}, {"step": 1, "slow": {"factor": 1000, "from": 100}}]
     (tmp_path / "c.json").write_text(json.dumps({"workers": workers}))
@@ -395,39 +339,6 @@ def test_preemptions_go_on_or_the_run_is_refused(paceline, tmp_path):
     words = ["sim", "--cluster", "c.json", "--compare", "asp", "--json"]
     assert paceline(*words, "--seconds", 400_000).json["policies"][0]["steps"][1] == pytest.approx(20_000, rel=0.15)
     assert "--seconds" in paceline(*words, "--steps", 10_000).json["error"]["fix"]
-
-
-def test_advice_knows_the_size_of_the_model_that_is_trained(paceline, tmp_path):
-    (tmp_path / "c.toml").write_text(CONFIG)
-    cluster = {"parameters": 1, "network": {"bandwidth": 2e4}, "workers": [{"step": 1, "count": 2}]}
-    (tmp_path / "c.json").write_text(json.dumps(cluster))
-    told = paceline("advise", "--cluster", "c.json", "--train", "c.toml", "--seeds", 1, "--json").json
-    assert "local_steps" in told["policy"]
-
-
-def test_advice_has_a_report(paceline, refused, tmp_path):
-    (tmp_path / "c.toml").write_text(CONFIG)
-    words = ["advise", "--train", "c.toml", "--seeds", 4, "--compare", "bsp,asp,ssp:3,ssp:9"]
-    out = paceline(*words, "--report", "r.html", "--json").json
-    assert out["report"] == "r.html"
-    runs = data_of(tmp_path / "r.html")["runs"]
-    assert [run["label"] for run in runs] == [p["policy"] for p in out["ranking"]]
-    assert all(run["timeline"]["spans"] for run in runs)
-    refused(5, *words, "--report", "no/such/folder/r.html")
-
-
-def test_advice_tries_what_is_spelt_twice_once(paceline, tmp_path):
-    (tmp_path / "c.toml").write_text(CONFIG)
-    out = paceline("advise", "--train", "c.toml", "--seeds", 2, "--compare",
-                   "elastic_bsp,elastic_bsp:15,bsp", "--json").json
-    assert sorted(ranked["policy"] for ranked in out["ranking"]) == ["bsp", "elastic_bsp:15"]
-    assert {ranked["relative"] for ranked in out["ranking"]} >= {1}
-
-
-def test_many_workers_reach_the_target_too(paceline):
-    out = paceline("advise", "--workers", 24, "--seeds", 1, "--compare", "bsp", "--set", "train.target_accuracy=0.88",
-                   "--json").json
-    assert out["ranking"][0]["reached"] == 1
 
 
 def test_a_long_run_says_how_far_it_is(tmp_path):
@@ -448,12 +359,6 @@ def test_a_long_run_says_how_far_it_is(tmp_path):
         os.close(its)
 
 
-def test_one_seed_makes_nothing_sure(paceline, tmp_path):
-    (tmp_path / "c.toml").write_text(CONFIG)
-    out = paceline("advise", "--train", "c.toml", "--seeds", 1, "--compare", "bsp,asp", "--json").json
-    assert out["certainty"] == "open" and out["ranking"][1]["interval"] is None
-
-
 def test_a_report_replaces_neither_links_nor_devices(paceline, refused, tmp_path):
     (tmp_path / "old.html").write_text("old")
     (tmp_path / "link.html").symlink_to("old.html")
@@ -462,7 +367,3 @@ def test_a_report_replaces_neither_links_nor_devices(paceline, refused, tmp_path
     os.mkfifo(tmp_path / "pipe")
     refused(5, "sim", "--workers", 2, "--steps", 5, "--report", "pipe")
     assert (tmp_path / "pipe").is_fifo()
-
-
-def test_advice_refuses_a_target_that_is_none(refused):
-    assert refused(2, "advise", "--workers", 2, "--target", 1.5)["where"] == "--target"

@@ -35,7 +35,7 @@ def blocks(text, *languages):
 
 
 def policies():
-    return json.loads(paceline("policies", "--json"))
+    return json.loads(paceline("list", "policies", "--json"))
 
 
 def in_table(text):

@@ -11,7 +11,7 @@ import pytest
 
 from conftest import commands_in
 
-CHEAP = {"policies", "codes", "models", "datasets", "check", "zipline", "--help", "--version"}
+CHEAP = {"list", "check", "zipline", "--help", "--version"}
 
 
 @pytest.mark.parametrize("page", docs.GENERATED)

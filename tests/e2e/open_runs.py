@@ -78,7 +78,8 @@ class OpenRun:
     def status(self, i):
         """It is empty while the run does not answer."""
         done = self.ask(i, "status", "--json", check=False)
-        return {} if done.returncode else json.loads(done.stdout)
+        status = {} if done.returncode else json.loads(done.stdout)
+        return {} if status.get("phase") == "ended" else status
 
     def machines(self, i):
         return self.status(i).get("hosts", [])

@@ -1,11 +1,10 @@
 """A live run trains, and BSP gives the bits of one thread. The simulator tests the other policies."""
 
 import json
-import shlex
 import subprocess
 
 import pytest
-from conftest import BIN, CONFIG
+from conftest import BIN
 
 def test_trains_to_the_end_of_its_budget(train):
     policy = "elastic_bsp:15"
@@ -25,16 +24,9 @@ def test_trains_to_the_end_of_its_budget(train):
     assert summary["bytes"]["pushed"] > 0 and summary["bytes"]["pulled"] > 0
     folder = run.folder()
     assert "<html" in (folder / "report.html").read_text()
-    assert json.loads((folder / "trace.json").read_text())
     assert (folder / "metrics.jsonl").read_text().count("\n") >= 2
     applied = sum(len(apply) for d in run.decisions() for apply in d["apply"])
     assert applied == 500
-    # The policy, fed with the live run's events, decides the same.
-    replayed = subprocess.run([BIN / "paceline", "replay", folder, "--json"],
-                              capture_output=True, text=True, check=False)
-    assert replayed.returncode == 0, replayed.stdout + replayed.stderr
-    replayed = json.loads(replayed.stdout)
-    assert replayed["decisions"] > 500 and replayed["difference"] is None
     # The run's folder is a cluster, with its servers and the size of its model.
     simulated = subprocess.run([BIN / "paceline", "sim", "--cluster", folder, "--compare", "asp",
                                 "--steps", "20", "--json"],
@@ -70,20 +62,3 @@ def test_bsp_gives_the_same_bits_live_and_simulated(train):
                "--json"]
     simulated = json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout)
     assert simulated["policies"][0]["by_seed"][0]["param_sha256"] == first["param_sha256"]
-
-
-@pytest.mark.full
-def test_the_advised_command_trains_what_was_simulated(tmp_path, data):
-    """The configuration has three workers, which are too few for this policy."""
-
-    def paceline(*words):
-        done = subprocess.run([BIN / "paceline", *words, "--json"], cwd=tmp_path, capture_output=True, text=True, timeout=180)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return json.loads(done.stdout)
-
-    (tmp_path / "c.toml").write_text(CONFIG.format(data=data))
-    told = paceline("advise", "--workers", "4", "--train", "c.toml", "--set", "train.samples=2400", "--seeds", "3",
-                    "--target", "0.1", "--compare", "backup:3")
-    assert told["certainty"] == "open", "nothing else was tried"
-    summary = paceline(*shlex.split(told["command"])[1:])
-    assert (summary["policy"], summary["workers"], summary["samples"]) == ("backup:3", 4, 2400)

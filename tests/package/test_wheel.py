@@ -44,7 +44,6 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     # The laboratory needs no PyTorch.
     for words, expected in [
         (["sim", "--workers", 8, "--compare", "bsp,elastic_bsp", "--steps", 50], "elastic_bsp"),
-        (["advise", "--cluster", "one_slow_of_eight", "--compare", "bsp,asp", "--seeds", 2], "asp"),
         (["code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000], "ye_abbe"),
     ]:
         assert expected in run(paceline, *words, cwd=tmp_path, env=bare)

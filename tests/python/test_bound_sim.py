@@ -153,13 +153,6 @@ def test_a_configuration_is_trained(tmp_path):
         sim.compare(CLUSTER, ["asp"], train={"train.samplse": 1})
 
 
-def test_advice():
-    advice = sim.advise(CLUSTER, ["bsp", own.ASP], train={"train.samples": 32_000}, target=0.7, seeds=3)
-    assert advice.policy == "asp" and "bsp takes" in advice.gain
-    assert str(advice).splitlines() == [advice.policy, advice.gain, advice.why, advice.how_sure]
-    assert list(advice.frame()["policy"]) == ["asp", "bsp"]
-
-
 def test_seconds_bound_a_run():
     mine, library = (sim.compare(CLUSTER, [policy], seconds=30)["asp"] for policy in (own.ASP, "asp"))
     assert mine.seconds == library.seconds == 30

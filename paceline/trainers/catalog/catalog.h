@@ -10,7 +10,7 @@
 #include "paceline/base/tensor.h"
 
 // The catalog describes the built-in models as layers, without LibTorch. So the coordinator, the
-// servers and `paceline models` know their names and shapes. model.cc computes with the same
+// servers and `paceline list models` know their names and shapes. model.cc computes with the same
 // layers.
 namespace paceline::train {
 

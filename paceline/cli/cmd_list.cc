@@ -1,4 +1,4 @@
-// The commands `policies`, `models` and `datasets` list what a configuration may name.
+// `paceline list` prints what a configuration may name.
 
 #include <cstdint>
 #include <string>
@@ -7,6 +7,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/coding/registry.h"
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
@@ -63,18 +64,36 @@ bool is_there(const train::DataSource& source) {
   return !source.default_path.empty() && train::check_files(source, source.default_path);
 }
 
-}  // namespace
-
-int cmd_policies(const ListArgs& args) {
-  std::vector<Listed> list;
-  for (const sync::PolicyEntry& each : sync::policies()) {
-    list.push_back({each.name, each.spec, each.example, each.doc, each.source, each.file});
+template <typename Entries>
+int list_entries(const char* what, const Entries& list, bool json) {
+  if (json) {
+    auto out = Json::array();
+    for (const auto& each : list) {
+      out.push_back({{"name", each.name},
+                     {"spec", each.spec},
+                     {"example", each.example},
+                     {"doc", each.doc},
+                     {"source", each.source},
+                     {"file", each.file}});
+    }
+    print_json(out);
+    return 0;
   }
-  return print_list("policy", list, args.json);
+  Table table({{what}, {"for example"}, {"source"}, {"file"}});
+  for (const auto& each : list) table.add({each.spec, each.example, each.source, each.file});
+  print(table.text());
+  for (const auto& each : list) print(cat("\n", each.spec, "\n", wrapped(each.doc, 2)));
+  return 0;
 }
 
-int cmd_models(const ListArgs& args) {
-  if (args.json) {
+int list_codes(bool json) {
+  std::vector<coding::CodeEntry> codes(coding::codes().begin(), coding::codes().end());
+  codes.push_back(coding::low_rank_code());
+  return list_entries("code", codes, json);
+}
+
+int list_models(bool json) {
+  if (json) {
     Json out = Json::array();
     for (const train::Model& model : train::models()) {
       const train::DataSource& data = **train::find_data(model.data);
@@ -101,12 +120,12 @@ int cmd_models(const ListArgs& args) {
   for (const train::Model& model : train::models()) {
     print(cat("\n", model.name, "\n", wrapped(model.doc, 2)));
   }
-  print(cat("\nAll in ", kCatalogFile, ". Data sets: paceline datasets\n"));
+  print(cat("\nAll in ", kCatalogFile, ". Data sets: paceline list datasets\n"));
   return 0;
 }
 
-int cmd_datasets(const ListArgs& args) {
-  if (args.json) {
+int list_datasets(bool json) {
+  if (json) {
     Json out = Json::array();
     for (const train::DataSource& data : train::data_sources()) {
       const bool has_place = !data.default_path.empty();
@@ -140,6 +159,18 @@ int cmd_datasets(const ListArgs& args) {
   }
   print(table.text());
   return 0;
+}
+
+}  // namespace
+
+int cmd_list(const ListArgs& args) {
+  if (args.what == "policies") return list_entries("policy", sync::policies(), args.json);
+  if (args.what == "codes") return list_codes(args.json);
+  if (args.what == "models") return list_models(args.json);
+  if (args.what == "datasets") return list_datasets(args.json);
+  return report_error({Code::InvalidArgument, cat("there is no list of '", args.what, "'"),
+                       "give policies, codes, models or datasets", "list"},
+                      args.json);
 }
 
 }  // namespace paceline::cli
