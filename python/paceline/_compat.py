@@ -150,21 +150,6 @@ def find_instances(*kinds: type) -> list[Any]:
     return [each for each in objects if type(each) in wanted] if wanted else []
 
 
-def serve_ray_train(report: Callable[[dict[str, Any], Any], None], rank: int, size: Callable[[], int]) -> None:
-    """Makes `ray.train.report` and `ray.train.get_context` work in this process, as Ray's own local mode does."""
-    from ray.train.v2._internal.execution.train_fn_utils import LocalTrainFnUtils, set_train_fn_utils
-    from ray.train.v2.api.context import LocalTrainContext
-
-    class Functions(LocalTrainFnUtils):  # type: ignore[misc, unused-ignore]
-        def report(self, metrics: dict[str, Any], checkpoint: Any = None, *_: Any, **__: Any) -> None:
-            report(metrics, checkpoint)
-
-        def get_context(self) -> LocalTrainContext:
-            return LocalTrainContext("paceline", world_size=size(), world_rank=rank, node_rank=rank)
-
-    set_train_fn_utils(Functions("paceline"))
-
-
 class LightningLoop:
     """Steers the training loops of a Lightning `Trainer`, which have no public interface. tests/full/test_lightning.py covers it."""
 

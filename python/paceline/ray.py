@@ -25,7 +25,6 @@ import ray.train
 from ray import cloudpickle
 
 import paceline
-from paceline import _compat
 from paceline._base import environment
 from paceline.errors import InvalidArgument
 
@@ -39,7 +38,7 @@ _MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others w
 
 
 def report(metrics: Mapping[str, Any], checkpoint: ray.train.Checkpoint | None = None) -> None:
-    """Reports results from the training function. `ray.train.report` does the same there. Only the main worker's reports count.
+    """Reports results from the training function, in place of `ray.train.report`. Only the main worker's reports count.
 
     Parameters
     ----------
@@ -63,7 +62,6 @@ def report(metrics: Mapping[str, Any], checkpoint: ray.train.Checkpoint | None =
 
 def call(pickled: str) -> None:
     """Runs the training function. The script that each actor starts calls this."""
-    _compat.serve_ray_train(report, paceline.rank(), paceline.size)
     function, arguments = cloudpickle.loads(base64.b64decode(pickled))
     function(*arguments)
 
@@ -74,7 +72,8 @@ class Trainer:
     Parameters
     ----------
     train_fn
-        It does what your script does, with `paceline.prepare`. It may call `ray.train.report` and `ray.train.get_context`.
+        It does what your script does, with `paceline.prepare`. Use `report`, `paceline.rank` and `paceline.size` in it.
+        `ray.train.report` and `ray.train.get_context` work only under Ray's own trainers.
     workers
         The least and the most workers, or one number for both. Training begins when the least number has a place. The others
         join when the cluster has room.

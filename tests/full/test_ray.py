@@ -29,9 +29,7 @@ def train(folder):
     model = torch.nn.Linear(8, 2)
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
     model, optimizer, loader = paceline.prepare(model, optimizer, loader)
-    assert ray.train.get_checkpoint() is None
-    assert ray.train.get_context().get_world_size() >= 1
-    mark = pathlib.Path(folder) / f"node-{ray.train.get_context().get_world_rank()}-{os.environ['RAY_RAYLET_PID']}"
+    mark = pathlib.Path(folder) / f"node-{paceline.rank()}-{os.environ['RAY_RAYLET_PID']}"
     while not (pathlib.Path(folder) / "enough").exists():
         for inputs, labels in loader:
             optimizer.zero_grad()
@@ -42,7 +40,7 @@ def train(folder):
     with tempfile.TemporaryDirectory() as temporary:
         torch.save(model.state_dict(), f"{temporary}/model.pt")
         right = (model(x).argmax(1) == (x.sum(1) > 0)).float().mean()
-        ray.train.report({"right": right}, checkpoint=ray.train.Checkpoint.from_directory(temporary))
+        paceline.ray.report({"right": right}, checkpoint=ray.train.Checkpoint.from_directory(temporary))
 
 
 def test_the_first_machine_is_removed_and_another_one_comes(tmp_path, monkeypatch):
