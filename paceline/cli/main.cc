@@ -22,9 +22,9 @@
 namespace paceline::cli {
 namespace {
 
-constexpr const char* kRuns = "Where runs are, as run.dir (runs)";
-constexpr const char* kRun = "A name of `paceline runs`, a folder, or latest";
-constexpr const char* kLive = "The same, or ADDRESS:PORT/TOKEN; -: standard input";
+constexpr const char* kRuns = "Folder of the runs (runs)";
+constexpr const char* kRun = "A name from `paceline runs`, a folder, or latest";
+constexpr const char* kLive = "A run's name or folder, or ADDRESS:PORT/TOKEN (latest)";
 
 Option page_option(std::optional<std::string>& page) {
   return {"--page HOST:PORT", "Where the live page listens, or off (127.0.0.1, a free port)",
@@ -32,22 +32,22 @@ Option page_option(std::optional<std::string>& page) {
 }
 
 std::vector<Option> config_options(ConfigArgs& args) {
-  return {{"CONFIG", "The run's configuration, TOML", &args.config},
-          {"--set KEY=VALUE", "Stronger than the file; may come again", &args.set},
+  return {{"CONFIG", "The run's configuration, a TOML file", &args.config},
+          set_option(args.set),
           {"--sync POLICY", "The same as --set sync.policy=POLICY", &args.sync},
           {"--code CODE", "The same as --set code.scheme=CODE", &args.code},
           json_option(args.json)};
 }
 
 Option advertise_option(std::string& address) {
-  return {"--advertise ADDRESS:PORT", "Others dial this, such as a mapped port, to get here",
+  return {"--advertise ADDRESS:PORT", "The address that other machines dial, such as a mapped port",
           &address};
 }
 
 std::vector<Option> open_options(OpenArgs& args) {
-  return {{"--open[=ADDRESS:PORT]", "Other machines may join (port 7077, or that of PACELINE_JOIN)",
-           &args.open},
-          {"--min-machines N", "The first step waits for so many machines, with this one (1)",
+  return {{"--open[=ADDRESS:PORT]",
+           "Lets other machines join (port 7077, or that of PACELINE_JOIN)", &args.open},
+          {"--min-machines N", "The first step waits for N machines, this machine included (1)",
            &args.min_machines},
           advertise_option(args.advertise),
           {"--trust all|owner", "Which machines may lead and hold shards (all)", &args.trust}};
@@ -63,15 +63,15 @@ std::vector<Option> owner_options(OwnerArgs& args, std::vector<Option> own = {})
 }
 
 std::vector<Option> script_options(ScriptArgs& args) {
-  return {{"-n, -np, --workers N", "How many on this machine; else one for each GPU, or one",
-           &args.workers},
-          {"--step-floor-ms T,...", "Imitates slow machines: the least time of a whole batch",
+  const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
+  return {{"-n, -np, --workers N", "Workers on this machine (one per GPU, or 1)", &args.workers},
+          {"--step-floor-ms T,...", "Imitates slow machines: a whole batch takes at least T ms",
            &args.step_floor_ms},
           {.name = "--accept-difference NAME,...",
-           .doc = "Machines may differ in: data, optimizer, schedule, ...",
+           .doc = cat("Lets machines differ in ", join(topics)),
            .target = &args.accept_difference,
-           .choices = {core::kTopics.begin(), core::kTopics.end()}},
-          {"--set KEY=VALUE", "A key of the configuration; may come again", &args.set},
+           .choices = topics},
+          set_option(args.set),
           page_option(args.page),
           {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
           {"--no-python", "SCRIPT is an executable, such as a shell script", &args.no_python},
@@ -96,8 +96,8 @@ std::vector<Option> join_options(JoinArgs& args, std::string_view first_word) {
   if (variable(kJoinVariable).empty() || first_word == "-" || net::parse_join_token(first_word)) {
     options.insert(
         options.begin(),
-        {"ADDRESS:PORT/TOKEN", "The line that the run's first machine prints; -: standard input",
-         &args.key, true});
+        {"ADDRESS:PORT/TOKEN",
+         "The line that the run's first machine prints; - reads standard input", &args.key, true});
   }
   return options;
 }
@@ -148,16 +148,16 @@ int main(int argc, char** argv) {
   std::string shell;
 
   const auto resume = [](ConfigArgs& args) {
-    return Option{"--resume RUN", "Goes on from a run's newest checkpoint (latest, or a name)",
+    return Option{"--resume RUN", "Continues from a run's newest checkpoint (latest, or a name)",
                   &args.resume};
   };
   std::vector<Option> train_options = config_options(train);
   for (const Option& option : open_options(train)) train_options.push_back(option);
   train_options.push_back(resume(train));
-  train_options.push_back({"--report FILE", "One HTML file with the curves", &train.report});
+  train_options.push_back({"--report FILE", "Writes an HTML report", &train.report});
   train_options.push_back(page_option(train.page));
   std::vector<Option> check_options = config_options(check);
-  check_options.push_back({"--keys", "Prints what may stand in one instead", &check.keys});
+  check_options.push_back({"--keys", "Lists all keys of a configuration instead", &check.keys});
 
   std::vector<Option> run_options = script_options(run);
   run_options.insert(
@@ -171,8 +171,8 @@ int main(int argc, char** argv) {
   run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());
 
   std::vector<Command> commands{
-      {"train", "paceline train demo.toml --sync elastic_bsp:15",
-       "Trains a C++ model: coordinator, servers and workers as processes.", train_options,
+      {"train", "paceline train examples/demo.toml --sync elastic_bsp:15",
+       "Trains a C++ model on the parameter server.", train_options,
        [&] { return cmd_train(train); }, Group::BuiltIn},
       {"run", "paceline run --open train.py",
        "Starts a PyTorch script on this machine. All its workers train one model. The script needs "
@@ -180,18 +180,19 @@ int main(int argc, char** argv) {
        "see docs/how-to/pytorch.md.",
        run_options, [&] { return cmd_run(run); }, Group::Train},
       {"join", "paceline join 192.168.1.20:7077/TOKEN train.py",
-       "Adds this machine to a run on another one. It waits if that run has not begun yet.",
+       "Adds this machine to a run on another one. It waits if that run has not begun yet. The "
+       "script must be the same file on both machines.",
        join_options(join, argc > 2 ? argv[2] : ""), [&] { return cmd_join(join); }, Group::Train},
       {"watch",
        "paceline watch",
        "Serves the page of a live or past run, on any of its machines.",
-       {{"RUN", paceline::cat(kRun, "; or ADDRESS:PORT/TOKEN, or -"), &watch.run},
+       {{"RUN", kLive, &watch.run},
         {"--dir DIR", kRuns, &watch.dir},
         {"--page HOST:PORT", "Where the page listens (127.0.0.1, a free port)", &watch.page}},
        [&] { return cmd_watch(watch); }},
       {"status",
        "paceline status",
-       "Prints how fast a run is, and how much each machine does.",
+       "Prints the progress of a live run, or the results of a past run.",
        {{"RUN", kLive, &status.run}, {"--dir DIR", kRuns, &status.dir}, json_option(status.json)},
        [&] { return cmd_status(status); }},
       {"scale", "paceline scale --servers 4",
@@ -203,7 +204,8 @@ int main(int argc, char** argv) {
        "Saves the model and ends the run. It needs the owner's key, which the first machine has.",
        owner_options(stop), [&] { return cmd_stop(stop); }},
       {"remove", "paceline remove laptop",
-       "Expels a machine from the run, and changes the token. It needs the owner's key.",
+       "Expels a machine from the run, and changes the token. It needs the owner's key. The first "
+       "machine cannot be removed while it takes part.",
        owner_options(remove, {{"MACHINE", "Its name, address or number in `paceline status`",
                                &remove.machine, true}}),
        [&] { return cmd_remove(remove); }},
@@ -211,7 +213,7 @@ int main(int argc, char** argv) {
        "paceline doctor 192.168.1.20:7077/TOKEN",
        "Checks this machine, or the connection to a run. On this machine it trains twenty steps, "
        "with and without Paceline.",
-       {{"ADDRESS:PORT/TOKEN", "A run, as its first machine prints it; -: standard input",
+       {{"ADDRESS:PORT/TOKEN", "A run, as its first machine prints it; - reads standard input",
          &doctor.key},
         json_option(doctor.json)},
        [&] { return cmd_doctor(doctor); },
@@ -222,20 +224,20 @@ int main(int argc, char** argv) {
        {{"bash|zsh", "The shell", &shell, true}},
        [&] { return cmd_completion(shell); },
        Group::Setup},
-      {"check", "paceline check demo.toml --set optimizer.lr=0.2",
-       "Reads, completes and prints a configuration; starts nothing.", check_options,
+      {"check", "paceline check examples/demo.toml --set optimizer.lr=0.2",
+       "Checks a configuration, and prints it with all defaults.", check_options,
        [&] { return cmd_check(check); }, Group::BuiltIn},
       {"runs",
        "paceline runs",
-       "Past runs, the oldest first.",
+       "Lists past runs, the oldest first.",
        {{"--dir DIR", kRuns, &runs.dir}, json_option(runs.json)},
        [&] { return cmd_runs(runs); },
        Group::Past},
       {"report",
        "paceline report latest -o report.html",
-       "Several runs side by side in one HTML file that needs nothing else.",
+       "Compares runs in a table, and in a self-contained HTML report.",
        {{"RUN", kRun, &report.runs, true},
-        {"-o, --output FILE", "report.html", &report.output},
+        {"-o, --output FILE", "The report's file (report.html)", &report.output},
         {"--dir DIR", kRuns, &report.dir},
         json_option(report.json)},
        [&] { return cmd_report(report); },
@@ -249,22 +251,22 @@ int main(int argc, char** argv) {
        Group::Setup},
       {.name = "coordinator",
        .example = "paceline train demo.toml",
-       .doc = "Started by `paceline train`, one a run.",
+       .doc = "Internal: coordinates a run.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true}},
        .run = [&] { return paceline::runtime::run_coordinator(role.folder); },
        .group = Group::Internal},
       {.name = "server",
        .example = "paceline train demo.toml",
-       .doc = "Started by `paceline train`, one a shard.",
+       .doc = "Internal: serves a shard.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true},
-                   {"--index I", "Of the shard, from 0", &role.index, true}},
+                   {"--index I", "The shard's index", &role.index, true}},
        .run = [&] { return paceline::runtime::run_server(role.folder, role.index); },
        .group = Group::Internal},
       {.name = "backup",
        .example = "paceline train demo.toml",
-       .doc = "Started by `paceline train`, one a server where the run has backups.",
+       .doc = "Internal: holds the backup of a shard.",
        .options = {{"FOLDER", "The run's folder", &role.folder, true},
-                   {"--index I", "Of the shard, from 0", &role.index, true}},
+                   {"--index I", "The shard's index", &role.index, true}},
        .run = [&] { return paceline::runtime::run_backup(role.folder, role.index); },
        .group = Group::Internal},
   };

@@ -18,6 +18,7 @@
 #include "paceline/lab/code_dump.h"
 #include "paceline/lab/code_question.h"
 #include "paceline/lab/commands.h"
+#include "paceline/report/json_field.h"
 #include "paceline/report/table.h"
 
 namespace paceline::lab {
@@ -162,7 +163,6 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
     assignment.push_back(std::vector(held.begin(), held.end()));
     load.push_back(held.size());
   }
-  const auto least = lower_bound(question);
   return {{"scheme", question.name},
           {"spec", question.spec},
           {"n", shape.workers},
@@ -173,11 +173,11 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
           {"exact", !code.is_approximate()},
           {"assignment", std::move(assignment)},
           {"load", std::move(load)},
-          {"rank", question.rank ? Json(*question.rank) : Json()},
+          {"rank", report::or_null(question.rank)},
           {"numbers_sent", numbers_sent(question)},
           {"probes", trial ? trial->probes_sent : 0},
           {"numbers_full", question.size},
-          {"lower_bound", least ? Json(*least) : Json()},
+          {"lower_bound", report::or_null(lower_bound(question))},
           {"survivor_sets", trial ? Json(trial->survivor_sets.size()) : Json()},
           {"exhaustive", trial ? Json(trial->exhaustive) : Json()},
           {"worst_relative_error",

@@ -71,7 +71,7 @@ std::string staleness_text(const PolicyOutcome& policy) {
 }
 
 std::string target_text(const PolicyOutcome& policy) {
-  const Spread spread = spread_of(policy, [](const Outcome& o) { return o.seconds_to_target; });
+  const Spread spread = spread_of(policy, &Outcome::seconds_to_target);
   if (spread.count == 0) return was_measured(policy) ? "never" : "never measured";
   std::string text = with_spread(spread, 1);
   if (spread.count < policy.outcomes.size()) {
@@ -108,23 +108,18 @@ std::string table_of(const Comparison& comparison) {
     const auto mean = [&](const auto& figure) { return spread_of(policy, figure).mean; };
     std::vector<std::string> cells{
         policy.policy,
-        with_spread(spread_of(policy,
-                              [](const Outcome& o) {
-                                return o.samples_per_second.value_or(o.batches_per_second);
-                              }),
-                    3),
-        fixed(mean([](const Outcome& o) { return o.seconds; }), 1),
+        with_spread(throughput_of(policy), 3),
+        fixed(mean(&Outcome::seconds), 1),
         cat(with_spread(spread_of(policy, [](const Outcome& o) { return 100 * o.wait_share_mean; }),
                         1),
             " %"),
         staleness_text(policy),
         fixed(mean([](const Outcome& o) { return static_cast<double>(o.barriers); }), 0),
-        fixed(1e3 * mean([](const Outcome& o) { return o.server_queue_seconds; }), 2),
+        fixed(1e3 * mean(&Outcome::server_queue_seconds), 2),
         bytes_text(mean([](const Outcome& o) { return static_cast<double>(o.pushed_bytes); }))};
     if (are_local) cells.push_back(with_spread(local_steps(policy), 0));
     if (comparison.trained) {
-      cells.push_back(
-          with_spread(spread_of(policy, [](const Outcome& o) { return o.test_accuracy; }), 4));
+      cells.push_back(with_spread(spread_of(policy, &Outcome::test_accuracy), 4));
       if (comparison.target_accuracy) cells.push_back(target_text(policy));
     }
     table.add(std::move(cells));

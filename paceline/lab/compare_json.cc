@@ -12,7 +12,8 @@
 namespace paceline::lab {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using report::Json;
+using report::or_null;
 using Metric = std::function<std::optional<double>(const Outcome&)>;
 
 // Whole numbers become JSON integers.
@@ -45,7 +46,7 @@ Json seconds_to_target(const PolicyOutcome& policy) {
   const bool all = std::ranges::all_of(policy.outcomes, [](const Outcome& outcome) {
     return outcome.seconds_to_target.has_value();
   });
-  return all ? mean_of(policy, [](const Outcome& o) { return o.seconds_to_target; }) : nullptr;
+  return all ? mean_of(policy, &Outcome::seconds_to_target) : nullptr;
 }
 
 template <typename Value>
@@ -69,20 +70,16 @@ Json by_seed(const PolicyOutcome& policy) {
                              {"test_accuracy", each.accuracy},
                              {"test_loss", each.loss}});
     }
-    list.push_back(
-        {{"seed", outcome.seed},
-         {"seconds", outcome.seconds},
-         {"pushes", outcome.pushes},
-         {"batches_per_second", outcome.batches_per_second},
-         {"samples_per_second",
-          outcome.samples_per_second ? Json(*outcome.samples_per_second) : Json(nullptr)},
-         {"wait_share_mean", outcome.wait_share_mean},
-         {"seconds_to_target",
-          outcome.seconds_to_target ? Json(*outcome.seconds_to_target) : Json(nullptr)},
-         {"test_accuracy", outcome.test_accuracy ? Json(*outcome.test_accuracy) : Json(nullptr)},
-         {"param_sha256",
-          outcome.param_sha256.empty() ? Json(nullptr) : Json(outcome.param_sha256)},
-         {"evaluations", std::move(evaluations)}});
+    list.push_back({{"seed", outcome.seed},
+                    {"seconds", outcome.seconds},
+                    {"pushes", outcome.pushes},
+                    {"batches_per_second", outcome.batches_per_second},
+                    {"samples_per_second", or_null(outcome.samples_per_second)},
+                    {"wait_share_mean", outcome.wait_share_mean},
+                    {"seconds_to_target", or_null(outcome.seconds_to_target)},
+                    {"test_accuracy", or_null(outcome.test_accuracy)},
+                    {"param_sha256", or_null(outcome.param_sha256)},
+                    {"evaluations", std::move(evaluations)}});
   }
   return list;
 }
@@ -92,22 +89,22 @@ struct Named {
   Metric metric;
 };
 
-Metric bytes(std::uint64_t Outcome::*which) {
+Metric count(std::uint64_t Outcome::*which) {
   return [which](const Outcome& o) { return static_cast<double>(o.*which); };
 }
 
 // Returns the metrics whose spread the JSON also reports.
 std::vector<Named> metrics() {
   return {
-      {"seconds", [](const Outcome& o) { return o.seconds; }},
-      {"pushes", [](const Outcome& o) { return static_cast<double>(o.pushes); }},
-      {"batches_per_second", [](const Outcome& o) { return o.batches_per_second; }},
-      {"samples_per_second", [](const Outcome& o) { return o.samples_per_second; }},
-      {"wait_share_mean", [](const Outcome& o) { return o.wait_share_mean; }},
-      {"clock_gap_max", [](const Outcome& o) { return static_cast<double>(o.clock_gap_max); }},
-      {"barriers", [](const Outcome& o) { return static_cast<double>(o.barriers); }},
-      {"failures", [](const Outcome& o) { return static_cast<double>(o.failures); }},
-      {"test_accuracy", [](const Outcome& o) { return o.test_accuracy; }},
+      {"seconds", &Outcome::seconds},
+      {"pushes", count(&Outcome::pushes)},
+      {"batches_per_second", &Outcome::batches_per_second},
+      {"samples_per_second", &Outcome::samples_per_second},
+      {"wait_share_mean", &Outcome::wait_share_mean},
+      {"clock_gap_max", count(&Outcome::clock_gap_max)},
+      {"barriers", count(&Outcome::barriers)},
+      {"failures", count(&Outcome::failures)},
+      {"test_accuracy", &Outcome::test_accuracy},
   };
 }
 
@@ -146,12 +143,10 @@ Json to_json(const PolicyOutcome& policy) {
     spread[each.name] = range_of(policy, each.metric);
   }
   json["seconds_to_target"] = seconds_to_target(policy);
-  spread["seconds_to_target"] =
-      range_of(policy, [](const Outcome& o) { return o.seconds_to_target; });
-  json["local_steps"] =
-      mean_of(policy, [](const Outcome& o) { return static_cast<double>(o.local_steps); });
+  spread["seconds_to_target"] = range_of(policy, &Outcome::seconds_to_target);
+  json["local_steps"] = mean_of(policy, count(&Outcome::local_steps));
   const std::string& reason = policy.outcomes.front().local_steps_reason;
-  json["local_steps_reason"] = reason.empty() ? Json(nullptr) : Json(reason);
+  json["local_steps_reason"] = or_null(reason);
   json["steps"] = by_worker(policy, &Outcome::steps);
   json["wait_share"] = by_worker(policy, &Outcome::wait_share);
   const auto tell = [&](const char* group, const char* name, const Metric& metric) {
@@ -161,17 +156,17 @@ Json to_json(const PolicyOutcome& policy) {
   tell("staleness", "p50", quantile(0.5));
   tell("staleness", "p95", quantile(0.95));
   tell("staleness", "max", quantile(1));
-  tell("bytes", "pushed", bytes(&Outcome::pushed_bytes));
-  tell("bytes", "pulled", bytes(&Outcome::pulled_bytes));
-  tell("server_queue", "seconds", [](const Outcome& o) { return o.server_queue_seconds; });
-  tell("server_queue", "busy_share", [](const Outcome& o) { return o.server_busy_share; });
-  json["events"] = mean_of(policy, [](const Outcome& o) { return static_cast<double>(o.events); });
+  tell("bytes", "pushed", count(&Outcome::pushed_bytes));
+  tell("bytes", "pulled", count(&Outcome::pulled_bytes));
+  tell("server_queue", "seconds", &Outcome::server_queue_seconds);
+  tell("server_queue", "busy_share", &Outcome::server_busy_share);
+  json["events"] = mean_of(policy, count(&Outcome::events));
   json["events_per_second"] = events_per_second(policy);
-  json["compute_seconds"] = mean_of(policy, [](const Outcome& o) { return o.compute_seconds; });
+  json["compute_seconds"] = mean_of(policy, &Outcome::compute_seconds);
   json["spread"] = std::move(spread);
   json["by_seed"] = by_seed(policy);
   const std::string& sha256 = policy.outcomes.front().decisions_sha256;
-  json["decisions_sha256"] = sha256.empty() ? Json(nullptr) : Json(sha256);
+  json["decisions_sha256"] = or_null(sha256);
   return json;
 }
 
@@ -188,6 +183,12 @@ Spread spread_of(const PolicyOutcome& policy, const Metric& metric) {
   }
   if (spread.count != 0) spread.mean = sum / static_cast<double>(spread.count);
   return spread;
+}
+
+Spread throughput_of(const PolicyOutcome& policy) {
+  return spread_of(policy, [](const Outcome& outcome) {
+    return outcome.samples_per_second.value_or(outcome.batches_per_second);
+  });
 }
 
 bool was_measured(const PolicyOutcome& policy) {
@@ -209,8 +210,7 @@ Json to_json(const Comparison& comparison) {
           {"seed", comparison.first_seed},
           {"seeds", comparison.seeds},
           {"compute_seconds", compute_seconds},
-          {"target_accuracy",
-           comparison.target_accuracy ? Json(*comparison.target_accuracy) : Json(nullptr)},
+          {"target_accuracy", or_null(comparison.target_accuracy)},
           {"policies", std::move(policies)},
           {"failed", failed_json(comparison.failed)},
           {"winner", winner_json(comparison)}};

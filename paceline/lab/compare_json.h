@@ -20,6 +20,8 @@ struct Spread {
 };
 Spread spread_of(const PolicyOutcome& policy,
                  const std::function<std::optional<double>(const Outcome&)>& figure);
+// The unit is samples per second with training, and batches per second without.
+Spread throughput_of(const PolicyOutcome& policy);
 
 // Returns true if some seed measured an accuracy. Otherwise the target was neither reached nor
 // missed.

@@ -34,12 +34,6 @@ momentum = 0.0
 schedule = { name = "cosine", warmup = 0.05 }
 )";
 
-Result<core::SourcesFactory> sources_of(const store::RunSpec& config, const TorchSources& others) {
-  const train::DataSource& data = **train::find_data(config.data.name);
-  if (!train::is_native(config.model.name, data.shape, data.classes)) return others(config);
-  return train::native_sources(config.model.name, config.data.name, config.data.path);
-}
-
 // Returns whether --set changes `key`, which may also be a table such as "model".
 bool sets(const cli::ConfigArgs& args, std::string_view key) {
   return std::ranges::any_of(args.set, [&](const std::string& each) {
@@ -89,13 +83,16 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
     return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
                 "name one of `paceline list models`", "model.program");
   }
-  if (const Status data = cli::check_data(config); !data) return fail(data.error());
-  auto make = sources_of(config, others);
+  if (auto ok = cli::check_data(config); !ok) return fail(ok.error());
+  const train::DataSource& data = **train::find_data(config.data.name);
+  auto make = train::is_native(config.model.name, data.shape, data.classes)
+                  ? train::native_sources(config.model.name, config.data.name, config.data.path)
+                  : others(config);
   if (!make) return fail(make.error());
   store::RunSpec whole = config;  // Each candidate says whether it splits batches.
   whole.sync.split_batches = store::SplitBatches::Off;
   return Training{.run = store::coordinator_options(whole),
-                  .dataset_size = (*train::find_data(config.data.name))->train_samples,
+                  .dataset_size = data.train_samples,
                   .make = std::move(*make),
                   // A model that the user names also sets the size of the transfers.
                   .is_example = args.config.empty() && !sets(args, "model")};

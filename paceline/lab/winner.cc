@@ -22,12 +22,6 @@ Spread target_score(const PolicyOutcome& policy) {
   return {1 / time.mean, 1 / time.high, 1 / time.low, time.count};
 }
 
-Spread throughput_score(const PolicyOutcome& policy) {
-  return spread_of(policy, [](const Outcome& outcome) {
-    return outcome.samples_per_second.value_or(outcome.batches_per_second);
-  });
-}
-
 }  // namespace
 
 std::optional<Winner> winner_of(const Comparison& comparison) {
@@ -35,7 +29,7 @@ std::optional<Winner> winner_of(const Comparison& comparison) {
       comparison.policies, [](const PolicyOutcome& each) { return target_score(each).mean > 0; });
   std::vector<Score> scores;
   for (const PolicyOutcome& each : comparison.policies) {
-    scores.push_back({each.policy, by_target ? target_score(each) : throughput_score(each)});
+    scores.push_back({each.policy, by_target ? target_score(each) : throughput_of(each)});
   }
   std::ranges::stable_sort(scores, {}, [](const Score& score) { return -score.spread.mean; });
   if (scores.size() < 2 || scores.front().spread.mean == 0) return std::nullopt;

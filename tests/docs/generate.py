@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes what the docs take from the program: tables of policies and of the configuration's keys.
+"""Writes what the docs take from the program: the commands, the policies and the configuration's keys.
 
     tests/docs/generate.py           with build/release/bin/paceline
     BUILD_BIN=DIR tests/docs/generate.py

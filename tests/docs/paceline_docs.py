@@ -45,12 +45,28 @@ def in_table(text):
 # ---- what is generated: a name, and the lines between its two marks ----
 
 
-def policies_long():
-    lines = []
+def policies_table():
+    lines = ["| spelling | example | what it does | source |", "|---|---|---|---|"]
     for p in policies():
-        lines += [f"## {p['name']}", "", p["doc"], "", "| | |", "|---|---|",
-                  f"| spelling | `{in_table(p['spec'])}` |", f"| for example | `{p['example']}` |",
-                  f"| source | {p['source']} |", f"| file | [{p['file']}](../../{p['file']}) |", ""]
+        lines.append(f"| [`{in_table(p['spec'])}`](../../{p['file']}) | `{p['example']}` | {in_table(p['doc'])} | {p['source']} |")
+    return lines
+
+
+def commands():
+    """A section for each command, from its help. An option that an earlier command has explained gets only a link."""
+    lines, explained = [], {}
+    for name in paceline("__complete", "").split()[1:]:
+        example, doc, _usage, options = paceline(name, "--help").split("\n\n")
+        rows, shared = [], {}
+        for line in options.splitlines():
+            option, text = re.split(r"  +", line.strip())
+            first = explained.setdefault((option, text), name)
+            if first == name:
+                rows.append(f"| `{in_table(option)}` | {in_table(text)} |")
+            else:
+                shared.setdefault(first, []).append(f"`{in_table(option)}`")
+        rows += [f"| {', '.join(names)} | As for [{first}](#{first}) |" for first, names in shared.items()]
+        lines += [f"## {name}", "", "```sh", example.strip(), "```", "", doc, "", "| option | meaning |", "|---|---|", *rows, ""]
     return lines[:-1]
 
 
@@ -88,7 +104,8 @@ def two_workers():
 
 
 GENERATED = {
-    "docs/reference/policies.md": {"policies": policies_long},
+    "docs/reference/cli.md": {"commands": commands},
+    "docs/reference/policies.md": {"policies": policies_table},
     "docs/reference/config.md": {"keys": keys},
     "docs/explanation/synchronisation.md": {"two_workers": two_workers},
 }

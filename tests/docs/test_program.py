@@ -9,8 +9,6 @@ import subprocess
 import paceline_docs as docs
 import pytest
 
-from conftest import commands_in
-
 CHEAP = {"list", "check", "zipline", "--help", "--version"}
 
 
@@ -93,18 +91,6 @@ def test_commands_and_options_exist(page, command, output):
     known = options_of(rest[0])
     given = {word.split("=")[0] for word in rest[1:] if re.match(r"--?[a-z]", word)}
     assert given <= known, f"{given - known} of {known}"
-
-
-@pytest.mark.parametrize("command", commands_in(docs.paceline("--help")))
-def test_cli_page_has_each_command_with_each_option(command):
-    page = (docs.ROOT / "docs/reference/cli.md").read_text()
-    sections = re.split(r"^## ", page, flags=re.M)
-    section = next((s for s in sections if s.startswith(command + "\n")), None)
-    assert section, f"cli.md has no section {command}"
-    described = re.findall(r"^\| (`.*?) \||Options?: (.*)", section, re.M)
-    words = set(re.findall(r"--?[a-z][a-z-]*", " ".join(a + b for a, b in described)))
-    assert words == options_of(command) - {"-h", "--help"}
-    assert f"paceline {command}" in section
 
 
 def test_exit_codes_are_those_of_the_program():
