@@ -1,4 +1,4 @@
-// The commands `status`, `scale`, `stop` and `remove` reach a live run from any of its machines.
+// The commands `status`, `stop` and `remove` reach a live run from any of its machines.
 
 #include <chrono>
 #include <string>
@@ -67,17 +67,6 @@ int cmd_status(const StatusArgs& args) {
   if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
   if (!status) return report_error(status.error(), args.json);
   args.json ? print_json(*status) : print(report::status_report(*status));
-  return 0;
-}
-
-int cmd_scale(const ScaleArgs& args) {
-  const auto told = ask_as_owner(args, [&](const runtime::Owner& owner) {
-    return runtime::ask_to_scale(owner, args.servers);
-  });
-  if (!told) return report_error(told.error(), args.json);
-  args.json ? print_json({{"servers", args.servers}})
-            : print(cat("the run moves its parameters to ", args.servers,
-                        args.servers == 1 ? " server\n" : " servers\n"));
   return 0;
 }
 

@@ -78,9 +78,6 @@ struct OwnerArgs : StatusArgs {
 struct RemoveArgs : OwnerArgs {
   std::string machine;
 };
-struct ScaleArgs : OwnerArgs {
-  std::uint32_t servers = 0;
-};
 struct DoctorArgs {
   std::string key;  // Without "ADDRESS:PORT/TOKEN", only this machine is checked.
   bool json = false;
@@ -98,7 +95,6 @@ int cmd_join(const JoinArgs& args);
 int cmd_watch(const WatchArgs& args);
 int cmd_status(const StatusArgs& args);
 int cmd_doctor(const DoctorArgs& args);
-int cmd_scale(const ScaleArgs& args);
 int cmd_stop(const OwnerArgs& args);
 int cmd_remove(const RemoveArgs& args);
 int cmd_check(const CheckArgs& args);

@@ -139,7 +139,6 @@ int main(int argc, char** argv) {
   RunsArgs runs;
   StatusArgs status;
   WatchArgs watch;
-  ScaleArgs scale;
   OwnerArgs stop;
   RemoveArgs remove;
   ReportArgs report;
@@ -195,11 +194,6 @@ int main(int argc, char** argv) {
        "Prints the progress of a live run, or the results of a past run.",
        {{"RUN", kLive, &status.run}, {"--dir DIR", kRuns, &status.dir}, json_option(status.json)},
        [&] { return cmd_status(status); }},
-      {"scale", "paceline scale --servers 4",
-       "Moves the parameters of a run to more or fewer servers, while it trains.",
-       owner_options(scale,
-                     {{"--servers N", "Processes that hold the parameters", &scale.servers, true}}),
-       [&] { return cmd_scale(scale); }, Group::BuiltIn},
       {"stop", "paceline stop",
        "Saves the model and ends the run. It needs the owner's key, which the first machine has.",
        owner_options(stop), [&] { return cmd_stop(stop); }},

@@ -197,10 +197,6 @@ Status ask_to_save(const Owner& owner) {
   return without_answer(ask_as_owner(owner, core::SaveNow{}));
 }
 
-Status ask_to_scale(const Owner& owner, std::uint32_t servers) {
-  return without_answer(ask_as_owner(owner, core::agent::Scale{servers}));
-}
-
 Result<std::string> ask_to_remove(const Owner& owner, const std::string& machine) {
   return ask_as_owner(owner, core::agent::Remove{machine}).map([](const Json& answer) {
     return report::text(answer, "token");

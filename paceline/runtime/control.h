@@ -93,8 +93,6 @@ struct Owner {
 Status ask_to_stop(const Owner& owner);
 // Asks the run to write a checkpoint now.
 Status ask_to_save(const Owner& owner);
-// Asks the run to move its parameters to this many servers.
-Status ask_to_scale(const Owner& owner, std::uint32_t servers);
 // Expels the host with this name, address or id. Returns the run's new token.
 Result<std::string> ask_to_remove(const Owner& owner, const std::string& machine);
 

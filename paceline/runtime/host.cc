@@ -302,11 +302,6 @@ void Host::follow_the_map() {
   const bool has_new_token = map.token != before.map->token;
   if (has_new_token || map.leader != before.map->leader) (void)write_access();
   if (has_new_token && (membership_.owner || view_.leads())) (void)announce();
-  if (map.scaled != before.map->scaled && map.scaled != 0) {  // A resumed run keeps the number.
-    store::RunSpec config = options_.config;
-    config.cluster.servers = map.scaled;
-    (void)files_.write_config(config);
-  }
 }
 
 // Commands on a host without a port go to the leader.

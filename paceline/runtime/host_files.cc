@@ -43,11 +43,6 @@ Status HostFiles::write_owner_key(const net::Identity& owner) {
   return os::write_secret(file, cat(owner.secret(), "\n")).map([&] { keeper_.hold(file); });
 }
 
-Status HostFiles::write_config(const store::RunSpec& config) {
-  const std::filesystem::path file = folder().config();
-  return store::write_file(file, store::to_toml(config)).map([&] { keeper_.hold(file); });
-}
-
 void HostFiles::remove_access() {
   std::error_code error;
   std::filesystem::remove(folder().join_token(), error);

@@ -27,7 +27,6 @@ class HostFiles {
   // These write at once, and write the file again if somebody deletes the folder.
   Status write_access(const net::JoinToken& key, const std::string& outside);
   Status write_owner_key(const net::Identity& owner);
-  Status write_config(const store::RunSpec& config);
   void remove_access();
 
   // The run does not depend on these files. A newer content replaces one that still waits.

@@ -133,8 +133,8 @@ TEST_F(RequestHandlerTest, AHostThatDoesNotFitIsToldWhy) {
 
 TEST_F(RequestHandlerTest, OnlyTheOwnerReachesTheAgent) {
   const std::string address = leader_->invitation().address;
-  for (const Request& request : std::vector<Request>{agent::StopRun{}, core::SaveNow{},
-                                                     agent::Scale{2}, agent::Remove{"box"}}) {
+  for (const Request& request :
+       std::vector<Request>{agent::StopRun{}, core::SaveNow{}, agent::Remove{"box"}}) {
     const auto answer = ask_host(address, {kToken}, request, kLong);
     ASSERT_FALSE(answer);
     EXPECT_EQ(answer.error().code, Code::Refused);

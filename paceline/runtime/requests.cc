@@ -82,9 +82,6 @@ Json json_of(const AskJoin& join) {
 }
 Json json_of(const core::agent::StopRun& stop) { return {{"ask", "stop"}, {"who", stop.who}}; }
 Json json_of(const core::SaveNow&) { return {{"ask", "save"}}; }
-Json json_of(const core::agent::Scale& scale) {
-  return {{"ask", "scale"}, {"servers", scale.servers}};
-}
 Json json_of(const core::agent::Remove& remove) {
   return {{"ask", "remove"}, {"machine", remove.machine}};
 }
@@ -141,7 +138,6 @@ Result<Request> parse_request(std::string_view text) {
   if (ask == "join") return parse_join(json);
   if (ask == "stop") return core::agent::StopRun{short_text(json, "who")};
   if (ask == "save") return core::SaveNow{};
-  if (ask == "scale") return core::agent::Scale{whole_number<std::uint32_t>(json, "servers")};
   if (ask == "remove") return core::agent::Remove{short_text(json, "machine", kMaxAddress)};
   return fail(Code::InvalidArgument, "the run does not understand the request",
               "install the same version of Paceline on both machines");

@@ -24,8 +24,8 @@ class HostsDrawer {
     for (std::uint64_t n = some(4); n > 0; --n) draw_cut();
     for (std::uint64_t n = some(3); n > 0; --n) draw_fault(HostFault::Kind::SwitchOff);
     for (std::uint64_t n = some(3); n > 0; --n) draw_fault(HostFault::Kind::Pause);
-    for (const auto kind : {HostFault::Kind::Leave, HostFault::Kind::Remove, HostFault::Kind::Scale,
-                            HostFault::Kind::Save}) {
+    for (const auto kind :
+         {HostFault::Kind::Leave, HostFault::Kind::Remove, HostFault::Kind::Save}) {
       if (one_in(5)) draw_fault(kind);
     }
     for (std::uint64_t n = some(4); n > 0; --n) draw_kill();
@@ -117,10 +117,7 @@ class HostsDrawer {
   }
 
   void draw_fault(HostFault::Kind kind) {
-    HostFault fault{.kind = kind,
-                    .at = a_time(),
-                    .servers = static_cast<std::uint32_t>(1 + rng_.below(4)),
-                    .is_ruthless = one_in(20)};
+    HostFault fault{.kind = kind, .at = a_time(), .is_ruthless = one_in(20)};
     if (!one_in(3)) fault.site = a_site();
     if (kind == HostFault::Kind::Pause) fault.length = a_length();
     scenario_.host_faults.push_back(fault);

@@ -106,7 +106,6 @@ void Hosts::inject(const HostFault& fault) {
   const Site site = fault.site.value_or(leader().value_or(0));
   if (end_ || !runs(site)) return;
   const auto ignore = [](const core::agent::Reply&) {};
-  if (fault.kind == Scale) return ask({}, core::agent::Scale{fault.servers}, ignore);
   if (fault.kind == Save) return ask({}, core::SaveNow{}, ignore);
   Place& place = sites_[site];
   if (fault.kind == Pause) {

@@ -100,14 +100,12 @@ struct HostFault {
     Pause,      // The agent and all its processes freeze for `length`.
     Leave,      // Its agent gets SIGTERM.
     Remove,     // The owner expels it.
-    Scale,      // The owner asks for so many `servers`.
     Save,       // The owner asks for a checkpoint.
   };
   Kind kind = Kind::SwitchOff;
   std::optional<Site> site = {};  // Without it, the fault hits the host that leads then.
   Time at{};
   Duration length{};
-  std::uint32_t servers = 1;
   bool is_ruthless = false;  // Otherwise it does not happen if it takes the majority for good.
 };
 

@@ -3,7 +3,6 @@
 import json
 import subprocess
 
-import pytest
 from conftest import BIN
 
 def test_trains_to_the_end_of_its_budget(train):

@@ -3,10 +3,9 @@
 import json
 import random
 import signal
-import subprocess
 
 import pytest
-from conftest import BIN, HELD, run_script, send, wait_for
+from conftest import HELD, run_script, send, wait_for
 
 MOMENTUM = {"optimizer__momentum": 0.9, "optimizer__schedule__name": "cosine"}
 
@@ -51,25 +50,6 @@ def test_stopped_and_resumed_three_times_with_other_numbers_of_processes(train):
     assert summary["samples"] == 12000
     lines = [json.loads(line) for line in (run.folder() / "metrics.jsonl").read_text().splitlines()]
     assert [line["lr"] for line in lines if "lr" in line][-1] < 1e-4, "the schedule has come to its end"
-
-
-@pytest.mark.full
-def test_the_parameters_move_to_other_servers_while_the_run_trains(train):
-    """And no bit changes."""
-    settings = {**MOMENTUM, "train__samples": 24_000}  # The run must outlast both requests.
-    whole = train("bsp", **settings).finish()
-    run = train("bsp", **HELD, **settings, cluster__backups=1)
-    for turn, servers in enumerate([3, 1]):  # each coordinator writes its own file
-        decided = run.folder() / ("decisions-1.jsonl" if turn else "decisions.jsonl")
-        wait_for("training", lambda path=decided: path.exists() and path.read_text().count("pushed") > 10)
-        told = subprocess.run([BIN / "paceline", "scale", run.folder().name, "--dir", run.runs, "--servers", str(servers)],
-                              capture_output=True, text=True, check=False)
-        assert told.returncode == 0, told.stderr
-        wait_for("the servers", lambda n=servers: sum(each["role"] == "server" for each in run._listing()["processes"]) == n)
-    summary = run.finish()
-    assert summary["param_sha256"] == whole["param_sha256"]
-    assert summary["failures"] == [] and summary["ledger"]["lost"] == 0
-    assert summary["servers"] == 1
 
 
 @pytest.mark.full

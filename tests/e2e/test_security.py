@@ -37,7 +37,7 @@ def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
     run.admit(1)
     run.wait_for_steps(0, [0, 1], 5)
     status = ask_with_token(run, {"ask": "status"})
-    for question in [{"ask": "stop"}, {"ask": "save"}, {"ask": "scale", "servers": 2}, {"ask": "remove", "machine": "1"}]:
+    for question in [{"ask": "stop"}, {"ask": "save"}, {"ask": "remove", "machine": "1"}]:
         assert "owner" in ask_with_token(run, question)["refusal"]["what"]
     for costly in [b"[" * 200_000, json.dumps({"ask": "status"} | dict.fromkeys(range(15_000), 0)).encode()]:
         assert "refusal" in ask_with_token(run, costly)

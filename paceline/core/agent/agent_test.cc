@@ -295,8 +295,6 @@ TEST(AgentTest, MoreHostsGetShardsByWayOfACheckpoint) {
   rig.end(0, kCoordinator, 0);
   rig.run(2s);
   EXPECT_EQ(rig.find(0, kCoordinator)->spawn.coordinator.servers, 3U);
-  rig.ask(0, Scale{2});
-  EXPECT_EQ(told<StopRequested>(rig.find(0, kCoordinator)).size(), 1U) << "it moves again at once";
 }
 
 TEST(AgentTest, RestartedAgentsDoNotUseUpTheRanks) {

@@ -109,7 +109,6 @@ struct ClusterMap {
   // ---- A new leader must know these facts.
   Stage stage = Stage::New;
   std::uint64_t parameter_count = 0;  // 0 means unknown.
-  std::uint32_t scaled = 0;           // The owner has asked for so many servers, or it is 0.
 
   const Host* find(HostId id) const;  // These return null if there is no such host.
   Host* find(HostId id);

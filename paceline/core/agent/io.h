@@ -64,13 +64,10 @@ struct Admit {
 struct StopRun {
   std::string who;
 };
-struct Scale {
-  std::uint32_t servers = 0;
-};
 struct Remove {
   std::string machine;  // This is a host's name, address or id.
 };
-using Request = std::variant<Admit, StopRun, Scale, SaveNow, Remove>;
+using Request = std::variant<Admit, StopRun, SaveNow, Remove>;
 
 // ---- inputs ----
 

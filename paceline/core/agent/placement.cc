@@ -113,7 +113,6 @@ std::vector<HostId> suitable_hosts(const ClusterMap& map) {
 }
 
 std::uint32_t shard_count(const ClusterMap& map, std::uint32_t least) {
-  if (map.scaled != 0) return std::min(map.scaled, kMaxShards);
   std::uint64_t hosts = suitable_hosts(map).size();
   if (hosts < kHostsToSpread) return least;
   if (map.parameter_count != 0) hosts = std::min(hosts, map.parameter_count);

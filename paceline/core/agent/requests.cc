@@ -76,42 +76,14 @@ Status Requests::apply(ClusterMap& map, Open&, const StopRun& stop) const {
   return {};
 }
 
-Status Requests::check_training(const ClusterMap& map) const {
-  const Child* const child = parts_.children.living(kCoordinator);
-  if (!map.stopping && child != nullptr && child->stats && child->stats->phase == Phase::Training) {
-    return {};
-  }
-  return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
-}
-
-Status Requests::apply(ClusterMap& map, Open&, const Scale& scale) const {
-  if (map.engine == Engine::Lockstep) {
-    return fail(Code::InvalidArgument, "this run has no servers: each worker holds the whole model",
-                "add machines with `paceline join`");
-  }
-  if (parts_.options.has_code) {
-    return fail(
-        Code::InvalidArgument, "the parameters of a run with a gradient code do not move",
-        cat("stop the run, and add --set cluster.servers=", scale.servers, " to --resume latest"));
-  }
-  if (Status trains = check_training(map); !trains) return trains;
-  const std::uint64_t count = parts_.children.living(kCoordinator)->stats->model.parameter_count;
-  const std::uint64_t least = 1 + count * sizeof(float) / protocol::Limits{}.payload_bytes;
-  const std::uint64_t most = std::min<std::uint64_t>(count, kMaxShards);
-  if (scale.servers < least || scale.servers > most) {
-    return fail(Code::InvalidArgument,
-                cat("a model of this size does not fit on ", scale.servers, " servers"),
-                cat("choose ", least, " to ", most), "--servers");
-  }
-  map.scaled = scale.servers;
-  return {};
-}
-
 Status Requests::apply(ClusterMap& map, Open& open, const SaveNow& save) const {
   if (open.is_applied) return {};
-  Status trains = check_training(map);
-  if (trains) parts_.children.tell(kCoordinator, save);
-  return trains;
+  const Child* const child = parts_.children.living(kCoordinator);
+  if (map.stopping || child == nullptr || !child->stats || child->stats->phase != Phase::Training) {
+    return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
+  }
+  parts_.children.tell(kCoordinator, save);
+  return {};
 }
 
 // The Planner finishes the removal, even if nobody waits for the answer any more.
@@ -130,7 +102,6 @@ bool Requests::is_done(const ClusterMap& map, const Open& open) {
   const Request& request = open.asked.request;
   if (!open.is_applied) return false;
   if (const auto* admit = std::get_if<Admit>(&request)) return map.find_key(admit->offer.key);
-  if (const auto* scale = std::get_if<Scale>(&request)) return map.scaled == scale->servers;
   if (std::holds_alternative<StopRun>(request)) return map.stopping.has_value();
   return !open.removed || map.find(*open.removed) == nullptr;
 }

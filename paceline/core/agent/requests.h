@@ -34,10 +34,8 @@ class Requests {
 
   Status apply(ClusterMap& map, Open& open, const Admit& admit) const;
   Status apply(ClusterMap& map, Open& open, const StopRun& stop) const;
-  Status apply(ClusterMap& map, Open& open, const Scale& scale) const;
   Status apply(ClusterMap& map, Open& open, const SaveNow& save) const;
   Status apply(ClusterMap& map, Open& open, const Remove& remove) const;
-  Status check_training(const ClusterMap& map) const;
   static bool is_done(const ClusterMap& map, const Open& open);
   std::optional<Reply> reply_to(const ClusterMap& map, std::optional<HostId> leader,
                                 const Open& open) const;

@@ -153,7 +153,6 @@ bool ShardPlanner::wants_new_generation(const ClusterMap& map) {
            (count != map.shards.size() || !are_at(map.shards, place_again(map, true)));
   }
   if (!options.can_have_backups && !are_at(map.shards, place_again(map, false))) return true;
-  if (map.scaled != 0) return count != map.shards.size();
   return !options.has_code && count > map.shards.size() && has_settled(map);
 }
 
