@@ -180,22 +180,22 @@ class LightningLoop:
 
     @property
     def batches(self) -> tuple[int, int]:
-        """So many batches were begun in this epoch, and in all epochs."""
+        """Batches begun in this epoch, and in all epochs."""
         return self._loop.batch_progress.current.ready, self._loop.batch_progress.total.ready
 
     @property
     def batches_of_open_epoch(self) -> int:
-        """A checkpoint has completed so many batches of the epoch that the training goes on with."""
+        """Batches of the resumed epoch that the checkpoint has completed."""
         is_open = self._fit.epoch_progress.current.started > self._fit.epoch_progress.current.processed
         return int(self._loop.batch_progress.current.ready) if is_open else 0
 
     @property
     def wants_to_stop(self) -> bool:
-        """Lightning has reached `max_steps`, or follows `should_stop`."""
+        """Whether Lightning has reached `max_steps`, or follows `should_stop`."""
         return bool(self._loop.done)
 
     def set_epoch(self, epoch: int) -> None:
-        """So many epochs are complete."""
+        """Sets the number of complete epochs."""
         self._set(self._fit.epoch_progress, epoch, epoch)
 
     def set_batches(self, in_epoch: int, total: int, is_last: bool = False) -> None:

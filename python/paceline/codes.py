@@ -64,9 +64,9 @@ class Code:
     components : int
         The number m. A worker sends 1/m of a gradient's size.
     is_exact : bool
-        If it is false, `decode` only estimates the sum.
+        Whether `decode` gives the exact sum, and not an estimate.
     assignment : bool array [n, k]
-        It says which worker computes which partition.
+        The assignment of partitions to workers.
     encoding : float64 array [n, k, m]
         The weights of each worker's sum.
 

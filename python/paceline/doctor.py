@@ -15,7 +15,7 @@ import torch
 import paceline
 
 _STEPS, _BATCH = 20, 32
-_TOLERANCE = 1e-4  # This limits the norm of the difference, over the norm of the weights.
+_TOLERANCE = 1e-4  # Limit for the norm of the difference, over the norm of the weights.
 _SECONDS = 300
 
 

@@ -21,11 +21,11 @@ class Error(Exception):
     Attributes
     ----------
     what : str
-        It names the thing, and what is wrong with it.
+        The thing, and what is wrong with it.
     fix : str
-        It says what to do, or is empty.
+        The way out, or an empty text.
     where : str
-        It names the option, or the file and the line, or is empty.
+        The option, or the file and the line, or an empty text.
     """
 
     def __init__(self, what: str, fix: str = "", where: str = "") -> None:

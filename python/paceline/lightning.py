@@ -60,7 +60,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         super().__init__(device or "cpu", **options)
         self._device = None if device is None else torch.device(device)
         self._fit: _Fit | None = None
-        self._earlier: dict[str, Any] = {}  # Lightning had these metrics before the validation.
+        self._earlier: dict[str, Any] = {}  # Lightning's metrics before the validation.
         if environment.settings:
             rank_zero_only.rank = self.global_rank = 0 if environment.settings.is_main_now else max(1, environment.settings.rank)
 
@@ -125,8 +125,8 @@ class _Fit:
         self._is_automatic = module.automatic_optimization
         self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
         self._pass: tuple[Work, int, Step] | None = None
-        self._seen = 0  # The loop has passed so many batches of the script's epoch.
-        self._epoch_start = self._loop.batches[1]  # So many batches came before this epoch.
+        self._seen = 0  # Batches of the script's epoch that the loop has passed.
+        self._epoch_start = self._loop.batches[1]  # Batches before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
         self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit, not self._is_automatic)
         trainer.accumulate_grad_batches = self.feeder.accumulation
@@ -240,7 +240,7 @@ class _Fit:
         self._loop.end_step(is_due)
 
     def _trained_batches(self) -> int:
-        """The run has trained so many batches of this epoch."""
+        """Returns how many batches of this epoch the run has trained."""
         progress, feeder = self._session.progress, self.feeder
         if progress.epoch != self._session.cursor.epoch:
             return self._seen if self._session.setup.stream else feeder.length

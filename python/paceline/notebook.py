@@ -32,7 +32,7 @@ from paceline.errors import Cancelled, Corruption, Error, InvalidArgument, Refus
 __all__ = ["notebook_launcher"]
 
 _T = TypeVar("_T")
-_TAIL = 2000  # An error quotes at most so many characters of what `paceline run` has said.
+_TAIL = 2000  # Characters of the output of `paceline run` that an error quotes at most.
 _PR_SET_PDEATHSIG = 1
 # The exit codes are in paceline/base/exit_code.h.
 _ERRORS: dict[int, type[Error]] = {2: InvalidArgument, 3: Corruption, 5: Refused, 130: Cancelled, 143: Cancelled}

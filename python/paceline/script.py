@@ -280,7 +280,7 @@ def prepare(
         True: the workers divide each batch. False: each worker trains whole batches, and the workers merge their models.
         The default is that of `paceline run`.
     gradient_accumulation_steps
-        Your loop steps its optimizer after so many batches. Then gradients travel once for each step, and not for each batch.
+        The batches between two optimizer steps of your loop. Then gradients travel once for each step, and not for each batch.
     loss_reduction
         Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see `weight`.
     after_refresh
@@ -320,9 +320,7 @@ def prepare(
         if session.components.models:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
         local_steps = 0 if local_steps == "auto" else local_steps
-        session.configure(
-            local_steps=local_steps, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh
-        )
+        session.configure(local_steps=local_steps, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh)
         if is_trainer:
             from paceline._adapters.trainer import attach
 

@@ -145,9 +145,9 @@ class Comparison:
     cluster : str
         The cluster's name. `workers`, `servers`, `seed` and `seeds` describe the simulation too.
     policies : list of PolicyOutcome
-        They have the order in which you named them.
+        The policies' results, in the order in which you named them.
     failed : dict
-        It maps each policy whose run failed to the reason.
+        The reason for each policy whose run failed.
     """
 
     def __init__(self, result: Any, asked: Sequence[str]) -> None:
@@ -397,9 +397,9 @@ def compare(
         Computes real gradients, so that each policy gets an accuracy. Give a configuration file of `paceline train`, or settings such as
         `{"train.samples": 60_000}` for a small network on generated data. The model must be `softmax`, `mlp_small` or `mlp`.
     steps
-        The run ends after so many applied pushes for each worker, on average. The default is 1000, if nothing else ends the run.
+        The length of the run in applied pushes for each worker, on average. The default is 1000, if nothing else ends the run.
     seconds
-        The run ends after so many virtual seconds instead.
+        The length of the run in virtual seconds, instead of `steps`.
     seeds
         The number of runs for each policy.
     seed

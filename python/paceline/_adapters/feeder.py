@@ -27,7 +27,7 @@ class Work:
     Attributes
     ----------
     window
-        Alone, the framework accumulates so many micro-batches in this step.
+        Number of micro-batches that the framework accumulates in this step when it trains alone.
     shares
         For each micro-batch, the part of the script's micro-batch that it has.
     """
@@ -76,7 +76,7 @@ class Feeder:
 
     @property
     def is_main(self) -> bool:
-        """This worker logs and saves now."""
+        """Whether this worker logs and saves now."""
         return self.session.settings.is_main_now and not self.session.cursor.is_behind
 
     def is_last(self, turn: Turn) -> bool:

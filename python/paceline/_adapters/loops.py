@@ -32,14 +32,14 @@ class EpochLoop:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._loop: object = None  # This marks the newest loop. Python may close an older one late.
+        self._loop: object = None  # Token of the newest loop. Python may close an older loop late.
         self._first_turn: Turn | None = None
         self._next_epoch: int | None = None
-        self._skipped = 0  # `enter` has left out so many epochs since the last loop.
-        self._error: BaseException | None = None  # The next loop raises it.
+        self._skipped = 0  # Epochs that `enter` has left out since the last loop.
+        self._error: BaseException | None = None  # Error for the next loop to raise.
 
     def enter(self, epoch: int) -> int:
-        """Returns the first epoch from this one on that the run has not left. The next loop trains it."""
+        """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
         session = self._session
         if not session.has_joined and not session.setup.stream:  # Joining reads from a stream, which the script may have to set up first.
             self._begin(epoch)
@@ -172,7 +172,7 @@ class HiddenLoop(EpochLoop):
         self._whole: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
         super().__init__(session)
         session.use_loader(_compat.with_sampler(loader, self._whole), is_hidden=True)
-        self._given: collections.deque[Any] = collections.deque()  # These batches are read, and not trained.
+        self._given: collections.deque[Any] = collections.deque()  # Batches that are read but not trained.
         self._is_read_out = False
         self._thread = threading.current_thread()
         session.watch_updates(self._on_update)
@@ -244,8 +244,8 @@ class OwnDataLoop:
 
     def __init__(self, session: Session, accumulation: int) -> None:
         self._session = session
-        self._is_stale = False  # The gradient belongs to a model that the run has replaced.
-        self._draws = 0  # The script has drawn so many batches in this turn.
+        self._is_stale = False  # Whether the gradient belongs to a model that the run has replaced.
+        self._draws = 0  # Batches drawn in this turn.
         session.configure(division=Division(accumulation=accumulation))
         session.watch_updates(self._on_update)
 

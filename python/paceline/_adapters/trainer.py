@@ -27,7 +27,7 @@ from paceline.errors import InvalidArgument
 __all__ = ["TrainerCallback", "attach"]
 
 _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]
-_TIMINGS = ("_runtime", "_per_second", "_time")  # The metrics of an evaluation that end like this say nothing about the model.
+_TIMINGS = ("_runtime", "_per_second", "_time")  # Suffixes of evaluation metrics that say nothing about the model.
 
 
 class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unused-ignore]
@@ -110,9 +110,9 @@ class _Loss:
         self._trainer, self._session = trainer, session
         self._means = {"loss": _Mean(), "train_loss": _Mean()}
         self._factor = 1.0
-        self._sum = 0.0  # This is the loss of the open step, as far as it is known.
-        self._rate: object = None  # The open step has this learning rate.
-        self._shared: torch.Tensor | None = None  # This float travels with the gradient.
+        self._sum = 0.0  # Loss of the open step, as far as it is known.
+        self._rate: object = None  # Learning rate of the open step.
+        self._shared: torch.Tensor | None = None  # Slot for the loss, which travels with the gradient.
 
     def train(self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]) -> torch.Tensor:
         """Runs the forward and backward pass of one micro-batch. `items` counts the tokens of all that this worker has in the step.
@@ -177,11 +177,11 @@ class _Training:
         self._trainer, self._session = trainer, session
         self._loss = _Loss(trainer, session)
         self._work: Work | None = None
-        self._calls = 0  # The Trainer has called training_step so often for this work.
+        self._calls = 0  # Calls of training_step for this work.
         self._is_in_epoch = False
         self._steps_in_epoch = 1
-        self._shown = 0  # The callbacks have seen this step.
-        self._deferred = TrainerControl()  # The callbacks have asked for this, and it waits for the end of the epoch.
+        self._shown = 0  # Last step that the callbacks have seen.
+        self._deferred = TrainerControl()  # Requests of the callbacks that wait for the end of the epoch.
         overrides: list[tuple[object, Callable[..., Any]]] = [
             *((trainer, each) for each in (self.train, self.set_initial_training_values, self.create_optimizer)),
             *((trainer, each) for each in (self.get_batch_samples, self.training_step, self._loss.log)),

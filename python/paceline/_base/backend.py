@@ -11,8 +11,8 @@ import torch
 
 __all__ = ["ENDLESS", "TRAINING_OVER", "Assignment", "Backend", "Enrollment", "Exchange", "Mode", "Part", "Partition", "Pause", "Reason"]
 
-ENDLESS = 2**36  # A script without a loader ends its only epoch at this step.
-TRAINING_OVER = 2**63  # The run is in this epoch after its last step.
+ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
+TRAINING_OVER = 2**63  # The run's epoch after its last step.
 
 Mode = Literal["alone", "exact", "coded", "local", "whole"]
 
@@ -31,10 +31,10 @@ class Enrollment:
     local_steps: int | None
     must_split: bool
     has_passes: bool = False
-    batching: dict[str, Any] | None = None  # This is `Batching.to_json`.
-    reads_ahead: int = 0  # The loader reads so many windows before they are trained.
-    profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # It has the fields of `protocol::Profile`.
-    weight_bytes: int = 0  # These two are `core::OwnMemory`.
+    batching: dict[str, Any] | None = None  # Result of `Batching.to_json`.
+    reads_ahead: int = 0  # Windows that the loader reads ahead.
+    profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
+    weight_bytes: int = 0  # With `training_bytes`, the fields of `core::OwnMemory`.
     training_bytes: int = 0
 
 
@@ -66,9 +66,9 @@ class Exchange(Protocol):
 class Partition(NamedTuple):
     """Under a gradient code, an assignment is one of the partitions that this worker computes in a step."""
 
-    seed: int  # All workers that compute this partition draw their random numbers from it.
-    is_last: bool  # Only the last one updates the model.
-    run: Exchange | None  # The first one has the run's own exchange, which can add up a number without the code.
+    seed: int  # Common seed of all workers that compute this partition.
+    is_last: bool  # Only the last partition updates the model.
+    run: Exchange | None  # The run's own exchange, which adds up a number without the code. Only the first partition has it.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -78,14 +78,14 @@ class Assignment:
     step: int
     mode: Mode
     parts: Sequence[Part]
-    is_extra: bool = False  # It trains samples that a lost worker has left. The step count stays.
-    exchange: Exchange | None = None  # It is set if gradients are averaged in this step.
+    is_extra: bool = False  # Whether it trains samples that a lost worker has left. The step count stays.
+    exchange: Exchange | None = None  # None unless the step averages gradients.
     partition: Partition | None = None
-    screen: Callable[[float], object] | None = None  # It gets the norm of a gradient, and says whether the script may apply it.
+    screen: Callable[[float], object] | None = None  # Check of a gradient's norm. It says whether the script may apply the gradient.
 
     @property
     def is_partial(self) -> bool:
-        """More partitions of the same step follow."""
+        """Whether more partitions of the same step follow."""
         return self.partition is not None and not self.partition.is_last
 
 
@@ -99,8 +99,8 @@ class Pause(NamedTuple):
     """The back end has no step for the epoch that the session asked for."""
 
     reason: Reason
-    step: int  # The replica makes this step next.
-    run_epoch: int = 0  # It is set with BEHIND.
+    step: int  # The replica's next step.
+    run_epoch: int = 0  # The run's epoch, with BEHIND.
 
 
 class Backend(Protocol):
@@ -117,7 +117,7 @@ class Backend(Protocol):
         """Waits for the next step of the script's epoch, which ends before the step `until`."""
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
-        """Yields the likely steps after this one, for a loader that reads ahead. It does not wait. A wrong guess only costs time."""
+        """Yields the likely steps that follow, for a loader that reads ahead. It does not wait. A wrong guess only costs time."""
 
     def takes_update(self, optimizer: torch.optim.Optimizer) -> bool:
         """The gradients are final. Returns True if the run applies them, so that the script's optimizer must not."""

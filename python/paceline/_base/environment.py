@@ -30,26 +30,26 @@ _SCHEDULER_VARIABLES |= {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_
 class Settings:
     """The run's settings for one worker."""
 
-    from_agent: int = -1  # These two are descriptors of pipes.
+    from_agent: int = -1  # With `to_agent`, the descriptors of two pipes.
     to_agent: int = -1
     rank: int = 0
     size: int = 1
     seed: int = 1
-    local: int = 0  # This is the worker's number on its machine.
+    local: int = 0  # The worker's number on its machine.
     local_steps: int = 0  # With 0 the run chooses.
     split_batches: str = "auto"
     policy: str = ""  # Policy of the parameter server. Empty in lockstep.
     code: str = ""
-    accept_difference: str = ""  # Commas separate the topics.
-    run_id: str = ""  # It stays the same when the run resumes or gets another leader.
+    accept_difference: str = ""  # Topics, separated by commas.
+    run_id: str = ""  # Identifier that outlasts a resume and a change of leader.
     folder: str = ""
-    link: str = ""  # It leads to the folder even after somebody has moved the folder.
-    status: str = ""  # The machine keeps the run's status in this file.
-    is_main: bool | None = None  # The worker was the main one when it started. None leaves that to rank 0.
+    link: str = ""  # Path that leads to the folder even after a move.
+    status: str = ""  # File with the run's status on this machine.
+    is_main: bool | None = None  # Whether the worker was the main one when it started. None leaves that to rank 0.
 
     @property
     def is_main_now(self) -> bool:
-        """This worker prints and saves. If the main worker's machine is lost, the run chooses another one."""
+        """Whether this worker prints and saves. If the main worker's machine is lost, the run chooses another one."""
         if _ask_is_main and self is settings and (answer := _ask_is_main()) >= 0:
             return answer == 1
         return self.rank == 0 if self.is_main is None else self.is_main

@@ -17,7 +17,7 @@ __all__ = ["ending", "logger", "watch"]
 
 logger = logging.getLogger("paceline")
 
-_INTERRUPTED, _TERMINATED = 130, 143  # These are in paceline/base/exit_code.h.
+_INTERRUPTED, _TERMINATED = 130, 143  # Values of paceline/base/exit_code.h.
 
 
 class _Interrupted(KeyboardInterrupt, SystemExit):

@@ -24,7 +24,7 @@ _SIGNATURES: Signatures = {
     "stacks_are_logged": (None, []),
     "release": (None, []),
 }
-_LOADING = 1  # This is in protocol::Activity::Kind.
+_LOADING = 1  # Value of protocol::Activity::Kind.
 
 _mark: Callable[[int], int] | None = None  # It is None outside a worker's own process.
 

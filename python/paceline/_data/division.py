@@ -31,17 +31,17 @@ class Pass:
     weight
         The samples of the pass over those of the script's batch. It is 0 for a dummy, whose gradient does not count.
     exchanges
-        The workers average their gradients after each backward pass of it. Otherwise gradients only accumulate.
+        Whether the workers average their gradients after each backward pass of it. Otherwise gradients only accumulate.
     updates
-        The optimizer and the schedulers may step in it.
+        Whether the optimizer and the schedulers may step in it.
     seed
-        Under a gradient code, the global generators get this seed before the pass.
+        Seed of the global generators for the pass, under a gradient code.
     factor
-        The gradient of the pass is multiplied by this.
+        Factor for the gradient of the pass.
     whole
         The indices of the script's batch, if `keeps_passes` is false and the pass has only some of them.
     ends_batch
-        It is None unless `memory.Accumulator` adds up the turn's passes. Then it says whether this is the last piece of a batch.
+        Whether this is the last piece of a batch. It is None unless `memory.Accumulator` adds up the turn's passes.
     """
 
     indices: Any
@@ -67,7 +67,7 @@ class Division:
     keeps_passes
         True: the script counts its batches, so every worker gets a slice of each. False: workers get whole batches where possible.
     least
-        A part has no samples, or at least so many.
+        Minimum number of samples in a part that is not empty.
     """
 
     batch_size: int = 0
@@ -77,7 +77,7 @@ class Division:
 
     @property
     def units(self) -> int:
-        """A window has so many positions."""
+        """Positions in a window."""
         return max(1, self.batch_size * (1 if self.keeps_passes else self.accumulation))
 
     def boundary(self, position: int, samples: int) -> int:

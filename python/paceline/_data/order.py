@@ -19,7 +19,7 @@ from paceline.errors import InvalidArgument
 __all__ = ["Order", "OwnDataOrder", "Seeds", "can_share"]
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
-_RESEEDED = 64  # From here on, `foreign_seeds` stands for a call of `manual_seed`.
+_RESEEDED = 64  # First value of `foreign_seeds` that stands for a call of `manual_seed`.
 
 
 def can_share(loader: object) -> bool:
@@ -77,10 +77,10 @@ class _Attributes:
 
 
 class _Draw(NamedTuple):
-    key: tuple[int, int]  # It has the epoch and its foreign seeds.
+    key: tuple[int, int]  # The epoch and its foreign seeds.
     batches: list[Any]
-    states: list[Any]  # The generators have these afterwards,
-    attributes: dict[tuple[int, str], Any]  # and the samplers have these.
+    states: list[Any]  # Generator states after the draw.
+    attributes: dict[tuple[int, str], Any]  # Sampler attributes after the draw.
 
 
 class Seeds:
@@ -93,7 +93,7 @@ class Seeds:
 
     def __init__(self, loader: DataLoader[Any]) -> None:
         self.foreign_seeds = 0
-        self.run_seed: int | None = None  # If it is set, each epoch's order follows from it alone.
+        self.run_seed: int | None = None  # Seed that alone decides each epoch's order, if it is set.
         self._generator: torch.Generator = loader.generator or torch.default_generator
         self._mark = self._generator.get_state()
 
@@ -136,15 +136,15 @@ class Order(Seeds):
         # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
         if is_endless and _compat.kept_iterators(loader) and (is_hidden or not isinstance(inner, Sized) or len(inner) != len(loader)):
             raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
-        self._states: list[Any] = []  # The generators had them before the current epoch.
+        self._states: list[Any] = []  # Generator states before the current epoch.
         self._draws_seed = not is_hidden
-        self._epoch_shift = 0  # This is the sampler's number of an epoch, minus ours.
+        self._epoch_shift = 0  # The sampler's number of an epoch, minus ours.
         self._samplers = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
-        self._attributes: dict[tuple[int, str], Any] = {}  # The samplers had them before the current epoch.
+        self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
 
     def has_even_windows(self, accumulation: int) -> bool:
-        """Says whether all windows of so many batches have the same number of samples."""
+        """Says whether all windows of `accumulation` batches have the same number of samples."""
         batches = self._sampler
         if type(batches) is not BatchSampler or not isinstance(batches.sampler, Sized) or self.length % accumulation:
             return False

@@ -52,11 +52,11 @@ class Reader:
         self._loader: DataLoader[Any] | None = None
         self._batches: Iterator[Any] | None = None
         self._plan: Iterator[Any] = iter(())
-        self._requested: collections.deque[Any] = collections.deque()  # The loader has these indices, and has not answered yet.
+        self._requested: collections.deque[Any] = collections.deque()  # Indices that the loader has not answered yet.
 
     @property
     def depth(self) -> int:
-        """The loader's processes read so many batches ahead."""
+        """Batches that the loader's processes read ahead."""
         return self._original.num_workers * (self._original.prefetch_factor or 2)
 
     def read(self, indices: Any, expected: Iterator[Any]) -> Any:

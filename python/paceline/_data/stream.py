@@ -28,8 +28,8 @@ __all__ = ["Stream", "is_reading", "is_stream", "wrapped"]
 
 # A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
 _MIN_WINDOWS, _MAX_WINDOWS, _MAX_BYTES = 3, 256, 128 << 20
-_MAX_EPOCHS = 3  # A worker can read so many epochs again.
-_COMPARED = 8  # The workers compare so many samples.
+_MAX_EPOCHS = 3  # Epochs that a worker can read again.
+_COMPARED = 8  # Samples that the workers compare.
 _MAX_LIST = 10**5  # A longer list of a data set holds data, and not the order of its files.
 
 _thread = threading.local()  # A loader's forked processes inherit it.
@@ -87,7 +87,7 @@ class _Attributes:
     """Treats what a data set changes while it is read as its state: a counter, or the order of a list that it shuffles."""
 
     def __init__(self, dataset: object) -> None:
-        self.changed: set[str] = set()  # Reading has changed these numbers. The others may differ between machines.
+        self.changed: set[str] = set()  # Numbers that reading has changed. The others may differ between machines.
         own = getattr(dataset, "__dict__", {})
         self._lists = {name: list(each) for name, each in own.items() if type(each) is list and len(each) <= _MAX_LIST}
 
@@ -115,25 +115,25 @@ class _Attributes:
 
 class _Window(NamedTuple):
     batches: list[Any]
-    size: int  # It has so many bytes.
-    states: list[Any]  # The generators had these after it,
-    numbers: dict[str, Any]  # and the data set had these.
+    size: int  # bytes
+    states: list[Any]  # Generator states after the window.
+    numbers: dict[str, Any]  # The data set's numbers after the window.
 
 
 @dataclasses.dataclass
 class _Epoch:
     """Has all that a worker needs to read one loop over the stream from its beginning."""
 
-    token: int  # It is equal on two workers that have come here in the same way.
-    states: list[Any]  # The generators begin with these.
-    number: int = 0  # So many epochs of the run have come before it.
-    skipped: int = 0  # It goes on where the epoch before has stopped, after so many windows.
+    token: int  # Identifier, equal on two workers that have come here in the same way.
+    states: list[Any]  # Generator states at the start.
+    number: int = 0  # Number of earlier epochs in the run.
+    skipped: int = 0  # Windows that earlier epochs have taken from the same loop.
     foreign_seeds: int = 0
-    attributes: dict[str, Any] | None = None  # The data set has begun with these,
-    label: int | None = None  # and with this argument of `set_epoch`.
-    length: int = ENDLESS  # The stream has so many batches. The end of the stream sets it.
-    end: list[Any] | None = None  # It has the generators' states and the attributes at the end of the stream.
-    steps: int = 0  # The run has left it after so many steps.
+    attributes: dict[str, Any] | None = None  # The data set's attributes at the start.
+    label: int | None = None  # Argument of `set_epoch` at the start.
+    length: int = ENDLESS  # Batches in the stream, once its end is known.
+    end: list[Any] | None = None  # Generator states and attributes at the end of the stream.
+    steps: int = 0  # Steps made before the run left the epoch.
 
 
 @dataclasses.dataclass
@@ -144,8 +144,8 @@ class _Cursor:
     dataset: Any
     batches: Iterator[Any] | None
     states: list[Any]
-    count: int = 0  # It has read so many windows,
-    windows: collections.deque[_Window] = dataclasses.field(default_factory=collections.deque)  # and has kept the last ones.
+    count: int = 0  # Windows read.
+    windows: collections.deque[_Window] = dataclasses.field(default_factory=collections.deque)  # The latest windows.
     size: int = 0
 
     def keep(self, window: _Window) -> None:
@@ -167,7 +167,7 @@ class Stream(Seeds):
     Attributes
     ----------
     batch_size
-        It is 0 if the batches come ready-made, and cannot be divided. Such a batch is a list of one item.
+        Samples in a batch, or 0 if the batches come ready-made, and cannot be divided. Such a batch is a list of one item.
     """
 
     depth = 0  # It needs no guess of the steps that follow.
@@ -183,13 +183,13 @@ class Stream(Seeds):
         self._attributes = _Attributes(loader.dataset)
         self._epochs = collections.deque([_Epoch(0, [])], _MAX_EPOCHS)
         self._cursor: _Cursor | None = None
-        self._replay: _Cursor | None = None  # It serves the windows that the other cursor has left behind.
-        self._probes: list[Any] = []  # Two reads with a fixed seed have given these first batches.
-        self._consumed: list[Any] = []  # A stream that can be read only once has given these batches before the training.
+        self._replay: _Cursor | None = None  # Cursor for the windows that `_cursor` has left behind.
+        self._probes: list[Any] = []  # First batches of two reads with a fixed seed.
+        self._consumed: list[Any] = []  # Batches that the probes took from a stream that can be read only once.
 
     @property
     def length(self) -> int:
-        """The epoch has so many batches. It is ENDLESS until the end of the stream is in sight."""
+        """Batches in the epoch. It is ENDLESS until the end of the stream is in sight."""
         epoch = self._epochs[-1]
         return min(self._limit, ENDLESS if epoch.end is None else max(1, epoch.length - epoch.skipped * self.accumulation))
 
@@ -237,12 +237,12 @@ class Stream(Seeds):
         """The cursor stays open, because under a policy the script's next loop may go on with it."""
 
     def look_for_end(self, steps: int) -> None:
-        """Finds out whether the epoch ends after so many steps. The script may have called `set_epoch` for the next one already."""
+        """Finds out whether the epoch ends after `steps`. The script may have called `set_epoch` for the next one already."""
         with self._labelled(self._epochs[-1].label):
             self.window(steps)
 
     def advance(self, steps: int) -> None:
-        """Moves on to the next epoch after so many steps of this one. Call `look_for_end` first."""
+        """Moves on to the next epoch after `steps` of the current epoch. Call `look_for_end` first."""
         epoch = self._epochs[-1]
         done, self.foreign_seeds = epoch.skipped + steps, 0
         if epoch.end and done * self.accumulation >= epoch.length:

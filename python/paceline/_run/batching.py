@@ -34,7 +34,7 @@ class Batching:
     length
         The batches of an epoch. It is 0 without a shared loader.
     last_step
-        The training ends before this step. It is 0 if the script does not say.
+        The first step after the training, or 0 if the script does not say.
     schedule
         What `rates.describe` has returned. It is None if that was too long to travel.
     """
@@ -47,11 +47,11 @@ class Batching:
 
     @property
     def samples(self) -> int:
-        """A whole step has so many samples."""
+        """Samples in a whole step."""
         return self.batch_size * self.accumulation
 
     def can_replace(self, own: Batching) -> bool:
-        """Says whether this one differs from `own` in a way that a worker can follow."""
+        """Says whether this batching differs from `own` in a way that a worker can follow."""
         differs = (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation)
         return differs and self.batch_size > 0 and own.batch_size > 0 and bool(self.length) == bool(own.length)
 

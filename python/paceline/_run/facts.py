@@ -45,7 +45,7 @@ _PROBED_STEPS = (0, 1, 2, 5, *(each * 10**power for power in range(1, 6) for eac
 
 @dataclasses.dataclass(frozen=True)
 class Fact:
-    """This has the fields of `protocol::Fact`."""
+    """The fields of `protocol::Fact`."""
 
     topic: str
     name: str
@@ -161,7 +161,7 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
 
 
 def _is_fresh(optimizer: Optimizer, schedulers: Sequence[Any]) -> bool:
-    """This is false if the script has loaded a checkpoint. Then the groups have the settings of some later step."""
+    """Returns False if the script has loaded a checkpoint. Then the groups have the settings of some later step."""
     has_stepped = any(each and float(each.get("step", 1)) for each in optimizer.state.values() if isinstance(each, dict))
     return not has_stepped and all(getattr(each, "last_epoch", 0) <= 0 for each in schedulers)
 

@@ -43,7 +43,7 @@ _SIGNATURES: Signatures = {
     "leave": (None, []),
 }
 
-# These two have the values of paceline/core/lockstep/worker.h.
+# Values of paceline/core/lockstep/worker.h.
 _Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
 
@@ -66,7 +66,7 @@ class LockstepBackend:
         self._replica = replica
         self._create_parcel = functools.partial(Parcel.create, settings.folder)
         self._is_over = False
-        self._stride = 1  # With whole batches, this worker's last two steps were so far apart.
+        self._stride = 1  # Distance between this worker's last two steps, with whole batches.
         self._last_step = -1
         model = replica.model
         description = dataclasses.asdict(settings) | dataclasses.asdict(enrollment)

@@ -32,7 +32,7 @@ class Parcel:
     """It is a `state.File`. A large parcel lies on the disk. The object owns its handle."""
 
     def __init__(self, handle: int) -> None:
-        self._as_parameter_ = c_void_p(handle)  # ctypes passes this to a function.
+        self._as_parameter_ = c_void_p(handle)  # Value that ctypes passes to a function.
         self._offset = 0
         weakref.finalize(self, _library().paceline_parcel_free, handle).atexit = False
 

@@ -42,9 +42,9 @@ _SIGNATURES: Signatures = {
 }
 _MAX_SHARDS = 1000  # cluster.servers has the same limit.
 _MAX_CACHED_VIEWS = 16  # The worker reuses its buffers.
-_ENDLESS_EPOCH = 2**40  # The run's stream has epochs of this length if the workers share no loader, or one of unknown length.
+_ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 
-# This has the values of paceline/trainers/embedded/exchange.h.
+# Values of paceline/trainers/embedded/exchange.h.
 _Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE GRADIENT OVER", start=0)
 
 
@@ -109,12 +109,12 @@ class PolicyBackend:
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
-        self._position = c_uint64()  # The run gives this worker that batch now.
+        self._position = c_uint64()  # Batch that the run gives this worker now.
         self._has_position = False
-        self._is_restored = False  # The session does not know yet that the run has replaced some of the script's state.
-        self._trained_epoch: int | None = None  # This worker has had its last batch in it.
-        self._is_pushed = False  # The servers have the gradient of the open turn.
-        self._owes_end = False  # The script has ended a turn without a step, and the run does not know that yet.
+        self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
+        self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
+        self._is_pushed = False  # Whether the servers have the gradient of the open turn.
+        self._owes_end = False  # Whether the script has ended a turn without a step, and the run does not know that yet.
         self._is_over = False
         self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
         replica.model = self._servers.model

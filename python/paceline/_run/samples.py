@@ -26,9 +26,9 @@ __all__ = ["Content", "describe", "read_some", "shorten"]
 
 _SAMPLES = 12
 _READS = 3  # A part of the samples counts only if all reads of each sample give the same.
-_SECONDS = 1.5  # No read begins after this time.
+_SECONDS = 1.5  # Time limit for starting reads.
 _MAX_PARTS, _MAX_NUMBERS = 16, 4096  # of one sample, and of one part
-_LARGE = 256  # An array of so many numbers may be an image, which two decoders give differently.
+_LARGE = 256  # Size from which an array may be an image, which two decoders give differently.
 _FOLDERS = re.compile(r"(?<![\w.~-])[\w.~-]*/(?:[\w.~@+ -]*/)*")
 
 

@@ -23,11 +23,11 @@ from paceline._base.process import logger
 
 __all__ = ["AFTER_LOOP", "Board", "Moment", "board", "show", "show_wait", "write"]
 
-AFTER_LOOP = 2**62  # A script that has ended an epoch's loop is at this step.
+AFTER_LOOP = 2**62  # Step of a script that has ended an epoch's loop.
 
 _DEADLINE = 600.0  # in seconds
 _POLL = 0.005  # in seconds
-# A main worker that waits so many seconds for the run waits for this worker, or sits out. After a loop it may be getting the model.
+# Seconds after which a waiting main worker must be waiting for this worker, or sitting out. After a loop it may be getting the model.
 _PATIENCE_IN_LOOP, _PATIENCE_AFTER_LOOP = 1.0, 10.0
 _ELSEWHERE = -1
 _SLOTS = 509  # Paths that share a slot cost only a longer wait.
@@ -66,8 +66,8 @@ class Board:
     is_main: bool
     clock: Callable[[], float] = time.monotonic
     sleep: Callable[[float], object] = time.sleep
-    expects_main: bool = True  # The first main worker starts on this machine.
-    _saves: tuple[Moment | None, dict[str, int]] = (None, {})  # This worker has saved each path so often at this moment.
+    expects_main: bool = True  # Whether the first main worker starts on this machine.
+    _saves: tuple[Moment | None, dict[str, int]] = (None, {})  # Number of saves of each path at this moment.
 
     BYTES = 8 * (4 + _SLOTS)
 

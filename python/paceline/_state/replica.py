@@ -26,15 +26,15 @@ __all__ = ["Progress", "Replica"]
 class Progress:
     """Says where a replica is. Steps count windows, from the start of the script's training."""
 
-    step: int = 0  # This one comes next.
+    step: int = 0  # The next step.
     epoch: int = 0
-    epoch_start: int = 0  # The epoch has begun with this step.
-    run_start: int = 0  # The run has begun with this step. A script may resume from a file of its own.
-    updates: int = 0  # The optimizers of all workers have stepped so often.
-    calls: int = 0  # This counts each optimizer of a step by itself. It is an estimate for steps that were skipped.
-    open_steps: int = 0  # So many steps have accumulated gradients since the last update.
-    period: int = 0  # The script accumulates the gradients of so many steps. It is 0 until its first update.
-    is_aligned: bool = True  # The script's last update came at the end of a step's last pass.
+    epoch_start: int = 0  # First step of the epoch.
+    run_start: int = 0  # First step of the run. A script may resume from a file of its own.
+    updates: int = 0  # Optimizer steps of all workers.
+    calls: int = 0  # Calls of all optimizers, each counted by itself. It is an estimate for skipped steps.
+    open_steps: int = 0  # Steps that have accumulated gradients since the last update.
+    period: int = 0  # Steps between two updates, or 0 before the first update.
+    is_aligned: bool = True  # Whether the script's last update came at the end of a step's last pass.
 
     def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
         """This worker has made the step."""
@@ -56,7 +56,7 @@ class Replica:
     order: Order | Stream | None
     progress: Progress
     after_refresh: Callable[[], object] | None = None
-    is_spoiled: bool = False  # Garbage has gone through the optimizers. They begin afresh with the next merged model.
+    is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
@@ -81,7 +81,7 @@ class Replica:
         self._refreshed()
 
     def skip_to(self, step: int) -> None:
-        """Other workers have made the steps before this one."""
+        """Other workers have made the steps before `step`."""
         progress = self.progress
         if step > progress.step:
             period = max(1, progress.period)
@@ -140,7 +140,7 @@ class Replica:
         self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
 
     def is_as_trained(self) -> bool:
-        """This is false if the script has changed the model since, for example by loading its best weights."""
+        """Returns False if the script has changed the model since, for example by loading its best weights."""
         if self._fingerprint is None:
             return True
         writes, values = self._fingerprint

@@ -31,11 +31,11 @@ class Schedule:
         self._step = type(scheduler).step
         self._is_held, self._is_in_step = is_held, is_in_step
         self._calls = 0
-        self._updates = 0  # This worker's optimizer has stepped so often since the last call.
-        self._missed = 0  # Other workers have made so many steps that the scheduler has not.
-        self._interval = ""  # It is "step", "epoch" or "other" once the script has shown it.
+        self._updates = 0  # This worker's optimizer steps since the last call.
+        self._missed = 0  # Steps of other workers that the scheduler has not made.
+        self._interval = ""  # One of "step", "epoch" and "other", once the script has shown it.
         self._follows_dummy = False
-        self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Its step takes no arguments.
+        self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
         _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
     def expect(self, interval: str) -> None:

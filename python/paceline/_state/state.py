@@ -59,7 +59,7 @@ class _Stored:
 
     file: File
     offset: int
-    like: torch.Tensor  # It has the type and the shape, but no data.
+    like: torch.Tensor  # Tensor with the type and the shape, but no data.
     sparse_dim: int | None
 
 

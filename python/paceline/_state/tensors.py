@@ -15,8 +15,8 @@ from paceline.errors import InvalidArgument
 
 __all__ = ["FlatModel", "FlatView"]
 
-_BUCKET = 1 << 20  # A bucket has at least so many floats, unless it is the last one.
-_HASHED = 1 << 24  # The hash adds so many numbers at a time.
+_BUCKET = 1 << 20  # Minimum number of floats in a bucket, except the last.
+_HASHED = 1 << 24  # Numbers that the hash adds at a time.
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
 
 
@@ -109,14 +109,14 @@ class FlatModel:
         self.shapes = [each.shape for each in self.tensors()]
         self.offsets = [0, *itertools.accumulate(each.numel() for each in self.shapes)]
         self.size = self.offsets[-1]
-        self.buckets: list[range] = []  # They divide the parameters' indices in `names`.
+        self.buckets: list[range] = []  # Ranges of the parameters' indices in `names`.
         begin = self.buffer_count
         for end in range(begin + 1, len(self.names) + 1):
             if self.offsets[end] - self.offsets[begin] >= _BUCKET or end == len(self.names):
                 self.buckets.append(range(begin, end))
                 begin = end
         self._device_event: Any = None
-        self._rounding: dict[int, torch.Tensor] = {}  # bfloat16 or float16 has taken this from the merged model.
+        self._rounding: dict[int, torch.Tensor] = {}  # Rounding errors of the merged model in bfloat16 or float16.
 
     def view(self, vector: torch.Tensor) -> FlatView:
         """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""

@@ -17,12 +17,12 @@ from torch.optim import Optimizer
 
 __all__ = ["WeightCopies"]
 
-_COMPARED = 256  # So many values of each tensor decide whether it is a copy.
+_COMPARED = 256  # Values of each tensor that decide whether it is a copy.
 _MAX_DEPTH = 6
 _NO_COPIES = {"params", "step", "momentum_buffer", "exp_avg", "exp_avg_sq", "max_exp_avg_sq"}
 
-_Place = tuple[Hashable, ...]  # It names an attribute or a key of the state, for all parameters alike.
-_Pair = tuple[torch.Tensor, torch.Tensor]  # A tensor of the state comes first, and its parameter second.
+_Place = tuple[Hashable, ...]  # An attribute or a key of the state, for all parameters alike.
+_Pair = tuple[torch.Tensor, torch.Tensor]  # A tensor of the state, and its parameter.
 
 
 class WeightCopies:

@@ -22,15 +22,15 @@ __all__ = ["CodedBackend"]
 class _Step:
     """The worker is in this coded step."""
 
-    whole: Assignment  # It has all partitions of this worker.
+    whole: Assignment  # All partitions of this worker.
     exchange: Exchange
-    generators: list[Any] | None  # The global generators had these states before the step,
-    buffers: dict[str, torch.Tensor]  # and the model had these buffers.
-    number: int = 0  # The script is in the partition with this index.
+    generators: list[Any] | None  # States of the global generators before the step.
+    buffers: dict[str, torch.Tensor]  # The model's buffers before the step.
+    number: int = 0  # Index of the current partition.
     is_last: bool = False
-    sent: int = 0  # So many partitions have left.
+    sent: int = 0  # Partitions sent.
     has_called_optimizer: bool = False
-    is_complete: bool = False  # The script's gradient is the run's, or it belongs to an earlier partition.
+    is_complete: bool = False  # Whether the script's gradient is the run's, or belongs to an earlier partition.
 
 
 class CodedBackend:
@@ -50,7 +50,7 @@ class CodedBackend:
         self._seed = seed
         self._generators = Generators()
         self._step: _Step | None = None
-        self._is_after_update = True  # The last backward pass has given the gradient of a whole step.
+        self._is_after_update = True  # Whether the last backward pass has given the gradient of a whole step.
         for scaler in replica.scalers:
             _compat.override(scaler, "update", self._held(type(scaler).update))
 

@@ -17,7 +17,7 @@ from paceline._step.memory import Accumulator
 
 __all__ = ["GradientAverager"]
 
-_REPEAT = -1e30  # In the header, this asks all workers to exchange again.
+_REPEAT = -1e30  # Header value that asks all workers to exchange again.
 
 
 def _norm(tensors: Sequence[torch.Tensor]) -> float:
@@ -42,19 +42,19 @@ class GradientAverager:
     Attributes
     ----------
     weight
-        The next exchange has this weight. It must not change during a backward pass.
+        Weight of the next exchange. It must not change during a backward pass.
     deferred
-        So many backward passes only accumulate before the next one is exchanged.
+        Number of backward passes that only accumulate before the next exchange.
     factor
-        New gradients are multiplied by this, if `scales` was set.
+        Factor for new gradients, if `scales` was set.
     accumulator
-        It is set while the script computes its part in pieces.
+        Sum of the pieces, while the script computes its part in pieces.
     backward_passes
-        So many have ended since `begin`.
+        Number of backward passes since `begin`.
     is_pending
-        Some gradients are not exchanged yet.
+        Whether some gradients are not exchanged yet.
     is_void
-        An exchange of this step has failed, so no optimizer may update.
+        Whether an exchange of this step has failed, so no optimizer may update.
     """
 
     def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool, overlaps: bool = True) -> None:
@@ -62,10 +62,10 @@ class GradientAverager:
         self._scalers = scalers
         self._exchange: Exchange | None = None
         self._screen: Callable[[float], object] | None = None
-        self._screened: int | None = None  # The gradients had this count of writes when they passed.
+        self._screened: int | None = None  # Count of writes when the gradients passed the screen.
         self._flat: FlatView | None = None
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
-        self._complete: set[int] = set()  # The running backward pass has given these tensors their gradients.
+        self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
         self._unsent = len(model.buckets)
         self._overlaps = overlaps and len(model.buckets) > 1
         self._must_repeat = False

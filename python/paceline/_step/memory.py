@@ -61,9 +61,9 @@ class Cutter:
     Attributes
     ----------
     limit
-        A piece has at most so many samples. With 0 there is no limit.
+        Maximum number of samples in a piece, or 0 for no limit.
     window
-        The script calls its optimizer after so many pieces. With 0 an adapter accumulates any number of pieces by itself.
+        Pieces between two optimizer calls of the script. With 0 an adapter accumulates any number of pieces by itself.
     """
 
     limit: int = 0
@@ -114,10 +114,10 @@ class Accumulator:
 
     def __init__(self, parameters: Sequence[torch.Tensor], ratio: float, loss_scale: Callable[[], float]) -> None:
         self._parameters, self._ratio, self._loss_scale = parameters, ratio, loss_scale
-        self._done: dict[int, torch.Tensor] = {}  # These are the gradients of the batches that are complete.
-        self._open: dict[int, torch.Tensor] = {}  # These are the weighted sums over the pieces of the current batch.
-        self._weight = 0.0  # The pieces of the current batch have this weight.
-        self._is_new = True  # The piece has had no backward pass yet.
+        self._done: dict[int, torch.Tensor] = {}  # Gradients of the complete batches.
+        self._open: dict[int, torch.Tensor] = {}  # Weighted sums over the pieces of the current batch.
+        self._weight = 0.0  # Weight of the current batch's pieces.
+        self._is_new = True  # Whether the piece has had no backward pass yet.
         self._ends_batch = self._is_last = False
 
     def begin(self, piece: Pass) -> None:

@@ -33,10 +33,10 @@ _SIGNATURES: Signatures = {
     "describe": (None, [c_char_p, *[c_uint64] * 6]),
     "flush": (None, []),
 }
-_MAX_NAME = 128  # This is protocol::kMaxMetricName, in bytes.
-_MAX_HELD = 4096  # Further values are dropped while so many wait.
+_MAX_NAME = 128  # protocol::kMaxMetricName, in bytes.
+_MAX_HELD = 4096  # Limit for waiting values. The recorder drops further values.
 _NO_SAMPLES = 1e-9  # A value of this weight shows only if no other worker has one.
-_INTERVAL = 1.0  # Values are read from a GPU once in so many seconds.
+_INTERVAL = 1.0  # Seconds between two reads from a GPU.
 
 Values = list[tuple[bytes, "float | torch.Tensor"]]
 
@@ -112,12 +112,12 @@ class Recorder:
         self._sender: Sender | None = None
         self._process = os.getpid()  # A loader's forked processes must not send.
         self._weight = _Weight()
-        self._samples = 0.0  # This worker has trained so many.
-        self._logged_outside: dict[bytes, tuple[float, float]] = {}  # Each name has `_samples` then, and its weight.
-        self._open: list[tuple[bytes, float | torch.Tensor, _Weight]] = []  # Their step is not made yet.
+        self._samples = 0.0  # Samples that this worker has trained.
+        self._logged_outside: dict[bytes, tuple[float, float]] = {}  # For each name, `_samples` at its last value, and its weight.
+        self._open: list[tuple[bytes, float | torch.Tensor, _Weight]] = []  # Values whose step is not made yet.
         self._ready: list[tuple[bytes, int, float | torch.Tensor, float]] = []
-        self._before: tuple[_Weight, int | None] | None = None  # The turn before had this weight, and has made this step.
-        self._first_epoch: tuple[int, int] | None = None  # It has the epoch and its first step.
+        self._before: tuple[_Weight, int | None] | None = None  # Weight and optimizer step of the turn before.
+        self._first_epoch: tuple[int, int] | None = None  # The epoch and its first step.
         self._due = 0.0
 
     def start(self, sender: Sender) -> None:
@@ -155,7 +155,7 @@ class Recorder:
         self._samples += self._weight.samples
 
     def weigh(self, tokens: float) -> None:
-        """The values of this pass are means over so many tokens."""
+        """The values of this pass are means over this number of tokens."""
         if self._weight.samples:
             self._weight.samples = tokens
 
