@@ -73,8 +73,8 @@ def test_a_merge_is_not_undone(kind):
 
 def test_a_joiner_gets_the_weights_that_belong_to_an_old_copy():
     worker, joiner = Script(DualAveraging), Script(DualAveraging, seed=1)
-    worker.train(1)
-    joiner.replica.restore(None, worker.replica.snapshot(None, 0))
+    flat = worker.replica.model.view(worker.train(1))
+    joiner.replica.restore(flat, worker.replica.snapshot(flat, 0))
     joiner.merge(worker.train(9))
     torch.testing.assert_close(joiner.train(2), worker.train(2))
 

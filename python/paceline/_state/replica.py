@@ -56,7 +56,7 @@ class Replica:
     order: Order | Stream | None
     progress: Progress
     after_refresh: Callable[[], object] | None = None
-    is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
+    _is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
@@ -69,15 +69,15 @@ class Replica:
     def read_model(self, flat: FlatView) -> None:
         """Copies the model out for a merge."""
         self.model.read(flat, for_merge=True)
-        self.is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
+        self._is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
 
     def write_model(self, flat: FlatView) -> None:
         """Takes a merged model."""
         with self._copies.following():
             self.model.write(flat, for_merge=True)
-        if self.is_spoiled:
+        if self._is_spoiled:
             self._copies.reset_optimizers()
-        self.is_spoiled = False
+        self._is_spoiled = False
         self._refreshed()
 
     def skip_to(self, step: int) -> None:
@@ -92,14 +92,10 @@ class Replica:
             for schedule in self.schedules:
                 schedule.skip_steps(updates)
 
-    def snapshot(self, flat: FlatView | None, run_step: int, create: Callable[[int], state.File] = state.in_memory) -> state.File:
-        """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`.
-
-        Without `flat`, the state has the weights only if an optimizer keeps a copy of them. The next merge needs them to move it.
-        """
+    def snapshot(self, flat: FlatView, run_step: int, create: Callable[[int], state.File] = state.in_memory) -> state.File:
+        """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
         self.skip_to(self.progress.run_start + run_step)
-        if flat:
-            self.model.read(flat)
+        self.model.read(flat)
         return state.pack(
             {
                 "progress": dataclasses.asdict(self.progress),
@@ -108,15 +104,14 @@ class Replica:
                 "schedules": [each.state_dict() for each in self.schedules],
                 "scalers": [each.state_dict() for each in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
-                "tensors": self.model.inexact_tensors() if flat else {},
+                "tensors": self.model.inexact_tensors(),
                 "copies": self._copies.state_dict(),
-                "weights": self.model.parameters if self._copies.state_dict() and not flat else [],
-                "gradients": [each.grad for each in self.model.parameters] if flat and self.progress.open_steps else None,
+                "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
             },
             create,
         )
 
-    def restore(self, flat: FlatView | None, packed: state.File) -> None:
+    def restore(self, flat: FlatView, packed: state.File) -> None:
         """Loads what `snapshot` has given on another worker.
 
         Raises
@@ -154,8 +149,8 @@ class Replica:
         return sample
 
     @torch.no_grad()
-    def _load(self, flat: FlatView | None, stored: dict[str, Any]) -> None:
-        large = ("optimizers", "weights", "gradients")  # These are read where they are needed.
+    def _load(self, flat: FlatView, stored: dict[str, Any]) -> None:
+        large = ("optimizers", "gradients")  # These are read where they are needed.
         received = {name: each if name in large else state.load(each) for name, each in stored.items()}
         for name in ("optimizers", "schedules"):
             if len(received[name]) != len(getattr(self, name)):
@@ -168,10 +163,7 @@ class Replica:
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
         with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
-            if flat:
-                self.model.write(flat)
-            for parameter, weights in zip(self.model.parameters, received["weights"]):
-                parameter.copy_(state.load(weights))
+            self.model.write(flat)
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             own = state.own_attributes(optimizer)
@@ -180,8 +172,6 @@ class Replica:
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
         self._copies.load_state_dict(received["copies"])
-        if flat is None:
-            return
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
         for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
