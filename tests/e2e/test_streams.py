@@ -20,7 +20,7 @@ rank, case = paceline.rank(), sys.argv[1]
 model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(Numbers(), batch_size=None if case == "ready-made" else 8)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 paceline.prepare(model, optimizer, loader)
-session = paceline._step.session.current()
+session = paceline.Session.current()
 for epoch in paceline.epochs(3):
     loader.dataset.epoch = epoch
     for batch in loader:

@@ -15,9 +15,8 @@ from paceline._base.backend import TRAINING_OVER
 from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
-from paceline._step.session import Session, Turn
-
-__all__ = ["Feeder", "Work", "start_lazily"]
+from paceline._step.cursor import Turn
+from paceline._step.session import Session
 
 
 @dataclasses.dataclass

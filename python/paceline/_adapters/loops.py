@@ -16,13 +16,12 @@ from paceline import _compat
 from paceline._base import watchdog
 from paceline._base.process import logger
 from paceline._data import stream
-from paceline._data.division import Division
+from paceline._data.division import Division, Pass
 from paceline._data.generators import mix_seed, seed_all
 from paceline._data.reader import are_equal
-from paceline._step.session import Pass, Session, Turn
+from paceline._step.cursor import Turn
+from paceline._step.session import Session
 from paceline.errors import InvalidArgument
-
-__all__ = ["EpochLoop", "HiddenLoop", "LoaderLoop", "OwnDataLoop"]
 
 _MAX_DUMMIES = 256  # The other workers wait while a worker that has joined counts up to them.
 

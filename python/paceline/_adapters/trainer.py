@@ -24,8 +24,6 @@ from paceline._step import telemetry
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
 
-__all__ = ["TrainerCallback", "attach"]
-
 _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]
 _TIMINGS = ("_runtime", "_per_second", "_time")  # Suffixes of evaluation metrics that say nothing about the model.
 

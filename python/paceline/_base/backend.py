@@ -9,8 +9,6 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 import torch
 
-__all__ = ["ENDLESS", "TRAINING_OVER", "Assignment", "Backend", "Enrollment", "Exchange", "Mode", "Part", "Partition", "Pause", "Reason"]
-
 ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
 TRAINING_OVER = 2**63  # The run's epoch after its last step.
 

@@ -17,8 +17,6 @@ from typing import Any, cast
 
 from paceline.errors import InvalidArgument, NotFound, Unavailable
 
-__all__ = ["Settings", "Signatures", "ask_for_status", "declare", "follow_main_worker", "library", "program", "settings", "variables"]
-
 Signatures = dict[str, tuple[type | None, list[type]]]
 
 # Ray or a notebook may run in a job of a scheduler. `paceline run` would then believe that the scheduler has started it.

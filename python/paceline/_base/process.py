@@ -13,8 +13,6 @@ import threading
 from collections.abc import Callable
 from types import FrameType
 
-__all__ = ["ending", "logger", "watch"]
-
 logger = logging.getLogger("paceline")
 
 _INTERRUPTED, _TERMINATED = 130, 143  # Values of paceline/base/exit_code.h.

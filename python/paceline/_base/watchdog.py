@@ -13,8 +13,6 @@ from typing import TypeVar
 
 from paceline._base.environment import Settings, Signatures, declare
 
-__all__ = ["loading", "start", "watched"]
-
 T = TypeVar("T")
 
 _SIGNATURES: Signatures = {

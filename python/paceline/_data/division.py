@@ -9,8 +9,6 @@ from typing import Any
 from paceline._base.backend import Assignment, Part
 from paceline._data.generators import mix_seed
 
-__all__ = ["Division", "Pass", "SeededBatch"]
-
 
 class SeededBatch(list[Any]):
     """The indices of a batch, with the seed for its augmentation. The seed travels with them to a loader's processes."""

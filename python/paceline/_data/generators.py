@@ -11,8 +11,6 @@ from typing import Any
 import numpy
 import torch
 
-__all__ = ["Generators", "mix_seed", "seed_all", "seed_alike", "seed_apart"]
-
 
 def mix_seed(*numbers: int) -> int:
     """Returns a seed that depends on all numbers, and is the same on every machine."""

@@ -16,8 +16,6 @@ from paceline import _compat
 from paceline._data.generators import Generators
 from paceline.errors import InvalidArgument
 
-__all__ = ["Order", "OwnDataOrder", "Seeds", "can_share"]
-
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
 _RESEEDED = 64  # First value of `foreign_seeds` that stands for a call of `manual_seed`.
 

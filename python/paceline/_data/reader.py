@@ -16,8 +16,6 @@ from paceline._data.division import SeededBatch
 from paceline._data.generators import Generators
 from paceline._data.order import has_endless_sampler
 
-__all__ = ["Reader", "are_equal"]
-
 
 class _SeededDataset:
     """Reads a `SeededBatch` with the same random numbers in any process."""

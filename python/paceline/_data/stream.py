@@ -24,8 +24,6 @@ from paceline._data.generators import Generators, mix_seed
 from paceline._data.order import Seeds
 from paceline.errors import InvalidArgument
 
-__all__ = ["Stream", "is_reading", "is_stream", "wrapped"]
-
 # A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
 _MIN_WINDOWS, _MAX_WINDOWS, _MAX_BYTES = 3, 256, 128 << 20
 _MAX_EPOCHS = 3  # Epochs that a worker can read again.

@@ -15,8 +15,6 @@ from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import Unavailable
 
-__all__ = ["Batching", "ask_run", "rebatched"]
-
 _MAX_TEXT = 3500  # bytes. A text in a message has 4096 at most.
 _PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
 

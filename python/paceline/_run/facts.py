@@ -29,8 +29,6 @@ from paceline._data.stream import Stream
 from paceline._run import samples
 from paceline._state.components import Components
 
-__all__ = ["Fact", "collect", "of_stream"]
-
 _PACKAGES = ("torch", "torchvision", "torchaudio", "transformers", "tokenizers", "accelerate", "peft", "trl", "lightning", "timm")
 _MAX_FILES, _MAX_FILE_BYTES, _MAX_DATA_SETS = 500, 2**20, 50
 _ROUNDING = 1e-6  # A setting may be a float32 on one machine.

@@ -22,8 +22,6 @@ from paceline._state import state
 from paceline._state.replica import Replica
 from paceline.errors import InvalidArgument
 
-__all__ = ["LockstepBackend"]
-
 _SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_char_p, c_size_t]),
     "vector": (c_void_p, []),

@@ -11,8 +11,6 @@ from ctypes import c_char, c_char_p, c_int, c_size_t, c_void_p
 
 from paceline._base.environment import Signatures, declare
 
-__all__ = ["Parcel"]
-
 _SIGNATURES: Signatures = {
     "create": (c_void_p, [c_char_p, c_size_t]),
     "append": (c_int, [c_void_p, c_void_p, c_size_t]),

@@ -25,8 +25,6 @@ from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel, FlatView
 from paceline.errors import InvalidArgument
 
-__all__ = ["PolicyBackend"]
-
 _SIGNATURES: Signatures = {
     "join": (c_int, [c_char_p, c_void_p, c_size_t, c_char_p, c_size_t]),
     "next": (c_int, [c_uint64, POINTER(c_uint64)]),

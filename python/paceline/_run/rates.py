@@ -19,8 +19,6 @@ from torch.optim import Optimizer
 from paceline import _compat
 from paceline.errors import InvalidArgument
 
-__all__ = ["describe", "follow"]
-
 _RATES = ("lr", "initial_lr", "max_lr", "min_lr", "momentum")
 _PROBED_STEPS = (0, 1, 3, 10, 30, 100, 300, 1000, 3000, 10_000, 100_000)
 

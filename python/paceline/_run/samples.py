@@ -22,8 +22,6 @@ from torch.utils.data import DataLoader
 
 from paceline._data.generators import Generators
 
-__all__ = ["Content", "describe", "read_some", "shorten"]
-
 _SAMPLES = 12
 _READS = 3  # A part of the samples counts only if all reads of each sample give the same.
 _SECONDS = 1.5  # Time limit for starting reads.

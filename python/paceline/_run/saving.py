@@ -21,8 +21,6 @@ import torch
 from paceline._base import environment
 from paceline._base.process import logger
 
-__all__ = ["AFTER_LOOP", "Board", "Moment", "board", "show", "show_wait", "write"]
-
 AFTER_LOOP = 2**62  # Step of a script that has ended an epoch's loop.
 
 _DEADLINE = 600.0  # in seconds

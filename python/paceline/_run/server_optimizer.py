@@ -12,8 +12,6 @@ from paceline._base.process import logger
 from paceline._state.tensors import FlatModel, FlatView
 from paceline.errors import InvalidArgument
 
-__all__ = ["ServerOptimizer"]
-
 _WAY_OUT = "leave out --sync: the workers then run the script's own optimizer"
 _NAMES = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "adamw"}
 

@@ -14,8 +14,6 @@ from paceline import _compat
 from paceline._state.schedules import Scheduler
 from paceline.errors import InvalidArgument
 
-__all__ = ["Components"]
-
 _SCHEDULERS = (LRScheduler, ReduceLROnPlateau)
 
 

@@ -19,8 +19,6 @@ from paceline._state.tensors import FlatModel, FlatView
 from paceline._state.weight_copies import WeightCopies
 from paceline.errors import InvalidArgument
 
-__all__ = ["Progress", "Replica"]
-
 
 @dataclasses.dataclass
 class Progress:

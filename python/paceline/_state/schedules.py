@@ -11,8 +11,6 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 from paceline import _compat
 from paceline._state.state import fill_in
 
-__all__ = ["Schedule", "Scheduler"]
-
 
 class Scheduler(Protocol):
     """A scheduler of PyTorch or of another package."""

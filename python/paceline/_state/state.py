@@ -22,8 +22,6 @@ import numpy
 import torch
 from torch.optim import Optimizer
 
-__all__ = ["File", "fill_in", "in_memory", "laid_out_as", "load", "load_optimizer", "own_attributes", "pack", "unpack"]
-
 _PIECE = 1 << 20  # bytes
 _MAX_TEXT = 1 << 28  # bytes
 _DTYPES = {

@@ -13,8 +13,6 @@ from torch.optim import Optimizer
 from paceline import _compat
 from paceline.errors import InvalidArgument
 
-__all__ = ["FlatModel", "FlatView"]
-
 _BUCKET = 1 << 20  # Minimum number of floats in a bucket, except the last.
 _HASHED = 1 << 24  # Numbers that the hash adds at a time.
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16

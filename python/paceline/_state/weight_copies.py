@@ -15,8 +15,6 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-__all__ = ["WeightCopies"]
-
 _COMPARED = 256  # Values of each tensor that decide whether it is a copy.
 _MAX_DEPTH = 6
 _NO_COPIES = {"params", "step", "momentum_buffer", "exp_avg", "exp_avg_sq", "max_exp_avg_sq"}

@@ -15,8 +15,6 @@ from paceline._data.generators import Generators, mix_seed
 from paceline._state.replica import Replica
 from paceline.errors import InvalidArgument
 
-__all__ = ["CodedBackend"]
-
 
 @dataclasses.dataclass
 class _Step:

@@ -15,8 +15,6 @@ from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
 from paceline._step.setup import Setup
 
-__all__ = ["Cursor", "Turn"]
-
 
 @dataclasses.dataclass(frozen=True)
 class Turn:

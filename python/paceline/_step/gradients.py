@@ -15,8 +15,6 @@ from paceline._base.backend import Exchange
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.memory import Accumulator
 
-__all__ = ["GradientAverager"]
-
 _REPEAT = -1e30  # Header value that asks all workers to exchange again.
 
 

@@ -16,8 +16,6 @@ from paceline._data.division import Pass
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
 
-__all__ = ["Accumulator", "Cutter", "is_out_of_memory", "report_out_of_memory", "training_bytes"]
-
 # PyTorch raises a plain RuntimeError with these words: on the CPU, on Apple's GPUs, and from CUDA's libraries.
 _SIGNS = ("can't allocate memory", "not enough memory", "out of memory", "std::bad_alloc", "_ALLOC_FAILED")
 

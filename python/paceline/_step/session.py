@@ -2,7 +2,7 @@
 
 An adapter that owns its loop does this:
 
-    session = paceline._step.session.current()
+    session = paceline.Session.current()
     session.add(model, optimizer, scheduler)
     session.use_loader(loader, accumulation=4, keeps_passes=False)
     for epoch in range(epochs):
@@ -49,8 +49,6 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
-__all__ = ["Pass", "Session", "Turn", "current"]
-
 
 def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
     """Joins the run with the back end of the run's engine."""
@@ -85,6 +83,11 @@ class Session:
         self._guarded: list[Optimizer] = []
         self._postponed: Turn | None = None  # Turn that has given way to a dummy.
         self._untrained: Step | None = None  # Step that the script has left before its backward pass, perhaps by an exception.
+
+    @staticmethod
+    def current() -> Session | None:
+        """Returns this process's session, or None without a run."""
+        return current() if environment.settings else None
 
     # ---- before the first turn ----
 

@@ -25,8 +25,6 @@ from paceline._step import updates
 from paceline._step.memory import Cutter, training_bytes
 from paceline.errors import InvalidArgument
 
-__all__ = ["Setup"]
-
 
 @dataclasses.dataclass(frozen=True)
 class Setup:

@@ -17,8 +17,6 @@ from paceline._step.memory import Accumulator
 from paceline._step.setup import Setup
 from paceline.errors import InvalidArgument
 
-__all__ = ["Step"]
-
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.
 
 

@@ -24,9 +24,8 @@ from paceline.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paceline._data.division import Pass
-    from paceline._step.session import Session, Turn
-
-__all__ = ["Recorder", "Sender", "checked", "usable"]
+    from paceline._step.cursor import Turn
+    from paceline._step.session import Session
 
 _SIGNATURES: Signatures = {
     "add": (None, [c_char_p, c_uint64, c_double, c_double]),

@@ -14,8 +14,6 @@ from torch.optim import Optimizer
 from paceline import _compat
 from paceline._base.process import logger
 
-__all__ = ["UpdateListener", "guard", "local_rate_factor", "needs_closure", "warn_of_step_outside_loop"]
-
 
 class UpdateListener(Protocol):
     def before_update(self, optimizer: Optimizer) -> bool:
