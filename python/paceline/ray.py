@@ -31,9 +31,9 @@ from paceline.errors import InvalidArgument
 __all__ = ["Trainer", "report"]
 
 _POLL_SECONDS = 0.5
-_REPORTS_VARIABLE = "RAY_REPORTS_TO"  # It names the folder that `report` writes to.
+_REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` writes to.
 _REPORTS_FILE = "reports.jsonl"
-_TAIL = 2000  # An error quotes so many characters of a machine's output.
+_TAIL = 2000  # Characters of a machine's output that an error quotes.
 _MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others wait only for a cut network.
 
 
@@ -86,7 +86,7 @@ class Trainer:
     options
         More arguments for `paceline run`, such as `["--sync", "bsp"]`.
     max_failures
-        A worker whose function fails or is killed starts again so many times in a row. Lost machines do not count.
+        The number of restarts in a row for a worker whose function fails or is killed. Lost machines do not count.
 
     Raises
     ------
@@ -147,7 +147,7 @@ class Trainer:
         questions = {machine.poll.remote(): machine for machine in machines}
         placed, _ = ray.wait(list(questions), num_returns=self._least)
         first = questions[placed[0]]
-        members: dict[Any, _State] = {first: ray.get(first.run.remote(self._options))}  # These actors have begun.
+        members: dict[Any, _State] = {first: ray.get(first.run.remote(self._options))}  # Actors that have begun.
         del questions[placed[0]]
         questions[first.poll.remote()] = first
         reports: list[dict[str, Any]] = []
@@ -198,14 +198,14 @@ class _State:
     """An actor answers `poll` with this."""
 
     node: str
-    is_in_run: bool  # It has begun the run, or the run has admitted it.
-    joins: str | None  # It was told to join with this token.
-    token: str | None  # Others can join through this machine.
+    is_in_run: bool  # Whether it has begun the run, or the run has admitted it.
+    joins: str | None  # Token that it was told to join with.
+    token: str | None  # Token for joining through this machine.
     exit_code: int | None
     tail: str
     folder: str
     has_model: bool
-    reports: list[dict[str, Any]]  # These are new.
+    reports: list[dict[str, Any]]  # Reports since the last poll.
 
 
 class _Machine:

@@ -13,8 +13,6 @@ from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import Unavailable
 
-__all__ = ["run_metrics", "share_one_run"]
-
 
 def share_one_run(settings: Settings) -> None:
     """Only a script that starts as the main worker reports. When it starts again, it goes on with the same run of the tracker."""
@@ -43,7 +41,7 @@ class _Poller:
     def __init__(self) -> None:
         self._thread: threading.Thread | None = None
         self._asked = -math.inf
-        self._answer: tuple[float, dict[str, float]] = -math.inf, {}  # It has the time of the question.
+        self._answer: tuple[float, dict[str, float]] = -math.inf, {}  # Time of the question, and its answer.
 
     def __call__(self) -> dict[str, float]:
         now = time.monotonic()

@@ -41,7 +41,7 @@ class ServerOptimizer:
         if untrained := [name for name, each in zip(model.names[model.buffer_count :], model.parameters) if each not in self._groups]:
             raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
         self.configs = self._read_configs()
-        self._buffers: list[torch.Tensor] = []  # The servers have these values.
+        self._buffers: list[torch.Tensor] = []  # The servers' values.
         self._has_warned = False
 
     def describe(self) -> list[dict[str, Any]]:
