@@ -7,6 +7,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/report/summary.h"
 #include "paceline/store/run_folder.h"
