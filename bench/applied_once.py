@@ -88,7 +88,7 @@ def main():
     for policy in args.sync:
         with tempfile.TemporaryDirectory() as base:
             moved, kills = run_under_fire(args, policy, pathlib.Path(base))
-        sizes = collections.Counter()  # This counts the samples by the number of pushes in their update.
+        sizes = collections.Counter()  # Samples, by the number of pushes in their update.
         strange = 0
         for by, samples in collections.Counter(moved.round(4).tolist()).items():
             size = round(1 / by) if by > 0 else 0

@@ -98,7 +98,7 @@ class Cluster {
     PlainEncoder encoder;
     Averager averager;
     std::map<std::uint32_t, std::list<Packet>> queues;  // by the receiver
-    std::uint32_t turn = 0;                             // This host was served last.
+    std::uint32_t turn = 0;                             // The host served last.
     bool is_sending = false;
     Time receives_until{};
     double sent = 0;  // bytes
@@ -163,7 +163,7 @@ class Cluster {
     } else if (packet.kind == Packet::Kind::Mean) {
       act(to, [&] { host.encoder.note({{assign_.round}, packet.index}, host.out); });
     } else if (packet.kind == Packet::Kind::Gathered && ++gathered_ == hosts_.size()) {
-      for (std::uint32_t h = 0; h < hosts_.size(); ++h) post(to, h, {});  // This is the Commit.
+      for (std::uint32_t h = 0; h < hosts_.size(); ++h) post(to, h, {});  // The Commit.
     }
   }
 

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 PACELINE = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve() / "paceline"
 ENVIRONMENT = os.environ | {"PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"}
-DEADLINE = 1800  # No wait takes more seconds.
+DEADLINE = 1800  # Limit of every wait, in seconds.
 
 
 def call(*words: object) -> None:
@@ -36,7 +36,7 @@ def wait_until(condition: Callable[[], object], what: str) -> None:
 
 
 def limit(space: str, device: str, megabits: float, queue: str) -> None:
-    burst = max(4096, int(megabits * 320))  # These are the bytes of 2.5 ms.
+    burst = max(4096, int(megabits * 320))  # The bytes of 2.5 ms.
     call("tc", "-n", space, "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{megabits}mbit", "burst", burst, "latency", queue)
 
 
@@ -104,8 +104,8 @@ def hosts(count: int, megabits: float, delay_ms: int = 0) -> Iterator[list[list[
 
 @dataclasses.dataclass
 class Machine:
-    prefix: Sequence[object] = ()  # These words come before `paceline`.
-    options: Sequence[object] = ()  # These come after `run` or `join`.
+    prefix: Sequence[object] = ()  # Arguments before `paceline`.
+    options: Sequence[object] = ()  # Arguments after `run` or `join`.
     workers: int = 1
 
 

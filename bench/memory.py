@@ -121,7 +121,7 @@ class Trial:
                 if process.poll() or time.monotonic() > deadline:
                     sys.exit(f"Host {i} has failed, or takes too long:\n{self.said(i)}")
                 self.peaks[i].sample(self.hosts.pids(i))
-            time.sleep(0.05)  # This is the interval between two samples of the memory.
+            time.sleep(0.05)  # The interval between two samples of the memory.
         return result
 
     def has_ended(self):

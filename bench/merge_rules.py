@@ -27,8 +27,8 @@ from torch import Tensor
 class Rule:
     """The defaults give the mean of the changes, weighted by samples."""
 
-    rate: float = 1  # This outer learning rate multiplies the merged change.
-    momentum: float = 0  # This is Nesterov's outer momentum.
+    rate: float = 1  # Outer learning rate: the factor on the merged change.
+    momentum: float = 0  # Nesterov's outer momentum.
     keeps_length: bool = False  # Each tensor's change gets the mean length of the workers' changes.
     shares_moment: bool = False  # Adam's second moments are averaged at each merge.
     power: float = 0  # Adam's learning rate is divided by the worker's share to this power.
@@ -38,7 +38,7 @@ class Rule:
 class Setting:
     speeds: tuple[int, ...]
     local_steps: int = 8
-    delay: int = 1  # The merged change arrives so many steps later.
+    delay: int = 1  # Steps until the merged change arrives.
     steps: int = 300
     seed: int = 1
 
@@ -53,7 +53,7 @@ RULES = {
     "shared second moment": Rule(shares_moment=True),
 }
 FOUR = (3, 3, 3, 1)
-# Each setting has a name, and tries so many of the rules.
+# Each setting with its name and the number of rules to try.
 SETTINGS = [
     ("speeds 1, 1, 1, 1/3", Setting(FOUR), 7),
     ("another seed", Setting(FOUR, seed=2), 2),

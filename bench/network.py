@@ -29,7 +29,7 @@ BIN = ROOT / "build/release/bin"
 MODELS = {"small": (1_000_000, 100, 0.3, 40), "large": (25_000_000, 400, 3, 100)}
 POLICIES = ["bsp", "asp", "elastic_bsp"]
 PAYLOAD = 0.95  # of the bandwidth; the rest are headers
-GRADIENT = 4e-9  # seconds a parameter for a push, beside the floor: the first host takes so long, without a network
+GRADIENT = 4e-9  # seconds per parameter for a push beyond the floor, measured on the first host without a network
 
 
 def train(parameters):

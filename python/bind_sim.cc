@@ -44,7 +44,7 @@ class Watch {
     if (std::this_thread::get_id() == caller_) look();
     if (is_stopped_) throw std::runtime_error("stopped");
   }
-  // Runs on another thread, while this one listens.
+  // Runs on another thread, while the calling thread listens.
   template <typename Ask>
   auto aside(Ask ask) {
     constexpr auto kLook = std::chrono::milliseconds(100);

@@ -133,7 +133,7 @@ class Hosts:
 
     def limit(self, i, megabits):
         """The link of host i carries at most so many Mbit a second in each direction."""
-        burst = max(16_000, int(megabits * 1250))  # This is 10 ms of traffic.
+        burst = max(16_000, int(megabits * 1250))  # 10 ms of traffic.
         for name, device in ((self.names[i], "eth0"), (self._switch, self._ports[i])):
             rate = ["rate", f"{int(megabits * 1000)}kbit", "burst", burst, "latency", "100ms"]
             _ip("netns", "exec", name, "tc", "qdisc", "replace", "dev", device, "root", "tbf", *rate)

@@ -17,7 +17,7 @@ import numpy
 from paceline import sim
 
 DIAMETER = 2  # of a ball with all models in it
-SPREAD = 0.25  # the points lie so far from their centre, which lies 1 from the first model
+SPREAD = 0.25  # distance of the points from their centre, which lies 1 from the first model
 FACTOR = DIAMETER / math.sqrt(2)  # F: half of the squared distance of two models is at most F^2
 POLICIES = {"ssp:0": 0, "ssp:3": 3, "dssp:3-15": 15, "elastic_bsp:15": None, "asp": None}  # s; None: as measured
 

@@ -36,9 +36,9 @@ class Quorum final : public PolicyBase {
 
   std::uint32_t spare_;
   std::uint64_t superstep_ = 1;
-  std::map<WorkerId, std::uint64_t> began_;  // of who is in: the superstep of its running step
+  std::map<WorkerId, std::uint64_t> began_;  // Superstep of each member's running step.
   std::set<WorkerId> waiting_;
-  std::set<PushId> pushes_;  // of this superstep; also of who has left since
+  std::set<PushId> pushes_;  // Pushes of this superstep, also from workers that have left.
 };
 
 }  // namespace paceline::sync

@@ -51,7 +51,7 @@ class BufferPool {
   virtual std::unique_ptr<Draft> draft(std::size_t size);
 };
 
-// This pool never reuses memory. The simulator and the tests use it.
+// A pool that never reuses memory. The simulator and the tests use it.
 class HeapPool final : public BufferPool {
  public:
   MutablePayload take(std::size_t size) override;
@@ -59,7 +59,7 @@ class HeapPool final : public BufferPool {
 
 inline std::size_t size_of(const Payload& payload) { return payload ? payload->bytes().size() : 0; }
 
-Payload copy_of(std::span<const std::byte> bytes, BufferPool& pool);  // It uses a draft.
+Payload copy_of(std::span<const std::byte> bytes, BufferPool& pool);  // Uses a draft.
 
 // Returns a part of a payload without a copy, or null if `size` is 0. The last handle of the slice
 // evicts its bytes.

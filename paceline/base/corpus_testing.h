@@ -23,8 +23,8 @@ inline void mutate(std::string& text, std::string_view other, Rng& rng) {
   if (how == 2) text.insert(at, other.substr(rng.below(other.size() + 1), rng.below(16)));
 }
 
-// This is the twin of a fuzzer, for builds without libFuzzer. It gives the target each file of the
-// fuzzer's corpus, and then seeded mutations of them. The target aborts if a promise is broken.
+// The twin of a fuzzer, for builds without libFuzzer. It gives the target each file of the fuzzer's
+// corpus, and then seeded mutations of them. The target aborts if a promise is broken.
 inline void replay_and_mutate(const std::filesystem::path& corpus, int mutations,
                               const std::function<void(std::string_view)>& target) {
   std::vector<std::string> texts;

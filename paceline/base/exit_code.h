@@ -7,7 +7,7 @@
 
 namespace paceline {
 
-// Every program of Paceline ends with one of these codes. Users' scripts rely on the numbers.
+// The exit codes of all programs of Paceline. Users' scripts rely on the numbers.
 enum class ExitCode : std::uint8_t {
   Ok = 0,
   Bug = 1,            // Paceline itself has a bug.

@@ -9,7 +9,7 @@
 
 namespace paceline {
 
-// This class computes SHA-256 with OpenSSL, from data that arrives in pieces.
+// Computes SHA-256 with OpenSSL, from data that arrives in pieces.
 class Sha256 {
  public:
   Sha256();

@@ -19,7 +19,7 @@ using Step = std::uint64_t;
 // The version counts the applied updates. It is the same on every shard.
 using Version = std::uint64_t;
 
-// This id lets a receiver recognize a repeated, late or reordered push.
+// An id that lets a receiver recognize a repeated, late or reordered push.
 struct PushId {
   WorkerId worker;
   Incarnation incarnation = 0;

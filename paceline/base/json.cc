@@ -67,7 +67,7 @@ class Checker final : public nlohmann::json_sax<json> {
   }
 
   JsonLimits limits_;
-  std::vector<std::size_t> keys_;  // It counts the keys of each array or object that is open.
+  std::vector<std::size_t> keys_;  // Number of keys in each open array or object.
   std::size_t values_ = 0;
   std::string problem_;
   std::size_t position_ = 0;
@@ -114,7 +114,7 @@ Result<json> parse_json_with_lines(std::string_view text, const JsonLimits& limi
     counted = read;
     return line;
   };
-  std::vector<json> lines;  // It has one entry for each object that is open.
+  std::vector<json> lines;  // One entry for each open object.
   const auto note_lines = [&](int, json::parse_event_t event, json& parsed) {
     if (event == json::parse_event_t::object_start) lines.push_back({{lines_key, current_line()}});
     if (event == json::parse_event_t::key) lines.back()[parsed.get<std::string>()] = current_line();

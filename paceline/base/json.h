@@ -8,9 +8,9 @@
 
 #include "paceline/base/result.h"
 
-// This is the only JSON parser of Paceline; tools/check_layers.py refuses direct calls of
-// nlohmann's. That library copies, compares and prints values by recursion, so deep nesting
-// overflows the stack. Its ordered objects also take quadratic time in the number of keys.
+// The only JSON parser of Paceline; tools/check_layers.py refuses direct calls of nlohmann's. That
+// library copies, compares and prints values by recursion, so deep nesting overflows the stack. Its
+// ordered objects also take quadratic time in the number of keys.
 namespace paceline {
 
 struct JsonLimits {
@@ -20,10 +20,10 @@ struct JsonLimits {
   std::size_t values = 0;  // in the whole text
 };
 
-// Use these limits for text that comes over the network.
+// Limits for text that comes over the network.
 inline constexpr JsonLimits kPeerJson{
     .bytes = 16U << 20U, .depth = 16, .keys = 128, .values = 1U << 20U};
-// Use these limits for files, and for text from the user or from a process of this host.
+// Limits for files, and for text from the user or from a process of this host.
 inline constexpr JsonLimits kLocalJson{
     .bytes = 256U << 20U, .depth = 64, .keys = 1024, .values = 1U << 24U};
 

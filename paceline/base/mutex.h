@@ -15,7 +15,7 @@
 
 namespace paceline {
 
-// This is std::mutex with annotations. No thread holds two mutexes, so there is no lock order.
+// A std::mutex with annotations. No thread holds two mutexes, so there is no lock order.
 class PACELINE_TSA(capability("mutex")) Mutex {
  public:
   void lock() PACELINE_TSA(acquire_capability()) { mutex_.lock(); }

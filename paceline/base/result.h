@@ -8,7 +8,7 @@
 
 namespace paceline {
 
-// The code tells the caller what it can do about an error.
+// What the caller can do about an error.
 enum class Code {
   InvalidArgument,   // Fix the call, the command line or the configuration.
   NotFound,          // The named thing does not exist.

@@ -6,7 +6,7 @@
 
 namespace paceline {
 
-// This shape views a tensor as a row-major matrix. Biases, norms and convolutions have one column.
+// A tensor viewed as a row-major matrix. Biases, norms and convolutions have one column.
 struct TensorShape {
   std::uint64_t rows = 0;
   std::uint64_t columns = 1;
@@ -14,29 +14,29 @@ struct TensorShape {
   bool operator==(const TensorShape&) const = default;
 };
 
-// A sketch holds this many mixtures of a matrix's columns and rows (algo/coding/ranks.h).
+// Number of mixtures of a matrix's columns and rows in a sketch (algo/coding/ranks.h).
 struct Ranks {
   std::uint32_t columns = 0;
   std::uint32_t rows = 0;
   bool operator==(const Ranks&) const = default;
 };
 
-// The kind decides how the servers treat a tensor.
+// How the servers treat a tensor.
 enum class TensorKind : std::uint8_t {
   Trained,  // The optimizer updates it.
   Buffer,   // Workers change it, as with running statistics. Servers average it by samples.
   Frozen,   // It never changes.
 };
 
-// This describes one tensor in the flat parameter vector, which holds only float32.
+// One tensor in the flat parameter vector, which holds only float32.
 struct Tensor {
-  // PyTorch's state_dict() uses the same name, such as "conv1.weight".
+  // The name in PyTorch's state_dict(), such as "conv1.weight".
   std::string name;
-  std::vector<std::uint64_t> shape;  // A scalar has an empty shape.
+  std::vector<std::uint64_t> shape;  // Empty for a scalar.
   TensorKind kind = TensorKind::Trained;
-  // A saved model stores the tensor with this safetensors type.
+  // The safetensors type in a saved model.
   std::string saved_as = "F32";
-  std::vector<std::string> aliases;  // A tied tensor has these other names.
+  std::vector<std::string> aliases;  // Other names of a tied tensor.
   // The tensors of one group share an optimizer config.
   std::uint32_t group = 0;
 

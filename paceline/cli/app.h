@@ -11,7 +11,7 @@
 // table of commands.
 namespace paceline::cli {
 
-// This holds an option whose value may be left out: "--open" or "--open=VALUE".
+// An option whose value may be left out: "--open" or "--open=VALUE".
 struct OptionalValue {
   bool is_given = false;
   std::string value;
@@ -24,14 +24,14 @@ using Target =
                  std::uint64_t*, std::optional<std::uint64_t>*, std::optional<double>*>;
 
 struct Option {
-  // The help shows this name: "--sync POLICY", "-n, --workers N", "--json". A name without a dash,
-  // such as "CONFIG", is a positional argument.
+  // The name in the help: "--sync POLICY", "-n, --workers N", "--json". A name without a dash, such
+  // as "CONFIG", is a positional argument.
   std::string name;
   std::string doc;
   Target target;
   bool is_required = false;
-  bool takes_rest = false;  // It also takes all later arguments, whatever they look like.
-  // The shell offers these values. It derives others from the name: see completion.cc.
+  bool takes_rest = false;  // Also takes all later arguments, whatever they look like.
+  // Values that the shell offers. It derives others from the name: see completion.cc.
   std::vector<std::string> choices = {};
 };
 
@@ -42,7 +42,7 @@ inline Option set_option(std::vector<std::string>& settings) {
   return {"--set KEY=VALUE", "Sets a key of the configuration; repeatable", &settings};
 }
 
-// `paceline --help` lists the commands in these groups. Only an agent starts internal ones.
+// The groups of commands in `paceline --help`. Only an agent starts internal ones.
 enum class Group : std::uint8_t { Train, Watch, Setup, Past, BuiltIn, Laboratory, Internal };
 
 struct Command {
@@ -51,7 +51,7 @@ struct Command {
   std::string doc;  // The list of commands shows the first sentence.
   // Without options, run() starts another program, which parses the arguments.
   std::vector<Option> options = {};
-  std::function<int()> run = {};  // It is called after the options are parsed.
+  std::function<int()> run = {};  // Called after the options are parsed.
   Group group = Group::Watch;
 };
 

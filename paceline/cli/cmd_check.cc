@@ -29,11 +29,11 @@ struct Preview {
   std::uint64_t parameters = 0;
   std::uint64_t pushes = 0;
   double epochs = 0;
-  std::uint64_t server_bytes = 0;  // The host needs this much beside its workers.
-  std::uint64_t worker_bytes = 0;  // Each worker needs this much beside LibTorch and one batch.
-  const train::DataSource* data = nullptr;  // This is null for a user's own program.
+  std::uint64_t server_bytes = 0;           // The host's memory beside its workers.
+  std::uint64_t worker_bytes = 0;           // Each worker's memory beside LibTorch and one batch.
+  const train::DataSource* data = nullptr;  // Null for a user's own program.
   const sync::PolicyEntry* policy = nullptr;
-  std::unique_ptr<core::ps::GradientCode> code;  // This is null without a code.
+  std::unique_ptr<core::ps::GradientCode> code;  // Null without a code.
 };
 
 // A C++ worker has its own weights and gradients, and keeps the training set as bytes.

@@ -135,7 +135,7 @@ int run_script(RunArgs args, const Session& session) {
     args.set.insert(args.set.begin(), cat("cluster.min_machines=", scheduler->size));
   }
   add_settings(args, args.set);
-  std::optional<Rendezvous> rendezvous;  // It removes its files when the run has ended.
+  std::optional<Rendezvous> rendezvous;  // Removes its files when the run has ended.
   const auto plan = scheduler->rank == 0 ? plan_first : plan_other;
   auto hosting = plan(std::move(args), *scheduler, rendezvous, session);
   return hosting ? host_run(std::move(*hosting), session) : report_error(hosting.error(), false);

@@ -17,7 +17,7 @@
 namespace paceline::cli {
 namespace {
 
-// A run that is away for longer than this has ended.
+// Absence after which a run counts as ended.
 constexpr Duration kRestartTime = std::chrono::seconds(15);
 
 // Of two hosts, the second one leads only after cluster.lost_after.

@@ -18,10 +18,10 @@ struct ConfigArgs {
   std::optional<std::string> split_batches;
   std::optional<std::string> local_steps;
   std::optional<std::string> code;
-  std::string resume;  // This names a run.
+  std::string resume;  // Name of a run.
   bool json = false;
 };
-// These options let other machines into a new run.
+// Options that let other machines into a new run.
 struct OpenArgs {
   OptionalValue open;  // "ADDRESS:PORT"
   std::optional<std::uint32_t> min_machines;
@@ -29,7 +29,7 @@ struct OpenArgs {
   std::optional<std::string> trust;
 };
 struct TrainArgs : ConfigArgs, OpenArgs {
-  std::string report;               // The report is also written to this file.
+  std::string report;               // File for a copy of the report.
   std::optional<std::string> page;  // "HOST:PORT", or "off"
 };
 struct ScriptArgs : ConfigArgs {
@@ -49,12 +49,12 @@ struct JoinArgs : ScriptArgs {
   std::string advertise;
 };
 struct CheckArgs : ConfigArgs {
-  bool keys = false;  // This prints the table of keys instead.
+  bool keys = false;  // Prints the table of keys instead.
 };
 // The agent passes these to the coordinator and the servers.
 struct RoleArgs {
-  std::string folder;       // This is the run's folder.
-  std::uint32_t index = 0;  // This is a server's index.
+  std::string folder;       // The run's folder.
+  std::uint32_t index = 0;  // A server's index.
 };
 struct ListArgs {
   std::string what;
@@ -65,7 +65,7 @@ struct RunsArgs {
   bool json = false;
 };
 struct StatusArgs {
-  std::string run;  // If this is empty, the command takes the latest run.
+  std::string run;  // Empty for the latest run.
   std::string dir = "runs";
   bool json = false;
 };
@@ -73,7 +73,7 @@ struct WatchArgs : StatusArgs {
   std::optional<std::string> page;
 };
 struct OwnerArgs : StatusArgs {
-  std::string key;  // This file holds the owner's key.
+  std::string key;  // File with the owner's key.
 };
 struct RemoveArgs : OwnerArgs {
   std::string machine;

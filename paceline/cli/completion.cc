@@ -33,7 +33,7 @@ constexpr std::string_view kBashScript = R"sh(_paceline() {
 complete -F _paceline paceline
 )sh";
 
-// This works both with `source` and as the file _paceline in $fpath.
+// Works both with `source` and as the file _paceline in $fpath.
 constexpr std::string_view kZshScript = R"sh(#compdef paceline
 _paceline() {
   local -a answer candidates

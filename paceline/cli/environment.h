@@ -6,9 +6,8 @@
 
 namespace paceline::cli {
 
-inline constexpr const char* kJoinVariable = "PACELINE_JOIN";  // "ADDRESS:PORT/TOKEN"
-inline constexpr const char* kOwnerKeyVariable =
-    "PACELINE_OWNER_KEY";  // It holds owner.key's text.
+inline constexpr const char* kJoinVariable = "PACELINE_JOIN";           // "ADDRESS:PORT/TOKEN"
+inline constexpr const char* kOwnerKeyVariable = "PACELINE_OWNER_KEY";  // The text of owner.key.
 
 // Refuses unknown variables that begin with PACELINE_, because they would be ignored without a
 // word. `environment` is a null-terminated list of "NAME=value".

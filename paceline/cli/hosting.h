@@ -24,12 +24,12 @@ struct Session {
 int in_session(const std::function<int(const Session&)>& command);
 
 struct Hosting {
-  store::RunSpec config;  // It has this machine's command and workers.
+  store::RunSpec config;  // With this machine's command and workers.
   runtime::NewRun run = {};
-  std::optional<runtime::Admission> admission = {};  // If this is set, the machine joins a run.
+  std::optional<runtime::Admission> admission = {};  // Set if the machine joins a run.
   std::function<Status(const std::vector<net::JoinToken>&)> on_invitation = {};
-  std::string page = {};    // open_page() has returned this address.
-  std::string report = {};  // The report also goes to this file.
+  std::string page = {};    // Address from open_page().
+  std::string report = {};  // File for a copy of the report.
   bool json = false;
 };
 // Makes the run's folder, runs the agent to its end, and tells the user the result. Returns the

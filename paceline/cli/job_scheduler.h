@@ -12,11 +12,11 @@ namespace paceline::cli {
 
 struct JobScheduler {
   std::string name;  // "Slurm", "Open MPI", "torchrun"
-  std::string job;   // All processes of one job share this id.
+  std::string job;   // Id that all processes of one job share.
   std::uint32_t rank = 0;
   std::uint32_t size = 1;
-  std::uint32_t local = 0;   // This is the rank on this machine.
-  std::uint32_t locals = 1;  // This machine has this many processes.
+  std::uint32_t local = 0;   // The rank on this machine.
+  std::uint32_t locals = 1;  // Number of processes on this machine.
 
   bool has_one_machine() const { return size == locals; }
 };

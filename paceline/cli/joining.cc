@@ -85,7 +85,7 @@ Status check_own_settings(const store::RunSpec& own, const store::RunSpec& run,
 }
 
 // Returns the run's spec for this machine. It keeps no program, path or address of the run, because
-// another machine must not choose what this one runs, reads, writes or opens.
+// another machine must not choose what this machine runs, reads, writes or opens.
 Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, const Script& script) {
   const auto run = store::parse_run_spec(of_run, "the run's configuration");
   if (!run) return run;
@@ -107,7 +107,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   spec = on_this_host(std::move(*spec), args, script);
   if (!spec) return spec;
   if (const Status fits = check_own_settings(*spec, *run, args); !fits) return fail(fits.error());
-  spec->cluster.workers = script.workers;  // The run has granted so many ranks.
+  spec->cluster.workers = script.workers;  // As granted by the run.
   if (spec->is_script()) return spec;
   return check_worker_program(*spec).and_then([&] { return check_data(*spec); }).and_then([&] {
     return spec;

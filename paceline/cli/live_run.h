@@ -21,8 +21,8 @@ class NamedRun {
 
   const std::optional<store::RunFolder>& folder() const { return folder_; }
   bool has_summary() const;
-  // It reads a folder's token anew, because `paceline remove` changes it. It returns NotFound if
-  // that run is over.
+  // Reads a folder's token anew, because `paceline remove` changes it. It returns NotFound if that
+  // run is over.
   Result<net::JoinToken> token() const;
 
  private:

@@ -13,7 +13,7 @@ namespace paceline::cli {
 // looks up the model and the data set, fills in the data's path and the budget, and refuses a run
 // that cannot work.
 
-// This says whether other machines may bring more workers than the spec names.
+// Whether other machines may bring more workers than the spec names.
 enum class Workers : bool { Fixed, MayGrow };
 
 // Begins with the file args.config. Without a file it begins with the run that args.resume names.
@@ -31,7 +31,7 @@ Status check_data(const store::RunSpec& config);
 
 // Says whether --set names this key.
 bool names_key(const ConfigArgs& args, std::string_view key);
-// Returns the default spec with what --set says about this one key. It ignores a wrong value.
+// Returns the default spec with what --set says about `key`. It ignores a wrong value.
 store::RunSpec with_own_setting(const ConfigArgs& args, std::string_view key);
 // Returns run.dir as --set gives it.
 std::string runs_folder(const ConfigArgs& args, std::string otherwise = store::RunSpec{}.run.dir);

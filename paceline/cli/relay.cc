@@ -9,7 +9,7 @@
 namespace paceline::cli {
 namespace {
 
-// The relay collects output for so long, so that it draws the block once for many small writes.
+// Time for collecting output, so that the relay draws the block once for many small writes.
 constexpr std::chrono::milliseconds kFlushEvery{25};
 constexpr std::size_t kFlushBytes = 256U << 10U;
 // A block disappears if no frame renews it, because its values would be wrong.

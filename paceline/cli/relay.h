@@ -47,7 +47,7 @@ class Relay {
   std::thread thread_;
 
   Screen screen_;
-  std::string output_;  // The terminal has not got this yet.
+  std::string output_;  // Output that the terminal has not got yet.
   std::vector<std::string> block_;
   Clock::time_point block_expires_;
   bool has_news_ = false;

@@ -21,7 +21,7 @@ class Rendezvous {
  public:
   // Under torchrun on several machines it waits up to ten seconds to learn if they share `folder`.
   Rendezvous(JobScheduler scheduler, const std::string& folder, std::string python);
-  ~Rendezvous();  // It removes this process's files.
+  ~Rendezvous();  // Removes this process's files.
   Rendezvous(const Rendezvous&) = delete;
   Rendezvous& operator=(const Rendezvous&) = delete;
 
@@ -38,7 +38,7 @@ class Rendezvous {
   const JobScheduler scheduler_;
   const std::string python_;
   const std::filesystem::path file_;
-  const std::string given_;  // This is PACELINE_JOIN.
+  const std::string given_;  // Value of PACELINE_JOIN.
   bool uses_store_ = false;
   bool has_published_ = false;
 };

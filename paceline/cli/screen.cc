@@ -11,7 +11,7 @@ namespace paceline::cli {
 namespace {
 
 constexpr char kEscape = '\x1b';
-constexpr std::string_view kSaveCursor = "\0337\033[0m";  // It also saves and resets the colors.
+constexpr std::string_view kSaveCursor = "\0337\033[0m";  // Also saves and resets the colors.
 constexpr std::string_view kRestoreCursor = "\0338";
 constexpr std::string_view kEraseBelow = "\033[J";
 constexpr std::string_view kWrapOff = "\033[?7l";
@@ -36,7 +36,7 @@ std::size_t rows_of(std::string_view lines, std::size_t columns) {
   return rows;
 }
 
-// Scrolls until so many rows exist below the cursor. The cursor stays on its character.
+// Scrolls until `rows` rows exist below the cursor. The cursor stays on its character.
 std::string make_room(std::size_t rows) {
   std::string out;
   for (std::size_t i = 0; i < rows; ++i) out += "\033D";

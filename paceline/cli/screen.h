@@ -42,12 +42,12 @@ class Screen {
   void follow_csi(char command);
   void move_down(std::size_t rows);
 
-  std::string held_;     // This end of the output may be the beginning of a notice.
-  std::string notices_;  // These lines wait until the output can be interrupted.
+  std::string held_;     // End of the output that may be the beginning of a notice.
+  std::string notices_;  // Lines that wait until the output can be interrupted.
   std::size_t columns_ = 80;
   std::size_t rows_ = 24;
-  std::size_t column_ = 0;  // This equals columns_ if the next character wraps.
-  std::size_t below_ = 0;   // The output takes this many rows below the cursor.
+  std::size_t column_ = 0;  // Equals columns_ if the next character wraps.
+  std::size_t below_ = 0;   // Rows of output below the cursor.
   State state_ = State::Text;
   std::string parameters_;
   int missing_bytes_ = 0;        // of a character in UTF-8

@@ -10,12 +10,12 @@
 
 namespace paceline::cli {
 
-// This host starts so many workers with this command.
+// The command and the number of this host's workers.
 struct Script {
   std::string program = {};
   std::vector<std::string> arguments = {};
-  std::string python = {};  // Paceline's own helpers run with this interpreter.
-  std::string sha256 = {};  // All machines of a run have the same one.
+  std::string python = {};  // Interpreter for Paceline's own helpers.
+  std::string sha256 = {};  // Equal on all machines of a run.
   std::uint32_t workers = 1;
 };
 

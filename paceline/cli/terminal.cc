@@ -103,11 +103,11 @@ class Display {
 
   std::mutex mutex_;
   report::AlertFilter alerts_;
-  os::Fd blocks_;  // This socket leads to the Relay, if there is one.
+  os::Fd blocks_;  // Socket to the Relay, if there is one.
   report::Window window_;
   std::string page_;
   std::optional<Clock::time_point> next_line_;
-  std::optional<double> batches_;  // The last line was printed after so many batches.
+  std::optional<double> batches_;  // Batches done when the last line was printed.
   std::size_t lines_ = 0;
 };
 

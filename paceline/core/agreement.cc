@@ -17,7 +17,7 @@ namespace {
 using protocol::Fact;
 using protocol::Profile;
 
-// A message names at most so many differences of one topic.
+// Most differences of one topic that a message names.
 constexpr std::size_t kNamedReasons = 2;
 constexpr std::size_t kNamedDoubts = 6;
 constexpr std::size_t kLongestValue = 120;  // bytes
@@ -53,8 +53,8 @@ bool agree(const Fact& own, const Fact& first, double ratio) {
 }
 
 struct Differences {
-  std::string text;    // It is empty if the machines agree.
-  std::string option;  // This accepts them all.
+  std::string text;    // Empty if the machines agree.
+  std::string option;  // The option that accepts all differences.
 };
 
 Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
@@ -69,7 +69,7 @@ Differences compare(const Profile& own, const Profile& first, bool are_decisive)
   std::map<std::string_view, const Fact*> by_name;
   for (const Fact& fact : first.facts) by_name.emplace(fact.name, &fact);
 
-  std::map<std::string, std::size_t> counts;  // The key is a topic.
+  std::map<std::string, std::size_t> counts;  // By topic.
   std::set<std::pair<std::string_view, std::string_view>> values;
   std::vector<std::string> sentences;
   for (const Fact& fact : own.facts) {

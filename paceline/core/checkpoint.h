@@ -31,20 +31,20 @@ struct Checkpoint {
     std::size_t vectors() const { return count == 0 ? 0 : floats(values).size() / count; }
   };
   std::vector<Shard> shards;    // in order
-  std::vector<Tensor> tensors;  // The model consists of these.
-  std::string inputs;           // This says how to prepare the model's inputs.
-  std::string start;            // The first worker's script began here (protocol::Join::start).
-  std::vector<protocol::OptimizerConfig> optimizer_configs;  // The servers apply these.
-  std::vector<float> scalars;  // These are the scalars of the servers' optimizer.
+  std::vector<Tensor> tensors;  // The model's tensors.
+  std::string inputs;           // How to prepare the model's inputs.
+  std::string start;  // Starting point of the first worker's script (protocol::Join::start).
+  std::vector<protocol::OptimizerConfig> optimizer_configs;  // For the servers.
+  std::vector<float> scalars;  // The scalars of the servers' optimizer.
   Payload optimizer;           // State of a lockstep script in its own format, or null.
 
-  std::uint64_t seed = 0;  // It decides the order of the samples.
+  std::uint64_t seed = 0;  // Seed of the order of the samples.
   std::uint64_t dataset_size = 0;
   Version version = 0;
   std::uint64_t samples = 0;  // applied
   std::uint64_t samples_skipped = 0;
-  std::vector<protocol::Range> settled;  // These positions of the stream are applied or skipped.
-  std::string policy;                    // This is SyncPolicy::spec(), or empty if it is not known.
+  std::vector<protocol::Range> settled;  // Applied or skipped positions of the stream.
+  std::string policy;                    // SyncPolicy::spec(), or empty if unknown.
   protocol::PolicyState policy_state;
 
   // Passes `count` values of a vector to `take`, in slices. So shards in files stay out of memory.

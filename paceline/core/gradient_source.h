@@ -15,24 +15,24 @@ namespace paceline::core {
 
 // A task asks for one gradient. It names the samples and the parameters, and where the result goes.
 struct GradientTask {
-  // These are indices into the training set, in order.
+  // Indices into the training set, in order.
   std::vector<std::uint64_t> samples;
-  // The flat float32 parameter vector comes in shards, in the order of the model's parameter names.
+  // The flat float32 parameter vector in shards, in the order of the model's parameter names.
   std::vector<std::span<const float>> parameters;
-  // The source writes the gradient of the mean loss here, in shards of the same sizes. For a buffer
-  // (TensorKind) it writes the old values minus the new ones. For a frozen tensor it writes zeros.
+  // Output: the gradient of the mean loss, in shards of the same sizes. For a buffer (TensorKind)
+  // the source writes the old values minus the new ones. For a frozen tensor it writes zeros.
   std::vector<std::span<float>> gradient;
-  // All randomness of the batch, such as dropout, comes from this seed.
+  // Seed of all randomness in the batch, such as dropout.
   std::uint64_t seed = 0;
-  // It becomes true when nobody needs the gradient. The source checks it between two layers, and
-  // then returns an error. It may be null.
+  // Becomes true when nobody needs the gradient. The source checks it between two layers, and then
+  // returns an error. It may be null.
   const std::atomic<bool>* cancelled = nullptr;
 
   bool is_cancelled() const { return cancelled != nullptr && *cancelled; }
 };
 
 struct GradientResult {
-  float loss = 0;  // This is the mean over the samples, before the update.
+  float loss = 0;  // The mean over the samples, before the update.
   // A source that checks the values while it copies them (base/finite.h) says so here. Otherwise
   // the trainer checks them in a pass of its own.
   std::optional<bool> is_finite{};
@@ -55,8 +55,8 @@ class GradientSource {
 };
 
 struct EvaluationResult {
-  double accuracy = 0;  // The model gets this share of the test set right, from 0 to 1.
-  double loss = 0;      // This is the mean over the test set.
+  double accuracy = 0;  // Share of the test set that the model gets right, from 0 to 1.
+  double loss = 0;      // The mean over the test set.
 };
 
 // An Evaluation measures parameters on data that is never trained on.
@@ -70,7 +70,7 @@ class Evaluation {
 // One thread of the laboratory trains and measures with these.
 struct Sources {
   std::unique_ptr<GradientSource> gradients;
-  std::unique_ptr<Evaluation> evaluation;  // It is null if nothing is measured.
+  std::unique_ptr<Evaluation> evaluation;  // Null if nothing is measured.
 };
 // The seed decides the initial parameters. Several threads may call a factory at once.
 using SourcesFactory = std::function<Result<Sources>(std::uint64_t seed)>;

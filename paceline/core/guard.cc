@@ -11,12 +11,12 @@
 namespace paceline::core {
 namespace {
 
-// An outlier is so many times above both the other workers and the earlier steps,
+// Factor by which an outlier exceeds both the other workers and the earlier steps.
 constexpr double kAboveBoth = 100;
-constexpr double kAboveOne = 1000;  // or so many times above the only one of the two that is known.
+constexpr double kAboveOne = 1000;  // The factor if only one of the two is known.
 constexpr double kReproduced = 10;
-// The usual norm of each measure counts as at least this. A run that begins with a trained model
-// has seen only tiny gradients, and the first changes of a warm-up are nearly 0.
+// Lower bound for the usual norm of each measure. A run that begins with a trained model has seen
+// only tiny gradients, and the first changes of a warm-up are nearly 0.
 constexpr double kLeastUsual[] = {1, 1e-3};
 constexpr std::uint32_t kStrikes = 3;
 constexpr Version kForgiveAfter = 10'000;

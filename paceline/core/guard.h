@@ -21,13 +21,13 @@ namespace paceline::core {
 class Guard {
  public:
   enum class Measure : std::uint8_t {
-    Gradient,  // This is the norm of a mean gradient.
-    Change,    // This is the norm of a change by local steps, over 1 + the norm of the model.
+    Gradient,  // The norm of a mean gradient.
+    Change,    // The norm of a change by local steps, over 1 + the norm of the model.
   };
   struct Push {
     WorkerId worker;
-    double norm = 0;   // It may be infinite or NaN. With 0 it says nothing.
-    double share = 1;  // The push has this share of the update, from 0 to 1.
+    double norm = 0;   // May be infinite or NaN. 0 means unknown.
+    double share = 1;  // Share of the update, from 0 to 1.
   };
 
   Guard(Outbox& out, RunStats& stats) : out_(out), stats_(stats) {}
@@ -53,7 +53,8 @@ class Guard {
   // Gives the worker a strike, and raises an alert. `what` follows its name.
   void convict(WorkerId worker, AlertKind kind, const std::string& what);
 
-  // It has too many strikes. The caller removes it, or gives it no work if it is the main worker.
+  // Whether the worker has too many strikes. The caller removes it, or gives it no work if it is
+  // the main worker.
   bool is_banned(WorkerId worker) const;
   void forget(WorkerId worker) { strikes_.erase(worker); }  // A new host has its rank.
 

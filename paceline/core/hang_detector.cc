@@ -10,7 +10,7 @@
 namespace paceline::core {
 namespace {
 
-constexpr int kPatienceForWork = 10;  // These two are multiples of the patience.
+constexpr int kPatienceForWork = 10;  // In multiples of the patience, like the next constant.
 constexpr int kPatienceForScript = 20;
 constexpr int kHangOverLongestLoad = 10;
 constexpr int kHangOverStep = 20;

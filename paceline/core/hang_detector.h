@@ -33,7 +33,7 @@ class HangDetector {
  private:
   struct Watched {
     std::optional<Time> heard;
-    Time heard_since{};  // No heartbeat was missed since then.
+    Time heard_since{};  // Start of the time without a missed heartbeat.
     bool is_waiting = false;
     std::optional<Time> interrupted;
     std::uint32_t hangs = 0;

@@ -17,7 +17,7 @@ struct Pause {
   Duration longest_load = std::chrono::milliseconds(10);
   WorkerStats::State other = WorkerStats::State::Computing;
   Duration step{};
-  std::int64_t frozen_for = 0;  // No heartbeat comes in the first seconds.
+  std::int64_t frozen_for = 0;  // Seconds without a heartbeat at the start.
 };
 
 // Returns the seconds until the restart and until the warning. With 0 none comes within an hour.

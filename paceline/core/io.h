@@ -29,12 +29,12 @@ class PushMaker;  // ps/push/push.h
 
 // ---- inputs ----
 
-struct Started {};  // This is a role's first input.
+struct Started {};  // A role's first input.
 
 struct Received {
-  NodeId from;  // The connection's handshake has proven the sender.
+  NodeId from;  // The sender, as proven by the connection's handshake.
   protocol::Message message;
-  Payload payload;  // It is null if the message has none.
+  Payload payload;  // Null if the message has none.
 };
 
 // These two say that a link to the node has come up, or has broken. The driver reconnects the side
@@ -50,8 +50,8 @@ struct PeerDown {
 };
 inline constexpr Duration kLinkTimeout = std::chrono::seconds(15);
 
-// If two ticks are this far apart, this process itself was frozen (SIGSTOP, a laptop's lid). It has
-// yet to read what the others sent meanwhile, so it must not count them as silent.
+// Gap between two ticks which shows that this process itself was frozen (SIGSTOP, a laptop's lid).
+// It has yet to read what the others sent meanwhile, so it must not count them as silent.
 inline constexpr Duration kFrozen = std::chrono::seconds(3);
 
 enum class TimerId : std::uint8_t { Tick, StepFloor, Wake };
@@ -63,26 +63,26 @@ struct TimerFired {
 // A push has one part for each shard.
 struct PushPart {
   Payload payload;
-  std::uint64_t mixing = 0;  // A sketch carries the hash of its sketcher. Other pushes have 0.
+  std::uint64_t mixing = 0;  // Hash of a sketch's sketcher. 0 for other pushes.
 };
 // A worker gets this answer to Compute.
 struct GradientComputed {
   Step step = 0;
-  std::optional<float> loss;    // This is the samples' mean, or null without a gradient.
-  std::uint64_t samples = 0;    // The push covers so many. If 0, `problem` says why.
+  std::optional<float> loss;    // The samples' mean, or null without a gradient.
+  std::uint64_t samples = 0;    // Samples in the push. If 0, `problem` says why.
   std::vector<PushPart> parts;  // [shards]
   std::string problem;
-  std::string error;              // If set, it says why the worker cannot go on.
+  std::string error;              // Why the worker cannot go on, or empty.
   Duration took{};                // With 0 the worker takes the time since its Compute.
-  std::vector<float> rates = {};  // Each scales the learning rate of one parameter group.
-  double norm = 0;                // This becomes protocol::Push::norm.
+  std::vector<float> rates = {};  // Factor on the learning rate of each parameter group.
+  double norm = 0;                // See protocol::Push::norm.
 };
 // A worker gets this answer to ComputeMore.
 struct MoreComputed {
   std::uint32_t server = 0;
   protocol::Extension answer;
-  Payload payload;    // It is null if the worker has no more to send.
-  std::string error;  // If set, it says why the worker cannot go on.
+  Payload payload;    // Null if the worker has no more to send.
+  std::string error;  // Why the worker cannot go on, or empty.
 };
 // An evaluator gets this answer to Measure.
 struct Measured {
@@ -94,20 +94,20 @@ struct Measured {
 
 // The coordinator gets this answer to a Save during training.
 struct Saved {
-  std::string problem;  // It says why the checkpoint was not written, or is empty.
+  std::string problem;  // Why the checkpoint was not written, or empty.
 };
 
-// This asks the coordinator for a checkpoint now, because somebody waits for one.
+// Asks the coordinator for a checkpoint now, because somebody waits for one.
 struct SaveNow {};
 
 // The agent tells the coordinator that a process has ended.
 struct ProcessDied {
   NodeId node;
   int exit_code = 0;
-  int signal = 0;        // It is 0 if the process exited.
-  std::string cause;     // People read this: "killed by signal 9 (SIGKILL)".
+  int signal = 0;        // 0 if the process exited.
+  std::string cause;     // For people: "killed by signal 9 (SIGKILL)".
   bool returns = false;  // Its agent starts the process again.
-  // It has run out of memory in a pass over so many samples. The number is 0 if nobody knows it.
+  // Samples of the pass in which it ran out of memory. 0 means unknown.
   std::optional<std::uint64_t> out_of_memory = {};
 };
 
@@ -142,7 +142,7 @@ struct StopRequested {
   bool drains = false;       // A worker first finishes its step, and pushes.
   bool saves_cache = false;  // A worker first writes its cached model (cached_model.h).
   bool stays = false;        // The run goes on. Its coordinator moves it to other servers.
-  std::optional<ExitCode> run_exit_code = {};  // It is set if the whole run has ended.
+  std::optional<ExitCode> run_exit_code = {};  // Set if the whole run has ended.
 };
 
 using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
@@ -154,7 +154,7 @@ using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, Grad
 struct Send {
   NodeId to;
   protocol::Message message;
-  Payload payload;  // It is null if the message has none.
+  Payload payload;  // Null if the message has none.
 };
 
 // The driver connects to the node, and keeps the link up.
@@ -177,14 +177,14 @@ struct SetTimer {
 // The answer is GradientComputed.
 struct Compute {
   Step step = 0;
-  // These positions of the run's stream are the step's batch. Under a code they are the whole
-  // superstep, and each partition has `batch` of them.
+  // The step's batch, as positions of the run's stream. Under a code they are the whole superstep,
+  // and each partition has `batch` of them.
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
   std::uint64_t batch = 1;
-  std::uint32_t gradients = 1;              // The worker computes so many, one after the other.
+  std::uint32_t gradients = 1;              // Number of gradients to compute, one after the other.
   std::vector<Payload> parameters;          // [shards]
-  std::vector<protocol::Parameters> heads;  // These messages brought `parameters`.
+  std::vector<protocol::Parameters> heads;  // The messages that brought `parameters`.
   std::shared_ptr<ps::PushMaker> maker;
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
@@ -221,7 +221,7 @@ struct Log {
 struct Record {
   enum class File : std::uint8_t { Decisions, Metrics };
   File file = File::Decisions;
-  std::string line;  // This is JSON without a newline.
+  std::string line;  // JSON without a newline.
 };
 
 // The coordinator, or a worker with a cached model, asks the driver to write a checkpoint. The last
@@ -237,7 +237,7 @@ struct Save {
 // depends on it. After false, the server holds back its answers until BackupDropped.
 struct Replicated {
   bool is_replicated = false;
-  std::uint64_t copy = 0;  // Each copy to a backup has another number, never 0.
+  std::uint64_t copy = 0;  // Unique number of the copy to a backup, never 0.
 };
 
 // A coordinator may end although the run goes on. It then tells its peers nothing, and its agent
@@ -252,7 +252,7 @@ enum class Successor : std::uint8_t {
 struct Stop {
   ExitCode exit_code = ExitCode::Ok;
   std::string why;
-  // If the whole run has ended, the driver adds the run's own code here. Roles leave it empty.
+  // The run's own code, which the driver adds if the whole run has ended. Roles leave it empty.
   std::optional<ExitCode> run_exit_code = {};
   Successor successor = Successor::None;
 };

@@ -27,7 +27,7 @@ class Backlog {
   std::vector<Input> inputs_;
   std::vector<Input> timers_;
   std::size_t payload_bytes_ = 0;
-  // For each link and type of message, this is the position of the last one in `inputs_`.
+  // Position in `inputs_` of the last message, by link and type of message.
   std::map<NodeId, std::map<std::size_t, std::size_t>> last_;
 };
 

@@ -10,14 +10,14 @@ namespace paceline::core {
 
 // A coordinator knows this about a host of its run. A rank that no machine has is not in use.
 struct Machine {
-  std::uint32_t first_worker = 0;  // Its workers have the ranks from here on.
+  std::uint32_t first_worker = 0;  // Lowest rank of its workers.
   std::uint32_t workers = 0;
   bool is_local = false;                    // The coordinator runs here.
   bool is_present = true;                   // Otherwise nobody waits for its processes.
-  std::uint64_t bytes_per_second = 0;       // Its link carries so much. 0 means unknown.
-  std::vector<std::uint32_t> servers = {};  // These servers run here.
+  std::uint64_t bytes_per_second = 0;       // Bandwidth of its link. 0 means unknown.
+  std::vector<std::uint32_t> servers = {};  // The servers that run here.
   HostId id = 0;                            // A new host may get the ranks of an old one.
-  // One machine has the worker whose script prints and saves. If none has, that is worker 0.
+  // The worker whose script prints and saves, set on one machine. If none has it, it is worker 0.
   std::optional<std::uint32_t> main_worker = {};
   bool operator==(const Machine&) const = default;
 };

@@ -18,15 +18,15 @@ class Machines {
 
   // A rank that has passed from one host to another is in all three lists.
   struct Change {
-    std::vector<WorkerId> gone;   // These were on a present machine, and are no longer.
-    std::vector<WorkerId> come;   // These are on a present machine now.
-    std::vector<WorkerId> fresh;  // These have come with a host that did not have them before.
+    std::vector<WorkerId> gone;   // Workers that are no longer on a present machine.
+    std::vector<WorkerId> come;   // Workers that are now on a present machine.
+    std::vector<WorkerId> fresh;  // Workers whose host did not have their ranks before.
   };
   Change update(std::vector<Machine> all);
 
   const std::vector<Machine>& all() const { return all_; }
   std::uint32_t ranks() const { return static_cast<std::uint32_t>(index_.size()); }
-  const Machine* of(WorkerId worker) const;  // It is null if the rank is not in use.
+  const Machine* of(WorkerId worker) const;  // Null if the rank is not in use.
   bool is_present(WorkerId worker) const;
   bool is_local(WorkerId worker) const;
   bool share_a_host(WorkerId one, WorkerId other) const;
@@ -36,7 +36,7 @@ class Machines {
 
  private:
   std::vector<Machine> all_;
-  std::vector<std::uint32_t> index_;  // [ranks] Each is a position in `all_`, or beyond its end.
+  std::vector<std::uint32_t> index_;  // [ranks] Position in `all_`, or beyond its end.
   WorkerId main_;
 };
 

@@ -7,10 +7,10 @@
 namespace paceline::core {
 namespace {
 
-// The agent, the coordinator and the aggregator of a host need so much, whatever the model is.
+// Memory of a host's agent, coordinator and aggregator, whatever the model is.
 constexpr std::uint64_t kProcessBytes = 80'000'000;
 
-// These are bytes for each parameter.
+// Bytes for each parameter.
 struct Copies {
   double least = 0;
   double peak = 0;
@@ -59,7 +59,7 @@ MemoryNeed memory_need(const HostLoad& load) {
     return static_cast<std::uint64_t>(each * static_cast<double>(load.parameters));
   };
   const std::uint64_t weights = load.workers * load.own.weights;
-  // If the run chooses, one worker may train alone, and that one may be on another host.
+  // If the run chooses, one worker may train alone, possibly on another host.
   const bool may_sit_out = load.is_lockstep && load.local_steps == 0;
   const std::uint32_t training = !may_sit_out ? load.workers : load.hosts == 1 ? 1 : 0;
   return {weights + training * load.own.training + bytes(copies.least),

@@ -11,17 +11,17 @@
 
 namespace paceline::core {
 
-// These are the times that the coordinator waits before it gives up.
+// How long the coordinator waits before it gives up.
 struct Timeouts {
-  // After this time, training starts with the workers that are there.
+  // Wait for all workers. Then training starts with those that are there.
   Duration start = std::chrono::seconds(60);
-  Duration silence = std::chrono::seconds(15);  // The run goes on without a silent worker.
-  Duration hang = std::chrono::seconds(30);     // A loader may be idle this long, or 0: for ever.
-  Duration slot = std::chrono::seconds(20);     // A lost worker's slot stays reserved this long.
-  Duration server = std::chrono::seconds(20);   // A server may be silent this long.
-  Duration workers = std::chrono::seconds(20);  // The run may have no worker this long.
-  Duration save = std::chrono::seconds(30);     // The servers have this long to send their shards.
-  Duration evaluator = std::chrono::seconds(60);  // A finished run waits for an absent evaluator.
+  Duration silence = std::chrono::seconds(15);    // Longest silence of a worker.
+  Duration hang = std::chrono::seconds(30);       // Longest idle time of a loader. 0: no limit.
+  Duration slot = std::chrono::seconds(20);       // Reservation of a lost worker's slot.
+  Duration server = std::chrono::seconds(20);     // Longest silence of a server.
+  Duration workers = std::chrono::seconds(20);    // Longest time without any worker.
+  Duration save = std::chrono::seconds(30);       // Time for the servers to send their shards.
+  Duration evaluator = std::chrono::seconds(60);  // A finished run's wait for an absent evaluator.
 };
 
 // The run writes a checkpoint whenever one of these intervals has passed. 0 turns an interval off.
@@ -30,11 +30,11 @@ struct CheckpointOptions {
   std::uint64_t every_samples = 0;
 };
 
-// The first step of a run waits for this many machines, but no longer than the timeout.
+// How many machines the first step of a run waits for, and for how long.
 struct QuorumOptions {
   std::uint32_t machines = 1;
   Duration timeout = std::chrono::minutes(30);
-  Duration grace{};  // It also waits this long for further machines that have joined already.
+  Duration grace{};  // Extra wait for further machines that have joined already.
 };
 
 struct RecordingOptions {
@@ -44,16 +44,17 @@ struct RecordingOptions {
 
 // A coordinator inherits this from earlier runs and from earlier coordinators of the same run.
 struct RunHistory {
-  // The run goes on from this checkpoint. If it is null, the run starts from the beginning.
+  // The checkpoint from which the run goes on, or null to start from the beginning.
   std::shared_ptr<const Checkpoint> resume = {};
-  // So many coordinators have led this run and died. If the servers still run, they know the run's
-  // progress. Otherwise the run goes on from `resume`.
+  // Number of coordinators that have led this run and died. If the servers still run, they know the
+  // run's progress. Otherwise the run goes on from `resume`.
   std::uint64_t term = 0;
-  std::optional<RunStats> before = {};  // The last coordinator reported these statistics.
+  std::optional<RunStats> before = {};  // Statistics that the last coordinator reported.
   std::uint64_t generation = 0;         // Only servers of this generation belong to the run.
 };
 
-// The coordinator of this term numbers incarnations after this one. Earlier terms stay below it.
+// The number after which the coordinator of `term` counts incarnations. Earlier terms stay below
+// it.
 constexpr Incarnation first_incarnation(std::uint64_t term) { return term << 40U; }
 
 }  // namespace paceline::core

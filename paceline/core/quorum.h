@@ -26,11 +26,11 @@ class Quorum {
 
   void ended(WorkerId worker) { ended_.insert(worker); }  // Its process does not come back.
   void expect(WorkerId worker) { ended_.erase(worker); }  // A new host has its rank.
-  void postpone(Duration time);                           // The coordinator was frozen so long.
+  void postpone(Duration time);                           // The coordinator was frozen for `time`.
 
   // Returns true if training may begin. Otherwise it tells the user what the run waits for.
   bool is_met(Outbox& out, const std::function<bool(WorkerId)>& is_ready);
-  // This is set once too few machines have come in time.
+  // Set once too few machines have come in time.
   const std::optional<Stop>& failure() const { return failure_; }
 
  private:

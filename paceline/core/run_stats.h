@@ -17,7 +17,7 @@ namespace paceline::core {
 
 enum class Phase : std::uint8_t { Starting, Training, Finishing, Done };
 
-// This says how the run learned that it had lost a process.
+// How the run learned that it had lost a process.
 enum class FailureCause : std::uint8_t {
   Signal,      // A signal killed the process.
   Exit,        // The process exited.
@@ -30,7 +30,7 @@ enum class FailureCause : std::uint8_t {
   Outlier,     // It kept sending gradients that cannot be right.
 };
 
-// This says what an alert is about.
+// What an alert is about.
 enum class AlertKind : std::uint8_t { Difference, Outlier, Drift, Hang, Memory };
 
 // These functions return the words that users see in JSON, such as "training" and "signal".
@@ -42,7 +42,7 @@ std::string_view to_string(AlertKind kind);
 struct Alert {
   AlertKind kind = AlertKind::Difference;
   WorkerId worker;
-  std::string text;  // It says what is wrong, on which machine, and what to do.
+  std::string text;  // What is wrong, on which machine, and what to do.
   Time at{};         // since the first release
   bool operator==(const Alert&) const = default;
 };
@@ -51,11 +51,11 @@ struct Alert {
 struct Failure {
   NodeId node;
   FailureCause cause = FailureCause::Error;
-  int signal = 0;     // It is 0 if none is known.
-  int exit_code = 0;  // It is 0 if none is known.
-  std::string text;   // People read this.
+  int signal = 0;     // 0 if none is known.
+  int exit_code = 0;  // 0 if none is known.
+  std::string text;   // Description for people.
   Time at{};          // since the first release
-  Step at_step = 0;   // A worker had done so many steps, over all its incarnations.
+  Step at_step = 0;   // Steps that a worker had done, over all its incarnations.
   bool operator==(const Failure&) const = default;
 };
 
@@ -63,23 +63,23 @@ struct Failure {
 struct Contribution {
   std::uint64_t pushes = 0;  // applied
   std::uint64_t samples = 0;
-  Time until{};  // Its last push was applied, dropped or cancelled then.
+  Time until{};  // Time at which its last push was applied, dropped or cancelled.
   bool operator==(const Contribution&) const = default;
 };
 
 struct WorkerStats {
   enum class State : std::uint8_t { Out, Waiting, Computing, Done, SitsOut };
   State state = State::Out;
-  std::uint64_t steps = 0;  // This counts complete pushes, over all incarnations.
+  std::uint64_t steps = 0;  // Complete pushes, over all incarnations.
   Duration waited{};        // from a push's completion to the release that follows
-  float loss = 0;           // Its last step had this loss.
-  Duration compute{};       // Its last step took so long.
-  Duration busy{};          // All its reported steps together took so long.
-  std::uint64_t share = 0;  // With split batches, it computes so many positions of a batch.
+  float loss = 0;           // Loss of its last step.
+  Duration compute{};       // Duration of its last step.
+  Duration busy{};          // Total duration of its reported steps.
+  std::uint64_t share = 0;  // Its positions in a batch, with split batches.
   Contribution applied;
-  Contribution supplied;     // This is `applied` when the samples ran out, with at least one push.
-  std::string machine = {};  // This is the name of its host. It is empty until the worker joins.
-  std::uint64_t limit = 0;   // Its memory holds so many samples at once. With 0 no limit is known.
+  Contribution supplied;     // `applied` when the samples ran out, with at least one push.
+  std::string machine = {};  // Name of its host. Empty until the worker joins.
+  std::uint64_t limit = 0;   // Most samples that fit into its memory at once. 0 means unknown.
   bool operator==(const WorkerStats&) const = default;
 };
 
@@ -87,14 +87,14 @@ struct WorkerStats {
 struct Skipped {
   std::uint64_t begin = 0;  // position in the run's stream
   std::uint64_t count = 0;
-  WorkerId worker;  // This worker tried last, in `step`.
+  WorkerId worker;  // The worker that tried last, in `step`.
   Step step = 0;
   std::string why;
   bool operator==(const Skipped&) const = default;
 };
 
 struct EvaluationStats {
-  Time at{};  // The version was applied so long after the first release.
+  Time at{};  // Time from the first release until the version was applied.
   Version version = 0;
   std::uint64_t samples = 0;
   double accuracy = 0;
@@ -102,8 +102,8 @@ struct EvaluationStats {
   bool operator==(const EvaluationStats&) const = default;
 };
 
-// These count the samples that the run leased again after it had lost a process of each role. Their
-// update had not been applied, or was lost with a server.
+// Samples that the run leased again after it had lost a process of each role. Their update had not
+// been applied, or was lost with a server.
 struct TrainedAgain {
   std::uint64_t worker = 0;
   std::uint64_t coordinator = 0;
@@ -112,12 +112,12 @@ struct TrainedAgain {
   bool operator==(const TrainedAgain&) const = default;
 };
 
-// These count positions of the run's stream. For a script, a position is a batch.
+// Counts of positions of the run's stream. For a script, a position is a batch.
 struct SampleCounts {
   std::uint64_t budget = 0;
   std::uint64_t applied = 0;
-  std::uint64_t before = 0;  // So many of `applied` came with the checkpoint that the run resumed.
-  std::uint64_t leased = 0;  // Workers hold these now.
+  std::uint64_t before = 0;  // Part of `applied` that came with the resumed checkpoint.
+  std::uint64_t leased = 0;  // Held by workers now.
   std::uint64_t skipped = 0;
   TrainedAgain again = {};
   std::uint64_t leases_lost = 0;
@@ -128,11 +128,11 @@ struct PushStats {
   std::uint64_t applied = 0;
   std::uint64_t dropped = 0;
   std::uint64_t repeated = 0;
-  std::uint64_t failed = 0;     // These had no gradient, or one that was not finite.
-  std::uint64_t cancelled = 0;  // The run no longer waits for the pushes of these releases.
-  std::uint64_t barriers = 0;   // So many updates had more than one push.
+  std::uint64_t failed = 0;     // Pushes without a gradient, or with one that was not finite.
+  std::uint64_t cancelled = 0;  // Releases whose pushes the run no longer waits for.
+  std::uint64_t barriers = 0;   // Updates with more than one push.
   std::map<std::uint64_t, std::uint64_t> staleness = {};  // versions -> pushes
-  // Right after its push, no worker was more steps ahead of the slowest one than this.
+  // Largest lead of a worker over the slowest one right after a push, in steps.
   std::uint64_t clock_gap_max = 0;
   bool operator==(const PushStats&) const = default;
 };
@@ -144,61 +144,61 @@ struct ByteCounts {
 };
 
 struct CheckpointStats {
-  std::uint64_t written = 0;  // The run wrote so many while it trained.
-  std::string problem = {};   // It says why the last one was not written, and is empty otherwise.
+  std::uint64_t written = 0;  // Checkpoints written during training.
+  std::string problem = {};   // Why the last one was not written, or empty.
   bool operator==(const CheckpointStats&) const = default;
 };
 
 struct ModelStats {
   std::uint64_t parameter_count = 0;  // floats
-  std::optional<Version> saved = {};  // The saved model has this version.
-  std::string sha256 = {};  // This is the hash of the saved parameters. It is empty until then.
+  std::optional<Version> saved = {};  // Version of the saved model.
+  std::string sha256 = {};            // Hash of the saved parameters. Empty until they are saved.
   bool operator==(const ModelStats&) const = default;
 };
 
-// This says how a run with split batches trains, and what that gains.
+// How a run with split batches trains, and what that gains.
 struct SplitStats {
   protocol::Mode mode = protocol::Mode::Alone;
-  std::string reason = {};  // One sentence says what the run has chosen, and why.
-  std::string code = {};    // The run uses this gradient code now.
-  // The steps so far took this much less time than on the fastest worker alone. It is an upper
-  // bound for the speed-up of learning unless `is_exact`.
+  std::string reason = {};  // One sentence on what the run has chosen, and why.
+  std::string code = {};    // The gradient code in use.
+  // Speed-up of the steps so far over the fastest worker alone. It is an upper bound for the
+  // speed-up of learning unless `is_exact`.
   std::optional<double> speedup = {};
   bool is_exact = true;       // The run has made the steps that the script makes alone.
-  std::uint64_t units = 0;    // A batch has so many positions,
-  std::uint64_t samples = 0;  // and so many samples. This is 0 if the script does not say.
-  std::uint64_t owed = 0;     // So many positions of earlier steps are not trained yet.
+  std::uint64_t units = 0;    // Positions in a batch.
+  std::uint64_t samples = 0;  // Samples in a batch, or 0 if the script does not say.
+  std::uint64_t owed = 0;     // Positions of earlier steps that are not trained yet.
   bool operator==(const SplitStats&) const = default;
 };
 
 // The coordinator reports these statistics during a run and at its end.
 struct RunStats {
   std::uint64_t local_steps = 1;  // between two merges, on average
-  std::string start;              // The first worker's script began here (protocol::Join::start).
+  std::string start;  // Starting point of the first worker's script (protocol::Join::start).
   Phase phase = Phase::Starting;
-  std::string failure;  // It says why the run has failed, and is empty otherwise.
+  std::string failure;  // Why the run has failed, or empty.
   bool training = false;
-  Time started{};       // The first worker was released then.
-  Time last_applied{};  // The summary's `seconds` run from `started` to this last update.
-  // This is the last update before the samples ran out. After it some workers have nothing to do.
+  Time started{};       // Time of the first release.
+  Time last_applied{};  // Time of the last update, where the summary's `seconds` end.
+  // The last update before the samples ran out. After it some workers have nothing to do.
   Time supplied_until{};
   Time now{};
   Version version = 0;
   SampleCounts samples;
-  std::optional<SplitStats> split;  // It is null with whole batches under a policy.
+  std::optional<SplitStats> split;  // Null with whole batches under a policy.
   PushStats pushes;
   ByteCounts bytes;
   CheckpointStats checkpoints;
   ModelStats model;
   double lr = 0;
-  double train_loss = 0;  // This is a running mean of the workers' losses.
+  double train_loss = 0;  // A running mean of the workers' losses.
   std::vector<WorkerStats> workers;
-  std::vector<Duration> server_silence;  // [servers] Each has been silent for so long.
+  std::vector<Duration> server_silence;  // [servers]
   std::vector<Failure> failures;
-  std::vector<Alert> alerts;     // The list is bounded.
-  std::vector<Skipped> skipped;  // The list is bounded. samples.skipped counts all.
+  std::vector<Alert> alerts;     // Bounded.
+  std::vector<Skipped> skipped;  // Bounded. samples.skipped counts all.
   std::vector<EvaluationStats> evaluations;
-  std::optional<Time> target_reached;  // The first version that reached it was applied then.
+  std::optional<Time> target_reached;  // Time of the first version that reached the target.
   bool operator==(const RunStats&) const = default;
 };
 

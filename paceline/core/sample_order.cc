@@ -9,8 +9,7 @@ namespace {
 
 constexpr std::uint64_t kRounds = 8;
 
-// This is splitmix64's finaliser (Steele, Lea and Flood 2014). Every output bit depends on every
-// input bit.
+// Splitmix64's finaliser (Steele, Lea and Flood 2014). Every output bit depends on every input bit.
 std::uint64_t mix(std::uint64_t x) {
   x = (x ^ (x >> 30U)) * 0xbf58476d1ce4e5b9U;
   x = (x ^ (x >> 27U)) * 0x94d049bb133111ebU;

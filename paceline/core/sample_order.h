@@ -25,7 +25,7 @@ class SampleOrder {
 
   std::uint64_t seed_;
   std::uint64_t dataset_size_;
-  std::uint32_t half_bits_;  // The network's domain has twice this many bits.
+  std::uint32_t half_bits_;  // Half the bits of the network's domain.
 };
 
 }  // namespace paceline::core

@@ -17,7 +17,7 @@ namespace paceline::core {
 inline constexpr std::uint64_t kChunkBytes = std::uint64_t{512} << 10U;
 inline constexpr std::uint64_t kWindowBytes = 8 * kChunkBytes;
 
-// A script's state may have at most so many bytes. A receiver checks this before it takes any.
+// Size limit of a script's state. A receiver checks this before it takes any.
 constexpr std::uint64_t max_state_bytes(std::uint64_t parameters) {
   return 256 * parameters + (std::uint64_t{1} << 30U);
 }
@@ -28,7 +28,7 @@ class Sender {
   // Sends the first window. The parts travel as one payload.
   Sender(NodeId to, std::uint64_t number, std::vector<Payload> parts, Outbox& out);
 
-  void take(const protocol::ChunksTaken& taken, Outbox& out);  // It ignores other transfers.
+  void take(const protocol::ChunksTaken& taken, Outbox& out);  // Ignores other transfers.
   bool is_done() const { return taken_ == size_; }
 
  private:
@@ -47,10 +47,10 @@ class Receiver {
  public:
   Receiver(NodeId from, std::uint64_t number, std::uint64_t size, BufferPool& pool);
 
-  // It ignores other transfers. False: the chunk does not fit, so its sender is broken.
+  // Ignores other transfers. False: the chunk does not fit, so its sender is broken.
   bool take(const protocol::Chunk& chunk, const Payload& payload, Outbox& out);
   bool is_done() const { return taken_ == size_; }
-  const Payload& payload() const { return payload_; }  // It is null until the transfer is done.
+  const Payload& payload() const { return payload_; }  // Null until the transfer is done.
 
  private:
   NodeId from_;

@@ -34,7 +34,7 @@ bool is_better(const Superstep& step, const Superstep& best) {
 struct Point {
   double end = 0;
   std::uint32_t worker = 0;
-  std::uint32_t index = 0;  // It counts from 0.
+  std::uint32_t index = 0;  // From 0.
 };
 std::pair<double, std::uint32_t> place(const Point& point) { return {point.end, point.worker}; }
 
@@ -50,7 +50,7 @@ Superstep slide(Ends rows) {
     for (std::uint32_t i = 0; i < rows[p].size(); ++i) timeline.push_back({rows[p][i], p, i});
   }
   std::ranges::stable_sort(timeline, {}, &Point::end);
-  std::vector<Point> set;  // The points are in order of time, from `first` on.
+  std::vector<Point> set;  // In order of time, from `first` on.
   set.reserve(timeline.size());
   std::ptrdiff_t first = 0;
   std::vector<Point> best;

@@ -7,8 +7,8 @@
 
 #include "paceline/algo/sync/zipline.h"
 
-// These are the barrier searches exactly as the ElasticBSP papers print them. Runs use
-// sync::zipline() instead.
+// The barrier searches exactly as the ElasticBSP papers print them. Runs use sync::zipline()
+// instead.
 //
 // Sources: Zhao et al., "Elastic Bulk Synchronous Parallel Model for Distributed Deep Learning",
 // ICDM 2019 (ZipLine, GridScan, FullGridScan); "ZipLine: an optimized algorithm for the elastic
@@ -21,7 +21,7 @@ using Ends = std::span<const std::vector<double>>;  // They must pass sync::chec
 
 struct BarrierSearch {
   std::string name;  // "zipline_opt"
-  std::string cost;  // It assumes n workers with R end times each.
+  std::string cost;  // For n workers with R end times each.
   bool is_exact;     // It finds the earliest barrier with the least wait.
   std::function<sync::Superstep<double>(Ends)> find;
 };

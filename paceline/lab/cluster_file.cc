@@ -16,7 +16,7 @@ namespace {
 
 using FileJson = nlohmann::json;
 
-// Each object keeps the line numbers of its fields under this key. No real field has this name.
+// Key under which each object keeps the line numbers of its fields. No real field has this name.
 constexpr const char* kLines = "\n";
 
 // The code below throws this, and parse_cluster() catches it.
@@ -30,10 +30,10 @@ struct Refused {
 struct Range {
   double low;
   double high;
-  const char* allowed;  // An error message uses these words.
+  const char* allowed;  // Wording for an error message.
   bool is_whole = false;
 };
-constexpr double kLongest = 1e8;  // No time may exceed this many seconds.
+constexpr double kLongest = 1e8;  // Limit for all times, in seconds.
 constexpr Range kStep{1e-9, 1e7, "seconds: 1e-9 to 1e7"};
 constexpr Range kSpread{0, 1e7, "seconds: 0 to 1e7"};
 constexpr Range kSeconds{0, kLongest, "seconds: 0 to 1e8"};

@@ -12,10 +12,9 @@ std::uint64_t bytes_per_second(const std::optional<double>& bandwidth) {
   return bandwidth ? static_cast<std::uint64_t>(std::llround(*bandwidth)) : 0;
 }
 
-constexpr std::size_t kMaxPreemptions = 1'000'000;  // This bounds all workers together.
-constexpr std::size_t kUsualPreemptions =
-    1000;                            // This bounds one worker in a run of unknown length.
-constexpr double kLongestRun = 1e7;  // No simulation takes more seconds.
+constexpr std::size_t kMaxPreemptions = 1'000'000;  // For all workers together.
+constexpr std::size_t kUsualPreemptions = 1000;  // Limit for one worker in a run of unknown length.
+constexpr double kLongestRun = 1e7;              // Seconds.
 
 std::vector<PresenceSpec> draw_presence(const PreemptionSpec& preempted, std::size_t most,
                                         double until, Rng rng) {

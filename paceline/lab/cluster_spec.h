@@ -16,10 +16,10 @@ namespace paceline::lab {
 
 // A worker's LinkSpec applies to its links to every server and to the coordinator.
 struct LinkSpec {
-  double latency = 0;               // The unit is seconds, one way.
-  std::optional<double> bandwidth;  // It bounds each direction, in bytes a second.
-  std::optional<double> upload;     // If it is set, it bounds what the worker sends.
-  double uneven = 1.6;              // TCP shares a link this unevenly (sim::LinkOptions).
+  double latency = 0;               // Seconds, one way.
+  std::optional<double> bandwidth;  // Bytes a second, in each direction.
+  std::optional<double> upload;     // Limit for what the worker sends, if set.
+  double uneven = 1.6;              // How unevenly TCP shares a link (sim::LinkOptions).
 };
 
 // The worker is there from `joins` on; it may go and come back.
@@ -31,36 +31,34 @@ struct PresenceSpec {
 
 // The worker is preempted again and again. The times are exponential with these means.
 struct PreemptionSpec {
-  double every = 0;  // It stays for this many seconds.
-  double lasts = 0;  // It is away for this many seconds.
+  double every = 0;  // Seconds for which the worker stays.
+  double lasts = 0;  // Seconds for which the worker is away.
   bool dies = false;
   std::string group;  // Workers with the same group are preempted together.
 };
 
 struct WorkerSpec {
   sim::Speed speed;
-  std::optional<LinkSpec> link;  // The default is ClusterSpec::network.
-  std::vector<PresenceSpec> presence = {
-      {}};  // There is at least one. They are in order and do not overlap.
-  std::optional<PreemptionSpec>
-      preempted;  // It replaces `presence` with times drawn from the seed.
+  std::optional<LinkSpec> link;               // The default is ClusterSpec::network.
+  std::vector<PresenceSpec> presence = {{}};  // At least one, in order, without overlap.
+  std::optional<PreemptionSpec> preempted;    // Replaces `presence` with times drawn from the seed.
 };
 
 struct ClusterSpec {
   std::string name;
-  std::string doc;  // This is one sentence, or empty.
+  std::string doc;  // One sentence, or empty.
   std::uint32_t servers = 2;
-  double service_time = 0;               // A server needs this many seconds for each push.
+  double service_time = 0;               // Seconds that a server needs for each push.
   std::uint64_t parameters = 1'000'000;  // The model's size decides how many bytes travel.
   LinkSpec network;
   // The servers are on the first worker's machine, as `paceline run --open` has them, and share its
   // link. Else each has a machine of its own.
   bool servers_at_first = false;
-  std::vector<WorkerSpec> workers;  // There is at least one.
+  std::vector<WorkerSpec> workers;  // At least one.
 };
 
 inline constexpr std::uint32_t kMaxWorkers = 1'000'000;
-// After this time a run starts without its missing workers, as with cluster.start_timeout.
+// Time after which a run starts without its missing workers, as with cluster.start_timeout.
 inline constexpr Duration kPatience = std::chrono::seconds(600);
 
 // Returns the built-in clusters. docs/reference/cluster-file.md describes them and names their

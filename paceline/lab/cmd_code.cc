@@ -29,11 +29,11 @@ using coding::CodeShape;
 using coding::GradientCode;
 
 constexpr std::size_t kSets = 1000;
-constexpr std::size_t kTried = 64;                     // Errors are measured on this many numbers.
-constexpr std::size_t kTimed = std::size_t{1} << 25U;  // A timing holds at most this many floats.
+constexpr std::size_t kTried = 64;                     // Numbers on which errors are measured.
+constexpr std::size_t kTimed = std::size_t{1} << 25U;  // Most floats in a timing.
 
 struct Speed {
-  double encode = 0;  // The unit is bytes read per second.
+  double encode = 0;  // Bytes read per second.
   double decode = 0;
   double copy = 0;
 };
@@ -100,7 +100,7 @@ double median(std::vector<double> values) {
 // and each result is the median of five runs.
 Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uint32_t>& survivors) {
   const CodeShape& shape = code.shape();
-  std::uint32_t worker = 0;  // This worker has the highest load.
+  std::uint32_t worker = 0;  // The worker with the highest load.
   while (code.partitions_of(worker).size() < shape.load) ++worker;
   const std::size_t held = shape.load;
   const std::size_t most = kTimed / (held + 2 * survivors.size() + 2);
@@ -115,7 +115,7 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
   const std::vector<std::span<const float>> payloads(sent.begin(), sent.end());
   const auto decoding = code.decoding_of(survivors);
   if (!decoding) return {};
-  std::vector<std::size_t> used;  // It lists a payload once for each time that decoding reads it.
+  std::vector<std::size_t> used;  // Each payload, once for each time that decoding reads it.
   for (std::size_t c = 0; c < shape.components; ++c) {
     for (std::size_t i = 0; i < survivors.size(); ++i) {
       if ((*decoding)->at(c, i) != 0) used.push_back(i);

@@ -15,11 +15,11 @@ namespace paceline::lab {
 struct CodeQuestion {
   std::unique_ptr<coding::GradientCode> code;
   std::string name;                   // "ye_abbe", "lowrank"
-  std::string spec;                   // It spells out every option.
-  std::uint64_t size = 0;             // The gradient has this many numbers.
-  std::optional<TensorShape> layer;   // --shape sets it.
-  coding::LowRankOptions low_rank;    // These options apply if there is a rank.
-  std::optional<std::uint32_t> rank;  // The layer's gradient has this rank.
+  std::string spec;                   // With every option spelled out.
+  std::uint64_t size = 0;             // Numbers in the gradient.
+  std::optional<TensorShape> layer;   // From --shape.
+  coding::LowRankOptions low_rank;    // Used if there is a rank.
+  std::optional<std::uint32_t> rank;  // Rank of the layer's gradient.
   std::optional<Ranks> ranks;         // Without ranks, the layer travels in full.
 };
 

@@ -21,7 +21,7 @@ using cli::wrapped;
 struct Laboratory;  // laboratory.h
 
 struct SimArgs {
-  std::string cluster;  // It names a profile, a file or a run. Empty means equal workers.
+  std::string cluster;                   // A profile, a file or a run. Empty means equal workers.
   std::optional<std::uint32_t> workers;  // The default is the configuration's, or kDefaultWorkers.
   cli::ConfigArgs train;                 // Without a configuration, nothing is trained.
   std::optional<std::uint64_t> steps;
@@ -30,8 +30,8 @@ struct SimArgs {
   std::uint64_t seeds = 1;
   std::uint32_t jobs = 0;  // With 0, there is one thread for each processor.
   std::string compare = "bsp,asp,ssp:3,dssp:3-15,elastic_bsp:15";
-  std::string decisions;  // The decisions go to this file, if it is named.
-  std::string report;     // The report goes to this file, if it is named.
+  std::string decisions;  // File for the decisions, or empty.
+  std::string report;     // File for the report, or empty.
   bool json = false;
 };
 struct ZiplineArgs {
@@ -45,10 +45,10 @@ struct CodeArgs {
   std::optional<std::uint32_t> stragglers;
   std::optional<std::uint32_t> load;
   std::optional<std::uint32_t> rank;
-  std::string shape;                  // The format is "p,q".
-  std::optional<std::uint64_t> size;  // A gradient has this many numbers (default one million).
+  std::string shape;                  // "p,q"
+  std::optional<std::uint64_t> size;  // Numbers in a gradient (default one million).
   std::uint64_t seed = 1;
-  std::string dump;  // The dump goes to this folder, if it is named.
+  std::string dump;  // Folder for the dump, or empty.
   bool json = false;
 };
 

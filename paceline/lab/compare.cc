@@ -21,12 +21,11 @@ namespace {
 // Without training, the model has one float for each server and component of the code. Each
 // position of the stream then stands for a whole batch.
 constexpr std::uint64_t kDataset = 4096;
-// A batch that is split has so many positions for each worker instead.
+// Positions for each worker in a batch that is split.
 constexpr std::uint64_t kPartsOfWorker = 16;
 constexpr std::uint64_t kUnbounded = std::uint64_t{1} << 62U;
-constexpr std::size_t kLongestList =
-    200;  // The list of lost processes has at most this many characters.
-// A run may take this much virtual time. Even a run that only waits costs simulation time.
+constexpr std::size_t kLongestList = 200;  // Most characters in the list of lost processes.
+// Limit of a run's virtual time. Even a run that only waits costs simulation time.
 constexpr Duration kLimit = std::chrono::seconds(10'000'000);
 
 struct Spelling {
@@ -104,7 +103,7 @@ class Recorder final : public sim::Observer {
 
  private:
   std::vector<PushRecord>* pushes_;
-  std::map<PushId, PushRecord> open_;  // These pushes are not applied yet.
+  std::map<PushId, PushRecord> open_;  // Pushes that are not applied yet.
   Version version_ = 0;
 };
 
@@ -354,8 +353,8 @@ class Job {
   const Machine& machine_;
   std::size_t candidate_;
   std::uint64_t seed_;
-  Time known_until_{};  // Preemptions are drawn up to this time.
-  double told_ = 0;     // This share of the run has been reported.
+  Time known_until_{};  // Time up to which preemptions are drawn.
+  double told_ = 0;     // Share of the run that has been reported.
 };
 
 }  // namespace

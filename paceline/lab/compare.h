@@ -27,57 +27,55 @@ namespace paceline::lab {
 struct PushRecord {
   std::uint32_t worker = 0;
   Step step = 0;
-  double start = 0;  // The worker was released.
-  double end = 0;    // Every server had the push.
-  double applied =
-      std::numeric_limits<double>::quiet_NaN();  // It stays NaN if the push was never applied.
-  Version version = 0;                           // The worker computed from this version.
-  std::uint64_t staleness = 0;                   // This many updates came in between.
+  double start = 0;  // Time of the worker's release.
+  double end = 0;    // Time at which every server had the push.
+  double applied = std::numeric_limits<double>::quiet_NaN();  // NaN if the push was never applied.
+  Version version = 0;          // Version from which the worker computed.
+  std::uint64_t staleness = 0;  // Number of updates in between.
 };
 
 // An Outcome describes one run: one policy with one seed.
 struct Outcome {
   std::uint64_t seed = 0;
-  double seconds =
-      0;  // Virtual time runs from the first release to the last update, or to the cut.
-  std::uint64_t pushes = 0;  // This many were applied.
-  // The workers train this fast while there is work for all, so nobody's last slow step counts.
+  double seconds = 0;  // Virtual time from the first release to the last update, or to the cut.
+  std::uint64_t pushes = 0;  // Applied pushes.
+  // Speed while there is work for all, so nobody's last slow step counts.
   double batches_per_second = 0;
-  std::optional<double> samples_per_second;  // A run without training has no samples.
+  std::optional<double> samples_per_second;  // Null for a run without training.
   std::vector<std::uint64_t> steps;
   std::vector<double> wait_share;
   double wait_share_mean = 0;
-  std::map<std::uint64_t, std::uint64_t> staleness;  // It counts the pushes of each staleness.
+  std::map<std::uint64_t, std::uint64_t> staleness;  // Number of pushes by staleness.
   std::uint64_t clock_gap_max = 0;
   std::uint64_t barriers = 0;
   std::uint64_t pushed_bytes = 0;
   std::uint64_t pulled_bytes = 0;
-  double server_queue_seconds = 0;  // A push waits this long for its server, on average.
-  double server_busy_share = 0;     // The busiest server counts.
-  std::uint64_t failures = 0;       // This many processes were lost.
-  std::uint64_t events = 0;         // It counts messages and timers.
-  double compute_seconds = 0;       // The simulation took this much processor time.
+  double server_queue_seconds = 0;  // Mean wait of a push for its server.
+  double server_busy_share = 0;     // Of the busiest server.
+  std::uint64_t failures = 0;       // Lost processes.
+  std::uint64_t events = 0;         // Messages and timers.
+  double compute_seconds = 0;       // Processor time of the simulation.
   std::optional<double> seconds_to_target;
-  std::optional<double> test_accuracy;  // The last evaluation measured it.
-  std::uint64_t local_steps = 1;        // A worker makes this many between two merges, on average.
+  std::optional<double> test_accuracy;  // From the last evaluation.
+  std::uint64_t local_steps = 1;        // Mean steps of a worker between two merges.
   std::string local_steps_reason;       // What split has chosen, and why.
   std::string param_sha256;             // A live run's summary has the same hash.
   std::vector<core::EvaluationStats> evaluations;
-  std::string decisions_sha256;  // Only the first seed has it.
+  std::string decisions_sha256;  // Only for the first seed.
 };
 
 struct PolicyOutcome {
-  std::string policy;              // It spells out every option.
-  std::vector<Outcome> outcomes;   // Each seed has one.
-  report::Json history;            // The page shows this of the first seed.
+  std::string policy;              // With every option spelled out.
+  std::vector<Outcome> outcomes;   // One for each seed.
+  report::Json history;            // Of the first seed, for the page.
   std::vector<PushRecord> pushes;  // The first seed's applied pushes come first, in order.
 };
 
 // A run of this policy could not continue. A live run would fail in the same way.
 struct FailedPolicy {
-  std::size_t candidate = 0;  // This is an index into Experiment::candidates.
+  std::size_t candidate = 0;  // An index into Experiment::candidates.
   std::string policy;
-  Error error;  // The first seed that failed gave it.
+  Error error;  // From the first seed that failed.
 };
 
 struct Comparison {
@@ -88,7 +86,7 @@ struct Comparison {
   std::uint64_t seeds = 1;
   bool trained = false;  // The runs computed real gradients.
   std::optional<double> target_accuracy;
-  std::vector<PolicyOutcome> policies;  // They keep their order, without the failed ones.
+  std::vector<PolicyOutcome> policies;  // In the given order, without the failed ones.
   std::vector<FailedPolicy> failed;
 };
 
@@ -107,10 +105,10 @@ struct Training {
 inline constexpr std::string_view kSplit = "split";
 
 struct Candidate {
-  // This is a policy or kSplit, which may end with local_steps=H, or a gradient code under bsp, or
-  // the name of the user's own policy.
+  // A policy or kSplit, which may end with local_steps=H, or a gradient code under bsp, or the name
+  // of the user's own policy.
   std::string policy;
-  // This makes the user's own policy. It is null for a registered one.
+  // Makes the user's own policy. Null for a registered one.
   std::function<std::unique_ptr<sync::SyncPolicy>()> make;
 };
 
@@ -128,14 +126,14 @@ struct Experiment {
   ClusterSpec cluster;
   std::vector<Candidate> candidates;
   // A run needs `steps` or `seconds`, unless the budget of `training` ends it.
-  std::optional<std::uint64_t> steps;  // Each worker makes this many pushes, on average.
-  std::optional<double> seconds;       // These are virtual seconds.
+  std::optional<std::uint64_t> steps;  // Mean number of pushes of a worker.
+  std::optional<double> seconds;       // Virtual seconds.
   std::uint64_t first_seed = 1;
   std::uint64_t seeds = 1;
   std::optional<Training> training;
-  bool history = false;  // It asks for PolicyOutcome::history.
-  bool pushes = false;   // It asks for PolicyOutcome::pushes.
-  // If it is set, it gets each line of decisions.jsonl of each candidate's first seed.
+  bool history = false;  // Whether to fill PolicyOutcome::history.
+  bool pushes = false;   // Whether to fill PolicyOutcome::pushes.
+  // If set, gets each line of decisions.jsonl of each candidate's first seed.
   std::function<void(std::size_t candidate, std::string_view line)> decisions;
   // If it is set, each run's thread reports the share of its run that it did since the last call.
   std::function<void(double runs)> progress;

@@ -16,7 +16,7 @@ struct Spread {
   double mean = 0;
   double low = 0;
   double high = 0;
-  std::size_t count = 0;  // This many seeds have the metric.
+  std::size_t count = 0;  // Seeds that have the metric.
 };
 Spread spread_of(const PolicyOutcome& policy,
                  const std::function<std::optional<double>(const Outcome&)>& figure);

@@ -14,8 +14,8 @@ namespace paceline::lab {
 
 // paceline-lab has no LibTorch. For a model that needs it, it hands over to paceline-lab-torch.
 struct Laboratory {
-  std::vector<std::string> words;  // The handover repeats this command line.
-  // It computes gradients with LibTorch. It is empty in paceline-lab.
+  std::vector<std::string> words;  // The command line, which the handover repeats.
+  // Computes gradients with LibTorch. Empty in paceline-lab.
   TorchSources torch_sources;
 };
 

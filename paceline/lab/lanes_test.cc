@@ -12,7 +12,7 @@ namespace lanes_test {
 using enum report::Occupation;
 using std::chrono::milliseconds;
 
-constexpr double kStep = 1.6;  // A batch takes so many seconds at speed 1.
+constexpr double kStep = 1.6;  // Seconds for a batch at speed 1.
 
 // Frames cut each step many times, so the lanes must guess as well as measure.
 struct Watch {

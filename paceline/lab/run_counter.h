@@ -20,7 +20,7 @@ class RunCounter {
   double done_ = 0;
   std::size_t all_;
   bool is_terminal_;
-  std::chrono::steady_clock::time_point next_;  // It prints next at this time.
+  std::chrono::steady_clock::time_point next_;  // Time of the next print.
   bool has_told_ = false;
 };
 

@@ -9,7 +9,7 @@
 
 namespace paceline::lab {
 
-// A report has the lanes of so many workers at most, which bounds its size.
+// Most workers with a lane in a report, which bounds its size.
 inline constexpr std::uint32_t kRecordedWorkers = 128;
 
 // A SimObserver makes the frames of a simulated run on virtual time, and folds them into a History.
@@ -18,8 +18,8 @@ class SimObserver {
  public:
   struct Options {
     std::string policy;
-    std::uint64_t batch_size = 1;   // A step counts so many samples, whatever an update has.
-    std::optional<double> seconds;  // The run is cut then.
+    std::uint64_t batch_size = 1;   // Samples that a step counts, whatever an update has.
+    std::optional<double> seconds;  // Time at which the run is cut.
     bool is_trained = false;        // It has samples and a loss.
     // The history keeps the first spans and not the last, so that the lanes of several runs show
     // the same seconds.
@@ -42,14 +42,14 @@ class SimObserver {
   Options options_;
   report::Lanes lanes_;
   report::History history_;
-  Time next_{};                  // The next frame is due then.
-  std::size_t inputs_ = 0;       // So many have come since the last frame.
-  std::optional<double> ended_;  // The training took so many seconds.
-  double seconds_ = 0;           // The last frame described this moment.
-  std::size_t spans_ = 0;        // So many have begun.
-  std::size_t failures_ = 0;     // The frames so far had so many failures,
-  std::size_t evaluations_ = 0;  // and so many evaluations,
-  Version version_ = 0;          // and the loss of this version.
+  Time next_{};                  // Time of the next frame.
+  std::size_t inputs_ = 0;       // Inputs since the last frame.
+  std::optional<double> ended_;  // Duration of the training, in seconds.
+  double seconds_ = 0;           // Time of the last frame.
+  std::size_t spans_ = 0;        // Spans that have begun.
+  std::size_t failures_ = 0;     // Failures in the frames so far.
+  std::size_t evaluations_ = 0;  // Evaluations in the frames so far.
+  Version version_ = 0;          // Last version whose loss is in a frame.
 };
 
 }  // namespace paceline::lab

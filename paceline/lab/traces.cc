@@ -22,7 +22,7 @@ std::string name_of(const std::string& file) {
 // Holds what one worker did in the run.
 struct Recorded {
   std::vector<Duration> steps;
-  std::optional<Time> released;  // It is set from the release to the push.
+  std::optional<Time> released;  // Set from the release to the push.
   bool was_cancelled = false;
   std::vector<PresenceSpec> presence;
 };

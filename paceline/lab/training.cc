@@ -46,7 +46,7 @@ void side_by_side(std::uint32_t threads, std::size_t count,
                   const std::function<void(std::size_t)>& work) {
   std::atomic<std::size_t> next{0};
   std::mutex mutex;
-  std::exception_ptr failed;  // It keeps the first exception of any thread.
+  std::exception_ptr failed;  // The first exception of any thread.
   const auto take = [&] {
     try {
       for (std::size_t i = next++; i < count; i = next++) work(i);

@@ -11,7 +11,7 @@
 // The commands and the Python package train in the simulator through these functions.
 namespace paceline::lab {
 
-// This computes gradients with LibTorch, for a model that has more than dense layers.
+// Computes gradients with LibTorch, for a model that has more than dense layers.
 using TorchSources = std::function<Result<core::SourcesFactory>(const store::RunSpec&)>;
 
 // Takes the model, data and budget from a configuration that was loaded from `args`.
@@ -25,7 +25,7 @@ Result<store::RunSpec> example_config(const cli::ConfigArgs& args);
 // If the example is trained, its budget grows with the workers. A budget that args set stays.
 void grow_budget(Experiment& experiment, const cli::ConfigArgs& args);
 
-// Makes a machine with this many threads, or with one for each processor if it is 0. If a run
+// Makes a machine with `threads` threads, or with one for each processor if it is 0. If a run
 // throws, all runs end and the exception is thrown again.
 Machine machine_of(std::uint32_t threads);
 

@@ -13,7 +13,7 @@ namespace {
 constexpr std::size_t kMaxQueuedFrames = 256;
 // A machine that begins to watch reads history.json, and runtime::FrameLog must have the rest.
 constexpr int kHistorySeconds = 30;
-constexpr int kEarlyHistorySeconds = 5;  // This holds until then, while the file is small.
+constexpr int kEarlyHistorySeconds = 5;  // Interval at first, while the file is small.
 // A checkpoint has the parameters and two moments of each, as float32, and the old one stays.
 constexpr double kReservedBytesPerParameter = 2 * 3 * sizeof(float);
 constexpr double kReservedBytes = 16e6;

@@ -32,7 +32,7 @@ class Archive {
   void write_frames() PACELINE_EXCLUDES(mutex_);
   void write_history();
 
-  const store::FolderKeeper keeper_;  // It only finds the folder. The agent's keeper repairs it.
+  const store::FolderKeeper keeper_;  // Only finds the folder. The agent's keeper repairs it.
   const std::function<std::string()> history_;
   std::string tensorboard_folder_;
   std::optional<report::TensorBoardWriter> tensorboard_;

@@ -23,7 +23,7 @@ std::jthread in_background(Work work) {
   return thread;
 }
 
-// Waits for so long. Returns false as soon as the thread should stop.
+// Waits for `time`. Returns false as soon as the thread should stop.
 inline bool pause_for(Duration time, const std::stop_token& stop) {
   std::mutex mutex;
   std::unique_lock lock(mutex);

@@ -204,8 +204,8 @@ class BeastServer final : public HttpServer {
   tcp::endpoint here_;
   tcp::acceptor acceptor_{io_};
   asio::steady_timer pause_{io_};
-  std::deque<std::weak_ptr<Connection>> connections_;  // The oldest comes first.
-  std::jthread thread_;                                // It ends with the last connection.
+  std::deque<std::weak_ptr<Connection>> connections_;  // Oldest first.
+  std::jthread thread_;                                // Ends with the last connection.
 };
 
 }  // namespace

@@ -13,7 +13,7 @@ namespace paceline::monitor {
 struct Request {
   std::string method = "GET";
   std::string target;  // "/data?since=3"
-  std::string host;    // This and the next two fields are headers.
+  std::string host;    // A header, like the next two fields.
   std::optional<std::string> origin;
   std::string authorization;
   bool is_local = false;  // The client has a loopback address.
@@ -35,7 +35,7 @@ class HttpServer {
                                                   std::function<Response(const Request&)> handle);
   // Waits up to a second for the responses that are on their way.
   virtual ~HttpServer() = default;
-  virtual net::Address address() const = 0;  // It has the numeric host and the actual port.
+  virtual net::Address address() const = 0;  // With the numeric host and the actual port.
 };
 
 }  // namespace paceline::monitor

@@ -20,7 +20,7 @@ using report::Json;
 namespace {
 
 constexpr std::size_t kTokenLetters = 32;
-// A page asks once a second. It counts as open for this long, and end() waits no longer for it.
+// Time for which a page counts as open, and end() waits for it. A page asks once a second.
 constexpr auto kPagePatience = std::chrono::seconds(3);
 constexpr auto kPageInterval = std::chrono::milliseconds(1200);
 

@@ -22,7 +22,7 @@ namespace paceline::monitor {
 struct PageOptions {
   net::Address address = {.host = "127.0.0.1"};  // Port 0 means any free port.
   std::string token = {};                        // An empty token means a random one.
-  std::vector<std::string> hosts = {};           // The page also answers to these names.
+  std::vector<std::string> hosts = {};           // Further host names of the page.
 };
 
 // A Monitor folds a run's frames into a history, serves the page, and writes the history into the
@@ -46,7 +46,7 @@ class Monitor {
   // Keeps the history in this folder from now on. `config` is the run's configuration as TOML.
   void open_folder(const store::RunFolder& folder, const std::string& config, Machine machine)
       PACELINE_EXCLUDES(mutex_);
-  void close_folder() PACELINE_EXCLUDES(mutex_);  // It completes the files in that folder.
+  void close_folder() PACELINE_EXCLUDES(mutex_);  // Completes the files in that folder.
   void add_to_tensorboard(const report::Frame& frame) { archive_->add(frame); }  // in that folder
   // Shows what another process has written into this folder.
   void read_folder(const store::RunFolder& folder) PACELINE_EXCLUDES(mutex_);
@@ -64,7 +64,7 @@ class Monitor {
   void restore(const report::Json& saved) PACELINE_EXCLUDES(mutex_);
   // Returns the times and the status of the newest frame.
   report::Frame newest() PACELINE_EXCLUDES(mutex_);
-  // The next frame comes so much later on purpose, so the run does not count as silent.
+  // Announces that the next frame comes `time` later, so that the run does not count as silent.
   void expect_silence(Duration time) PACELINE_EXCLUDES(mutex_);
 
  private:
@@ -77,20 +77,20 @@ class Monitor {
   report::Json run(std::optional<double> since) const PACELINE_REQUIRES(mutex_);
   std::optional<double> stale_seconds() const PACELINE_REQUIRES(mutex_);
 
-  AccessRules rules_;  // They do not change once the server runs.
+  AccessRules rules_;  // Constant once the server runs.
   Mutex mutex_;
   report::History history_ PACELINE_GUARDED_BY(mutex_);
-  report::Frame newest_ PACELINE_GUARDED_BY(mutex_);  // It has only the times.
+  report::Frame newest_ PACELINE_GUARDED_BY(mutex_);  // Only the times.
   std::optional<Steady::time_point> silent_since_ PACELINE_GUARDED_BY(mutex_);
-  report::ReportRun about_ PACELINE_GUARDED_BY(mutex_);  // It has all but the history.
+  report::ReportRun about_ PACELINE_GUARDED_BY(mutex_);  // All but the history.
   report::Json problems_ PACELINE_GUARDED_BY(mutex_) = report::Json::array();
   bool has_ended_ PACELINE_GUARDED_BY(mutex_) = false;
-  // This is the run as text, for the same `since`. It is empty after each change.
+  // The run as text, for the same `since`. Empty after each change.
   std::string cached_ PACELINE_GUARDED_BY(mutex_);
   std::optional<double> cached_since_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Steady::time_point> asked_at_ PACELINE_GUARDED_BY(mutex_);  // by a page
   Condition asked_;
-  // This is set while the run lasts, on its first machine.
+  // Set while the run lasts, on its first machine.
   std::optional<store::RunFolder> owned_ PACELINE_GUARDED_BY(mutex_);
   // The threads of these two call the monitor, so they are destroyed first.
   std::unique_ptr<Archive> archive_;

@@ -32,8 +32,8 @@ class Poller {
 
   Monitor& monitor_;
   const std::string token_;
-  std::vector<std::string> addresses_;              // The first one has answered last.
-  std::chrono::steady_clock::time_point asked_at_;  // The last request began then.
+  std::vector<std::string> addresses_;              // The address that answered last comes first.
+  std::chrono::steady_clock::time_point asked_at_;  // Start of the last request.
   runtime::FrameReader reader_;
   std::atomic<bool> is_refused_ = false;
   std::jthread thread_;

@@ -9,8 +9,8 @@ namespace paceline::net {
 namespace {
 
 constexpr std::string_view kUnix = "unix:";
-constexpr std::size_t kMaxName = 103;  // macOS takes no longer path for a socket.
-constexpr std::size_t kMaxHost = 253;  // DNS takes no longer name.
+constexpr std::size_t kMaxName = 103;  // Longest socket path on macOS.
+constexpr std::size_t kMaxHost = 253;  // Longest DNS name.
 
 // An IPv6 address has colons, and may name its interface after a percent sign.
 bool is_of_host(char c) {

@@ -12,9 +12,9 @@ namespace paceline::net {
 struct Address {
   enum class Kind { Tcp, Unix };
   Kind kind = Kind::Tcp;
-  std::string host;  // An IPv6 host has no brackets here.
+  std::string host;  // Without brackets, also for IPv6.
   std::uint16_t port = 0;
-  std::string name;  // This is the path of a Unix socket.
+  std::string name;  // The path of a Unix socket.
   bool operator==(const Address&) const = default;
 };
 

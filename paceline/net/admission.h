@@ -22,12 +22,12 @@ struct Visit {
 };
 using VisitPtr = std::shared_ptr<Visit>;
 
-// This class bounds the visits, so that a flood takes little memory and keeps nobody else out.
+// Bounds the visits, so that a flood takes little memory and keeps nobody else out.
 class Admission {
  public:
-  static constexpr std::size_t kMaxStrangers = 256;  // They have proven nothing yet.
+  static constexpr std::size_t kMaxStrangers = 256;  // Connections that have proven nothing yet.
   static constexpr std::size_t kMaxGuests = 256;
-  // This limits one key, and the guests of one source. A source is an IPv4 address or an IPv6 /64.
+  // Limit for one key, or for the guests of one source. A source is an IPv4 address or an IPv6 /64.
   static constexpr std::size_t kMaxOfCaller = 64;
 
   explicit Admission(GatewayContext& context) : context_(context) {}

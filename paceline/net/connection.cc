@@ -12,7 +12,7 @@ namespace paceline::net {
 namespace {
 
 using Clock = std::chrono::steady_clock;
-constexpr std::size_t kMaxBuffers = 64;  // One writev takes at most this many.
+constexpr std::size_t kMaxBuffers = 64;  // Limit for one writev.
 
 }  // namespace
 

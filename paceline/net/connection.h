@@ -118,7 +118,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   std::span<std::byte> space();
 
   std::uint64_t id_;
-  Owner* owner_;  // It is null after abandon().
+  Owner* owner_;  // Null after abandon().
   Setup setup_;
   Stream stream_;
   std::optional<protocol::Handshake> handshake_;
@@ -128,17 +128,17 @@ class Connection : public std::enable_shared_from_this<Connection> {
   asio::steady_timer deadline_;
   Error leaving_because_;
 
-  // This buffer takes the handshake, and the bytes that arrive while the connection closes.
+  // Buffer for the handshake, and the bytes that arrive while the connection closes.
   std::array<std::byte, 128> small_;
-  std::optional<protocol::FrameReader> reader_;  // It exists once the connection is up.
+  std::optional<protocol::FrameReader> reader_;  // Null until the connection is up.
   std::deque<Outgoing> outbox_;
   std::size_t queued_bytes_ = 0;
-  std::size_t front_written_ = 0;  // This many bytes of outbox_.front() are written.
+  std::size_t front_written_ = 0;  // Bytes of outbox_.front() already written.
   bool writing_ = false;
   std::vector<asio::const_buffer> gathered_;
   std::chrono::steady_clock::time_point read_at_;
   std::chrono::steady_clock::time_point
-      written_at_;  // It also moves when the outbox stops being empty.
+      written_at_;  // Also reset when the outbox stops being empty.
 };
 
 }  // namespace paceline::net

@@ -10,7 +10,7 @@ namespace {
 
 constexpr Duration kNextAddress = std::chrono::milliseconds(250);
 constexpr Duration kNextAttempt = std::chrono::seconds(1);
-constexpr std::size_t kMaxAttempts = 4;  // So many run at once.
+constexpr std::size_t kMaxAttempts = 4;  // Limit of concurrent attempts.
 
 }  // namespace
 

@@ -34,7 +34,7 @@ class TcpDialer : public std::enable_shared_from_this<TcpDialer> {
   std::string why() const;
 
   Tcp::resolver resolver_;
-  asio::steady_timer wake_;  // Each completion cancels it.
+  asio::steady_timer wake_;  // Cancelled by each completion.
   std::vector<Tcp::endpoint> endpoints_;
   std::deque<std::shared_ptr<Tcp::socket>> attempts_;
   std::optional<Socket> winner_;

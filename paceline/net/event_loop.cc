@@ -14,7 +14,7 @@
 namespace paceline::net {
 namespace {
 
-// No run lasts this long. The limit keeps epoch + time within the range of the clock.
+// Longer than any run. The limit keeps epoch + time within the range of the clock.
 constexpr Duration kFarAhead = std::chrono::hours(24 * 365 * 10);
 
 }  // namespace
@@ -24,7 +24,7 @@ struct EventLoop::State {
 
   struct Timer {
     asio::steady_timer timer;
-    // This numbers the current wait. An earlier wait may still complete.
+    // Sequence number of the current wait. An earlier wait may still complete.
     std::uint64_t setting = 0;
   };
 

@@ -22,7 +22,7 @@ class EventLoop {
   using Task = std::function<void()>;
   using Clock = std::chrono::steady_clock;
 
-  // post() refuses a task if this many are waiting.
+  // Most waiting tasks. post() refuses further ones.
   static constexpr std::size_t kMaxTasks = 1U << 16U;
 
   // now() is zero at `epoch`, the start of the run. All processes of a host share the epoch.

@@ -63,7 +63,7 @@ TEST(EventLoop, RunsTasksOfEachThreadInOrderOnItsOwn) {
 
 TEST(EventLoop, NeverRunsATaskInsideTheCall) {
   EventLoop loop;
-  bool posting = false;  // the loop's thread alone has it
+  bool posting = false;  // Used only by the loop's thread.
   std::promise<bool> inside;
   const Running running(loop);
   ASSERT_TRUE(loop.post([&] {

@@ -21,7 +21,7 @@
 namespace paceline::net {
 namespace {
 
-// The agent must answer a request within this time. Saving a large model takes minutes.
+// Time limit for the agent's answer to a request. Saving a large model takes minutes.
 constexpr Duration kAnswerTimeout = std::chrono::minutes(10);
 constexpr Duration kDescriptorPause = std::chrono::milliseconds(100);
 
@@ -108,7 +108,7 @@ class Gateway::Impl {
   std::string address_;
   std::shared_ptr<Mailbox> mailbox_ = std::make_shared<Mailbox>(io_);
   asio::executor_work_guard<asio::io_context::executor_type> work_{io_.get_executor()};
-  std::promise<void> over_;  // It is set when all connections are closed.
+  std::promise<void> over_;  // Set when all connections are closed.
   std::thread thread_;
 };
 

@@ -38,12 +38,12 @@ Result<JoinToken> parse_join_token(std::string_view text);
 struct Routes {
   struct Peer {
     HostId id = 0;
-    std::string key;      // This is Identity::fingerprint().
-    std::string address;  // It is empty if the host only dials out.
+    std::string key;      // From Identity::fingerprint().
+    std::string address;  // Empty if the host only dials out.
   };
   HostId self = 0;
   std::vector<Peer> peers;
-  std::function<std::optional<HostId>(NodeId)> host_of;  // The gateway's thread calls it.
+  std::function<std::optional<HostId>(NodeId)> host_of;  // Called on the gateway's thread.
   std::string token;
   std::string owner_key;
 };
@@ -51,22 +51,22 @@ struct Routes {
 struct Caller {
   enum class Kind : std::uint8_t { Guest, Host, Owner };  // A guest has only the token.
   Kind kind = Kind::Guest;
-  HostId host = 0;         // It is set for Kind::Host.
-  std::string address;     // This is its IP address as the gateway sees it, without a port.
-  std::string token = {};  // A guest has proven this token, which the run may replace meanwhile.
+  HostId host = 0;         // Set for Kind::Host.
+  std::string address;     // IP address as the gateway sees it, without a port.
+  std::string token = {};  // The token that a guest has proven. The run may replace it meanwhile.
 };
 
 // The gateway's thread calls the handlers. They must not wait.
 struct GatewayOptions {
   Identity identity;
   std::string listen;   // Port 0 means any free port. If it is empty, the gateway only dials out.
-  std::string sockets;  // The processes of this host listen in this folder (socket_address()).
+  std::string sockets;  // Folder in which this host's processes listen (socket_address()).
   // Any thread may call `answer`, once, even after the gateway has ended.
   std::function<void(const Caller& caller, std::string question,
                      std::function<void(std::string)> answer)>
       on_request;
   std::function<void(HostId from, std::string message)> on_message;
-  std::function<void(HostId from)> on_traffic;  // It comes at most twice a second for each host.
+  std::function<void(HostId from)> on_traffic;  // Called at most twice a second for each host.
   std::function<void(const std::string& text)> on_warning;
   Duration link_timeout = std::chrono::seconds(15);
 };
@@ -81,7 +81,7 @@ class Gateway {
   Gateway(const Gateway&) = delete;
   Gateway& operator=(const Gateway&) = delete;
 
-  std::string address() const;  // It has the actual port.
+  std::string address() const;  // With the actual port.
   // Closes each connection that the new routes do not allow.
   void set_routes(Routes routes);
   // Sends a message to that host's agent. It drops the message if the host cannot be reached.
@@ -97,7 +97,7 @@ class Gateway {
 struct Credentials {
   std::string token = {};
   std::optional<Identity> identity = {};
-  std::string peer_key = {};  // If this is set, the gateway must prove it. It needs an identity.
+  std::string peer_key = {};  // Key that the gateway must prove, if set. Needs an identity.
 };
 
 // Sends a request to a gateway, and waits for the answer. It returns NotFound if the machine

@@ -13,8 +13,8 @@ class Identity {
   static Result<Identity> draw();
   static Result<Identity> parse(std::string_view secret);
 
-  const std::string& secret() const { return secret_; }  // It has 64 hexadecimal digits.
-  // This is the SHA-256 of the public key, in hexadecimal digits. It is no secret.
+  const std::string& secret() const { return secret_; }  // 64 hexadecimal digits.
+  // The SHA-256 of the public key, in hexadecimal digits. It is no secret.
   const std::string& fingerprint() const { return fingerprint_; }
 
  private:

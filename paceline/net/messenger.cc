@@ -89,7 +89,7 @@ class Messenger::Channel : public std::enable_shared_from_this<Channel> {
   Duration patience_;
   Outbox outbox_;
   Steady::time_point heard_at_ = Steady::now();
-  std::optional<Steady::time_point> asked_at_;  // Since then a message is not acknowledged.
+  std::optional<Steady::time_point> asked_at_;  // Start of the wait for an acknowledgement.
   bool is_writing_ = false;
   bool is_finishing_ = false;
 };
@@ -100,7 +100,7 @@ struct Messenger::Contact {
   std::weak_ptr<Channel> accepted = {};
   TlsSocketPtr dialling = {};
   Steady::time_point next_dial = {};
-  Outbox waiting = {};  // These packets wait for a channel.
+  Outbox waiting = {};  // Packets that wait for a channel.
   bool is_dropped = false;
 
   std::shared_ptr<Channel> best() const {

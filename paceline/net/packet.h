@@ -24,7 +24,7 @@ enum class PacketKind : std::uint8_t {
   Answer,
   Refusal,  // The gateway does not accept the caller. The body says why.
   Later,    // The gateway cannot serve the caller now. The body says why.
-  Alive,    // This opens a channel between agents, and acknowledges a message or a link.
+  Alive,    // Opens a channel between agents, and acknowledges a message or a link.
   Message,
   Link,  // The body is a process's hello. After an Alive, the connection carries the link's bytes.
 };
@@ -61,7 +61,7 @@ class PacketReader {
   Status take_header();
 
   unsigned expected_;
-  std::optional<PacketKind> kind_;  // It is null while the header arrives.
+  std::optional<PacketKind> kind_;  // Null while the header arrives.
   std::size_t wanted_ = kPacketHeaderBytes;
   std::size_t filled_ = 0;
   std::string bytes_;

@@ -15,7 +15,7 @@
 namespace paceline::net {
 namespace {
 
-// malloc may keep what the pool frees, so buffers from this size on come straight from the system.
+// Smallest buffer that comes straight from the system, because malloc may keep what the pool frees.
 constexpr std::size_t kMinMapped = std::size_t{128} << 10U;
 constexpr std::size_t kMinShared = std::size_t{2} << 20U;  // Smaller buffers are cheap to copy.
 constexpr std::size_t kSmallest = 256;
@@ -116,9 +116,9 @@ struct Pool::Core {
   }
 
   struct SizeClass {
-    std::vector<Memory> cached;  // The oldest comes first.
-    std::size_t idle = 0;        // So many have been there since the last trim.
-    // These are values of Statistics::taken. A pause from one trim to the next resets the first.
+    std::vector<Memory> cached;  // Oldest first.
+    std::size_t idle = 0;        // Buffers unused since the last trim.
+    // Values of Statistics::taken. A pause from one trim to the next resets the first.
     std::uint64_t first_take = 0;
     std::uint64_t last_take = 0;
   };
@@ -127,7 +127,7 @@ struct Pool::Core {
   Mutex mutex;
   std::map<std::size_t, SizeClass> free PACELINE_GUARDED_BY(mutex);
   Statistics statistics PACELINE_GUARDED_BY(mutex);
-  std::uint64_t trimmed PACELINE_GUARDED_BY(mutex) = 0;  // This was `taken` at the last trim.
+  std::uint64_t trimmed PACELINE_GUARDED_BY(mutex) = 0;  // Value of `taken` at the last trim.
 };
 
 class Pool::Block final : public Buffer {

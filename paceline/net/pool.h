@@ -36,10 +36,10 @@ class Pool final : public BufferPool {
   static os::Fd share(const Buffer& buffer);
 
   struct Statistics {
-    std::uint64_t taken = 0;       // take() was called this often.
-    std::uint64_t reused = 0;      // This many calls got cached memory.
-    std::size_t used_bytes = 0;    // Callers hold this much now.
-    std::size_t cached_bytes = 0;  // The cache holds this much now.
+    std::uint64_t taken = 0;     // Calls of take().
+    std::uint64_t reused = 0;    // Calls that got cached memory.
+    std::size_t used_bytes = 0;  // Held by callers now.
+    std::size_t cached_bytes = 0;
   };
   Statistics statistics() const;
 

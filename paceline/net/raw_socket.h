@@ -74,7 +74,7 @@ class RawSocket {
     }
     return true;
   }
-  // Reads exactly this many bytes, or fewer at the end of the stream.
+  // Reads exactly `size` bytes, or fewer at the end of the stream.
   std::string read(std::size_t size) {
     std::string bytes(size, '\0');
     std::size_t done = 0;

@@ -1,4 +1,4 @@
-// These are the clients of a gateway. Each call has an event loop of its own.
+// The clients of a gateway. Each call has an event loop of its own.
 #include <memory>
 #include <optional>
 #include <utility>
@@ -15,7 +15,7 @@ namespace {
 struct Call {
   std::string address;
   Proof wanted;
-  std::optional<std::string> question;  // A probe has none.
+  std::optional<std::string> question;  // Null for a probe.
 };
 
 Async<Result<std::string>> converse(TlsSocketPtr socket, const Call& call) {

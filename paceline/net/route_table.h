@@ -11,7 +11,7 @@
 
 namespace paceline::net {
 
-// This is Routes with indexes. A table without routes knows nobody.
+// Routes with indexes. A table without routes knows nobody.
 class RouteTable {
  public:
   void set(Routes routes) {
@@ -31,7 +31,7 @@ class RouteTable {
   // The reference stays valid, and follows later routes.
   const std::string& token() const { return routes_.token; }
 
-  // Returns null for an unknown host, and for this one.
+  // Returns null for an unknown host, and for the local host.
   const Routes::Peer* find(HostId id) const {
     const auto found = by_id_.find(id);
     return found == by_id_.end() ? nullptr : &found->second;
@@ -78,9 +78,9 @@ struct GatewayContext {
   }
 };
 
-// A new connection must say within this time who it is, and again what it wants.
+// Time limit for a new connection to say who it is, and again to say what it wants.
 inline constexpr Duration kOpeningTimeout = std::chrono::seconds(5);
-// A connection that is no longer wanted may send its last bytes for this long.
+// Time limit for a closing connection to send its last bytes.
 inline constexpr Duration kClosingTimeout = std::chrono::seconds(2);
 
 }  // namespace paceline::net

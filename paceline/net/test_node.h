@@ -24,7 +24,7 @@
 // A test node is a transport with its own loop. It records its events.
 namespace paceline::net::testing {
 
-// Nothing takes this long, even under a sanitizer on a busy machine.
+// Longer than any wait, even under a sanitizer on a busy machine.
 inline constexpr auto kDeadline = std::chrono::seconds(60);
 
 inline protocol::Secret secret_of(unsigned char first) {
@@ -156,7 +156,7 @@ class Node {
 
   EventLoop loop;
   Pool pool;
-  // This runs on the loop before the node records a message. Set it before anybody connects.
+  // Runs on the loop before the node records a message. Set it before anybody connects.
   std::function<void(NodeId, const protocol::Message&, const Payload&)> on_message;
 
  private:

@@ -27,7 +27,7 @@ Result<TlsSetup> make_tls_setup(const Identity* identity);
 
 // A peer has proven at most one of these.
 struct Proof {
-  std::string key;  // This is a fingerprint.
+  std::string key;  // A fingerprint.
   std::string token;
 };
 
@@ -45,7 +45,7 @@ class TlsSession {
   // The session reads the token when the handshake needs it. An empty token is none.
   void begin(bool as_client, const std::string& token);
   std::error_code shake_hands();
-  // It is valid once the handshake has succeeded.
+  // Valid once the handshake has succeeded.
   Proof proof() const;
   // Returns true if a handshake has failed because the server has another token.
   static bool is_wrong_token(const std::error_code& error);

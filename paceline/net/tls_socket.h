@@ -13,8 +13,8 @@
 
 namespace paceline::net {
 
-// This is a TCP connection with TLS. One coroutine may read while another one writes. Each keeps
-// the socket alive meanwhile.
+// A TCP connection with TLS. One coroutine may read while another one writes. Each keeps the socket
+// alive meanwhile.
 class TlsSocket {
  public:
   // The connection breaks if the other machine is silent for `link_timeout`.

@@ -34,7 +34,7 @@ using Local = asio::local::stream_protocol;
 using Clock = std::chrono::steady_clock;
 
 constexpr Duration kAcceptPause = std::chrono::milliseconds(100);
-// After this many different warnings, further ones become debug lines.
+// Most distinct warnings. Further ones become debug lines.
 constexpr std::size_t kMaxWarnings = 64;
 
 protocol::Nonce fresh_nonce() {
@@ -88,17 +88,17 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   struct Dialer {
     explicit Dialer(asio::io_context& io) : timer(io), local(io) {}
     Address address;
-    std::optional<Address> gateway;  // It is dialed if nobody listens at the address.
+    std::optional<Address> gateway;  // Fallback if nobody listens at the address.
     std::uint64_t attempt = 0;       // Completions of other attempts are stale.
-    Duration pause{};                // The next attempt waits this long.
+    Duration pause{};                // Delay before the next attempt.
     Clock::time_point linked_at{};
-    asio::steady_timer timer;  // It times the pause, or the deadline of the attempt.
+    asio::steady_timer timer;  // For the pause, or the deadline of the attempt.
     Local::socket local;
     ConnectionPtr pending;
     std::string last_error;
   };
   struct Peer {
-    ConnectionPtr link;  // It is authenticated. It may be closed, with on_closed still to come.
+    ConnectionPtr link;  // Authenticated. May be closed, with on_closed still to come.
     std::unique_ptr<Dialer> dialer;
   };
   struct Flush {
@@ -143,7 +143,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   asio::steady_timer accept_pause_;  // Delay of the next accept after an error.
   bool closed_ = false;
   std::uint64_t last_id_ = 0;
-  std::map<std::uint64_t, ConnectionPtr> unauthenticated_;  // The oldest comes first.
+  std::map<std::uint64_t, ConnectionPtr> unauthenticated_;  // Oldest first.
   std::map<std::uint64_t, ConnectionPtr> leaving_;
   std::map<NodeId, Peer> peers_;
   std::set<std::string> warned_;

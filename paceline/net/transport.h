@@ -21,19 +21,19 @@ struct TransportOptions {
   NodeId self;
   std::string job;  // The transport refuses a process of another job.
   protocol::Secret secret{};
-  // This is the folder in which the processes of this host listen (gateway.h). See connect().
+  // The folder in which the processes of this host listen (gateway.h). See connect().
   std::string sockets = {};
   protocol::Limits limits = {};
 
-  // A link breaks if it has bytes to move and moves none for this long.
+  // Time without progress after which a link with pending bytes breaks.
   Duration link_timeout = std::chrono::seconds(15);
-  // Reaching the peer may take this long, and so may the proof of the secret.
+  // Time limit for reaching the peer, and again for the proof of the secret.
   Duration handshake_timeout = std::chrono::seconds(5);
   // The pause between two attempts to reach a peer doubles from retry_first up to retry_last.
   Duration retry_first = std::chrono::milliseconds(50);
   Duration retry_last = std::chrono::milliseconds(250);
-  // This many accepted connections may be unauthenticated. A further one closes the oldest, so that
-  // a flood neither takes memory nor keeps a peer out.
+  // Most accepted connections that are not yet authenticated. A further one closes the oldest, so
+  // that a flood neither takes memory nor keeps a peer out.
   std::size_t max_unauthenticated = 256;
   // A link breaks when its queue reaches either limit, but a single message may be larger. The
   // roles repeat what was lost.
@@ -55,9 +55,9 @@ struct Handlers {
 
 // The counters start when the transport is made.
 struct Counters {
-  std::uint64_t unauthenticated = 0;  // This many incoming connections did not prove the secret.
-  std::uint64_t refused = 0;          // This many outgoing connections failed the handshake.
-  std::uint64_t links = 0;            // This many connections were authenticated.
+  std::uint64_t unauthenticated = 0;  // Incoming connections that did not prove the secret.
+  std::uint64_t refused = 0;          // Outgoing connections that failed the handshake.
+  std::uint64_t links = 0;            // Authenticated connections.
   std::uint64_t messages_in = 0;
   std::uint64_t messages_out = 0;
   std::uint64_t bytes_in = 0;

@@ -464,7 +464,7 @@ TEST(TransportContract, FlushWaitsUntilAllIsWithTheSystem) {
   worker->connect(kServer, server.listen(testing::unix_address()));
   ASSERT_TRUE(worker->wait_for_event("up server 0"));
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
-  HeapPool heap;  // It never uses shared memory.
+  HeapPool heap;  // Never uses shared memory.
   const Payload payload = random_payload(heap, 30'000'000, 1);
   std::promise<std::uint64_t> flushed;
   worker->on_loop([&](Transport& t) {
@@ -486,7 +486,7 @@ TEST(TransportContract, FlushGivesUpAtItsDeadline) {
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   std::promise<void> go_on;
   ASSERT_TRUE(server.loop.post([wait = go_on.get_future().share()] { wait.wait(); }));
-  HeapPool heap;  // It never uses shared memory.
+  HeapPool heap;  // Never uses shared memory.
   const Payload payload = random_payload(heap, 50'000'000, 1);
   std::promise<bool> flushed;
   worker.on_loop([&](Transport& t) {

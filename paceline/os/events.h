@@ -34,7 +34,7 @@ class Bell {
 
   void ring();
   void clear();
-  int fd() const { return ends_[0]; }  // It is negative if the machine has refused a pipe.
+  int fd() const { return ends_[0]; }  // Negative if the machine has refused a pipe.
 
  private:
   int ends_[2] = {-1, -1};
@@ -57,8 +57,8 @@ class Signals {
   Signals(const Signals&) = delete;
   Signals& operator=(const Signals&) = delete;
 
-  std::vector<StopSignal> take();  // It never waits.
-  int fd() const { return fd_; }   // It is negative if the machine has refused it.
+  std::vector<StopSignal> take();  // Never waits.
+  int fd() const { return fd_; }   // Negative if the machine has refused it.
 
  private:
   int fd_ = -1;

@@ -18,7 +18,7 @@ void make_non_blocking(const Fd& fd) {
 }
 
 void enlarge_pipe(const Fd& pipe) {
-  constexpr int kBytes = 1 << 20;  // Linux allows this much by default.
+  constexpr int kBytes = 1 << 20;  // The default limit of Linux.
   fcntl(pipe.get(), F_SETPIPE_SZ, kBytes);
 }
 

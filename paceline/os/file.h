@@ -23,7 +23,7 @@ Fd open_to_append(const std::filesystem::path& path, Append how = Append::ToEnd)
 
 // Returns how many bytes it has written. Only a failure makes that fewer than all.
 std::size_t write_all(int fd, std::string_view bytes);
-std::uint64_t size_of(const Fd& file);  // It is 0 if the file has no size.
+std::uint64_t size_of(const Fd& file);  // 0 if the file has no size.
 void truncate(const Fd& file, std::uint64_t size);
 // These return true once the disk has the data.
 bool sync_to_disk(std::FILE* file);

@@ -6,7 +6,7 @@
 
 namespace paceline::os {
 
-// Returns the numeric addresses at which other machines may reach this one. The most likely one
+// Returns the numeric addresses at which other machines may reach this machine. The most likely one
 // comes first, and IPv4 comes before IPv6.
 std::vector<std::string> own_hosts();
 
@@ -15,7 +15,7 @@ std::vector<std::string> own_hosts();
 // private while IPv6 is public, so a port opens for IPv6 only in these cases.
 std::string any_host(std::string_view known_host = {});
 
-bool is_numeric_host(const std::string& host);  // It is an IPv4 or IPv6 address, and no name.
+bool is_numeric_host(const std::string& host);  // True for an IPv4 or IPv6 address.
 
 // These return a TCP socket that child processes do not inherit, or -1 with errno.
 int open_tcp_socket(int family);

@@ -24,7 +24,7 @@ std::optional<std::uint64_t> number_in(const std::string& path, std::string_view
 struct GroupFiles {
   const char* mount;
   const char* limit;
-  const char* used;  // This is a word of memory.stat.
+  const char* used;  // A key of memory.stat.
 };
 constexpr GroupFiles kVersion1{"/sys/fs/cgroup/memory", "/memory.limit_in_bytes", "total_rss"};
 constexpr GroupFiles kVersion2{"/sys/fs/cgroup", "/memory.max", "anon"};

@@ -14,8 +14,8 @@ std::string host_name();
 // Both numbers count bytes, and are 0 if they are unknown. The limits of this process's control
 // groups count, such as those of a container or of a job in Slurm.
 struct Memory {
-  std::uint64_t free = 0;   // New processes can use so much without swapping.
-  std::uint64_t total = 0;  // It includes swap.
+  std::uint64_t free = 0;   // Bytes that new processes can use without swapping.
+  std::uint64_t total = 0;  // Bytes, including swap.
 };
 Memory memory(const std::string& root = "");  // A test puts its own /proc and /sys below `root`.
 inline std::uint64_t free_memory() { return memory().free; }

@@ -15,7 +15,7 @@
 namespace paceline::os {
 namespace {
 
-constexpr std::string_view kInUse = ".sockets";  // A folder gets this ending once it is locked.
+constexpr std::string_view kInUse = ".sockets";  // Suffix of a folder once it is locked.
 
 // Cleaners and job schedulers empty $TMPDIR while jobs run, and it may be on a network disk.
 std::vector<std::string> temporary_places() {

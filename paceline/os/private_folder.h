@@ -8,16 +8,16 @@
 
 namespace paceline::os {
 
-// This is a temporary folder that only this user can enter. Its path is short enough for the names
-// of Unix sockets. The owner holds a lock on it, so that others can tell a folder that is in use
-// from one that a killed process has left.
+// A temporary folder that only this user can enter. Its path is short enough for the names of Unix
+// sockets. The owner holds a lock on it, so that others can tell a folder that is in use from one
+// that a killed process has left.
 class PrivateFolder {
  public:
   static Result<std::unique_ptr<PrivateFolder>> make();
   // Removes this user's folders whose owner has died.
   static void remove_abandoned();
 
-  ~PrivateFolder();  // It removes the folder with all its files.
+  ~PrivateFolder();  // Removes the folder with all its files.
   PrivateFolder(const PrivateFolder&) = delete;
   PrivateFolder& operator=(const PrivateFolder&) = delete;
 

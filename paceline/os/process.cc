@@ -30,7 +30,7 @@ namespace fs = std::filesystem;
 using Clock = std::chrono::steady_clock;
 using namespace std::chrono_literals;
 
-// This runs between fork and exec, so it may make only async-signal-safe calls.
+// Runs between fork and exec, so it may make only async-signal-safe calls.
 [[noreturn]] void become(const ProcessSpec& command, char* const* arguments,
                          char* const* environment, int in, int out, int log, pid_t parent) {
   prctl(PR_SET_PDEATHSIG, SIGKILL);

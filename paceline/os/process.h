@@ -40,15 +40,15 @@ std::vector<std::string> visible_gpus();
 std::string gpu_of(std::uint32_t local);
 
 struct ProcessSpec {
-  std::string program;  // This is a path; PATH is not searched.
+  std::string program;  // A path; PATH is not searched.
   std::vector<std::string> arguments;
-  std::string log;  // This file gets the standard error, if it can be written.
+  std::string log;  // File for the standard error, if it can be written.
   // If this is set, the program embeds a worker, as a script does. It gets no standard input. Its
   // output goes to the log unless `is_shown` is set. The pipes get other descriptors, and
   // PACELINE_WORKER holds this JSON object, with their numbers as "from_agent" and
   // "to_agent". If a wrapper closes them, the program opens the two paths in "pipes" instead.
   std::string embedded = {};
-  std::string gpu = {};  // If this is set, it becomes CUDA_VISIBLE_DEVICES.
+  std::string gpu = {};  // Value of CUDA_VISIBLE_DEVICES, if set.
   bool is_shown = false;
 };
 
@@ -65,7 +65,7 @@ struct Child {
 
 struct Ending {
   int exit_code = 0;
-  int signal = 0;  // This is 0 if no signal ended the process.
+  int signal = 0;  // 0 if no signal ended the process.
 };
 struct Ended {
   int pid = 0;
@@ -77,8 +77,8 @@ std::optional<Ended> reap();
 struct ProcessInfo {
   int pid = 0;
   int parent = 0;
-  double cpu_seconds = 0;           // This includes the children that have ended.
-  std::uint64_t touched_bytes = 0;  // Its page faults have covered so much memory.
+  double cpu_seconds = 0;           // Including the children that have ended.
+  std::uint64_t touched_bytes = 0;  // Memory covered by its page faults.
 };
 std::vector<ProcessInfo> all_processes();  // of this machine
 // Returns the child of this process that is `pid` or an ancestor of `pid`, or 0 if there is none.

@@ -12,7 +12,7 @@
 namespace paceline::os {
 
 int process_id();
-char** environment();  // It has "NAME=VALUE" entries, and ends with null.
+char** environment();  // "NAME=VALUE" entries, ending with null.
 // Returns only after a failure, which sets errno. The first word is the program's path.
 void replace_process(std::vector<std::string> words);
 
@@ -29,7 +29,7 @@ void take_termination(const Fd& caught);
 
 struct MemoryUse {
   std::uint64_t resident_bytes = 0;
-  std::uint64_t total_bytes = 0;  // The machine or its container has so much.
+  std::uint64_t total_bytes = 0;  // Memory of the machine or its container.
 };
 MemoryUse memory_use();
 // The allocator keeps what is freed, because fresh pages are slow.
@@ -39,10 +39,10 @@ void release_freed_memory();
 
 // ---- a script that hangs
 
-// This process and its descendants have used so much. The calling thread's work does not count.
+// Resources used by this process and its descendants. The calling thread's work does not count.
 struct Work {
   double cpu_seconds = 0;
-  double bytes = 0;  // They have read or written these, or filled new memory with them.
+  double bytes = 0;  // Bytes read, written, or filled into new memory.
 };
 Work work_of_family();
 

@@ -6,7 +6,7 @@
 #include <span>
 #include <system_error>
 
-// These are the calls on sockets that Asio does not have. None of them blocks.
+// The calls on sockets that Asio does not have. None of them blocks.
 namespace paceline::os {
 
 // Child processes must not inherit a socket, or its link would stay open when its owner dies.
@@ -21,8 +21,7 @@ void tune_tcp(int socket, std::chrono::milliseconds timeout);
 struct Transferred {
   std::error_code error = {};
   std::size_t bytes = 0;
-  // The caller owns a descriptor that has come with the bytes. It is -1 if the kernel had to drop
-  // it.
+  // A descriptor that came with the bytes, owned by the caller. -1 if the kernel had to drop it.
   std::optional<int> file = {};
 };
 Transferred receive_with_file(int socket, std::span<std::byte> space);

@@ -20,7 +20,7 @@ namespace {
 
 // A draft leaves twice its size free, because a checkpoint of it may follow.
 constexpr std::uint64_t kRoomOverSize = 3;
-// One page fault may map so many bytes of a file around its address.
+// Most bytes of a file that one page fault maps around its address.
 constexpr std::size_t kFaultAround = std::size_t{2} << 20U;
 
 class FileMapping final : public Buffer {
@@ -98,7 +98,7 @@ class FileDraft final : public Draft {
   Fd file_;
   std::size_t size_;
   std::size_t written_ = 0;
-  std::unique_ptr<Draft> memory_;  // It replaces the file after a failure.
+  std::unique_ptr<Draft> memory_;  // Replaces the file after a failure.
 };
 
 }  // namespace

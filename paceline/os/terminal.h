@@ -15,7 +15,7 @@ struct TerminalSize {
   unsigned short columns = 0;
   unsigned short rows = 0;
 };
-std::optional<TerminalSize> terminal_size(int fd);  // It is null if that is no terminal.
+std::optional<TerminalSize> terminal_size(int fd);  // Null if that is no terminal.
 bool is_terminal(int fd);
 // Returns true if standard error is the controlling terminal, and no program reads standard output.
 bool has_terminal_alone();
@@ -23,7 +23,7 @@ bool has_terminal_alone();
 // A message arrives whole or not at all. Neither side ever waits.
 std::pair<Fd, Fd> make_message_pair();
 void send_message(const Fd& socket, std::string_view message);
-std::string receive_message(const Fd& socket);  // It is empty if none has come.
+std::string receive_message(const Fd& socket);  // Empty if none has come.
 
 // A PseudoTerminal stands between this process with its children, and the real terminal. It leaves
 // the keyboard and the terminal's modes alone.
@@ -32,13 +32,13 @@ class PseudoTerminal {
   // Points standard error at a new pseudo-terminal, and standard output too if it is the same
   // terminal. It returns null and changes nothing if the machine refuses.
   static std::unique_ptr<PseudoTerminal> open();
-  ~PseudoTerminal();  // It gives both streams the real terminal back.
+  ~PseudoTerminal();  // Gives both streams the real terminal back.
   // Returns the real terminal. The streams then keep the pseudo-terminal.
   Fd release() { return std::move(real_); }
 
   int output_fd() const { return master_.get(); }
-  void read_output(std::string& output, std::size_t most);  // It appends, and never waits.
-  void write(std::string_view bytes);  // It drops the bytes if the terminal has closed.
+  void read_output(std::string& output, std::size_t most);  // Appends, and never waits.
+  void write(std::string_view bytes);  // Drops the bytes if the terminal has closed.
   // Gives the pseudo-terminal the real one's size, and returns that.
   std::optional<TerminalSize> follow_size();
   bool is_in_foreground() const;

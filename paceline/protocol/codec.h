@@ -21,7 +21,7 @@ inline std::uint32_t type_of(const Message& message) {
 inline constexpr std::uint32_t kTypes =
     static_cast<std::uint32_t>(std::variant_size_v<MessageVariant>);
 
-// These limits on what a peer may send are far above what a run needs.
+// Limits on what a peer may send, far above what a run needs.
 inline constexpr std::size_t kMaxText = 4096;              // bytes; encode() cuts a longer text
 inline constexpr std::size_t kMaxList = 1U << 22U;         // entries of a vector
 inline constexpr std::uint32_t kMaxIndex = 1U << 20U;      // workers or servers

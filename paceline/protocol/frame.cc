@@ -17,7 +17,7 @@ namespace {
 constexpr std::uint32_t kMagic = 0x314C4350;  // "PCL1"
 constexpr std::uint16_t kShared = 1;          // flag
 constexpr std::size_t kStagingBytes = 64U << 10U;
-// From this size on, a direct read into the target is worth its own system call.
+// Size from which a direct read into the target is worth its own system call.
 constexpr std::size_t kDirectBytes = kStagingBytes / 2;
 
 // The receiver keeps the parts of a checkpoint for long, and reads them seldom.

@@ -28,7 +28,7 @@ namespace paceline::protocol {
 
 inline constexpr std::size_t kFrameHeaderBytes = 20;
 
-// The last frame of a link has this type if its sender could not decode a frame. The head says why.
+// Type of a link's last frame if its sender could not decode a frame. The head says why.
 inline constexpr std::uint16_t kRefusal = 0;
 
 struct FrameHeader {
@@ -54,7 +54,7 @@ std::string encode_refusal(std::string_view why);
 struct Frame {
   std::uint32_t type = 0;
   std::vector<std::byte> head;
-  Payload payload;  // It is null if there is none, or if it is in shared memory.
+  Payload payload;  // Null if there is none, or if it is in shared memory.
   std::uint64_t shared_bytes = 0;
 };
 
@@ -94,14 +94,14 @@ class FrameReader {
   bool fill_draft();
   Status begin_frame();
   Frame finish_frame(Payload payload);
-  Result<std::optional<Frame>> advance();  // It may throw std::bad_alloc.
+  Result<std::optional<Frame>> advance();  // May throw std::bad_alloc.
 
   Limits limits_;
   std::uint64_t model_floats_ = 0;
   BufferPool& pool_;
   State state_ = State::Header;
   Error error_;
-  // One read can bring many small frames into this buffer.
+  // Buffer into which one read can bring many small frames.
   std::vector<std::byte> staging_;
   std::size_t staged_begin_ = 0;
   std::size_t staged_end_ = 0;
@@ -109,8 +109,8 @@ class FrameReader {
   FrameHeader header_;
   std::vector<std::byte> head_;
   MutablePayload payload_;
-  std::unique_ptr<Draft> draft_;  // A part of a checkpoint goes here instead, and so to a file.
-  std::size_t filled_ = 0;        // This many bytes of the head or payload have arrived.
+  std::unique_ptr<Draft> draft_;  // Target for a part of a checkpoint, which goes to a file.
+  std::size_t filled_ = 0;        // Bytes of the head or payload that have arrived.
 };
 
 }  // namespace paceline::protocol

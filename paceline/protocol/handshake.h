@@ -70,7 +70,7 @@ class Handshake {
   std::size_t wanted() const;
 
   struct Outcome {
-    std::string send;            // The caller sends this even after an error.
+    std::string send;            // Bytes for the caller to send, even after an error.
     std::optional<Error> error;  // The caller closes the connection.
   };
   // Takes at most wanted() bytes.
@@ -83,7 +83,7 @@ class Handshake {
  private:
   enum class State { AwaitHello, AwaitProof, Done, Failed };
   enum class Side : std::uint8_t { Initiator, Acceptor };
-  // An acceptor sends one of these numbers with its proof.
+  // The number that an acceptor sends with its proof.
   enum class Verdict : std::uint32_t { Accepted, WrongSecret, WrongJob, WrongPeer };
 
   Handshake(const HandshakeIdentity& identity, Side side, NodeId peer, const Nonce& nonce);
@@ -103,7 +103,7 @@ class Handshake {
   State state_ = State::AwaitHello;
   NodeId peer_;
   Nonce nonce_;
-  std::string received_;  // This part of the next message has arrived.
+  std::string received_;  // The part of the next message that has arrived.
   std::string hello_of_peer_;
 };
 

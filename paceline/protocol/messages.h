@@ -30,12 +30,11 @@ struct Range {
   bool operator==(const Range&) const = default;
 };
 
-// Each incarnation of a worker has its own stream of samples, which it uses in order.
-// An index counts these samples from 0, and always means the same sample. This is a
-// part of such a stream. It names samples by their positions in the run's stream, so that no list
-// travels.
+// Each incarnation of a worker has its own stream of samples, which it uses in order. An index
+// counts these samples from 0, and always means the same sample. A SampleStream is a part of such a
+// stream. It names samples by their positions in the run's stream, so that no list travels.
 struct SampleStream {
-  std::uint64_t first = 0;  // The ranges begin at this index.
+  std::uint64_t first = 0;  // Index at which the ranges begin.
   std::vector<Range> ranges = {};
   bool operator==(const SampleStream&) const = default;
 };
@@ -63,7 +62,7 @@ struct Recipient {
 // A grant records the last parameters that a server sent to a worker or the evaluator.
 struct Grant {
   Recipient recipient;
-  Version version = 0;      // The parameters had this version.
+  Version version = 0;      // Version of the parameters.
   bool is_decided = false;  // The coordinator has decided on the push of that step.
   // A later push of the worker was dropped, so its incarnation has ended.
   bool is_over = false;
@@ -77,21 +76,21 @@ struct PolicyState {
   bool operator==(const PolicyState&) const = default;
 };
 
-// This is the run's progress after a decision. The servers keep it for the next coordinator.
+// The run's progress after a decision. The servers keep it for the next coordinator.
 struct RunProgress {
-  std::uint64_t samples = 0;  // This many samples are applied.
+  std::uint64_t samples = 0;  // Number of applied samples.
   std::uint64_t samples_skipped = 0;
-  std::vector<Range> settled;  // These positions are applied or skipped.
+  std::vector<Range> settled;  // Applied or skipped positions.
   PolicyState policy = {};
   bool operator==(const RunProgress&) const = default;
 };
 
 // Every process derives the same coefficients of the run's gradient code from these fields.
 struct Coding {
-  std::string spec;  // coding::make_run_code() parses it. It is empty without a code.
+  std::string spec;  // For coding::make_run_code(). Empty without a code.
   std::uint32_t workers = 0;
   std::uint64_t seed = 0;
-  // These ranks are the code's workers, in rising order. If empty, they are 0 to workers - 1.
+  // The code's workers, in rising order. If empty, they are 0 to workers - 1.
   std::vector<WorkerId> ranks = {};
   bool operator==(const Coding&) const = default;
 };
@@ -102,14 +101,14 @@ struct Coding {
 struct Register {
   std::uint64_t process_id = 0;
   std::string address;
-  // The server has carried out this decision. `version` and `progress` are the result.
+  // Last decision that the server has carried out. `version` and `progress` are the result.
   std::uint64_t decided = 0;
   Version version = 0;
   RunProgress progress;
-  std::vector<Grant> grants = {};  // They are sorted by node.
-  std::uint64_t generation = 0;    // The server belongs to this generation of servers.
-  std::uint64_t term = 0;          // The last Lead on this link had this term, or 0 without one.
-  Coding coding = {};              // The server decodes pushes with this code.
+  std::vector<Grant> grants = {};  // Sorted by node.
+  std::uint64_t generation = 0;    // The server's generation.
+  std::uint64_t term = 0;          // Term of the last Lead on this link, or 0 without one.
+  Coding coding = {};              // The code with which the server decodes pushes.
   bool has_parameters = false;
   bool operator==(const Register&) const = default;
 };
@@ -122,7 +121,7 @@ struct Lead {
   bool operator==(const Lead&) const = default;
 };
 
-// These are the fields of optim::OptimizerConfig.
+// The fields of optim::OptimizerConfig.
 struct OptimizerConfig {
   std::string name;
   double momentum = 0;
@@ -144,9 +143,9 @@ struct InFlight {
 
 // A fact is one thing that decides how a machine trains, such as its learning rate.
 struct Fact {
-  std::string topic;  // --accept-difference takes this word.
+  std::string topic;  // The word that --accept-difference takes.
   std::string name;
-  std::string value;  // People read this. Without `numbers`, equal values mean agreement.
+  std::string value;  // For people. Without `numbers`, equal values mean agreement.
   // Two machines agree if the distance of these vectors is at most `tolerance` times their norm.
   std::vector<double> numbers = {};
   double tolerance = 0;
@@ -158,33 +157,32 @@ struct Fact {
 
 // A worker describes its machine when it joins.
 struct Profile {
-  std::string machine = {};  // This is its host name.
+  std::string machine = {};  // Its host name.
   std::vector<Fact> facts = {};
-  std::uint64_t batch_size = 0;            // Alone, its script trains so many samples in a step.
-  std::vector<std::string> accepted = {};  // The user accepts differences in these topics.
+  std::uint64_t batch_size = 0;            // Samples in a step of its script alone.
+  std::vector<std::string> accepted = {};  // Topics in which the user accepts differences.
   bool operator==(const Profile&) const = default;
 };
 
 // A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
 // first three fields.
 struct Join {
-  std::uint64_t process_id = 0;       // The process has drawn this id.
-  std::uint64_t attempt = 0;          // It grows each time that the process joins anew.
-  std::uint64_t parameter_count = 0;  // The flat parameter vector has so many floats.
-  std::uint64_t dataset_size = 0;     // An epoch has so many positions.
-  std::vector<Tensor> tensors;        // The flat vector consists of these, in order.
-  std::string inputs;             // This tells later users of the model how to prepare its inputs.
-  std::uint64_t reads_ahead = 0;  // The worker loads so many samples before it computes them.
-  // This is a hash of the parameters that nobody trains. They do not travel, and must be the same
-  // on every worker.
+  std::uint64_t process_id = 0;       // Random id of the process.
+  std::uint64_t attempt = 0;          // Grows each time that the process joins anew.
+  std::uint64_t parameter_count = 0;  // Floats in the flat parameter vector.
+  std::uint64_t dataset_size = 0;     // Positions in an epoch.
+  std::vector<Tensor> tensors;        // The parts of the flat vector, in order.
+  std::string inputs;                 // How to prepare the model's inputs, for its later users.
+  std::uint64_t reads_ahead = 0;      // Samples that the worker loads before it computes them.
+  // A hash of the parameters that nobody trains. They do not travel, and must be the same on every
+  // worker.
   std::string untrained;
-  // The servers are to move each group of parameters by one of these. Without any they use the
-  // run's optimizer.
+  // The servers' optimizer for each group of parameters. If empty, they use the run's optimizer.
   std::vector<OptimizerConfig> optimizer_configs;
-  // This JSON says where the worker's program began: `epoch`, `step`, the steps of each scheduler
+  // Where the worker's program began, as JSON: `epoch`, `step`, the steps of each scheduler
   // (`schedules`), and its `batch_size` in samples or null.
   std::string start;
-  // The program ends at this step, counted like `step` in `start`. All workers meet there, as at
+  // Step at which the program ends, counted like `step` in `start`. All workers meet there, as at
   // the end of an epoch. With 0 the program does not say.
   std::uint64_t max_steps = 0;
   bool caches_model = false;  // It wants a CommitMarker with each model.
@@ -205,13 +203,13 @@ struct Shard {
 // The coordinator answers a Join. If the incarnation is that of Join::in_flight, the worker goes on
 // with its step.
 struct Welcome {
-  std::uint64_t attempt = 0;  // The Join had this number.
+  std::uint64_t attempt = 0;  // Copy of Join::attempt.
   Incarnation incarnation = 0;
-  std::vector<Shard> shards;  // They are in the order of the flat vector.
+  std::vector<Shard> shards;  // In the order of the flat vector.
   bool initialise = false;    // The worker is to give the servers their first parameters.
-  std::uint64_t seed = 0;     // It decides the order of the samples and all chance in a batch.
+  std::uint64_t seed = 0;     // Seed of the samples' order and of all randomness in a batch.
   Coding coding;
-  std::string start;  // This is Join::start of the run's first worker.
+  std::string start;  // Join::start of the run's first worker.
   bool operator==(const Welcome&) const = default;
 };
 
@@ -228,11 +226,11 @@ struct Expelled {
 struct Configure {
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
-  std::vector<OptimizerConfig> optimizer_configs;  // Each group of parameters has one.
-  std::vector<ShardPart> parts;                    // The shard consists of these parts, in order.
+  std::vector<OptimizerConfig> optimizer_configs;  // One for each group of parameters.
+  std::vector<ShardPart> parts;                    // The shard's parts, in order.
   Coding coding;
-  // A low-rank code cuts shards between tensors. Then these are the shard's tensors, and
-  // `first_tensor` is the index of the first one in the model.
+  // The shard's tensors under a low-rank code, which cuts shards between tensors. `first_tensor` is
+  // the index of the first one in the model.
   std::vector<TensorShape> tensors;
   std::uint64_t first_tensor = 0;
   bool is_resumed = false;  // The first parameters come from the coordinator, not from a worker.
@@ -244,8 +242,8 @@ struct Configure {
 // the parameters.
 struct Initialise {
   Version version = 0;
-  std::vector<float> scalars;  // These are the optimizer's scalars.
-  RunProgress progress = {};   // The checkpoint had this progress.
+  std::vector<float> scalars;  // The optimizer's scalars.
+  RunProgress progress = {};   // From the checkpoint.
   bool operator==(const Initialise&) const = default;
 };
 // A server tells the sender of Initialise and the coordinator that its shard has parameters.
@@ -267,16 +265,16 @@ struct Parameters {
   Incarnation incarnation = 0;
   Step step = 0;
   Version version = 0;
-  // Under a low-rank code, the worker pushes each tensor of the shard with these ranks.
+  // Ranks for pushing each tensor of the shard, under a low-rank code.
   std::vector<Ranks> ranks;
   bool operator==(const Parameters&) const = default;
 };
 
 // A server sends the coordinator its part of a checkpoint, with a payload as in Initialise.
 struct ShardState {
-  std::uint64_t number = 0;  // This numbers the checkpoint.
+  std::uint64_t number = 0;  // Number of the checkpoint.
   Version version = 0;
-  std::vector<float> scalars = {};  // These are the optimizer's scalars.
+  std::vector<float> scalars = {};  // The optimizer's scalars.
   bool operator==(const ShardState&) const = default;
 };
 
@@ -290,15 +288,14 @@ struct Pull {
 // A worker sends a server its part of a step's result as the payload.
 struct Push {
   PushId push;
-  // The result stands for so many samples from the front of the worker's stream. With 0 there is no
+  // Number of samples in the result, from the front of the worker's stream. With 0 there is no
   // payload, and Progress says why.
   std::uint64_t samples = 0;
-  std::uint64_t mixing =
-      0;  // A sketch carries the hash of its coding::Sketcher. Other pushes have 0.
-  // The update's learning rate is multiplied by one of these for each group of parameters, if any.
+  std::uint64_t mixing = 0;  // Hash of a sketch's coding::Sketcher. 0 for other pushes.
+  // Factor on the update's learning rate for each group of parameters. May be empty.
   std::vector<float> rates;
-  std::uint64_t failed = 0;  // So many further samples were used and gave no result.
-  double norm = 0;           // It covers all shards, without buffers. Under a code it is 0.
+  std::uint64_t failed = 0;  // Further samples that were used and gave no result.
+  double norm = 0;           // Over all shards, without buffers. 0 under a code.
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the
@@ -343,7 +340,7 @@ struct Held {
   bool operator==(const Held&) const = default;
 };
 
-// These coefficients replace the configured momentum for one update (algo/optim/momentum.h). With
+// Coefficients that replace the configured momentum for one update (algo/optim/momentum.h). With
 // the gradient d: w <- w - lr (carried v + displaced d), and v <- kept v + entered d.
 struct Momentum {
   float carried = 0;
@@ -359,13 +356,13 @@ struct Momentum {
 // divides the sum by `weight` / `largest`. This gives the same numbers with and without a code.
 struct Update {
   std::vector<PushId> pushes;
-  // This is the total weight. An update of weight 0 changes nothing, but counts as a version.
+  // The total weight. An update of weight 0 changes nothing, but counts as a version.
   std::uint64_t weight = 0;
-  std::uint64_t largest = 0;  // This is the largest weight of one push.
-  float lr = 0;               // This is the learning rate of a whole superstep, times `share`.
-  float share = 0;            // The update has this share of its superstep's planned samples.
-  std::optional<Momentum> momentum;         // Without it, the configured momentum applies.
-  std::vector<std::uint64_t> weights = {};  // [pushes] It is empty under a code.
+  std::uint64_t largest = 0;         // The largest weight of one push.
+  float lr = 0;                      // The learning rate of a whole superstep, times `share`.
+  float share = 0;                   // The update's share of its superstep's planned samples.
+  std::optional<Momentum> momentum;  // Without it, the configured momentum applies.
+  std::vector<std::uint64_t> weights = {};  // [pushes] Empty under a code.
   bool operator==(const Update&) const = default;
 };
 // The coordinator sends each decision to all servers, numbered from 1. Servers carry decisions out
@@ -376,8 +373,8 @@ struct Decide {
   std::vector<Update> updates;
   std::vector<PushId> drop;
   std::vector<Recipient> recipients;
-  std::uint64_t done = 0;  // Every server has carried out the decisions up to this number.
-  RunProgress progress;    // This is the progress after the decision.
+  std::uint64_t done = 0;  // Last decision that every server has carried out.
+  RunProgress progress;    // The progress after the decision.
   // After this decision the server forgets all pushes and grants, and decodes with this code.
   std::optional<Coding> recode = {};
   bool operator==(const Decide&) const = default;
@@ -386,7 +383,7 @@ struct Decide {
 // soon.
 struct Decided {
   std::uint64_t number = 0;
-  std::uint64_t repeated = 0;  // This many pushes have arrived twice so far.
+  std::uint64_t repeated = 0;  // Pushes that have arrived twice so far.
   bool operator==(const Decided&) const = default;
 };
 
@@ -396,10 +393,10 @@ struct Progress {
   Step step = 0;
   float loss = 0;
   std::uint64_t compute_nanoseconds = 0;
-  // These count payload bytes since the last report, with repetitions.
+  // Payload bytes since the last report, with repetitions.
   std::uint64_t pushed_bytes = 0;
   std::uint64_t pulled_bytes = 0;
-  std::string problem;  // The batch gave no result for this reason. It is empty otherwise.
+  std::string problem;  // Why the batch gave no result, or empty.
   bool operator==(const Progress&) const = default;
 };
 
@@ -434,9 +431,9 @@ struct Evaluated {
 struct Activity {
   enum class Kind : std::uint8_t { Waiting, Loading, Computing };
   Kind kind = Kind::Waiting;
-  std::uint64_t nanoseconds = 0;       // It has been doing this for so long.
-  std::uint64_t idle_nanoseconds = 0;  // Its processes have neither computed nor read for so long.
-  std::uint64_t longest_load_nanoseconds = 0;  // The slowest batch so far took so long to load.
+  std::uint64_t nanoseconds = 0;               // Duration of the activity so far.
+  std::uint64_t idle_nanoseconds = 0;          // Time since its processes last computed or read.
+  std::uint64_t longest_load_nanoseconds = 0;  // Loading time of the slowest batch so far.
   bool operator==(const Activity&) const = default;
 };
 
@@ -464,30 +461,30 @@ struct Interrupt {
 };
 
 inline constexpr std::size_t kMaxMetricName = 128;  // bytes
-inline constexpr std::size_t kMaxMetrics = 4096;    // One Telemetry has at most so many.
+inline constexpr std::size_t kMaxMetrics = 4096;    // Limit for one Telemetry.
 
 // A script has logged this value with paceline.log().
 struct Metric {
   std::string name;
-  std::uint64_t step = 0;  // The run had made so many steps, as paceline.steps() counts them.
-  double value = 0;        // It may be infinite or NaN.
-  double weight = 0;       // The value is a mean over so many samples.
+  std::uint64_t step = 0;  // The run's steps so far, as paceline.steps() counts them.
+  double value = 0;        // May be infinite or NaN.
+  double weight = 0;       // Number of samples over which the value is a mean.
   bool operator==(const Metric&) const = default;
 };
 // Each worker sends this about once a second. It serves people who watch the run, and no role reads
 // it. A number that the worker does not know is 0.
 struct Telemetry {
-  std::vector<Metric> metrics = {};  // The script has logged these since the last Telemetry.
-  std::string device = {};           // It computes here: "NVIDIA RTX 4090", "CPU, 8 threads".
-  std::uint64_t memory_bytes = 0;    // It uses so much of that device's memory,
+  std::vector<Metric> metrics = {};  // Logged by the script since the last Telemetry.
+  std::string device = {};           // "NVIDIA RTX 4090", "CPU, 8 threads".
+  std::uint64_t memory_bytes = 0;    // Memory that it uses on the device.
   std::uint64_t memory_total_bytes = 0;
-  std::uint64_t sent_bytes = 0;  // Its process has sent and received so much since it started.
+  std::uint64_t sent_bytes = 0;  // Since its process started, like the next field.
   std::uint64_t received_bytes = 0;
-  std::uint64_t total_steps = 0;  // Its script will end when the run has made so many steps.
-  std::uint64_t epoch_steps = 0;  // An epoch has so many steps.
+  std::uint64_t total_steps = 0;  // The run's step count at which its script ends.
+  std::uint64_t epoch_steps = 0;  // Steps in an epoch.
   // The coordinator counts batches from 0. These two turn them into the script's steps.
-  std::uint64_t first_step = 0;    // The script had made so many steps when the run began.
-  std::uint64_t step_batches = 0;  // It accumulates the gradients of so many batches by itself.
+  std::uint64_t first_step = 0;    // The script's steps before the run began.
+  std::uint64_t step_batches = 0;  // Batches whose gradients the script accumulates by itself.
   bool operator==(const Telemetry&) const = default;
 };
 
@@ -505,7 +502,7 @@ struct Goodbye {
 };
 // The coordinator tells all processes that the run is over.
 struct Finish {
-  ExitCode exit_code = ExitCode::Ok;  // This is the run's code. The receiver itself ends with Ok.
+  ExitCode exit_code = ExitCode::Ok;  // The run's code. The receiver itself ends with Ok.
   std::string why;
   bool operator==(const Finish&) const = default;
 };
@@ -520,7 +517,7 @@ struct Extend {
   std::uint32_t round = 0;  // The push itself was round 0.
   std::vector<Ranks> from;
   std::vector<Ranks> to;
-  // The server decodes the gradients of this version. A worker that pulled late has another one.
+  // Version whose gradients the server decodes. A worker that pulled late has another one.
   Version version = 0;
   bool operator==(const Extend&) const = default;
 };
@@ -548,8 +545,8 @@ struct CommitMarker {
 struct Copy {
   Register server;
   Configure configure;
-  std::vector<float> scalars;  // These are the optimizer's scalars.
-  std::vector<Decide> last;    // Other servers may not have carried these out yet.
+  std::vector<float> scalars;  // The optimizer's scalars.
+  std::vector<Decide> last;    // Decisions that other servers may not have carried out yet.
   bool operator==(const Copy&) const = default;
 };
 
@@ -558,11 +555,11 @@ struct Copy {
 // The window of one optimizer step has `units` positions, usually one for each sample. So step s
 // has the positions from s * units on.
 
-// This says which training a replica (weights and optimizer state) has seen.
+// Which training a replica (weights and optimizer state) has seen.
 struct Position {
-  std::uint64_t step = 0;      // The script makes this step next.
-  std::uint64_t epoch = 0;     // The script's loop was in this epoch.
-  std::vector<Range> trained;  // They are sorted. Other positions before `step` are owed.
+  std::uint64_t step = 0;      // The script's next step.
+  std::uint64_t epoch = 0;     // Epoch of the script's loop.
+  std::vector<Range> trained;  // Sorted. Other positions before `step` are owed.
   bool is_exact = true;        // Each step so far had its own window, and all of it.
   // Two replicas with the same id have the same weights, or the same optimizer state.
   std::uint64_t weights = 0;
@@ -574,21 +571,21 @@ struct Position {
 struct Enroll {
   std::uint64_t process_id = 0;
   std::vector<Tensor> tensors;
-  std::string untrained;  // It is as in Join.
+  std::string untrained;  // As in Join.
   std::uint64_t units = 1;
-  std::uint64_t least = 1;        // A part has at least so many positions.
-  std::uint64_t grain = 1;        // A micro-batch has so many. Parts are multiples if possible.
-  std::uint64_t capacity = 1;     // This worker computes at most so many in one step.
-  std::uint64_t epoch_steps = 0;  // It is 0 if the script draws its own data.
-  std::uint64_t last_step = 0;    // The script ends there. It is 0 if the script does not say.
-  std::uint64_t samples = 0;      // A window has so many samples. It is 0 if that is not known.
-  // These override the run's configuration. With 0 local steps the run chooses.
+  std::uint64_t least = 1;        // Fewest positions in a part.
+  std::uint64_t grain = 1;        // Positions in a micro-batch. Parts are multiples if possible.
+  std::uint64_t capacity = 1;     // Most positions that the worker computes in one step.
+  std::uint64_t epoch_steps = 0;  // 0 if the script draws its own data.
+  std::uint64_t last_step = 0;    // Step at which the script ends, or 0 if it does not say.
+  std::uint64_t samples = 0;      // Samples in a window, or 0 if unknown.
+  // Overrides of the run's configuration. With 0 local steps the run chooses.
   std::optional<std::uint64_t> local_steps;
   bool must_split = false;
   bool scales_loss = false;  // The script has a GradScaler, so its gradients overflow at times.
   Profile profile = {};
   bool has_passes = false;  // It can compute more than `capacity`, in several passes.
-  // This JSON describes the script's batches to workers that join later. Only scripts read it.
+  // The script's batches as JSON, for workers that join later. Only scripts read it.
   std::string batching = {};
   bool operator==(const Enroll&) const = default;
 };
@@ -599,7 +596,7 @@ struct Probe {
   bool operator==(const Probe&) const = default;
 };
 
-// This says how the workers of a round train together.
+// How the workers of a round train together.
 enum class Mode : std::uint8_t {
   Alone,  // One worker trains whole batches, and nothing travels.
   Exact,  // The workers add their gradients after each backward pass.
@@ -618,16 +615,16 @@ struct Part {
 // A round spreads its vectors over aggregators like this. A vector consists of stripes, and each
 // stripe has one piece for each slice. Without slices the coordinator averages the whole vector.
 struct Slicing {
-  std::vector<std::uint32_t> slices = {};  // The sizes of a stripe's pieces have these proportions.
+  std::vector<std::uint32_t> slices = {};  // Relative sizes of a stripe's pieces.
   std::uint32_t stripes = 1;
-  std::uint32_t window = 1;  // A worker waits for the means of at most so many stripes at once.
+  std::uint32_t window = 1;  // Most stripes whose means a worker awaits at once.
   bool operator==(const Slicing&) const = default;
 };
 
 // A route says who takes part in the exchanges of a round. Each change is a new attempt.
 struct Route {
   std::uint32_t attempt = 0;
-  std::uint32_t workers = 1;        // So many send their vectors.
+  std::uint32_t workers = 1;        // Number of workers that send their vectors.
   std::vector<NodeId> owners = {};  // [slices] Each is an aggregator or the coordinator.
   bool operator==(const Route&) const = default;
 };
@@ -636,17 +633,17 @@ struct Route {
 struct Assign {
   std::uint64_t round = 0;
   Mode mode = Mode::Alone;
-  std::uint64_t step = 0;  // The round begins with this step.
+  std::uint64_t step = 0;  // First step of the round.
   std::uint64_t steps = 1;
   bool is_extra = false;      // Its one step trains owed positions, and does not count as a step.
-  std::vector<Part> parts;    // They are sorted by step.
-  std::vector<Range> covers;  // All workers together compute these positions.
+  std::vector<Part> parts;    // Sorted by step.
+  std::vector<Range> covers;  // Positions that all workers together compute.
   Compression compression = Compression::Float32;
   Coding coding = {};
-  std::uint32_t slot = 0;  // The worker has this number in the code.
+  std::uint32_t slot = 0;  // The worker's number in the code.
   std::vector<Ranks> ranks = {};
   std::uint64_t epoch = 0;  // Only a script whose loop is in this epoch may train the round.
-  // In a step without an exchange, the worker does not apply a gradient with a larger norm.
+  // Largest norm of a gradient that the worker applies in a step without an exchange.
   std::optional<double> limit = {};
   bool allows_overflow = false;  // A few gradients in a row may be infinite or NaN.
   Slicing slicing = {};
@@ -667,12 +664,12 @@ struct ExchangeId {
 struct Piece {
   ExchangeId exchange;
   std::uint32_t index = 0;
-  double weight = 0;          // The vector stands for so many samples or tokens.
-  std::uint64_t steps = 0;    // The worker has made so many steps of the round, with this one.
-  double norm = 0;            // The last piece has that of the vector, without header and buffers.
-  std::uint32_t attempt = 0;  // These two are the route's.
+  double weight = 0;          // Samples or tokens that the vector stands for.
+  std::uint64_t steps = 0;    // The worker's steps in the round, including the current one.
+  double norm = 0;            // In the last piece, the vector's norm without header and buffers.
+  std::uint32_t attempt = 0;  // From the route, like the next field.
   std::uint32_t workers = 1;
-  std::uint32_t floats = 0;  // The piece has so many. A code word does not say.
+  std::uint32_t floats = 0;  // Size of the piece. Not set for a code word.
   Compression compression = Compression::Float32;
   bool operator==(const Piece&) const = default;
 };
@@ -718,9 +715,9 @@ struct Reroute {
 // The coordinator says that the mean of the latest attempt is complete.
 struct Commit {
   ExchangeId exchange;
-  double weight = 0;                     // This is the sum of the weights in the mean.
-  std::vector<Range> missing;            // The mean lacks these positions of the round.
-  std::uint64_t spread_nanoseconds = 0;  // The last Offer came so long ago. No role reads it.
+  double weight = 0;                     // The sum of the weights in the mean.
+  std::vector<Range> missing;            // Positions of the round that the mean lacks.
+  std::uint64_t spread_nanoseconds = 0;  // Time since the last Offer. No role reads it.
   bool operator==(const Commit&) const = default;
 };
 
@@ -738,28 +735,28 @@ struct Abandon {
 
 // A worker reports between two steps, when it is done with a round or its script has moved on.
 struct Report {
-  std::uint64_t finished = 0;  // It has completed this round last.
-  std::uint64_t released = 0;  // It has completed or abandoned all rounds up to this one.
+  std::uint64_t finished = 0;  // Last round that it has completed.
+  std::uint64_t released = 0;  // Round up to which all are completed or abandoned.
   Position position;
-  std::uint64_t epoch = 0;  // The script's loop is in this epoch,
-  std::uint64_t until = 0;  // and ends before this step.
+  std::uint64_t epoch = 0;  // Epoch of the script's loop.
+  std::uint64_t until = 0;  // Step before which the loop ends.
   bool has_ended = false;   // The script makes no more steps, but can still give its replica.
   bool is_sound = true;     // The script has neither failed nor changed its model since.
-  // A usual step of the finished round had so many positions and took so long, without waiting.
+  // Positions and duration of a usual step of the finished round, without waiting.
   std::uint64_t units = 0;
   std::uint64_t step_nanoseconds = 0;
   std::uint64_t exchange_nanoseconds = 0;  // From its last piece to the Commit.
-  std::vector<float> sample = {};          // These weights show whether replicas drift apart.
-  double norm = 0;  // This is the largest norm of a gradient in the finished round.
-  // The worker has abandoned its rounds because a gradient had this norm, beyond Assign::limit.
+  std::vector<float> sample = {};  // A few weights, which show whether replicas drift apart.
+  double norm = 0;                 // The largest norm of a gradient in the finished round.
+  // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
   std::optional<double> refused_norm = {};
   bool operator==(const Report&) const = default;
 };
 
 // The coordinator tells a waiting worker that it gets no more steps in its epoch.
 struct EpochOver {
-  std::uint64_t epoch = 0;      // The worker has reported this epoch,
-  std::uint64_t until = 0;      // and this end.
+  std::uint64_t epoch = 0;      // Copy of Report::epoch.
+  std::uint64_t until = 0;      // Copy of Report::until.
   std::uint64_t run_epoch = 0;  // If the run is in a later epoch, the worker's replica is old.
   bool operator==(const EpochOver&) const = default;
 };
@@ -776,7 +773,7 @@ struct ReplicaOffer {
   std::uint64_t number = 0;
   Position position;
   std::uint64_t state_bytes = 0;
-  // A worker loads the replica, which counts as this round. With 0 it keeps it as its spare.
+  // The round that loading the replica counts as. With 0 the worker keeps the replica as its spare.
   std::uint64_t round = 0;
   bool operator==(const ReplicaOffer&) const = default;
 };
@@ -795,7 +792,7 @@ struct Chunk {
   std::uint64_t offset = 0;
   bool operator==(const Chunk&) const = default;
 };
-// The receiver has so many bytes of the transfer. With more than all, it does not want the rest.
+// How many bytes of the transfer the receiver has. With more than all, it does not want the rest.
 struct ChunksTaken {
   std::uint64_t number = 0;
   std::uint64_t bytes = 0;
@@ -846,8 +843,8 @@ std::string_view name_of(const Message& message);
 
 // A reader of frames checks these limits before it allocates memory.
 struct Limits {
-  std::uint32_t head_bytes = 16U << 20U;       // This limits one encoded message.
-  std::uint64_t payload_bytes = 16ULL << 30U;  // This limits the size of a shard.
+  std::uint32_t head_bytes = 16U << 20U;       // Limit for one encoded message.
+  std::uint64_t payload_bytes = 16ULL << 30U;  // Limit for the size of a shard.
 };
 
 }  // namespace paceline::protocol

@@ -11,7 +11,7 @@
 namespace paceline::protocol {
 namespace {
 
-// Each message with a payload may have so many bytes, whatever the model.
+// Bytes that each message with a payload may have, whatever the model.
 constexpr std::uint64_t kAnyModelBytes = 64U << 20U;
 
 template <typename T, typename... Others>

@@ -20,7 +20,7 @@ class ModelSize {
  public:
   void note_sent(NodeId to, const Message& message);
   void note_received(NodeId from, const Message& message);
-  std::uint64_t floats() const { return floats_; }  // It never falls.
+  std::uint64_t floats() const { return floats_; }  // Never falls.
 
  private:
   void raise_to(std::uint64_t floats);

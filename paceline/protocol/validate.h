@@ -7,8 +7,8 @@
 #include "paceline/protocol/codec.h"
 #include "paceline/protocol/messages.h"
 
-// These are the limits of the values in messages. decode() calls validate() for every struct and
-// enum that it reads, at any depth, so no role has to check these limits again.
+// The limits of the values in messages. decode() calls validate() for every struct and enum that it
+// reads, at any depth, so no role has to check these limits again.
 //
 // Each function returns what is wrong, to follow "a message with". It returns an empty text
 // for a valid value. A struct without limits needs no function. Every enum needs one.
@@ -155,7 +155,7 @@ inline constexpr std::uint64_t kMaxUnits = std::uint64_t{1} << 22U;
 inline constexpr std::uint64_t kMaxSteps = std::uint64_t{1} << 36U;
 inline constexpr std::uint64_t kMaxRoundSteps = 10'000;
 inline constexpr std::uint32_t kMaxPieceFloats = 1U << 21U;
-inline constexpr std::uint32_t kMaxSlice = 1000;  // This is the largest of Slicing::slices.
+inline constexpr std::uint32_t kMaxSlice = 1000;  // The largest of Slicing::slices.
 inline constexpr std::uint32_t kMaxSlices = 4096;
 
 inline std::string_view validate(const Position& position) {

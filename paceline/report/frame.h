@@ -14,7 +14,7 @@
 // under the run's present leader.
 namespace paceline::report {
 
-// At each moment a worker does one of these. A worker that sits out waits.
+// What a worker does at a given moment. A worker that sits out waits.
 enum class Occupation : std::uint8_t { Computing, Sending, Waiting, Away };
 inline constexpr std::size_t kOccupations = 4;
 inline constexpr const char* kOccupationNames[kOccupations] = {"computing", "sending", "waiting",
@@ -28,26 +28,26 @@ struct Span {
   bool operator==(const Span&) const = default;
 };
 
-// This is one value of a metric: the mean over all workers, weighted by samples.
+// One value of a metric: the mean over all workers, weighted by samples.
 struct Point {
   std::string name;  // The training loss is "loss".
   std::uint64_t step = 0;
   double seconds = 0;
-  double value = 0;  // It may be infinite or NaN.
+  double value = 0;  // May be infinite or NaN.
   double weight = 1;
   bool operator==(const Point&) const = default;
 };
 
 struct Frame {
-  double began = 0;    // The first step began at this Unix time. It is 0 before, and if simulated.
-  double seconds = 0;  // The frame describes this moment.
-  // This is what `paceline status --json` prints. It is complete, so a reader may miss frames. Its
+  double began = 0;    // Unix time of the first step's start. 0 before it, and if simulated.
+  double seconds = 0;  // The moment that the frame describes.
+  // The output of `paceline status --json`. It is complete, so a reader may miss frames. Its
   // counters never fall, but its steps and samples do if the run goes back to an older model.
   Json status = {};
   // The rest is new since the frame before. A span that goes on ends at `seconds`.
   std::vector<Point> points = {};
   std::vector<Span> spans = {};
-  std::vector<double> barriers = {};  // Several workers met then.
+  std::vector<double> barriers = {};  // Times at which several workers met.
 };
 
 // With these limits the JSON of a frame stays within kPeerJson.

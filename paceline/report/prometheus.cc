@@ -15,7 +15,7 @@
 namespace paceline::report {
 namespace {
 
-// After this long, speeds and workers describe the past, and /metrics leaves them out.
+// Age at which speeds and workers describe the past, and /metrics leaves them out.
 constexpr double kStaleStatusSeconds = 10;
 
 std::string label_text(std::string_view name, std::string_view value) {
@@ -27,7 +27,7 @@ std::string label_text(std::string_view name, std::string_view value) {
   return label + '"';
 }
 
-// This is Prometheus' text format 0.0.4.
+// Prometheus' text format 0.0.4.
 class Exposition {
  public:
   // Begins a family. It is a counter if its name ends in _total, and absent if it gets no sample.

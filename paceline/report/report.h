@@ -11,10 +11,10 @@ namespace paceline::report {
 
 // A report shows this of one run. Any part may be missing.
 struct ReportRun {
-  Json summary;             // This comes from summary_json().
-  std::string config_toml;  // This is empty if the configuration is unknown.
-  Json history = {};        // This comes from History::to_json().
-  std::string name = {};    // Without it, the summary names the run.
+  Json summary;             // From summary_json().
+  std::string config_toml;  // Empty if the configuration is unknown.
+  Json history = {};        // From History::to_json().
+  std::string name = {};    // If empty, the summary names the run.
 };
 
 // Reads what the folder has. A file that is missing or damaged counts as empty.

@@ -156,12 +156,12 @@ std::string workers_table(const Json& status) {
   return table.text();
 }
 
-// This sums up the workers of one machine, or describes one worker.
+// The sum over the workers of one machine, or a single worker.
 struct WorkerGroup {
   std::string name;
   std::size_t workers = 0;
   std::size_t gone = 0;
-  std::size_t unready = 0;  // They are absent, and have never made a step.
+  std::size_t unready = 0;  // Absent workers that have never made a step.
   std::size_t sitting_out = 0;
   std::optional<double> share = {};  // of all samples so far
   std::optional<double> samples_per_second = {};
@@ -216,7 +216,7 @@ std::string absence_words(const WorkerGroup& group) {
 
 // ---- the block ----
 
-// These are parameters of the escape sequence SGR.
+// Parameters of the escape sequence SGR.
 constexpr std::string_view kSgrBold = "1";
 constexpr std::string_view kSgrDim = "2";
 constexpr std::string_view kSgrGreen = "32";

@@ -9,7 +9,7 @@
 
 #include "paceline/report/json_field.h"
 
-// This turns the status of a run into text. A peer may have written the status, so any field may be
+// Turns the status of a run into text. A peer may have written the status, so any field may be
 // missing, and no control character of it reaches the text.
 namespace paceline::report {
 
@@ -43,9 +43,9 @@ class AlertFilter {
 
  private:
   bool has_begun_ = false;
-  std::set<std::string> known_;      // This identifies the alerts of the last status.
-  std::deque<std::string> notices_;  // These recent notices have not met their alert yet.
-  std::deque<Json> printed_;         // These recent alerts have not met their notice yet.
+  std::set<std::string> known_;      // Keys of the alerts in the last status.
+  std::deque<std::string> notices_;  // Recent notices that have not met their alert yet.
+  std::deque<Json> printed_;         // Recent alerts that have not met their notice yet.
 };
 
 }  // namespace paceline::report

@@ -20,12 +20,12 @@ using Json = nlohmann::ordered_json;
 
 // A RunOutcome holds what the coordinator's statistics do not say.
 struct RunOutcome {
-  std::string run;  // This is the name of the run's folder.
+  std::string run;  // The name of the run's folder.
   ExitCode exit_code = ExitCode::Ok;
-  std::optional<double> setup_seconds;  // This runs from the command's start to the first release.
-  std::optional<Error> error;           // This says why the run has failed.
+  std::optional<double> setup_seconds;  // From the command's start to the first release.
+  std::optional<Error> error;           // Why the run has failed.
   store::SavedFiles saved;
-  std::optional<double> logged_loss = {};  // A script has logged this loss last.
+  std::optional<double> logged_loss = {};  // The last loss that a script has logged.
 };
 
 std::string_view to_string(protocol::Mode mode);  // "exact"
@@ -52,7 +52,7 @@ std::string outcome_text(const store::RunSpec& config, const core::RunStats& sta
 // is null.
 Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                   const RunOutcome& outcome);
-std::string summary_text(const Json& summary);  // It indents the JSON and adds a newline.
+std::string summary_text(const Json& summary);  // Indented, with a final newline.
 // Returns Code::NotFound before the run's end, and Code::Corruption if the file is no summary.
 Result<Json> read_summary(const store::RunFolder& run);
 

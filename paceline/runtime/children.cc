@@ -15,7 +15,7 @@ namespace {
 
 namespace agent = core::agent;
 
-// A child that leaves so many bytes unread is frozen. It gets no further commands.
+// Unread bytes at which a child counts as frozen. It gets no further commands.
 constexpr std::size_t kMaxUnread = 64U << 20U;
 
 // Returns the last line of a log, or nothing if that is an info line of Paceline. After a Python

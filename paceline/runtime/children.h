@@ -36,7 +36,7 @@ class ExitReport {
   bool has_thrown_ = false;  // The script raised an exception after it had joined the run.
 };
 
-// This class holds the child processes of a host, and their pipes. It never waits for a child.
+// Holds the child processes of a host, and their pipes. It never waits for a child.
 //
 // Invariant: each child that start() has got ends with one ChildEnded, after all its events.
 class Children {
@@ -65,7 +65,7 @@ class Children {
     bool operator==(const Listed&) const = default;
   };
   std::vector<Listed> list() const;
-  std::filesystem::path log_of(NodeId node) const;  // The node's last process has written it.
+  std::filesystem::path log_of(NodeId node) const;  // The log of the node's last process.
 
  private:
   struct Member {
@@ -75,7 +75,7 @@ class Children {
     os::LineReader lines;
     std::string unsent;  // Lines for the child. The job comes first.
     ExitReport exit_report = {};
-    int wrapped_pid = 0;  // The script lives in this process, if that is not `process`.
+    int wrapped_pid = 0;  // The script's process, if that is not `process`.
     bool is_killed = false;
   };
 
@@ -85,9 +85,9 @@ class Children {
 
   const store::RunFolder folder_;
   std::map<core::agent::ChildId, Member> children_;
-  std::map<NodeId, NodeId> logs_;  // Each node's last process was born as that node.
+  std::map<NodeId, NodeId> logs_;  // Member::born_as of each node's last process.
   std::vector<News> news_;
-  // So many kills of the kernel are explained, or came before the run.
+  // Kills by the kernel that are explained, or came before the run.
   std::uint64_t memory_kills_ = os::memory_kills();
 };
 

@@ -13,8 +13,8 @@ namespace paceline::runtime {
 // The command lines of a host's children depend on these facts.
 struct Programs {
   std::string paceline;     // See HostOptions::paceline.
-  std::uint32_t size = 0;   // The run began with this many workers.
-  std::string status_file;  // A script reads the run's status there.
+  std::uint32_t size = 0;   // Number of workers with which the run began.
+  std::string status_file;  // File from which a script reads the run's status.
 };
 
 // The process may change its working directory, so it gets the run's folder as an absolute path.

@@ -11,11 +11,11 @@
 
 namespace paceline::runtime {
 
-// This thread computes, or writes large files. No other thread touches the model, the data or
+// The thread that computes, or writes large files. No other thread touches the model, the data or
 // LibTorch. It runs its jobs in order.
 class ComputeThread {
  public:
-  ~ComputeThread() {  // This waits for the running job.
+  ~ComputeThread() {  // Waits for the running job.
     loop_.stop();
     thread_.join();
   }

@@ -97,8 +97,8 @@ Result<Json> ask_host(const std::string& address, const net::Credentials& creden
 
 // ---- with the token ----
 
-// A follower sends the status that it knows with its redirect. That one serves if the leader cannot
-// be reached from here.
+// A follower sends the status that it knows with its redirect. That status serves if the leader
+// cannot be reached from here.
 Result<Json> ask_for_status(const net::JoinToken& run) {
   auto answer = ask_host(run.address, {run.token}, AskStatus{}, kAnswer);
   if (!answer || !answer->contains("redirect")) return answer;

@@ -52,23 +52,23 @@ Result<LinkSpeed> measure_link(const net::JoinToken& run);
 
 struct Application {
   std::uint32_t workers = 0;
-  std::string script_sha256 = {};  // It is empty for a run of C++ workers.
+  std::string script_sha256 = {};  // Empty for a run of C++ workers.
   bool listens = true;             // Otherwise this host only dials out.
-  // If this is empty, the host listens on the run's port number, or else on any free one.
+  // If empty, the host listens on the run's port number, or else on any free one.
   std::string listen = {};
-  // Other hosts dial this "HOST:PORT" or "HOST". If it is empty, they dial what the run sees.
+  // "HOST:PORT" or "HOST" for other hosts to dial. If empty, they dial what the run sees.
   std::string advertise = {};
   bool is_secondary = false;  // See core::agent::Offer.
-  // It sees the run's RunSpec as TOML before this host asks, because a run waits for each host that
+  // Checks the run's RunSpec as TOML before this host asks, because a run waits for each host that
   // it has admitted.
   std::function<Status(const std::string&)> check_config = {};
 };
 class Port;
 struct Admission {
-  std::string run;      // This is the run's name.
-  std::string config;   // This is the first host's RunSpec as TOML.
-  std::string notice;   // If this is set, it tells the user why this host only dials out.
-  std::string address;  // This host has joined there.
+  std::string run;      // The run's name.
+  std::string config;   // The first host's RunSpec as TOML.
+  std::string notice;   // Why this host only dials out, for the user. May be empty.
+  std::string address;  // Address through which this host has joined.
   LinkSpeed link;
   // Only run_host() needs the rest.
   std::string job_id;
@@ -76,7 +76,7 @@ struct Admission {
   core::agent::ClusterMap map;
   HostId self = 0;
   std::string script_sha256;
-  // This host has reached those hosts at these addresses, which may be tunnels.
+  // Addresses at which this host has reached other hosts. They may be tunnels.
   std::map<HostId, std::string> addresses;
   std::shared_ptr<Port> port;
 };
@@ -86,7 +86,7 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
 // ---- with the owner's key ----
 
 struct Owner {
-  std::string address;  // Any host of the run listens here.
+  std::string address;  // Address of any host of the run.
   net::Identity key;
 };
 // Asks the run to save its model and end.

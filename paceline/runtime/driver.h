@@ -23,14 +23,14 @@ namespace paceline::runtime {
 // A role's outputs act on these objects, and on its links. Members that a role does not use are
 // null.
 struct Effects {
-  core::ps::Trainer* trainer = nullptr;    // Workers use it.
-  Payload optimizer;                       // This holds a worker's OptimizerStart::vectors.
-  core::Evaluation* evaluation = nullptr;  // The evaluator uses it.
-  Recorder* recorder = nullptr;            // The coordinator uses it.
+  core::ps::Trainer* trainer = nullptr;    // For workers.
+  Payload optimizer;                       // A worker's OptimizerStart::vectors.
+  core::Evaluation* evaluation = nullptr;  // For the evaluator.
+  Recorder* recorder = nullptr;            // For the coordinator.
   std::function<void(core::Level, const std::string&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const core::Save&)> save;
-  std::function<void(const core::Replicated&)> replicated;  // Servers use it.
+  std::function<void(const core::Replicated&)> replicated;  // For servers.
 };
 
 // A Driver runs a role in a live process. It feeds the role with messages, link events, timers and
@@ -50,7 +50,7 @@ class Driver {
 
   // The loop, the pool and all that `effects` points to must outlive the driver.
   Driver(net::EventLoop& loop, net::TransportOptions options, BufferPool& pool, Effects effects);
-  ~Driver();  // This waits for the running computation.
+  ~Driver();  // Waits for the running computation.
   Driver(const Driver&) = delete;
   Driver& operator=(const Driver&) = delete;
 
@@ -105,18 +105,18 @@ class Driver {
   Effects effects_;
   StepFunction step_;
   Payload initial_;        // New servers may need the first parameters again.
-  Payload initial_state_;  // This holds OptimizerStart::vectors. Both are drafts.
+  Payload initial_state_;  // OptimizerStart::vectors. Both are drafts.
   std::deque<core::Input> inputs_;
   bool feeding_ = false;
   std::optional<core::Stop> stopped_;
-  std::optional<ExitCode> run_exit_code_;  // The coordinator or the agent has reported it.
-  std::size_t saving_ = 0;                 // This many checkpoints are being written.
-  Status saved_;                           // This is the result of the last save.
+  std::optional<ExitCode> run_exit_code_;  // As reported by the coordinator or the agent.
+  std::size_t saving_ = 0;                 // Number of checkpoints being written.
+  Status saved_;                           // The result of the last save.
   std::vector<Periodic> periodic_;
-  std::map<NodeId, std::string> refusals_;  // This says why a server's link last refused a message.
+  std::map<NodeId, std::string> refusals_;  // Why a server's link last refused a message.
   net::Transport transport_;
-  Step computing_ = 0;                            // The compute thread got this step last.
-  std::shared_ptr<std::atomic<bool>> cancelled_;  // This flag cancels that step.
+  Step computing_ = 0;                            // The last step given to the compute thread.
+  std::shared_ptr<std::atomic<bool>> cancelled_;  // Cancels that step.
   // These threads are destroyed first, because their jobs post to the loop.
   std::optional<ComputeThread> compute_;
   std::optional<ComputeThread> files_;

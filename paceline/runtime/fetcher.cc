@@ -100,7 +100,7 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
 }
 
 core::RunStats in_own_time(core::RunStats stats, Time now) {
-  constexpr Time kFar = Time::max() / 4;  // Another host has sent these times.
+  constexpr Time kFar = Time::max() / 4;  // Bound for times that another host has sent.
   const Duration shift = now - std::clamp(stats.now, -kFar, kFar);
   for (Time* time : {&stats.started, &stats.last_applied, &stats.supplied_until, &stats.now}) {
     *time = std::clamp(*time, -kFar, kFar) + shift;

@@ -18,10 +18,10 @@ namespace paceline::runtime {
 class Fetcher {
  public:
   struct News {
-    report::Json history = {};  // It is null except once, on a host that has joined.
+    report::Json history = {};  // Null except once, on a host that has joined.
     std::vector<report::Frame> frames = {};
     std::optional<core::RunStats> stats = {};  // Its times are still those of the leader.
-    Duration delay{};                          // The next news comes so much later than usual.
+    Duration delay{};                          // Extra delay of the next news.
   };
   // The fetcher's thread calls `on_news`.
   Fetcher(net::Identity identity, bool wants_history, std::function<void(News)> on_news);
@@ -33,7 +33,7 @@ class Fetcher {
 
  private:
   struct Source {
-    std::string address;  // It is empty if there is nobody to ask.
+    std::string address;  // Empty if there is nobody to ask.
     std::string key;
     bool wants_stats = false;
     bool operator==(const Source&) const = default;
@@ -51,7 +51,7 @@ class Fetcher {
   Condition changed_;
   Source source_ PACELINE_GUARDED_BY(mutex_);
   report::Frame known_ PACELINE_GUARDED_BY(mutex_);
-  std::stop_source is_stale_ PACELINE_GUARDED_BY(mutex_);  // It ends the requests to `source_`.
+  std::stop_source is_stale_ PACELINE_GUARDED_BY(mutex_);  // Ends the requests to `source_`.
   std::jthread thread_;
 };
 

@@ -6,7 +6,7 @@ namespace paceline::runtime {
 namespace {
 
 constexpr std::size_t kLoggedFrames = 128;
-// An answer has at most this many points, spans and barriers each. It leaves out the oldest.
+// Limit for each of the points, spans and barriers in an answer. The oldest are left out.
 constexpr std::size_t kItemsInAnswer = 4096;
 constexpr double kReadersBytesPerSecond = 128e3;
 constexpr double kLongestPauseSeconds = 30;

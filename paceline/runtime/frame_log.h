@@ -14,7 +14,7 @@
 namespace paceline::runtime {
 
 // A FrameLog keeps the frames of the last minute. An answer has a bounded size, and tells the
-// reader how long to pause. So many readers together take no more of the network than a few.
+// reader how long to pause. Thus many readers together take no more of the network than a few.
 class FrameLog {
  public:
   // The log of the next coordinator must have another id.
@@ -26,7 +26,7 @@ class FrameLog {
 
  private:
   std::uint64_t id_;
-  std::uint64_t count_ = 0;  // This many frames were added.
+  std::uint64_t count_ = 0;  // Number of frames added.
   std::deque<report::Frame> frames_;
   std::chrono::steady_clock::time_point busy_until_;
 };

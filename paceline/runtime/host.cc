@@ -58,7 +58,7 @@ std::string process_list(const std::vector<Children::Listed>& children,
   return report::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
 }
 
-// This is what the run's coordinators have reported last, on whichever host.
+// What the run's coordinators have reported last, on whichever host.
 struct Progress {
   std::shared_ptr<const core::RunStats> stats;
   report::Frame frame;
@@ -115,11 +115,11 @@ class Host {
   HostFiles files_;
   Children children_;
   agent::Agent agent_;
-  View view_;  // It has the committed map.
+  View view_;  // With the committed map.
   Progress progress_;
   std::map<std::uint64_t, RequestHandler::OnReply> asked_;
   std::uint64_t requests_ = 0;
-  std::string listed_;  // This is processes.json.
+  std::string listed_;  // Content of processes.json.
   Time looked_around_{};
   Time signalled_ = -kSameSignal;
   std::optional<agent::Exit> exit_;

@@ -12,7 +12,7 @@ namespace paceline::runtime {
 namespace {
 
 constexpr std::size_t kMaxLog = 32U << 20U;  // bytes
-constexpr std::size_t kLogKept = 1U << 20U;  // A log keeps this many bytes at each end.
+constexpr std::size_t kLogKept = 1U << 20U;  // Bytes kept at each end of a log.
 
 // Takes the middle out of a log that has grown too long. Returns how many lines it had. A line that
 // is written at this very moment may be lost with it.

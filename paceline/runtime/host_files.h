@@ -14,8 +14,8 @@
 
 namespace paceline::runtime {
 
-// This class keeps a host's run folder. What repeats or takes long happens on a thread of its own,
-// because the folder may be on a slow network disk.
+// Keeps a host's run folder. What repeats or takes long happens on a thread of its own, because the
+// folder may be on a slow network disk.
 class HostFiles {
  public:
   explicit HostFiles(const store::RunFolder& folder) : keeper_(folder) {}
@@ -35,7 +35,7 @@ class HostFiles {
   void shorten_soon(std::vector<std::filesystem::path> logs);
   void flush() { thread_.flush(std::chrono::seconds(10)); }
 
-  void note(store::SavedFiles saved);  // A coordinator has said this.
+  void note(store::SavedFiles saved);  // Records a coordinator's report.
   bool has_model() const { return !saved_.model.empty(); }
   struct Found {
     store::SavedFiles saved;

@@ -27,18 +27,18 @@ struct HostNames {
 struct Job {
   std::string id;
   protocol::Secret secret{};
-  std::string run = {};          // The run has this name on all hosts.
-  std::string folder = {};       // This is the first absolute path of this host's run folder.
-  std::string link = {};         // This is store::RunFolder::link.
-  std::string sockets = {};      // The processes of this host listen in this folder.
-  std::int64_t epoch = 0;        // This host's time is zero at this nanosecond of the steady clock.
-  std::uint64_t generation = 0;  // This is ClusterMap::generation.
-  std::uint32_t local = 0;       // This numbers the workers of one host.
-  bool is_main = false;          // This worker's script prints and saves.
-  bool caches_model = false;     // This worker answers SaveNow with its newest model.
-  std::uint32_t workers = 1;     // This host has so many,
-  std::uint32_t all_workers = 1;  // and the run so many
-  std::uint32_t hosts = 1;        // on so many hosts.
+  std::string run = {};           // The run's name, equal on all hosts.
+  std::string folder = {};        // The first absolute path of this host's run folder.
+  std::string link = {};          // See store::RunFolder::link.
+  std::string sockets = {};       // Folder in which this host's processes listen.
+  std::int64_t epoch = 0;         // This host's time zero, in nanoseconds of the steady clock.
+  std::uint64_t generation = 0;   // See ClusterMap::generation.
+  std::uint32_t local = 0;        // Index among the workers of one host.
+  bool is_main = false;           // This worker's script prints and saves.
+  bool caches_model = false;      // This worker answers SaveNow with its newest model.
+  std::uint32_t workers = 1;      // On this host.
+  std::uint32_t all_workers = 1;  // Workers in the whole run.
+  std::uint32_t hosts = 1;        // Hosts in the run.
 
   // Only a coordinator gets the rest. A later one learns what the former one has reported last.
   core::agent::CoordinatorStart start = {};
@@ -57,13 +57,13 @@ using Command = std::variant<core::agent::Command, HostNames, ShowOutput>;
 
 // A child sends events. Most are for the agent, and these are for its driver.
 struct ScriptProcess {
-  int pid = 0;  // A script's worker lives in this process.
+  int pid = 0;  // The process of a script's worker.
 };
 struct NewFrame {
-  std::string json;  // This is a report::Frame.
+  std::string json;  // A report::Frame.
 };
 struct Notice {
-  std::string text;  // The user reads it.
+  std::string text;  // For the user.
 };
 using Event = std::variant<core::agent::Event, ScriptProcess, NewFrame, Notice, store::SavedFiles>;
 

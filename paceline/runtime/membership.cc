@@ -16,7 +16,7 @@ namespace {
 // The host has two pipes to each process, and its gateway has two sockets for each link that it
 // relays. How many hosts will join is unknown, so it takes what it can get.
 Status allow_open_files(const store::RunSpec::Cluster& cluster) {
-  constexpr std::uint64_t kOthers = 64;  // Libraries, data, logs and the page's clients need these.
+  constexpr std::uint64_t kOthers = 64;  // For libraries, data, logs and the page's clients.
   constexpr std::uint64_t kPlenty = 1U << 16U;
   const std::uint64_t servers = std::uint64_t{cluster.servers} * (1 + cluster.backups.count);
   const std::uint64_t needed = kOthers + 2 * (2 + servers + cluster.workers);

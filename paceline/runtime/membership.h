@@ -10,10 +10,10 @@ namespace paceline::runtime {
 struct Membership {
   Admission admission;
   std::optional<net::Identity> owner = {};
-  std::uint32_t size = 0;  // The run began with this many workers.
+  std::uint32_t size = 0;  // Number of workers with which the run began.
   bool is_open = true;     // The run has other hosts, or may get some.
 };
-// It also raises the limit of open files.
+// Also raises the limit of open files.
 Result<Membership> membership_of(const HostOptions& options);
 
 }  // namespace paceline::runtime

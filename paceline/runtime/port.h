@@ -30,7 +30,7 @@ class Inbox {
   // A full inbox drops the mail. Agents repeat their messages, and callers have deadlines.
   void post(Mail mail) PACELINE_EXCLUDES(mutex_);
   std::vector<Mail> take() PACELINE_EXCLUDES(mutex_);
-  int fd() const { return bell_.fd(); }  // It is readable while mail waits.
+  int fd() const { return bell_.fd(); }  // Readable while mail waits.
 
  private:
   os::Bell bell_;
@@ -43,13 +43,13 @@ class Inbox {
 // host that joins opens it first, so that the leader can try the address.
 class Port {
  public:
-  // It takes the first of the addresses that works. With an empty one it only dials out.
+  // Takes the first of the addresses that works. With an empty one it only dials out.
   static Result<std::shared_ptr<Port>> open(const std::vector<std::string>& addresses,
                                             Duration link_timeout = core::kLinkTimeout);
 
   const net::Identity& identity() const { return identity_; }
   const std::string& sockets() const { return sockets_->path(); }
-  const std::string& address() const { return address_; }  // It is empty if nobody can dial in.
+  const std::string& address() const { return address_; }  // Empty if nobody can dial in.
   // Returns the address on each network card, the most likely one first and the loopback last.
   std::vector<std::string> addresses() const;
   net::Gateway& gateway() { return *gateway_; }
@@ -62,7 +62,7 @@ class Port {
   std::unique_ptr<os::PrivateFolder> sockets_;
   std::string address_;
   Inbox inbox_;
-  std::unique_ptr<net::Gateway> gateway_;  // It is destroyed first, because it posts mail.
+  std::unique_ptr<net::Gateway> gateway_;  // Destroyed first, because it posts mail.
 };
 
 }  // namespace paceline::runtime

@@ -86,7 +86,7 @@ TEST(Child, SpeaksInLinesAndHearsOurs) {
 }
 
 TEST(Child, IgnoresCtrlCAndTheEndOfTheTerminal) {
-  // Programs in the background of a shell inherit that they are ignored: not this one.
+  // A program in the background of a shell inherits ignored signals. Undo that here.
   const auto interrupt = signal(SIGINT, SIG_DFL);
   const auto hangup = signal(SIGHUP, SIG_DFL);
   auto child = Child::start(shell("kill -INT $$; kill -HUP $$; echo alive"));

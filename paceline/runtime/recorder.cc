@@ -7,7 +7,7 @@
 namespace paceline::runtime {
 namespace {
 
-constexpr std::uint64_t kMaxDecisions = 256U << 20U;  // These bytes hold about a million pushes.
+constexpr std::uint64_t kMaxDecisions = 256U << 20U;  // Bytes, for about a million pushes.
 constexpr std::uint64_t kMaxMetrics = 32U << 20U;
 
 }  // namespace

@@ -30,7 +30,7 @@ class Recorder {
  private:
   store::LineFile decisions_;
   store::LineFile metrics_;
-  std::set<std::string> given_up_;  // The user was warned about these files.
+  std::set<std::string> given_up_;  // Files that the user was warned about.
 };
 
 }  // namespace paceline::runtime

@@ -24,12 +24,12 @@ class RequestHandler {
  public:
   using OnReply = std::function<void(const core::agent::Reply&)>;
   struct Options {
-    Welcome welcome;  // Each new host gets this, with the map of its admission.
+    Welcome welcome;  // Sent to each new host, with the map of its admission.
     store::RunSpec config;
     std::string script_sha256;
     bool is_local = false;  // The host listens only on the loopback.
     std::filesystem::path history;
-    std::filesystem::path status;  // The scripts of this host read the status from this file.
+    std::filesystem::path status;  // File from which this host's scripts read the status.
     // The handler's threads call these two. Any thread may call the OnReply.
     std::function<void(core::agent::Request, OnReply)> ask_agent;
     std::function<void(const std::string&)> on_notice;
@@ -61,7 +61,7 @@ class RequestHandler {
   void write_status() const;
 
   const Options options_;
-  std::atomic<int> waiting_ = 0;  // So many questions wait for the thread.
+  std::atomic<int> waiting_ = 0;  // Questions that wait for the thread.
   // Only the thread uses the next five.
   View view_;
   report::Json status_;

@@ -24,7 +24,7 @@ struct AskHello {
 struct AskStatus {};
 struct AskHistory {};
 struct AskFrames {
-  report::Json question;    // It comes from a FrameReader.
+  report::Json question;    // From a FrameReader.
   bool with_stats = false;  // A host that may lead needs the coordinator's statistics too.
 };
 struct AskJoin {
@@ -56,7 +56,7 @@ struct Welcome {
   std::string job_id;
   protocol::Secret secret{};
   core::agent::ClusterMap map;
-  std::string unreachable = {};  // This says why the leader has not reached the offered address.
+  std::string unreachable = {};  // Why the leader has not reached the offered address.
 };
 report::Json to_json(const Welcome& welcome);
 Result<Welcome> parse_welcome(const report::Json& answer);

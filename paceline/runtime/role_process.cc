@@ -240,11 +240,11 @@ Result<int> coordinate(RunProcess& process) {
   return drive_coordinator<core::ps::Coordinator>(process, std::move(options), std::move(*policy));
 }
 
-// This wraps a worker. It caches the model, and shows messages and leases to a script's side.
+// Wraps a worker. It caches the model, and shows messages and leases to a script's side.
 struct Watched {
   core::ps::Worker& worker;
   RunProcess& process;
-  const EmbeddedWorker* embedded;               // It is null for a C++ worker.
+  const EmbeddedWorker* embedded;               // Null for a C++ worker.
   std::optional<core::ps::CachedModel> cached;  // See Job::caches_model.
   protocol::Lease known = {};
 

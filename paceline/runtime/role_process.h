@@ -53,7 +53,7 @@ class ScriptNews {
     bell_.clear();
     return std::exchange(items_, {});
   }
-  int fd() const { return bell_.fd(); }  // It is readable while there are items.
+  int fd() const { return bell_.fd(); }  // Readable while there are items.
 
  private:
   Mutex mutex_;
@@ -64,12 +64,12 @@ class ScriptNews {
 // An embedded worker runs inside the process of a user's script. The script keeps its standard
 // input and output and its signals, and decides when it exits.
 struct EmbeddedWorker {
-  std::string folder;  // This is the run's folder.
+  std::string folder;  // The run's folder.
   std::uint32_t index = 0;
-  std::uint32_t local = 0;  // This numbers the workers of one host.
+  std::uint32_t local = 0;  // Index among the workers of one host.
   int from_agent = -1;      // run_embedded_worker() closes these two descriptors.
   int to_agent = -1;
-  ScriptNews* news = nullptr;  // The caller owns it.
+  ScriptNews* news = nullptr;  // Owned by the caller.
   // The worker's thread calls these with each message, and with the lease that it has not used yet.
   std::function<void(const protocol::Message&)> on_message;
   std::function<void(const protocol::Lease&)> on_samples;

@@ -269,7 +269,7 @@ int RunProcess::end(const core::Stop& stop) {
   return to_int(stop.exit_code);
 }
 
-// This runs on the main thread until the role has ended.
+// Runs on the main thread until the role has ended.
 void RunProcess::listen_to_agent(int ended) {
   if (agent_.closed()) driver_->post(kAgentEnded);  // It ended before this driver began.
   handle_agent();                                   // Some commands may have come with the job.

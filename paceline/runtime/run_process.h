@@ -44,7 +44,7 @@ class EventSender {
   void make_room();
 
  private:
-  bool write_some() PACELINE_REQUIRES(mutex_);  // It returns true if bytes remain.
+  bool write_some() PACELINE_REQUIRES(mutex_);  // True if bytes remain.
 
   Mutex mutex_;
   os::Fd out_;
@@ -58,7 +58,7 @@ std::optional<bool> is_main_script();
 // Returns a random id that tells this process from its predecessors. It is never 0.
 std::uint64_t draw_process_id();
 
-// This asks a worker to leave the run after the step that it is in.
+// Asks a worker to leave the run after the step that it is in.
 inline core::StopRequested drain_request() {
   return {.exit_code = ExitCode::Terminated,
           .why = "it was told to leave, and has left",
@@ -75,7 +75,7 @@ class RunProcess {
         log_(std::move(channel.log)),
         sender_(std::move(channel.out)),
         agent_(in_.get()) {}
-  // This is the worker inside a script. `embedded` must outlive it.
+  // The worker inside a script. `embedded` must outlive it.
   explicit RunProcess(const EmbeddedWorker& embedded);
 
   // Reads the job and the spec. Call it first, while the process has only one thread.
@@ -98,7 +98,7 @@ class RunProcess {
   Status check_memory(core::HostLoad load);
   void make_driver(Effects effects);
   Driver& driver() { return *driver_; }
-  void drop_driver() { driver_.reset(); }  // This closes all links.
+  void drop_driver() { driver_.reset(); }  // Closes all links.
   std::string address_of(NodeId node) const;
   Status listen();
   // Turns this process into another node of the run, and drops its driver.
@@ -117,7 +117,7 @@ class RunProcess {
 
  private:
   core::Stop drive(Driver::StepFunction step);
-  Driver::StepFunction watched(Driver::StepFunction step);  // It adds the script's Watchdog.
+  Driver::StepFunction watched(Driver::StepFunction step);  // Adds the script's Watchdog.
   Driver::StepFunction with_telemetry(Driver::StepFunction step);
   void tell_agent(const core::Input& input);
   Status read_job();
@@ -134,10 +134,10 @@ class RunProcess {
   os::Fd log_;
   EventSender sender_;
   os::LineReader agent_;
-  std::vector<std::string> early_;  // These commands came with the job.
+  std::vector<std::string> early_;  // Commands that came with the job.
   Job job_;
   Mutex mutex_;
-  std::optional<HostNames> names_ PACELINE_GUARDED_BY(mutex_);  // They replace those of the job.
+  std::optional<HostNames> names_ PACELINE_GUARDED_BY(mutex_);  // Overrides the names in the job.
   store::RunSpec config_;
   net::Pool pool_;
   std::optional<net::EventLoop> loop_;

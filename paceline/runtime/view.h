@@ -16,17 +16,17 @@ namespace paceline::runtime {
 struct View {
   HostId self = 0;
   std::shared_ptr<const core::agent::ClusterMap> map;
-  std::optional<HostId> leader = {};             // It is null while this host hears none.
+  std::optional<HostId> leader = {};             // Null while this host hears none.
   std::map<HostId, std::string> addresses = {};  // See Admission::addresses.
 
   bool leads() const { return leader == self; }
-  // This host dials that one at this address. It is empty if that one only dials out.
+  // Returns the address at which to dial `host`. It is empty if `host` only dials out.
   std::string address_of(HostId host) const;
   net::Routes routes() const;
   HostNames names() const;
   // Adds the hosts to a coordinator's status. Without a leader the phase becomes "waiting".
   report::Json complete(report::Json status) const;
-  report::Json map_json() const;  // It has no secrets.
+  report::Json map_json() const;  // Without secrets.
 };
 
 }  // namespace paceline::runtime

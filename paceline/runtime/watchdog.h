@@ -56,7 +56,7 @@ class Watchdog {
 
  private:
   using Clock = std::chrono::steady_clock;
-  // The process and its descendants had used so much at that time.
+  // Resources that the process and its descendants had used at a given time.
   struct Usage {
     Clock::time_point at;
     double cpu_seconds = 0;

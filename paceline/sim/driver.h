@@ -71,7 +71,7 @@ class Driver : public Children {
   void when_awake(Pid pid, Time at, std::function<void()> action);
   void carry_out_all(Pid pid, core::Outputs& outputs);
 
-  void fail(const std::string& what) override;  // It ignores an empty text.
+  void fail(const std::string& what) override;  // Ignores an empty text.
   void note(Site site, const std::string& text) override;
   void log(Pid pid, const std::string& text);
 

@@ -30,7 +30,7 @@ class HostChecker {
   void see_trouble(Site site, Time until);  // The host may seem lost until then.
   void see_loss(Site site);
   void see_lost_majority() { has_lost_majority_ = true; }
-  // This is called when a leader begins a new generation, with the map before that one.
+  // Called with the previous map when a leader begins a new generation.
   std::function<void(const core::agent::ClusterMap&, Site leader)> on_generation;
 
   bool is_forked() const { return is_forked_; }  // Each of two hosts has gone on alone.
@@ -53,7 +53,7 @@ class HostChecker {
   struct Script {
     NodeId node;
     Pid pid = 0;
-    std::string unfair_end = {};  // It is empty while the script runs, and after a fault.
+    std::string unfair_end = {};  // Empty while the script runs, and after a fault.
   };
 
   std::string see_leader(Site site, const core::agent::ClusterMap& committed);
@@ -62,9 +62,9 @@ class HostChecker {
   const Scenario& scenario_;
   const Topology& topology_;
   std::vector<View> views_;
-  std::map<std::uint64_t, core::agent::ClusterMap> maps_;  // The key is the version.
-  std::map<Pid, std::uint64_t> terms_;                     // Each coordinator has one.
-  std::optional<Pid> committer_;                           // It has committed training last.
+  std::map<std::uint64_t, core::agent::ClusterMap> maps_;  // By version.
+  std::map<Pid, std::uint64_t> terms_;                     // The term of each coordinator.
+  std::optional<Pid> committer_;  // The last process that committed training.
   std::map<std::pair<Site, std::uint32_t>, Script> scripts_;
   core::agent::ClusterMap newest_;
   bool is_forked_ = false;

@@ -10,7 +10,7 @@ namespace {
 
 namespace agent = core::agent;
 
-constexpr Duration kNotice = std::chrono::milliseconds(5);  // An agent notices a death so late.
+constexpr Duration kNotice = std::chrono::milliseconds(5);  // Delay until an agent notices a death.
 constexpr Duration kTrafficEvery = std::chrono::milliseconds(500);
 
 }  // namespace

@@ -17,14 +17,14 @@
 
 namespace paceline::sim {
 
-// Python exits with this code after an exception, however its worker has ended.
+// Python's exit code after an exception, however its worker has ended.
 inline constexpr int kExceptionExitCode = 1;
 
 // A host keeps this for its next coordinator.
 struct Disk {
-  std::shared_ptr<const core::Checkpoint> checkpoint;  // This is the newest whole one.
-  std::shared_ptr<const core::Checkpoint> cached;      // A worker has written its copy since then.
-  std::shared_ptr<const core::RunStats> stats;         // The last coordinator here reported these.
+  std::shared_ptr<const core::Checkpoint> checkpoint;  // The newest whole one.
+  std::shared_ptr<const core::Checkpoint> cached;  // A worker's copy, written after `checkpoint`.
+  std::shared_ptr<const core::RunStats> stats;     // From the last coordinator on this host.
 
   // Returns the model that has trained most, as store::adopt_cached_model() does.
   std::shared_ptr<const core::Checkpoint> best() const;
@@ -37,7 +37,7 @@ class Children : public Endpoints {
  public:
   // Returns null for a worker that follows the scenario's timetable. Its agent never hears of it.
   virtual std::optional<Pid> spawn(Site site, const core::agent::Spawn& spawn) = 0;
-  virtual void kill(Pid pid, const std::string& why) = 0;  // It calls Hosts::ended().
+  virtual void kill(Pid pid, const std::string& why) = 0;  // Calls Hosts::ended().
   virtual void pause(Pid pid, Duration length) = 0;
   virtual void note(Site site, const std::string& text) = 0;
 };
@@ -50,11 +50,11 @@ class Hosts {
   Hosts(World& world, const Scenario& scenario, core::agent::Options options, Topology& topology,
         Network& network, Children& children);
 
-  void begin();  // It starts the first host, and plans the joins and the faults.
+  void begin();  // Starts the first host, and plans the joins and the faults.
 
   // ---- A simulator reports what the children do.
   void say(Pid pid, core::agent::Event event);
-  void took(Pid pid, const core::Input& input);  // It says what a driver says about this input.
+  void took(Pid pid, const core::Input& input);  // Says what a driver says about this input.
   // The coordinator reports its statistics at this interval, and at each milestone after stepped().
   void watch(Pid coordinator, const core::RunStats& stats, Duration every);
   void stepped(Pid coordinator, const core::RunStats& stats);
@@ -72,23 +72,23 @@ class Hosts {
 
   struct End {
     core::agent::RunEnd how;
-    Site site = 0;  // This host has led at the end.
+    Site site = 0;  // The host that led at the end.
   };
   const std::optional<End>& end() const { return end_; }
   bool is_running() const;  // Some agent has not exited.
 
  private:
   struct Place {
-    std::unique_ptr<core::agent::Agent> agent;  // It is null until the run admits the host.
+    std::unique_ptr<core::agent::Agent> agent;  // Null until the run admits the host.
     std::map<core::agent::ChildId, Pid> children;
     Disk disk;
     bool is_gone = false;   // The agent has exited, or the host is switched off.
     bool is_going = false;  // It was told to leave, or the owner removes it.
     Time frozen_until{};
-    Time posted{};  // The last input from a child arrives then.
+    Time posted{};  // Arrival time of the last input from a child.
     Time ticks = Time::max();
-    std::set<Site> dialled;          // These hosts have a link from this one.
-    std::map<Site, Time> signalled;  // The agent has last heard of their traffic then.
+    std::set<Site> dialled;          // Hosts to which this host has a link.
+    std::map<Site, Time> signalled;  // When the agent last heard of each host's traffic.
   };
   struct Child {
     core::agent::ChildId id = 0;

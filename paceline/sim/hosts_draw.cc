@@ -149,7 +149,7 @@ Scenario draw_hosts(std::uint64_t seed) {
   add_hosts(scenario, length);
   scenario.limit = std::chrono::minutes(30);
   core::ps::CoordinatorOptions& run = scenario.run;
-  const std::uint64_t steps = 8 + rng.below(25);  // Each worker makes about so many.
+  const std::uint64_t steps = 8 + rng.below(25);  // For each worker, roughly.
   run.code.clear();
   run.servers = static_cast<std::uint32_t>(1 + rng.below(3));
   run.samples = steps * run.workers * run.batch_size;

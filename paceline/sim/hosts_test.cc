@@ -12,7 +12,7 @@ using namespace testing;
 using ::testing::ElementsAre;
 using ::testing::IsEmpty;
 
-// These are the first seeds of `paceline-swarm --hosts`.
+// The first seeds of `paceline-swarm --hosts`.
 TEST(Hosts, KeepEveryPromiseUnderFaults) {
   std::uint64_t complete = 0;
   for (std::uint64_t seed = 1; seed <= 300; ++seed) {

@@ -25,7 +25,7 @@ class Endpoints {
   virtual bool is_alive(Pid pid) const = 0;
   virtual bool answers(Pid pid) const = 0;  // It is alive and not paused.
   virtual void deliver(Pid pid, core::Input input) = 0;
-  virtual void receive(Pid pid, core::Input& received) = 0;  // A link has carried this.
+  virtual void receive(Pid pid, core::Input& received) = 0;  // Delivers what a link has carried.
   virtual void fail(const std::string& what) = 0;
 };
 
@@ -40,7 +40,7 @@ class Network {
   void process_started(Pid pid, NodeId node, Site site);  // Pids count from 0.
   void connect(Pid pid, NodeId node);
   void disconnect(Pid pid, NodeId node);
-  void send(Pid pid, core::Send& send);  // It moves from `send`.
+  void send(Pid pid, core::Send& send);  // Moves from `send`.
   void process_ended(Pid pid);           // Its earlier messages still arrive.
   void break_link(NodeId a, NodeId b);
   void close_stale_links(Site site);  // The gateway of that host has new routes.
@@ -54,24 +54,24 @@ class Network {
  private:
   struct Packet {
     bool is_end = false;   // The sender has closed the link.
-    core::Input received;  // This holds a core::Received.
+    core::Input received;  // A core::Received.
   };
   using PacketPointer = std::shared_ptr<Packet>;
   struct Direction {
     Pid from = 0;
     Pid to = 0;
-    Time last{};  // The last packet that keeps its order arrives then.
+    Time last{};  // Arrival time of the last packet that keeps its order.
   };
   // Packets wait here only on a network with cuts or a bandwidth.
   struct Backlog {
-    std::vector<PacketPointer> waiting;  // They wait for a cut to heal.
+    std::vector<PacketPointer> waiting;  // Packets that wait for a cut to heal.
     Transfers::Id transfer = 0;          // the payload in transit; 0: none
-    std::list<PacketPointer> behind;     // They wait for that payload, in order.
+    std::list<PacketPointer> behind;     // Packets that wait for that payload, in order.
   };
   // The fields that every message needs come first. Way 0 starts at the side that dialled.
   struct Link {
     Direction ways[2];
-    std::uint32_t options = 0;  // This is an index into options_.
+    std::uint32_t options = 0;  // An index into options_.
     bool is_up = true;
     bool is_sure = false;    // A link within one host loses and delays nothing.
     bool has_ended[2] = {};  // The sender of this way has closed it.
@@ -84,7 +84,7 @@ class Network {
    public:
     LinkPointer find(NodeId node) const;
     void set(NodeId node, LinkPointer link);  // Null removes the link.
-    std::vector<LinkPointer> all() const;     // The links are in the order of their peers.
+    std::vector<LinkPointer> all() const;     // In the order of their peers.
 
    private:
     std::vector<std::pair<NodeId, LinkPointer>> others_;
@@ -129,11 +129,10 @@ class Network {
   bool encodes_;
   bool is_plain_;  // No message is lost, repeated, late or cut off.
   Rng rng_;
-  Rng shares_;                // It draws the weights of transfers.
-  std::vector<Peers> links_;  // Each process has one entry.
-  std::vector<LinkOptions>
-      options_;         // These are the network's, each worker's or host's, and the local ones.
-  bool has_bandwidth_;  // Some link has a bandwidth limit.
+  Rng shares_;                        // For the weights of transfers.
+  std::vector<Peers> links_;          // One entry for each process.
+  std::vector<LinkOptions> options_;  // The network's, each worker's or host's, and the local ones.
+  bool has_bandwidth_;                // Some link has a bandwidth limit.
   Transfers transfers_;
   std::map<std::pair<Pid, NodeId>, Dial> dials_;
   std::map<std::uint32_t, std::uint64_t> sent_of_type_;

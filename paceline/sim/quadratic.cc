@@ -59,7 +59,7 @@ std::vector<Tensor> LayeredQuadratic::tensors() const {
 }
 
 Result<core::GradientResult> LayeredQuadratic::gradient(const core::GradientTask& task) {
-  constexpr std::uint64_t kColumns = 3;  // Each matrix draws this many columns.
+  constexpr std::uint64_t kColumns = 3;  // Columns that each matrix draws.
   constexpr std::uint64_t kOdd = 29;
   std::vector<float> flat;
   for (const auto& shard : task.parameters) flat.insert(flat.end(), shard.begin(), shard.end());

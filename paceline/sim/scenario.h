@@ -22,24 +22,24 @@ struct Ratio {
 };
 
 struct NetworkOptions {
-  Duration latency = std::chrono::microseconds(200);  // A message takes this long one way.
-  Duration jitter{};                                  // It takes up to this much more, uniformly.
-  std::uint64_t bytes_per_second = 0;  // These three mean what they do in LinkOptions.
+  Duration latency = std::chrono::microseconds(200);  // One way.
+  Duration jitter{};                                  // Largest extra delay, drawn uniformly.
+  std::uint64_t bytes_per_second = 0;  // As in LinkOptions, like the next two fields.
   std::uint64_t upload = 0;
   double uneven = 0;
-  // These faults hit single messages. A TCP link has none of them while it is up, but a link that
-  // breaks has the same effects.
+  // Faults of single messages. A TCP link has none of them while it is up, but a link that breaks
+  // has the same effects.
   Ratio loss;
   Ratio duplication;
   Ratio reordering;  // The message is up to `reordering_delay` late.
   Duration reordering_delay = std::chrono::milliseconds(50);
 };
 
-// These options replace the NetworkOptions for all links of one worker.
+// Overrides of the NetworkOptions for all links of one worker.
 struct LinkOptions {
-  Duration latency{};                  // A message takes this long one way.
-  std::uint64_t bytes_per_second = 0;  // This bounds each direction. 0 sets no bound.
-  std::uint64_t upload = 0;            // Unless it is 0, this bounds what the worker sends.
+  Duration latency{};                  // One way.
+  std::uint64_t bytes_per_second = 0;  // Limit for each direction. 0: none.
+  std::uint64_t upload = 0;            // Limit for what the worker sends, unless 0.
   // Transfers that share a link have weights between exp(-uneven) and exp(uneven).
   double uneven = 0;
 };
@@ -56,11 +56,11 @@ struct Cut {
 
 struct Fault {
   enum class Kind : std::uint8_t {
-    Kill,       // This acts as SIGKILL, but it spares the last copy of a replicated shard.
-    Pause,      // This acts as SIGSTOP for `length`. The links stay up.
+    Kill,       // Like SIGKILL, but it spares the last copy of a replicated shard.
+    Pause,      // Like SIGSTOP for `length`. The links stay up.
     BreakLink,  // The link to `peer` breaks once, and is dialled again.
     Twin,       // A second process starts for the same node.
-    Stop,       // This acts as Ctrl+C. A worker says goodbye.
+    Stop,       // Like Ctrl+C. A worker says goodbye.
     Hang,       // A worker's loader hangs. When the run interrupts it, this acts as Kill.
   };
   Kind kind = Kind::Kill;
@@ -69,10 +69,10 @@ struct Fault {
   // its processes. Without a step, it hits at the time `at`.
   std::optional<Step> step;
   Time at{};
-  // A worker on a timetable comes back after this time. For any other process its agent decides.
+  // Time until a worker on a timetable comes back. For any other process its agent decides.
   std::optional<Duration> restart_after;
-  Duration length{};  // This applies to Pause.
-  NodeId peer;        // This applies to BreakLink.
+  Duration length{};  // For Pause.
+  NodeId peer;        // For BreakLink.
 };
 
 // A Site is a host's index in Scenario::hosts. The run gives the host its id and its ranks when it
@@ -83,7 +83,7 @@ struct HostSpec {
   std::uint32_t workers = 1;
   bool is_reachable = true;  // Otherwise it only dials out. The first host is always reachable.
   Time joins{};
-  std::optional<LinkOptions> link = {};  // Its processes share it. Without it `network` applies.
+  std::optional<LinkOptions> link = {};  // Shared by its processes. Without it `network` applies.
 };
 
 // No packet gets from one host to the other one. The opposite direction needs its own cut.
@@ -125,13 +125,13 @@ struct Lose {
 
 // The workers are scripts (script.h) that behave like this.
 struct ScriptOptions {
-  std::uint64_t reads_ahead = 0;  // The loader reads this many batches before they are trained.
-  // A script with a `for` loop stops waiting for its loader after this time. One that calls next()
-  // waits for ever.
+  std::uint64_t reads_ahead = 0;  // Batches that the loader reads before they are trained.
+  // Longest wait of a script with a `for` loop for its loader. One that calls next() waits for
+  // ever.
   std::optional<Duration> patience = {};
   std::uint64_t epochs = 1;
-  std::uint64_t max_steps = 0;  // All scripts together make this many steps. 0 sets no limit.
-  // A worker's script leaves its loop after this many batches of its own, and tells nobody before.
+  std::uint64_t max_steps = 0;  // Steps of all scripts together. 0 sets no limit.
+  // Own batches after which each worker's script leaves its loop, without telling anybody before.
   std::vector<std::optional<std::uint64_t>> breaks_after = {};
   optim::OptimizerConfig optimizer = {};
   float lr = 0.1F;
@@ -144,31 +144,31 @@ struct ScriptOptions {
 
 // A simulated run depends on its scenario alone.
 struct Scenario {
-  std::uint64_t seed = 1;  // The network and the workers' speeds draw from it.
+  std::uint64_t seed = 1;  // For the network and the workers' speeds.
   std::string policy = "bsp";
   core::ps::CoordinatorOptions run;
-  std::uint32_t backups = 0;  // Each server has this many.
+  std::uint32_t backups = 0;  // For each server.
   std::uint64_t parameter_count = 24;
   std::vector<TensorShape> tensors;  // Without tensors, the model is one vector.
   std::uint64_t dataset_size = 1000;
-  std::optional<ScriptOptions> script;  // run_as_script() sets it.
+  std::optional<ScriptOptions> script;  // Set by run_as_script().
 
   std::vector<Speed> speeds;  // The last speed counts for all further workers.
   Duration step_floor{};
   Duration evaluation = std::chrono::milliseconds(100);
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);
-  Duration start_within{};  // Processes start at random times up to this one.
-  // Workers start at these times, or at 0. Training waits only for the earliest ones, unless
-  // run.start_workers is set.
+  Duration start_within{};  // Latest random start time of a process.
+  // Start time of each worker, or 0 without an entry. Training waits only for the earliest ones,
+  // unless run.start_workers is set.
   std::vector<Duration> start_at;
 
-  // Without hosts the run has one, with `run.workers` workers. Otherwise they have so many in all.
+  // The hosts, which have `run.workers` workers in all. If empty, the run has one host.
   std::vector<HostSpec> hosts;
   bool schedules_hosts = false;  // Their workers follow the timetable too (has_timetable).
   std::vector<HostCut> host_cuts;
   std::vector<HostFault> host_faults;
-  Ratio agent_faults;  // This share of the agents' messages is lost, repeated or late.
+  Ratio agent_faults;  // Share of the agents' messages that are lost, repeated or late.
   // The simulators add what follows from the other fields.
   core::agent::Options agent{.restarts = 1000};
 
@@ -176,22 +176,22 @@ struct Scenario {
   std::vector<std::optional<LinkOptions>> links;  // A worker without an entry uses `network`.
   // The coordinator, the servers and worker 0 share one machine and its link.
   bool servers_at_first = false;
-  Duration service_time{};  // A server takes this long for each push.
-  // Each payload counts this many times its size, as if the model were larger.
+  Duration service_time{};  // Time that a server takes for each push.
+  // Factor on the size of each payload, as if the model were larger.
   double payload_scale = 1;
   std::vector<Cut> cuts;
   std::vector<Fault> faults;
   std::vector<Lose> losses;
   std::optional<BadWorker> bad_worker;
-  Time calm_from = std::chrono::hours(24);  // Message faults end then.
+  Time calm_from = std::chrono::hours(24);  // End of the message faults.
   bool reports_deaths = true;  // The coordinator is told when a worker on a timetable ends.
-  Ratio torn;                  // This share of the checkpoints is damaged, unknown to their writer.
+  Ratio torn;  // Share of the checkpoints that are damaged, unknown to their writer.
 
   // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
   // code other than 0 breaks promise 5.
   bool may_fail = false;
   Time limit = std::chrono::hours(24);
-  std::optional<Time> stop_at;  // The run is cut this long after its first release.
+  std::optional<Time> stop_at;  // Time from the first release until the run is cut.
 
   std::size_t sites() const { return std::max<std::size_t>(hosts.size(), 1); }
   // Workers of a C++ model on one host come and go as `start_at` and `faults` say, as if a job

@@ -47,7 +47,7 @@ TEST(Script, TheOthersTrainTheBatchesOfAScriptThatEndsEarly) {
   EXPECT_LE(steps_of(result, 1), 3U);
 }
 
-// These are the first seeds of the scenario file. CI runs more of them.
+// The first seeds of the scenario file. CI runs more of them.
 TEST(Script, KeepsEveryPromiseUnderFaults) {
   std::ifstream file(std::filesystem::path(PACELINE_SCENARIOS) / "fast" / "script_gradients.json");
   const std::string text{std::istreambuf_iterator<char>(file), {}};

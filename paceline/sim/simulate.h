@@ -19,35 +19,35 @@ namespace paceline::sim {
 struct ProcessEnd {
   NodeId node;
   std::uint64_t process_id = 0;
-  int exit_code = 0;  // A killed process has -9.
+  int exit_code = 0;  // -9 for a killed process.
   std::string why;
   Time at{};
   bool operator==(const ProcessEnd&) const = default;
 };
 
 struct SimResult {
-  std::string failure;  // This names the first broken promise, if there is one.
-  // This is the first error of the gradient source or the evaluation. An unchecked run stops there.
-  // A checked run continues, as a live one does.
+  std::string failure;  // The first broken promise, if there is one.
+  // The first error of the gradient source or the evaluation. An unchecked run stops there. A
+  // checked run continues, as a live one does.
   std::string error;
-  // This says why an unchecked run was given up: it was stuck, or reached Scenario::limit.
+  // Why an unchecked run was given up: it was stuck, or reached Scenario::limit.
   std::string endless;
-  std::uint64_t hash = 0;    // The same scenario gives the same hash of all events.
+  std::uint64_t hash = 0;    // Hash of all events, equal for equal scenarios.
   std::uint64_t events = 0;  // counts messages, timers and computations
-  Time ended{};              // This is virtual time.
+  Time ended{};              // Virtual time.
 
   bool is_forked = false;  // Each of two hosts has gone on alone.
-  int exit_code = -1;      // This is the run's exit code, or -1 if the run was cut.
+  int exit_code = -1;      // The run's exit code, or -1 if the run was cut.
   std::string why;
   // Bytes are multiplied by Scenario::payload_scale. A run that was cut includes its open waits.
   core::RunStats stats;
-  std::vector<std::string> decisions;  // A checked run keeps the lines of decisions.jsonl.
+  std::vector<std::string> decisions;  // The lines of decisions.jsonl, in a checked run.
   std::vector<std::string> log;        // "1.234567 host-0 worker 2/5: ..."
-  std::vector<ProcessEnd> ends;        // They are in order of time.
-  std::vector<float> parameters;       // The run saved these at its end.
+  std::vector<ProcessEnd> ends;        // In order of time.
+  std::vector<float> parameters;       // As saved at the run's end.
 
-  double server_queue_seconds = 0;        // A push waits this long for its server, on average.
-  std::vector<double> server_busy_share;  // Each server was busy for this share of the run.
+  double server_queue_seconds = 0;        // Mean wait of a push for its server.
+  std::vector<double> server_busy_share;  // Share of the run for which each server was busy.
 
   std::uint64_t lost_messages = 0;
   std::uint64_t link_breaks = 0;
@@ -77,13 +77,13 @@ struct SimOptions {
   // An unchecked run has no checkers and no hash, and encodes no messages. Its memory does not grow
   // with its length.
   bool check = true;
-  // This policy replaces Scenario::policy. The SyncChecker does not check it.
+  // Replaces Scenario::policy. The SyncChecker does not check it.
   std::function<std::unique_ptr<sync::SyncPolicy>()> policy;
-  std::function<void(std::string_view)> decisions;  // It gets each line of decisions.jsonl.
+  std::function<void(std::string_view)> decisions;  // Gets each line of decisions.jsonl.
   Observer* observer = nullptr;
   Tap tap;
-  std::function<void(const core::Save&)> saved;  // It gets each checkpoint.
-  std::function<void(double share)> progress;    // It hears how much of the run is done.
+  std::function<void(const core::Save&)> saved;  // Gets each checkpoint.
+  std::function<void(double share)> progress;    // Gets the share of the run that is done.
 };
 
 // Runs the roles on virtual time. A checked run calls the checkers (checkers.h) after every event,

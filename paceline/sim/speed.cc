@@ -107,7 +107,7 @@ double StepClock::draw(const Trace& trace) {
   return nanoseconds_of((*trace.steps)[i]);
 }
 
-// This is Marsaglia and Bray's polar method. The second number that it gives is not used.
+// Marsaglia and Bray's polar method. The second number that it gives is not used.
 double StepClock::standard_normal() {
   while (true) {
     const double u = 2 * rng_.unit() - 1;

@@ -20,7 +20,7 @@ struct Constant {
   Duration value{};
   bool operator==(const Constant&) const = default;
 };
-struct Uniform {  // It draws from [low, high].
+struct Uniform {  // Draws from [low, high].
   Duration low{};
   Duration high{};
   bool operator==(const Uniform&) const = default;
@@ -32,23 +32,23 @@ struct Normal {
   bool operator==(const Normal&) const = default;
 };
 struct Lognormal {
-  Duration mean{};   // This is the mean of the step itself.
-  double sigma = 0;  // This is the standard deviation of the step's logarithm.
+  Duration mean{};   // The mean of the step itself.
+  double sigma = 0;  // The standard deviation of the step's logarithm.
   bool operator==(const Lognormal&) const = default;
 };
-struct Exponential {  // It adds an exponential tail to a constant.
-  Duration mean{};    // The mean includes the constant.
-  Duration min{};     // This constant is at most `mean`.
+struct Exponential {  // Adds an exponential tail to a constant.
+  Duration mean{};    // Including the constant.
+  Duration min{};     // The constant, at most `mean`.
   bool operator==(const Exponential&) const = default;
 };
 struct Pareto {
-  Duration scale{};  // No step is shorter.
-  double alpha = 2;  // It is above 1. The mean is scale * alpha / (alpha - 1).
+  Duration scale{};  // The shortest step.
+  double alpha = 2;  // Above 1. The mean is scale * alpha / (alpha - 1).
   bool operator==(const Pareto&) const = default;
 };
-struct Trace {                                         // It repeats recorded steps in order.
-  std::shared_ptr<const std::vector<Duration>> steps;  // There is at least one.
-  std::size_t once = 0;  // The repetitions skip this many first steps, but never all.
+struct Trace {                                         // Repeats recorded steps in order.
+  std::shared_ptr<const std::vector<Duration>> steps;  // At least one.
+  std::size_t once = 0;  // First steps that the repetitions skip, but never all.
   bool operator==(const Trace& other) const { return *steps == *other.steps && once == other.once; }
 };
 Trace trace_of(std::vector<Duration> steps, std::size_t once = 0);
@@ -93,7 +93,7 @@ struct Drift {
   bool operator==(const Drift&) const = default;
 };
 
-// These slow phases hit all workers of a group at once, as a busy switch does. On average a phase
+// Slow phases that hit all workers of a group at once, as a busy switch does. On average a phase
 // begins `every` after the last one and takes `lasts`. Both times are exponential.
 struct Together {
   std::string group;
@@ -105,16 +105,16 @@ struct Together {
 
 struct Speed {
   Distribution step = std::chrono::milliseconds(60);
-  double jitter = 0;            // A step varies uniformly by up to this share, which is below 1.
+  double jitter = 0;            // Largest uniform variation of a step, as a share below 1.
   std::vector<SlowPhase> slow;  // The factors of overlapping phases multiply.
   Straggler straggler;
   Drift drift;
   std::vector<Together> together;
-  Duration fixed{};  // So much of a usual step does not shrink with a smaller batch.
+  Duration fixed{};  // Part of a usual step that does not shrink with a smaller batch.
   bool operator==(const Speed&) const = default;
 };
 
-// Every drawn step is capped at this length, 116 days.
+// Cap on every drawn step: 116 days.
 inline constexpr Duration kLongestStep{10'000'000'000'000'000};
 
 // A clock draws one worker's steps in order. The speed outlives the clock.
@@ -150,10 +150,10 @@ class StepClock {
   const Speed* speed_;
   Rng rng_;
   std::uint64_t steps_ = 0;
-  std::uint64_t episode_ = 0;      // The episode has this many steps left.
-  double drift_ = 0;               // This is the logarithm of the drift's factor.
-  std::optional<Time> drifted_;    // The drift is drawn up to this time.
-  std::vector<Episode> together_;  // Each Speed::together has one.
+  std::uint64_t episode_ = 0;      // Steps left in the episode.
+  double drift_ = 0;               // The logarithm of the drift's factor.
+  std::optional<Time> drifted_;    // Time up to which the drift is drawn.
+  std::vector<Episode> together_;  // One for each Speed::together.
 };
 
 }  // namespace paceline::sim

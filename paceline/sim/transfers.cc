@@ -8,7 +8,7 @@
 namespace paceline::sim {
 namespace {
 
-constexpr double kNone = 0.5;  // Fewer bytes than this are a rounding error.
+constexpr double kNone = 0.5;  // Bytes below which a remainder is a rounding error.
 
 }  // namespace
 

@@ -19,7 +19,7 @@ class Transfers {
   using Id = std::uint64_t;  // Ids start at 1.
   // An End is one direction of a process's connection to the network.
   struct End {
-    std::uint32_t index = 0;  // It indexes a vector, so it must be small.
+    std::uint32_t index = 0;  // Index into a vector, so it must be small.
     double rate = 0;          // bytes per second; 0: no limit
   };
 
@@ -28,7 +28,7 @@ class Transfers {
   // Twice the weight gets twice the share. `done` runs when the last byte has arrived. Transfers
   // that end together call it in the order in which they began.
   Id begin(End from, End to, double bytes, double weight, std::function<void()> done);
-  void cancel(Id id);  // It ignores a finished transfer.
+  void cancel(Id id);  // Ignores a finished transfer.
 
  private:
   struct Transfer {
@@ -40,9 +40,9 @@ class Transfers {
     std::function<void()> done;
   };
   struct Load {
-    double free = 0;          // This much of the rate is left.
-    std::uint32_t count = 0;  // This many transfers have no rate yet.
-    double weight = 0;        // They have this weight together.
+    double free = 0;          // Remaining rate.
+    std::uint32_t count = 0;  // Transfers without a rate yet.
+    double weight = 0;        // Total weight of those transfers.
   };
 
   void settle_soon();
@@ -51,9 +51,9 @@ class Transfers {
   void share();
 
   World& world_;
-  std::vector<Transfer> transfers_;  // They are sorted by id.
-  std::vector<Load> loads_;          // End::index is the index.
-  Time since_{};                     // The rates have held since then.
+  std::vector<Transfer> transfers_;  // Sorted by id.
+  std::vector<Load> loads_;          // By End::index.
+  Time since_{};                     // Time of the last change of the rates.
   Id last_ = 0;
   std::uint64_t plan_ = 0;  // Older planned events are ignored.
   bool is_settling_ = false;

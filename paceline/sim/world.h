@@ -22,7 +22,7 @@ class World {
  public:
   Time now() const { return now_; }
   bool is_empty() const { return next_due_ == due_.size() && filled_ == 0; }
-  // This requires that the world is not empty.
+  // Requires that the world is not empty.
   Time next() const { return next_due_ < due_.size() ? now_ : buckets_[lowest()].earliest; }
 
   void plan(Time at, std::function<void()> action) {
@@ -33,7 +33,7 @@ class World {
   // Ends the simulation at a time between now() and next(). No event may run or be planned later.
   void stop_at(Time at) { now_ = at; }
 
-  // This requires that the world is not empty.
+  // Requires that the world is not empty.
   void run_next() {
     if (next_due_ == due_.size()) advance();
     const std::function<void()> action = std::move(due_[next_due_++].action);
@@ -74,7 +74,7 @@ class World {
   }
 
   Time now_{};
-  std::vector<Event> due_;  // These events happen now, from next_due_ on.
+  std::vector<Event> due_;  // Events that happen now, from next_due_ on.
   std::size_t next_due_ = 0;
   // Bucket b holds the events whose time first differs from now in bit b.
   std::array<Bucket, 64> buckets_;

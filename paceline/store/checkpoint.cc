@@ -50,7 +50,7 @@ static_assert(std::endian::native == std::endian::little, "the file is little-en
 constexpr std::string_view kModel = kCheckpointParts[0];
 constexpr std::string_view kState = kCheckpointParts[1];
 constexpr std::string_view kRun = kCheckpointParts[2];
-constexpr std::string_view kNew = ".new";  // A file has this suffix while it is being written.
+constexpr std::string_view kNew = ".new";  // Suffix of a file while it is being written.
 constexpr std::string_view kHalf = ".safetensors.new";
 
 // ---- the types of saved numbers ----
@@ -145,13 +145,13 @@ struct Entry {
   std::string name;
   const Type* type = nullptr;
   std::vector<std::uint64_t> shape;
-  std::size_t vector = 0;  // This selects a vector of the shards. Vector 0 holds the parameters.
-  std::size_t begin = 0;   // The tensor begins at this index of that vector.
-  std::size_t size = 0;    // The tensor has this many elements.
-  Payload bytes;           // If these are set, they replace the vector.
+  std::size_t vector = 0;  // Index of a vector of the shards. Vector 0 holds the parameters.
+  std::size_t begin = 0;   // Offset of the tensor in that vector.
+  std::size_t size = 0;    // Number of elements.
+  Payload bytes;           // If set, replaces the vector.
 };
 
-// This converts a piece at a time, because a model may fill half of the memory.
+// Converts a piece at a time, because a model may fill half of the memory.
 void write_numbers(Writer& file, const Type& type, std::span<const float> values) {
   if (&type == &kFloat) return file.write(std::as_bytes(values));
   std::vector<char> piece(type.bytes * 4096);
@@ -296,7 +296,7 @@ bool is_sound(const core::Checkpoint& checkpoint) {
 
 // A Manifest holds the file NAME.json.
 struct Manifest {
-  core::Checkpoint checkpoint;  // It lacks the tensors' values.
+  core::Checkpoint checkpoint;  // Without the tensors' values.
   json files;
 };
 Result<Manifest> read_manifest(const fs::path& path) {
@@ -397,7 +397,7 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
 
 struct Listed {
   std::string name;
-  std::optional<Version> version;  // This is empty if the checkpoint is damaged or unfinished.
+  std::optional<Version> version;  // Empty if the checkpoint is damaged or unfinished.
   std::uint64_t samples = 0;
   Error problem;
 };

@@ -27,7 +27,7 @@
 // is complete, else `last`.
 namespace paceline::store {
 
-// The names of a checkpoint's files end so, in the order in which they are written.
+// Suffixes of a checkpoint's files, in the order in which they are written.
 inline constexpr std::array<const char*, 3> kCheckpointParts = {".safetensors",
                                                                 ".state.safetensors", ".json"};
 
@@ -71,7 +71,7 @@ struct SavedModel {
     std::span<const std::byte> bytes;
   };
   std::map<std::string, Entry> tensors;
-  std::shared_ptr<const Buffer> file;  // This owns the bytes that the entries point to.
+  std::shared_ptr<const Buffer> file;  // Owns the bytes that the entries point to.
 };
 // Returns Code::Corruption if the file does not match its header.
 Result<SavedModel> read_model(const std::string& path);

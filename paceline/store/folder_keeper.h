@@ -22,18 +22,18 @@ class FolderKeeper {
   void hold(const std::filesystem::path& file);
   // Makes the folder and the held files again if they are missing.
   void restore();
-  // Call this often. It restores a deleted folder. Returns a sentence for the user if the folder
-  // was moved or made again since the last call.
+  // Restores a deleted folder. Call it often. Returns a sentence for the user if the folder was
+  // moved or made again since the last call.
   std::string watch();
 
  private:
   bool is_deleted() const;
 
   RunFolder first_;
-  std::filesystem::path told_;  // The user knows this place.
-  bool is_remade_ = false;      // The user does not know that yet.
+  std::filesystem::path told_;  // The place that the user knows.
+  bool is_remade_ = false;      // The folder was made again, and the user does not know yet.
   os::Fd open_;
-  std::map<std::filesystem::path, os::Fd> held_;  // The keys are relative to the folder.
+  std::map<std::filesystem::path, os::Fd> held_;  // By path relative to the folder.
 };
 
 }  // namespace paceline::store

@@ -68,7 +68,7 @@ void LineFile::thin_out() {
 void LineFile::give_up(std::size_t written) {
   problem_ = std::strerror(errno);
   const std::string_view text = buffer_;
-  const std::size_t whole = text.substr(0, written).rfind('\n') + 1;  // It is 0 without a newline.
+  const std::size_t whole = text.substr(0, written).rfind('\n') + 1;  // 0 without a newline.
   os::truncate(fd_, size_ + whole);
   left_out_ += lines_in(text.substr(whole));
   fd_.reset();

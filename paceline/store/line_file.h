@@ -13,7 +13,7 @@ namespace paceline::store {
 // failed write. It buffers lines, and writes only whole ones. The loop owns it.
 class LineFile {
  public:
-  // This says what happens at the size limit.
+  // What happens at the size limit.
   enum class Full : std::uint8_t {
     KeepFirst,  // Later lines are left out.
     ThinOut,    // Every second line is left out, in the file and from then on.
@@ -29,7 +29,7 @@ class LineFile {
   void emptied() { left_out_ = offered_; }
 
   std::uint64_t left_out() const { return left_out_; }
-  // It says why writing has stopped, if it has.
+  // Why writing has stopped, if it has.
   const std::string& problem() const { return problem_; }
 
  private:
@@ -41,9 +41,9 @@ class LineFile {
   std::uint64_t max_bytes_;
   Full full_;
   std::string buffer_;
-  std::uint64_t size_ = 0;     // The file has this many bytes of whole lines.
-  std::uint64_t offered_ = 0;  // append() got this many lines.
-  std::uint64_t every_ = 1;    // One of this many lines is written.
+  std::uint64_t size_ = 0;     // Bytes of whole lines in the file.
+  std::uint64_t offered_ = 0;  // Lines passed to append().
+  std::uint64_t every_ = 1;    // Offered lines for each written one.
   std::uint64_t left_out_ = 0;
   std::string problem_;
 };

@@ -16,7 +16,7 @@ namespace paceline::store {
 // A RunFolder names the files of one run. docs/reference/json.md describes them.
 struct RunFolder {
   std::filesystem::path path;
-  // While the run lasts, this link leads to the folder wherever it is (FolderKeeper).
+  // A link that leads to the folder wherever it is, while the run lasts (FolderKeeper).
   std::filesystem::path link = {};
 
   // Returns the folder at its present place. That is `path` unless somebody has moved the folder.
@@ -37,19 +37,19 @@ struct RunFolder {
   std::filesystem::path cached_model() const { return path / "cached-model"; }
   std::filesystem::path join_token() const {
     return path / "join-token";
-  }  // This file holds the net::JoinToken while the run lasts.
+  }                                              // Holds the net::JoinToken while the run lasts.
   std::filesystem::path log(NodeId node) const;  // logs/worker-2.log, logs/coordinator-0.log
 };
 
 // Says which files a run has left in its folder.
 struct SavedFiles {
-  std::string model;    // This names the file in checkpoints/. It is empty if no model was saved.
-  std::string problem;  // This says why no model was saved.
-  std::map<std::string, std::uint64_t> left_out;  // This counts the lines that each file lacks.
+  std::string model;    // File name in checkpoints/. Empty if no model was saved.
+  std::string problem;  // Why no model was saved.
+  std::map<std::string, std::uint64_t> left_out;  // Number of lines that each file lacks.
   bool is_complete = false;  // The model is the result of a run that reached its end.
-  // The model is below this folder, because the run's own could not be written. It is mostly empty.
+  // Folder that holds the model if the run's own could not be written. Usually empty.
   std::string elsewhere = {};
-  std::string older = {};  // If no model was saved, this names the newest file in checkpoints/.
+  std::string older = {};  // The newest file in checkpoints/, if no model was saved.
 };
 
 // Makes runs/20261130-214501-elastic_bsp-1 (time in UTC, policy, seed) with its sub-folders and

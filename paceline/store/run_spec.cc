@@ -298,7 +298,7 @@ class Reader {
 
   RunSpec config_;
   std::string name_;
-  std::string option_;  // This names the option while an override is being read.
+  std::string option_;  // The option's name while an override is being read.
   std::map<std::string, std::string, std::less<>> locations_;
 };
 
@@ -586,7 +586,7 @@ std::string to_toml(const RunSpec& config) {
   for (const KeyDoc& key : config_keys()) defaults[key.key] = key.value;
   std::string out;
   std::string section;
-  std::string inner;  // This names the open inline table.
+  std::string inner;  // Name of the open inline table.
   each_key(config, [&](const Key& key, const auto& member) {
     const std::string text = print(member);
     if (text.empty() || (!key.is_relevant && text == defaults[std::string(key.name)])) return;

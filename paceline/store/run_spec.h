@@ -27,26 +27,26 @@ struct CoordinatorOptions;
 // one table of keys in key_table.h.
 namespace paceline::store {
 
-// This says which machines may vote, lead and hold shards.
+// Which machines may vote, lead and hold shards.
 enum class Trust : std::uint8_t { All, Owner };
 std::string_view to_string(Trust trust);
 
-// This says who goes on if a run that has never had more than two hosts is cut.
+// Who goes on if a run that has never had more than two hosts is cut.
 enum class TwoHosts : std::uint8_t { Both, First };
 std::string_view to_string(TwoHosts two_hosts);
 
-// This says whether the workers divide each batch among them. With Auto a script's run does so if
-// that is faster.
+// Whether the workers divide each batch among them. With Auto a script's run does so if that is
+// faster.
 enum class SplitBatches : std::uint8_t { Auto, On, Off };
 std::string_view to_string(SplitBatches split_batches);
 
-// A worker makes this many local steps between two merges, on average.
+// Mean number of a worker's local steps between two merges.
 struct LocalSteps {
   std::uint64_t count = 0;  // 0 means "auto".
   bool operator==(const LocalSteps&) const = default;
 };
 
-// Each server has this many backups.
+// Number of backups of each server.
 struct BackupCount {
   std::uint32_t count = 0;
   bool is_auto = false;  // Each server gets one backup as soon as another machine joins.
@@ -67,10 +67,10 @@ struct RunSpec {
   } run;
   struct Model {
     std::string name = "cnn";
-    std::string program;  // The workers run this program. If it is empty, they run paceline-worker.
-    std::string script;   // This names the script, module or command that `program` runs, if any.
-    // These are all arguments of `program` for a script. They may hold secrets, so they are never
-    // saved or sent to another host.
+    std::string program;  // The workers' program. If empty, they run paceline-worker.
+    std::string script;   // The script, module or command that `program` runs, if any.
+    // All arguments of `program` for a script. They may hold secrets, so they are never saved or
+    // sent to another host.
     std::vector<std::string> arguments;
     bool operator==(const Model&) const = default;
   } model;
@@ -80,7 +80,7 @@ struct RunSpec {
     bool operator==(const Data&) const = default;
   } data;
   struct Train {
-    // One of these two is the run's budget. complete() turns epochs into samples.
+    // The run's budget, in samples or in epochs. complete() turns epochs into samples.
     std::optional<std::uint64_t> samples;
     std::optional<double> epochs;
     std::uint64_t batch_size = 32;
@@ -116,10 +116,10 @@ struct RunSpec {
     std::vector<std::uint64_t> batch_sizes;  // [workers]
     std::vector<double> step_floor_ms;       // [workers]
     std::uint32_t min_machines = 1;
-    std::string accept_difference;  // Commas separate the topics.
+    std::string accept_difference;  // Topics, separated by commas.
     Trust trust = Trust::All;
     TwoHosts two_hosts = TwoHosts::Both;
-    // These time limits are in seconds.
+    // Time limits in seconds.
     double join_timeout = 1800;
     double start_timeout = 600;
     double lost_after = 15;
@@ -148,8 +148,8 @@ RunSpec script_defaults();
 // An Override is one setting of the command line.
 struct Override {
   std::string key;     // "sync.policy"
-  std::string value;   // This is TOML, but text needs no quotes.
-  std::string option;  // Errors name this option, such as "--sync".
+  std::string value;   // TOML, but text needs no quotes.
+  std::string option;  // The option that errors name, such as "--sync".
 };
 // Parses "a.b=value", as --set takes it.
 Result<Override> parse_override(std::string_view text);
@@ -188,7 +188,7 @@ bool can_have_backups(const RunSpec& config);
 struct KeyDoc {
   std::string key;    // "train.batch_size"
   std::string type;   // "whole number"
-  std::string value;  // This is valid TOML and JSON. It is empty if the key is not set.
+  std::string value;  // Valid TOML and JSON. Empty if the key is not set.
   std::string doc;
 };
 std::vector<KeyDoc> config_keys(const RunSpec& config = {});

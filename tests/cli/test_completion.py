@@ -3,7 +3,7 @@
 import pytest
 from shell import PROMPT, Shell
 
-# This maps what the user types before Tab to what Tab adds.
+# Maps what the user types before Tab to what Tab adds.
 COMPLETIONS = {
     "jo": "in ",
     "coord": "",

@@ -14,7 +14,7 @@ from open_runs import SCRIPT, OpenRun
 POLICY = ["--sync", "elastic_bsp"]
 SPLIT = ["--split-batches", "on"]  # With "auto" a host could sit out, because the model is tiny.
 
-# It passes connections to the port 40022 on to the host and port in its arguments.
+# A program that passes connections to the port 40022 on to the host and port in its arguments.
 PORT_MAPPING = """
 import asyncio, contextlib, sys
 async def copy(reader, writer):

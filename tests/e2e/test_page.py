@@ -43,7 +43,7 @@ while True:
         paceline.log({{"loss": loss, {HOSTILE!r}: 1.0}})
 """
 
-# This counts the pixels of the lanes that have the colour of computing.
+# Counts the pixels of the lanes that have the colour of computing.
 COMPUTING_PIXELS = """canvas => {
   const colour = getComputedStyle(document.querySelector(".legend .computing")).backgroundColor;
   const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);

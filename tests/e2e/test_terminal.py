@@ -9,7 +9,8 @@ import signal
 import pytest
 from shell import PROMPT, Shell
 
-# This script runs each line that the test sends. It never trains, so the block stays at "starting".
+# A script that runs each line that the test sends. It never trains, so the block stays at
+# "starting".
 PUPPET = """
 import os, signal, sys
 from tqdm import tqdm

@@ -16,7 +16,7 @@ namespace paceline::coding {
 struct CodeShape {
   std::uint32_t workers = 1;     // n
   std::uint32_t partitions = 1;  // k
-  std::uint32_t stragglers = 0;  // s: this many workers may be missing
+  std::uint32_t stragglers = 0;  // s: the most workers that may be missing
   std::uint32_t load = 1;        // d: the most partitions that one worker has
   std::uint32_t components = 1;  // m: a payload has 1/m of a gradient's numbers
   bool operator==(const CodeShape&) const = default;
@@ -105,7 +105,7 @@ class GradientCode {
   std::vector<std::vector<std::uint32_t>> assignment_;
   std::vector<std::vector<double>> encoding_;
   double worst_amplification_ = 1;
-  std::list<Kept> kept_;  // The most recently used set comes first.
+  std::list<Kept> kept_;  // Most recently used first.
   std::map<Key, std::list<Kept>::iterator> known_;
 };
 

@@ -56,7 +56,7 @@ Dual dual(std::uint32_t workers, std::uint32_t stragglers, std::uint32_t first_e
 Made make(std::uint32_t workers, std::uint32_t stragglers) {
   const std::string spec = cat("cyclic_mds:s=", stragglers);
   const CodeShape shape{workers, workers, stragglers, stragglers + 1, 1};
-  // This is the cost of checking the survivor sets.
+  // The cost of checking the survivor sets.
   const double work = workers * std::pow(stragglers + 1, 3);
   if (auto status = check_work(spec, shape, work); !status) return fail(status.error());
   const std::uint32_t first_exponent = (workers - stragglers + 1) / 2;

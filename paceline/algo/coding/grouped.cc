@@ -13,7 +13,7 @@
 namespace paceline::coding {
 namespace {
 
-// Rounding to float32 (6e-8 at worst, 2e-8 on average) times this stays below 1e-6.
+// Largest amplification in a group. It keeps float32 rounding (at most 6e-8, mean 2e-8) below 1e-6.
 constexpr double kMaxOfGroup = 30;
 constexpr double kMaxWeights = 1e7;  // for all workers together: 80 MB
 

@@ -229,7 +229,7 @@ struct LayeredDecoder::State {
     bool may_pay = false;       // A sketch may be worth using for this tensor.
     std::uint32_t in_full = 0;  // steps since its last sketch
     std::optional<LayerDecoder<float>> decoder;
-    // It has no parts if the decoder is complete.
+    // Without parts if the decoder is complete.
     std::optional<LayerDecoder<float>::Rebuilt> rebuilt;
   };
 
@@ -241,10 +241,10 @@ struct LayeredDecoder::State {
   std::vector<Layer> layers;        // [tensors]
   std::vector<Ranks> ranks;         // for the next step's first round
   std::vector<std::size_t> begins;  // offset of each tensor in the shard
-  std::vector<float> sum;           // It holds the tensors that arrive in full.
+  std::vector<float> sum;           // the tensors that arrive in full
   std::optional<StepMixing<double>> mixings;
-  Version version = 0;     // The mixings belong to this version.
-  Round round;             // This round is in progress.
+  Version version = 0;     // version of the mixings
+  Round round;             // round in progress
   std::uint32_t made = 0;  // rounds received in this step
 
   void draw(Version of);

@@ -10,8 +10,8 @@
 namespace paceline::coding {
 namespace {
 
-constexpr std::uint32_t kSample = 1500;  // We score a draw on this many sets.
-constexpr double kGoodEnough = 10;       // A draw with this amplification ends the search.
+constexpr std::uint32_t kSample = 1500;  // Number of sets on which we score a draw.
+constexpr double kGoodEnough = 10;       // Amplification that ends the search.
 
 // A relative residual up to this limit counts as zero. The limit is well above rounding errors, and
 // well below the residual of a sum that is not in the span.

@@ -22,7 +22,7 @@ namespace paceline::coding {
 struct Dual {
   // [n, r]. Its orthonormal columns v satisfy sum_i v_i payload_i = 0 for all gradients.
   Eigen::MatrixXd relations;
-  // [m, n]. These are the weights of least norm that decode from all n workers.
+  // [m, n]. The weights of least norm that decode from all n workers.
   Eigen::MatrixXd everybody;
 };
 
@@ -64,7 +64,7 @@ Dual dual_of(const Eigen::MatrixXd& encode, std::uint32_t components);
 // Returns all sets of s missing workers, or a sample of up to `most` sets. The sample is smaller if
 // each set is expensive. It always includes the runs of neighbours.
 std::vector<Missing> sets_to_try(const CodeShape& shape, std::uint32_t most, const Rng& rng);
-// We check a code on up to this many sets before we use it.
+// Most survivor sets on which we check a code before we use it.
 inline constexpr std::uint32_t kThorough = 10000;
 
 // Returns the draw with the lowest worst amplification over a sample of survivor sets, or the first
@@ -84,12 +84,12 @@ std::string times(double amplification);
 // Suggests a grouped code to replace a code of this shape, with the same n: "'grouped:s=1,d=3'".
 std::string grouped_instead(const CodeShape& shape);
 
-// Making a code may take this many multiplications, which is a second or two.
+// Most multiplications for making a code: a second or two.
 inline constexpr double kMaxWork = 1e9;
 // Returns how many draws to make: `most`, or fewer if each draw is expensive.
 std::uint32_t draws_of(double work, std::uint32_t most);
 
-// Rounding to float32 (6e-8) times this is 2.4e-4: a decoded sum stays within 1e-3.
+// Keeps the float32 rounding (6e-8) at 2.4e-4, so that a decoded sum stays within 1e-3.
 inline constexpr double kMaxAmplification = 4000;
 
 }  // namespace paceline::coding

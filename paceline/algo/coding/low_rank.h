@@ -18,7 +18,7 @@ namespace paceline::coding {
 // sketch and its probes would save no numbers. The layer is then sent in full.
 std::optional<Ranks> ranks_for(std::uint32_t rank, std::uint32_t p, std::uint32_t q,
                                SketchKind kind = SketchKind::Oversampled);
-// A rebuilt sum of float32 sketches counts as exact up to this estimated relative error.
+// Largest estimated relative error at which a rebuilt sum of float32 sketches counts as exact.
 inline constexpr double kTolerance = 1e-5;
 inline constexpr double kSquareTolerance = 1e-2;  // The same for a square sketch.
 // Returns how much the code amplifies the rounding of the payloads. The tolerance and the noise of
@@ -69,7 +69,7 @@ class LayerDecoder {
   void probe(std::size_t view, std::span<const T> probes);
 
   struct Rebuilt {
-    std::vector<Factors> parts;  // They add up to the sum: one part, or one per group.
+    std::vector<Factors> parts;  // Terms of the sum: one, or one per group.
     double error = 0;            // relative, of the worst part, estimated by the probes
   };
   // Returns nothing if the rank is too low both for the sum and for some group. `noise` is the
@@ -89,7 +89,7 @@ class LayerDecoder {
 extern template class LayerDecoder<float>;
 extern template class LayerDecoder<double>;
 
-// This is the relative error of a number that was sent as T, before any amplification.
+// The relative error of a number that was sent as T, before any amplification.
 template <typename T>
 inline constexpr double kNoise = std::is_same_v<T, double> ? 1e-13 : 2e-7;
 

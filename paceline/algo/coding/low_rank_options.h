@@ -11,7 +11,7 @@
 
 namespace paceline::coding {
 
-// The kind gives the columns and rows of a sketch for rank R (ranks.h).
+// The columns and rows of a sketch for rank R (ranks.h).
 enum class SketchKind : std::uint8_t {
   Oversampled,  // (R + 2, R + 6) does not amplify rounding errors.
   Double,       // (R, 2 R) is for a tolerance, where the rank is only about R.
@@ -27,7 +27,7 @@ struct LowRankOptions {
   std::string spec() const;  // Writes out all options.
 };
 
-inline constexpr std::uint32_t kFirstRank = 8;  // rank=auto begins with this rank.
+inline constexpr std::uint32_t kFirstRank = 8;  // Initial rank of rank=auto.
 
 bool is_low_rank(std::string_view spec);  // Matches "lowrank(..." and "lowrank" alone.
 // Errors name what is wrong and what to write.

@@ -54,7 +54,7 @@ std::vector<std::vector<std::uint32_t>> cyclic_assignment(std::uint32_t workers,
 
 namespace {
 
-constexpr double kTooLarge = 1e6;  // A weight this large means a nearly singular system.
+constexpr double kTooLarge = 1e6;  // Weight that indicates a nearly singular system.
 
 // Returns how far apart neighbours lie on the circle, or nothing if `index` is past the last
 // stride. The golden stride comes first, because it spreads any number of neighbours best. The

@@ -44,7 +44,7 @@ Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed)
 // A run trains with a linear code, which encodes either plain gradients or sketches of layers.
 struct RunCode {
   std::unique_ptr<GradientCode> linear;
-  std::optional<LowRankOptions> low_rank;  // It is empty for plain gradients.
+  std::optional<LowRankOptions> low_rank;  // Empty for plain gradients.
   std::string spec() const;
 };
 // Accepts "ye_abbe:s=1,d=3" or "lowrank(ye_abbe:s=1,d=3),rank=auto". Fails as make_code() does.

@@ -15,8 +15,8 @@ namespace paceline::coding {
 struct Trial {
   std::vector<std::vector<std::uint32_t>> survivor_sets;
   bool exhaustive = false;
-  // These are the worst relative errors of a decoded sum, with payloads rounded to that type. An
-  // error is null if the type was not tried or the decoder rejected a low-rank sum.
+  // The worst relative errors of a decoded sum, with payloads rounded to that type. An error is
+  // null if the type was not tried or the decoder rejected a low-rank sum.
   std::optional<double> error_float;
   std::optional<double> error_double;
   double amplification = 0;                    // as GradientCode::worst_amplification()

@@ -28,7 +28,7 @@ class Adam final : public Optimizer {
   // `config` must have passed check(). Its name selects adam or adamw.
   Adam(const OptimizerConfig& config, std::size_t size);
 
-  // This is 128 times the relative value of a weight's last bit.
+  // 128 times the relative value of a weight's last bit.
   static constexpr double kLeastDecay = 0x1p-16;
 
   void begin(float lr, const Momentum* momentum = nullptr) override;
@@ -45,7 +45,7 @@ class Adam final : public Optimizer {
     float beta1 = 0, one_minus_beta1 = 0;
     float beta2 = 0, one_minus_beta2 = 0;
     float l2 = 0;           // l2 * w is added to the gradient.
-    float shrink = 1;       // This multiplies w before the step.
+    float shrink = 1;       // Factor on w before the step.
     float step_size = 0;    // lr / (1 - beta1^t)
     float root_factor = 0;  // 1 / sqrt(1 - beta2^t)
     float eps = 0;

@@ -17,7 +17,7 @@ std::optional<Momentum> scaled(MomentumScale scale, double momentum, const Updat
   return scale_momentum(scale, momentum, false, facts);
 }
 
-// One push, where a superstep has so many.
+// One push of a superstep that has `workers` pushes.
 UpdateFacts alone(double workers) { return {.share = 1 / workers, .rate = 1 / workers}; }
 
 // Bit for bit what it was.
@@ -84,8 +84,8 @@ TEST(Momentum, AGradientMovesAsFarInTheEndAmongAllUpdates) {
   }
 }
 
-// Against sums in double precision: what is displaced at once is what a gradient that came so many
-// steps ago would have moved by now.
+// Compares with sums in double precision. A late gradient must move the weights at once as far as
+// it would have by now.
 TEST(Momentum, AgreesWithTheSum) {
   for (const bool nesterov : {false, true}) {
     const auto optimizer = std::move(*make_optimizer({.momentum = 0.8, .nesterov = nesterov}, 1));

@@ -54,7 +54,7 @@ class ShardOptimizer {
     std::uint32_t group = 0;
   };
   struct Group {
-    std::size_t first = 0;  // The optimizer spans from here to the group's last parameter.
+    std::size_t first = 0;  // Start of the optimizer's range, which ends with the group.
     std::unique_ptr<Optimizer> optimizer;
   };
 

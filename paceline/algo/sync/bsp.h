@@ -50,7 +50,7 @@ class BSP final : public PolicyBase {
 
   std::set<WorkerId> computing_;
   std::set<WorkerId> waiting_;
-  std::set<WorkerId> away_;     // These workers may come back.
+  std::set<WorkerId> away_;     // Workers that may come back.
   std::vector<PushId> pushes_;  // of this superstep
 };
 

@@ -39,7 +39,7 @@ void DSSP::let_go(WorkerId worker, Time now) {
   workers_[worker].extra = 0;
 }
 
-// This implements lines 4 to 14 of Algorithm 1.
+// Implements lines 4 to 14 of Algorithm 1.
 bool DSSP::runs_ahead(WorkerId worker, Time now, std::string& why) {
   Worker& state = workers_[worker];
   const bool is_above = gap(worker) > staleness();

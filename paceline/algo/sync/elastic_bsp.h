@@ -85,7 +85,7 @@ class ElasticBSP final : public PolicyBase {
   std::map<WorkerId, Worker> workers_;
   std::vector<PushId> buffer_;
 
-  // These fields count workers, so that no event has to loop over them.
+  // Counts of workers, so that no event has to loop over them.
   std::size_t monitored_ = 0;   // with two pushes or more
   std::size_t waiting_ = 0;     // at the barrier
   std::size_t quota_open_ = 0;  // with a quota not met yet

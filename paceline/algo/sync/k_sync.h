@@ -36,7 +36,7 @@ class KSync final : public PolicyBase {
   Decision close_if_due(std::string reason);
 
   std::uint32_t k_;
-  std::map<WorkerId, bool> waits_;  // Has this worker in the run pushed in this superstep?
+  std::map<WorkerId, bool> waits_;  // Whether each member has pushed in this superstep.
   std::size_t waiting_ = 0;         // number of true entries in waits_
   std::set<PushId> pushes_;         // of this superstep, also of workers that have left since
 };

@@ -1,5 +1,5 @@
-// Compares every policy with a second, simple one. This one keeps nothing but the list of what
-// happened, and works out each answer from the whole list.
+// Compares every policy with a second, simple one. The simple one keeps nothing but the list of
+// what happened, and works out each answer from the whole list.
 #include <functional>
 #include <map>
 #include <optional>

@@ -27,34 +27,34 @@ struct StepTime {
 class StepTimer {
  public:
   void observe(std::uint64_t samples, double seconds);
-  // It is null until the steps so far can be trusted. With one size, the fixed part is 0.
+  // Null until the steps so far can be trusted. With one size, the fixed part is 0.
   std::optional<StepTime> model() const;
 
  private:
   void change_size(std::uint64_t samples);
   bool has_new_speed() const;
 
-  std::uint64_t size_ = 0;                 // The newest steps had this size,
-  std::vector<double> recent_;             // and took so long.
-  double noise_ = 0;                       // A usual step is off the median by this share.
-  std::uint64_t trusted_size_ = 0;         // This is the newest size in `times_`.
-  std::map<std::uint64_t, double> times_;  // It has the smallest, largest and newest size.
+  std::uint64_t size_ = 0;                 // Size of the newest steps.
+  std::vector<double> recent_;             // Durations of the newest steps.
+  double noise_ = 0;                       // Usual relative deviation from the median.
+  std::uint64_t trusted_size_ = 0;         // The newest size in `times_`.
+  std::map<std::uint64_t, double> times_;  // The smallest, largest and newest size.
 };
 
 struct Capability {
   StepTime time;
-  std::uint64_t capacity = 1;  // The worker takes at most so many samples in a step.
+  std::uint64_t capacity = 1;  // Most samples that the worker takes in a step.
 };
 
 struct Batching {
-  std::uint64_t samples = 1;  // The whole batch has so many.
-  std::uint64_t least = 1;    // A part has none, or at least so many.
-  std::uint64_t grain = 1;    // Parts are multiples of this if that costs at most a tenth.
+  std::uint64_t samples = 1;  // Size of the whole batch.
+  std::uint64_t least = 1;    // Fewest samples in a part that is not empty.
+  std::uint64_t grain = 1;    // Parts are multiples of it if that costs at most a tenth.
 };
 
 struct Shares {
-  std::vector<std::uint64_t> samples;  // [workers] They add up to the batch.
-  double seconds = 0;                  // The last worker ends after this time.
+  std::vector<std::uint64_t> samples;  // [workers] The parts of the batch.
+  double seconds = 0;                  // Time until the last worker ends.
 };
 
 // Finds the shares with which the last worker ends soonest. A worker that would delay the others

@@ -72,7 +72,7 @@ class Agent::Impl {
     Lead(Parts parts, Workers& workers, bool begins_the_run)
         : planner(parts, workers, begins_the_run) {}
     Planner planner;
-    Time plans_at = Time::min();  // Nothing changes before then, unless news come.
+    Time plans_at = Time::min();  // Time of the next change, unless news come.
     bool had_lease = true;
   };
   // This host has last sent that report.
@@ -84,7 +84,7 @@ class Agent::Impl {
   };
   struct Progress {
     std::uint64_t applied = 0;
-    std::optional<std::uint64_t> shared;  // Another host knows of so many samples.
+    std::optional<std::uint64_t> shared;  // Samples that another host knows of.
   };
 
   void on(const Tick&) {}
@@ -116,8 +116,8 @@ class Agent::Impl {
   Requests requests_{parts_};
   Ending ending_{parts_, consensus_, workers_};
   std::optional<Lead> lead_;
-  ClusterMap shown_;             // The user and the links know this committed map,
-  std::optional<Stamp> routed_;  // and the links also know the hosts of this later one.
+  ClusterMap shown_;             // The committed map that the user and the links know.
+  std::optional<Stamp> routed_;  // A later map whose hosts the links also know.
   Sent sent_;
   Progress progress_;
   // The first host starts nothing else until its coordinator has checked the checkpoint.

@@ -23,16 +23,16 @@ struct Options {
   bool evaluates = false;
   bool is_resumed = false;  // The run begins from a checkpoint, which only the first host has.
   Engine engine = Engine::ParameterServer;
-  std::uint32_t servers = 1;  // A run under a policy has at least so many.
+  std::uint32_t servers = 1;  // Minimum for a run under a policy.
   Backups backups = Backups::Off;
-  bool can_have_backups = true;  // A low-rank code has none.
+  bool can_have_backups = true;  // False for a low-rank code.
   bool has_code = false;
   std::uint32_t min_machines = 1;
   bool trusts_all = true;  // Otherwise only the first host votes, leads and holds shards.
-  bool both_go_on = true;  // This is the rule for a run that has never had more than two hosts.
+  bool both_go_on = true;  // The rule for a run that has never had more than two hosts.
   std::uint32_t restarts = 5;
 
-  // These have the names of their keys in the configuration.
+  // Named like their keys in the configuration.
   Duration election_timeout = std::chrono::seconds(3);
   Duration lost_after = std::chrono::seconds(15);
   Duration minority_timeout = std::chrono::hours(12);
@@ -41,7 +41,7 @@ struct Options {
   Duration join_timeout = std::chrono::seconds(1800);
   Duration save_timeout = std::chrono::seconds(600);
   std::uint64_t seed = 1;
-  std::string secret = {};  // No other host knows it. A leader derives new tokens from it.
+  std::string secret = {};  // Known only to this host. A leader derives new tokens from it.
 };
 
 // Returns the map with which a run begins on its first host.
@@ -57,9 +57,9 @@ class Agent {
   Outputs step(Time now, const Input& input);
   Time next_tick() const;  // Each step may change it.
 
-  const ClusterMap& map() const;                 // This is the newest committed map.
+  const ClusterMap& map() const;                 // The newest committed map.
   const ClusterMap& latest_map() const;          // Its voters count, even before the commit.
-  std::optional<HostId> leader(Time now) const;  // It is null while this host hears none.
+  std::optional<HostId> leader(Time now) const;  // Null while this host hears none.
 
  private:
   class Impl;

@@ -7,7 +7,7 @@
 namespace paceline::core::agent {
 namespace {
 
-// A process that waits for a dead disk may never end, so the next one waits only so long.
+// Longest wait for the previous process, which may never end if it waits for a dead disk.
 constexpr Duration kDying = std::chrono::seconds(5);
 
 struct Notes {

@@ -14,7 +14,7 @@ namespace paceline::core::agent {
 // The map wants another process for a node whenever it gives the node another life.
 struct Life {
   std::uint64_t generation = 0;
-  std::uint64_t number = 0;  // This is ClusterMap::coordinator, Shard::takeovers or Shard::backups.
+  std::uint64_t number = 0;  // ClusterMap::coordinator, Shard::takeovers or Shard::backups.
   bool operator==(const Life&) const = default;
 };
 
@@ -22,10 +22,10 @@ struct Life {
 struct Child {
   ChildId id = 0;
   Life life;
-  Time since{};  // It got its role then.
-  Time heard{};  // It last said something then.
+  Time since{};  // Time at which it got its role.
+  Time heard{};  // Time of its last message.
   bool listens = false;
-  std::optional<Stop> stop = {};  // Its role has ended, or could not start.
+  std::optional<Stop> stop = {};  // Set if its role has ended, or could not start.
   std::optional<ChildEnded> ended = {};
 
   // ---- a coordinator
@@ -56,16 +56,16 @@ class Children {
  public:
   explicit Children(Turn& turn) : turn_(turn) {}
 
-  Child* find(NodeId node);  // It returns null if the node has no child.
+  Child* find(NodeId node);  // Null if the node has no child.
   Child* living(NodeId node);
   std::vector<NodeId> nodes() const;
   // Returns true if the node has no child, and its former process has let go of its socket.
   bool is_free(NodeId node);
 
   void spawn(Spawn spawn, Life life);
-  void tell(NodeId node, Command command);  // Without a living child, it does nothing.
+  void tell(NodeId node, Command command);  // Does nothing without a living child.
   void kill(NodeId node);                   // The child stays in the table, and will have ended.
-  void dismiss(NodeId node);                // It kills the child, and forgets it.
+  void dismiss(NodeId node);                // Kills the child, and forgets it.
   void rename(NodeId from, NodeId to, Life life);
 
   // Returns the child's node, or null if it was dismissed.
@@ -82,7 +82,7 @@ class Children {
   Turn& turn_;
   ChildId last_id_ = 0;
   std::map<NodeId, Child> children_;
-  std::map<ChildId, Dismissed> dismissed_;  // These have not ended yet.
+  std::map<ChildId, Dismissed> dismissed_;  // Those that have not ended yet.
 };
 
 }  // namespace paceline::core::agent

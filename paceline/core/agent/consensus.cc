@@ -424,7 +424,7 @@ void Consensus::on(HostId from, const Accepted& accepted) {
   if (is_refusal && accepted.term >= term_ && is_trusted_in(latest_, from)) {
     if (!latest_.needs_majority) return overrule(from, accepted.term);
     if (accepted.term == term_) return;
-    follow(accepted.term);  // The hosts that are bound to this one may elect it again.
+    follow(accepted.term);  // The hosts that are bound to this host may elect it again.
     return campaign(State::Candidate);
   }
   if (is_refusal || accepted.term != term_ || accepted.latest > latest_.stamp) return;

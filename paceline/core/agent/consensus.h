@@ -15,9 +15,9 @@
 namespace paceline::core::agent {
 
 struct ConsensusOptions {
-  // A host that hears no leader calls an election after 1 to 1.5 times this long.
+  // A host that hears no leader calls an election after 1 to 1.5 timeouts.
   Duration election_timeout = std::chrono::seconds(3);
-  Duration lost_after = std::chrono::seconds(15);  // Of two hosts, each goes on alone after this.
+  Duration lost_after = std::chrono::seconds(15);  // Silence until each of two hosts goes on alone.
   std::uint64_t seed = 1;
 };
 
@@ -76,15 +76,15 @@ class Consensus {
   Duration silence(Time now, HostId host) const;
   // Returns true if the leader knows that the host has accepted the latest map.
   bool is_up_to_date(HostId host) const;
-  Time next_tick() const;  // It is Time::max() if the run has one host.
+  Time next_tick() const;  // Time::max() if the run has one host.
 
  private:
   enum class State : std::uint8_t { Follower, PreCandidate, Candidate, Leader };
   struct Peer {
     Time heard{};
-    Stamp latest = {};  // It has accepted this map.
-    // A leader has sent the peer's last answered Append then. A follower has got the peer's last
-    // one.
+    Stamp latest = {};  // The last map that it has accepted.
+    // On a leader, the send time of the peer's last answered Append. On a follower, the arrival
+    // time of the peer's last Append.
     std::optional<Time> appended = {};
   };
 
@@ -136,18 +136,18 @@ class Consensus {
   std::optional<HostId> voted_for_;
   ClusterMap latest_;
   ClusterMap committed_;
-  // This host has last heard that leader at `bound_since_`. It helps no other
-  // host for an election timeout.
+  // The leader last heard, at `bound_since_`. This host helps no other host for an election
+  // timeout.
   std::optional<HostId> leader_;
   Time bound_since_;
   std::set<HostId> votes_;
   std::map<HostId, Peer> peers_;
-  Time election_{};   // This host calls an election then.
-  Time heartbeat_{};  // It sends its next heartbeat or Seek then.
+  Time election_{};   // Time at which this host calls an election.
+  Time heartbeat_{};  // Time of the next heartbeat or Seek.
   Time lease_ = Time::min();
   std::uint64_t progress_ = 0;
   bool has_resigned_ = false;
-  std::optional<HostId> overrules_;  // This rival has not stepped down yet.
+  std::optional<HostId> overrules_;  // A rival that has not stepped down yet.
   bool is_overruled_ = false;
   std::vector<Outgoing> outgoing_;
 };

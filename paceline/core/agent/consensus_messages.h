@@ -13,7 +13,7 @@ namespace paceline::core::agent {
 // A candidate asks for a vote. With a pre-vote it only asks whether it would get one.
 struct RequestVote {
   std::uint64_t term = 0;
-  Stamp latest;  // The candidate has accepted this map.
+  Stamp latest;  // The last map that the candidate has accepted.
   bool is_pre_vote = false;
   bool operator==(const RequestVote&) const = default;
 };
@@ -27,17 +27,17 @@ struct Vote {
 // The leader sends this as its heartbeat, and after each change.
 struct Append {
   std::uint64_t term = 0;
-  std::optional<ClusterMap> map;  // It is null if the follower has the leader's latest one.
+  std::optional<ClusterMap> map;  // Null if the follower has the leader's latest one.
   Stamp committed;
-  std::uint64_t sent = 0;      // This is the leader's time in nanoseconds.
-  std::uint64_t progress = 0;  // Its run has trained so many samples.
+  std::uint64_t sent = 0;      // The leader's time in nanoseconds.
+  std::uint64_t progress = 0;  // Samples that the leader's run has trained.
   bool overrules = false;      // Two hosts have both led, and the receiver must step down.
   bool operator==(const Append&) const = default;
 };
 struct Accepted {
   std::uint64_t term = 0;
-  Stamp latest = {};       // It is empty if the host refuses the Append, because of its term.
-  std::uint64_t sent = 0;  // The Append had this time.
+  Stamp latest = {};       // Empty if the host refuses the Append, because of its term.
+  std::uint64_t sent = 0;  // Copy of Append::sent.
   bool operator==(const Accepted&) const = default;
 };
 

@@ -24,8 +24,8 @@ Host host_with(HostId id, bool is_reachable) {
           .votes = id == kFirstHost};
 }
 
-// This runs Consensus alone on several hosts. Each leader proposes maps all the time, and marks
-// hosts as lost or back. Each map adds its own term to `token`, so a map shows its whole history.
+// Runs Consensus alone on several hosts. Each leader proposes maps all the time, and marks hosts as
+// lost or back. Each map adds its own term to `token`, so a map shows its whole history.
 class Hosts {
  public:
   explicit Hosts(std::uint32_t count, std::uint64_t seed = 1, std::set<HostId> unreachable = {})
@@ -60,7 +60,7 @@ class Hosts {
 
   std::function<bool(HostId, HostId)> passes = [](HostId, HostId) { return true; };
   std::set<HostId> paused;
-  Duration delay = 0s;  // A message takes up to so long, and may overtake others.
+  Duration delay = 0s;  // Longest delay of a message, which may overtake others.
   std::set<HostId> overruled;
 
  private:

@@ -31,16 +31,16 @@ class CoordinatorKeeper {
 
   Parts parts_;
   Workers& workers_;
-  std::optional<std::uint64_t> wanted_;  // This coordinator has yet to start.
+  std::optional<std::uint64_t> wanted_;  // The coordinator that has yet to start.
   Time not_before_{};
-  std::optional<Time> saves_until_;  // It waits so long for the first worker's model.
+  std::optional<Time> saves_until_;  // Deadline for the first worker's model.
   std::vector<Failure> losses_;
-  // The coordinator knows these.
+  // What the coordinator has been told.
   Stamp stamp_;
   std::vector<Machine> machines_;
   Time lease_{};
   std::optional<RunEnd> stopping_;
-  std::optional<Time> suspected_;  // It has been silent for too long since then.
+  std::optional<Time> suspected_;  // Time at which its silence became too long.
 };
 
 }  // namespace paceline::core::agent

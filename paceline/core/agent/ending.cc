@@ -11,8 +11,8 @@ namespace paceline::core::agent {
 namespace {
 
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
-constexpr Duration kScriptGrace = std::chrono::seconds(10);       // A worker has so long to leave,
-constexpr Duration kWritingCache = std::chrono::minutes(2);  // or so long if it writes its model.
+constexpr Duration kScriptGrace = std::chrono::seconds(10);       // Time for a worker to leave.
+constexpr Duration kWritingCache = std::chrono::minutes(2);  // The same if it writes its model.
 
 }  // namespace
 

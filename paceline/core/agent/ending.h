@@ -22,7 +22,7 @@ class Ending {
 
   void take(const Signalled& signalled);
   void take(const Verdict& verdict);
-  void advance();  // It emits the Exit in the end.
+  void advance();  // Emits the Exit in the end.
   void add_to(HostReport& report) const;
 
   bool is_leaving() const { return leave_.has_value(); }
@@ -38,7 +38,7 @@ class Ending {
   struct Close {
     Exit exit;
     Time since{};
-    std::optional<RunEnd> to_announce = {};  // The other hosts must learn this.
+    std::optional<RunEnd> to_announce = {};  // The end that the other hosts must learn of.
     bool awaits_cache = false;
   };
 
@@ -59,9 +59,9 @@ class Ending {
   Workers& workers_;
   std::optional<RunEnd> signal_;
   Time signalled_{};
-  std::optional<Time> alone_since_;  // This host has had no leader since then.
+  std::optional<Time> alone_since_;  // Start of the time without a leader.
   bool has_said_alone_ = false;
-  std::optional<Time> idle_since_;  // All its workers have been gone since then.
+  std::optional<Time> idle_since_;  // Start of the time without local workers.
   std::optional<Leave> leave_;
   std::optional<Close> close_;
   bool has_exited_ = false;

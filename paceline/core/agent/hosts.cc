@@ -14,7 +14,7 @@ namespace {
 constexpr std::size_t kLongestName = 64;
 constexpr std::size_t kLongestKey = 64;
 constexpr std::size_t kLongestAddress = 262;
-// A run remembers so many lost hosts when others join. A restarted agent is a new host each time.
+// Most lost hosts that a run remembers when others join. A restarted agent is a new host each time.
 constexpr std::ptrdiff_t kLostHostsKept = 16;
 
 std::optional<std::uint32_t> free_ranks(const ClusterMap& map, std::uint32_t count) {

@@ -45,7 +45,7 @@ struct WorkerRefused {
 struct ScriptEnded {
   ExitCode exit_code = ExitCode::Ok;
 };
-// A script has run out of memory in a pass over so many samples, or 0 if nobody knows.
+// A script has run out of memory. The size of its pass is in samples, or 0 if unknown.
 struct OutOfMemory {
   std::uint64_t samples = 0;
 };
@@ -58,22 +58,22 @@ using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart
 // The driver has checked the protocol, the script, and whether the address answers.
 struct Admit {
   Offer offer;
-  std::string token;  // The run had this one when the host asked.
+  std::string token;  // The run's token when the host asked.
 };
 // The driver passes the following requests on only if the caller has proven the owner's key.
 struct StopRun {
   std::string who;
 };
 struct Remove {
-  std::string machine;  // This is a host's name, address or id.
+  std::string machine;  // A host's name, address or id.
 };
 using Request = std::variant<Admit, StopRun, SaveNow, Remove>;
 
 // ---- inputs ----
 
-struct Tick {};  // This is the first input. It comes again at Agent::next_tick().
+struct Tick {};  // The first input. It comes again at Agent::next_tick().
 struct Heard {
-  HostId from = 0;  // The link has proven this host's key.
+  HostId from = 0;  // The sender, whose key the link has proven.
   Message message;
 };
 // Bytes for a child have come from this host. The driver says so at most twice a second.
@@ -88,8 +88,8 @@ struct ChildSaid {
 struct ChildEnded {
   ChildId child = 0;
   int exit_code = 0;
-  int signal = 0;     // It is 0 if the process exited.
-  std::string cause;  // People read this: "killed by signal 9 (SIGKILL)".
+  int signal = 0;     // 0 if the process exited.
+  std::string cause;  // For people: "killed by signal 9 (SIGKILL)".
 };
 // Somebody asks this agent to stop. On the first host that stops the run. Other hosts leave it.
 struct Signalled {
@@ -116,22 +116,22 @@ struct Route {
 
 // A new coordinator begins with these facts.
 struct CoordinatorStart {
-  std::uint64_t term = 0;   // This is ClusterMap::coordinator.
+  std::uint64_t term = 0;   // See ClusterMap::coordinator.
   bool rolls_back = false;  // If the servers have no model yet, they get this host's best one.
   std::uint32_t servers = 0;
   std::vector<Machine> machines = {};
   Time lease = Time::max();  // See LeaseRenewed.
   bool has_trained = false;  // The first step lies in the past, so no quorum is needed.
-  // These losses have ended the former coordinator. They belong into RunHistory::before.
+  // The losses that ended the former coordinator, for RunHistory::before.
   std::vector<Failure> losses = {};
 };
 struct Spawn {
   ChildId child = 0;
   NodeId node;
-  std::uint32_t local = 0;            // This numbers the workers of this host.
-  bool is_main = false;               // This is ClusterMap::main_worker.
-  CoordinatorStart coordinator = {};  // Only a coordinator reads it.
-  std::uint64_t generation = 0;       // This is ClusterMap::generation.
+  std::uint32_t local = 0;            // Index among the workers of this host.
+  bool is_main = false;               // See ClusterMap::main_worker.
+  CoordinatorStart coordinator = {};  // Only for a coordinator.
+  std::uint64_t generation = 0;       // See ClusterMap::generation.
 };
 struct Kill {
   ChildId child = 0;
@@ -151,17 +151,17 @@ struct Notify {
 struct Reply {
   std::uint64_t id = 0;
   std::optional<Error> error = {};
-  std::string redirect = {};  // Another host leads, at this address.
-  // An admitted host begins with this committed map. It finds itself there by its key.
+  std::string redirect = {};  // The leader's address, if another host leads.
+  // The committed map with which an admitted host begins. The host finds itself there by its key.
   std::shared_ptr<const ClusterMap> map = {};
 };
 
-// This is the last output. The driver gives the remaining children `grace` to end, and kills them.
+// The last output. The driver gives the remaining children `grace` to end, and kills them.
 struct Exit {
   ExitCode exit_code = ExitCode::Ok;
-  std::optional<Error> error = {};     // This says why the run has failed.
-  std::optional<NodeId> culprit = {};  // The driver names this process's log.
-  std::string why_no_model = {};       // The driver says this if it finds no model on the disk.
+  std::optional<Error> error = {};     // Why the run has failed.
+  std::optional<NodeId> culprit = {};  // The process whose log the driver names.
+  std::string why_no_model = {};       // The driver's message if it finds no model on the disk.
   bool has_led = false;                // This host led at the end, so it writes the summary.
   Duration grace{};
 };

@@ -13,10 +13,10 @@
 // Agents exchange these messages. Each may be lost, repeated or late.
 namespace paceline::core::agent {
 
-// This says how a process has ended.
+// How a process has ended.
 struct Death {
   std::uint32_t exit_code = 0;
-  std::uint32_t signal = 0;  // It is 0 if the process exited.
+  std::uint32_t signal = 0;  // 0 if the process exited.
   std::string cause = {};
   bool operator==(const Death&) const = default;
 };
@@ -28,7 +28,7 @@ struct WorkerReport {
   State state = State::Runs;
   std::uint64_t deaths = 0;  // The coordinator hears of each of them.
   Death last = {};
-  std::optional<std::uint64_t> out_of_memory = {};  // It is as in ProcessDied.
+  std::optional<std::uint64_t> out_of_memory = {};  // As in ProcessDied.
   bool operator==(const WorkerReport&) const = default;
 };
 
@@ -39,9 +39,9 @@ struct ServerReport {
   std::uint64_t takeovers = 0;
   bool listens = false;
   bool hands_over = false;
-  std::uint64_t copy = 0;  // The server's last Replicated had these two values,
+  std::uint64_t copy = 0;  // From the server's last Replicated, like the next field.
   bool is_replicated = false;
-  std::uint64_t backups = 0;  // and Shard::backups had this value then.
+  std::uint64_t backups = 0;  // Shard::backups at the time of that Replicated.
   std::optional<Death> death = {};
   bool has_given_up = false;  // It has ended on purpose, so another one would do the same.
   bool operator==(const ServerReport&) const = default;
@@ -50,8 +50,8 @@ struct ServerReport {
 // Each host repeats this to the leader. It holds the host's state, and not events, so a lost report
 // or a new leader needs no special case.
 struct HostReport {
-  std::uint64_t number = 0;  // It grows with each report of the host.
-  std::uint64_t term = 0;    // The report is meant for the leader of this term.
+  std::uint64_t number = 0;  // Sequence number among the host's reports.
+  std::uint64_t term = 0;    // Term of the leader that the report is meant for.
   std::vector<WorkerReport> workers = {};
   std::vector<ServerReport> servers = {};
   std::optional<RunEnd> script_end = {};  // The main script has ended here.

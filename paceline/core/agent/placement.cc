@@ -72,7 +72,7 @@ class Loads {
   }
 
  private:
-  // Returns how long the host needs for so many shards. Its first shard is free.
+  // Returns how long the host needs for `load` shards. Its first shard is free.
   double cost(HostId id, std::size_t load) const {
     constexpr double kNoRoom = 1e6;
     const Host* const host = map_.find(id);

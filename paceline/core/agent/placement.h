@@ -9,7 +9,7 @@
 // These pure functions say where shards, backups and aggregators belong.
 namespace paceline::core::agent {
 
-// With fewer hosts than this, all bytes cross the same link wherever the shards are.
+// With fewer hosts, all bytes cross the same link wherever the shards are.
 inline constexpr std::size_t kHostsToSpread = 3;
 
 // Returns true if the host is active and trusted, and others can reach it.

@@ -49,13 +49,13 @@ class Planner {
   Reports reports_;
   ShardPlanner shards_;
   CoordinatorKeeper coordinator_;
-  Restarts restarts_;  // It counts the losses of the coordinator and of this host's shards.
+  Restarts restarts_;  // Losses of the coordinator and of this host's shards.
   bool begins_the_run_;
   bool has_taken_over_ = false;
   std::optional<Time> stopping_since_;
-  std::optional<Time> expels_at_;  // The expelled hosts leave the map then.
-  Time asks_to_move_{};  // The coordinator is not asked to move the shards before this time.
-  std::optional<Loss> lost_server_;  // The run cannot go on without it.
+  std::optional<Time> expels_at_;    // Time at which the expelled hosts leave the map.
+  Time asks_to_move_{};              // Earliest time to ask the coordinator to move the shards.
+  std::optional<Loss> lost_server_;  // A loss that the run cannot survive.
   std::optional<Verdict> verdict_;
 };
 

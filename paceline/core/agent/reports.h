@@ -20,10 +20,10 @@ class Reports {
   bool take(const ClusterMap& map, HostId from, HostReport report);
   void hear(HostId host) { hosts_[host].heard = turn_.now; }
   void hear_all();
-  void forget(HostId host);  // Only a newer report takes the place of this one.
+  void forget(HostId host);  // Only a newer report replaces the forgotten one.
   void forget_all_but(const ClusterMap& map);
 
-  const HostReport* of(HostId host) const;  // These return null if the host has not said so.
+  const HostReport* of(HostId host) const;  // Null if the host has not reported.
   const WorkerReport* of_worker(HostId host, NodeId node) const;
   const ServerReport* of_server(const ClusterMap& map, std::uint32_t index) const;
   bool has_been_silent(HostId host, Duration time);

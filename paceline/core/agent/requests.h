@@ -27,7 +27,7 @@ class Requests {
   struct Open {
     Asked asked;
     Time since{};
-    std::optional<HostId> removed = {};  // Remove means this host.
+    std::optional<HostId> removed = {};  // The host that a Remove names.
     std::optional<Error> error = {};
     bool is_applied = false;
   };

@@ -7,7 +7,7 @@
 namespace paceline::core::agent {
 
 std::optional<Time> Restarts::after_death(Time now, int signal) {
-  constexpr auto kLongAgo = std::chrono::minutes(10);  // After so long the budgets are new.
+  constexpr auto kLongAgo = std::chrono::minutes(10);  // Time after which the budgets are reset.
   constexpr std::uint64_t kKillsForACrash = 20;
   if (now - std::exchange(last_, now) > kLongAgo) crashes_ = kills_ = 0;
   const bool is_kill = signal == kSigKill || signal == kSigTerm;

@@ -25,7 +25,7 @@ class Restarts {
   std::uint64_t max_crashes_;
   std::uint64_t crashes_ = 0;
   std::uint64_t kills_ = 0;
-  Time last_{};  // The process last ended then.
+  Time last_{};  // Time at which the process last ended.
 };
 
 }  // namespace paceline::core::agent

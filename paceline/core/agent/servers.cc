@@ -9,7 +9,7 @@
 namespace paceline::core::agent {
 namespace {
 
-constexpr Duration kTakeOver = std::chrono::seconds(10);  // A backup has so long to take over.
+constexpr Duration kTakeOver = std::chrono::seconds(10);  // Time limit for a backup.
 
 Life life_of(const ServerReport& report) { return {report.generation, report.takeovers}; }
 

@@ -26,17 +26,17 @@ class Servers {
   void start_anew(const ClusterMap& map);
 
  private:
-  // This host holds a shard.
+  // A shard that this host holds.
   struct Held {
     ServerReport report;
-    std::vector<std::uint64_t> copies = {};  // The server may still wait for these, oldest first.
+    std::vector<std::uint64_t> copies = {};  // Copies that the server may await, oldest first.
     bool has_begun = false;
   };
-  // This host runs a backup or an aggregator.
+  // A backup or an aggregator that this host runs.
   struct Spare {
     Life life;
     Restarts restarts;
-    std::optional<Time> due = Time{};  // It starts then. Null means never.
+    std::optional<Time> due = Time{};  // Start time. Null means never.
   };
 
   void dismiss_unwanted(const ClusterMap& map);
@@ -51,7 +51,7 @@ class Servers {
   Parts parts_;
   std::map<std::uint32_t, Held> held_;
   std::map<NodeId, Spare> spares_;
-  Restarts deaths_;  // It counts the deaths of all servers with a shard.
+  Restarts deaths_;  // Deaths of all servers with a shard.
   bool is_unfit_ = false;
 };
 

@@ -49,7 +49,7 @@ class ShardPlanner {
   const Reports& reports_;
   std::vector<HostId> suitable_;
   Time suitable_since_{};
-  Time trusts_stats_{};  // Before this time the stats may describe a former server.
+  Time trusts_stats_{};  // Time until which the stats may describe a former server.
   std::vector<ProcessDied> deaths_;
 };
 

@@ -15,7 +15,7 @@ namespace paceline::core::agent {
 // has_come() about its deadlines. So the agent wakes up exactly when an answer would change.
 struct Turn {
   Time now{};
-  Time wake = Time::max();  // This is the earliest deadline that has not come yet.
+  Time wake = Time::max();  // The earliest deadline that has not come yet.
   Outputs outputs = {};
 
   bool has_come(Time deadline) {

@@ -40,7 +40,7 @@ class Workers {
   struct Slot {
     Restarts restarts;
     WorkerReport report;
-    Time due{};  // The process restarts then.
+    Time due{};  // Time of the restart.
     bool has_trained = false;
     bool has_done_well = false;
     bool is_refused = false;

@@ -9,8 +9,8 @@
 
 namespace paceline::core::lockstep {
 
-// A worker has at most so many pieces under way to one aggregator. That bounds the aggregator's
-// memory, although it never learns the model's size.
+// Most pieces that a worker has under way to one aggregator. That bounds the aggregator's memory,
+// although it never learns the model's size.
 inline constexpr std::size_t kMaxWindow = 32;
 
 // Averages pieces (exchange.h). When all workers of an attempt have sent a piece, it sends them the

@@ -15,9 +15,9 @@ namespace {
 using protocol::Mode;
 using Candidates = std::vector<Candidate>;
 
-constexpr double kInexact = 0.9;         // An inexact result must come so much sooner to be chosen.
-constexpr double kNewShares = 1.03;      // New shares must gain so much,
-constexpr double kNewWorkers = 1.07;     // and another mode or other workers so much.
+constexpr double kInexact = 0.9;         // Discount on the speed-up of an inexact plan.
+constexpr double kNewShares = 1.03;      // Least speed-up for changing the shares.
+constexpr double kNewWorkers = 1.07;     // Least speed-up for changing the mode or the workers.
 constexpr double kFirstGuess = 0.1;      // seconds of a batch, before anybody is measured
 constexpr double kAloneRound = 0.25;     // seconds
 constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.

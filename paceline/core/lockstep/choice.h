@@ -19,7 +19,7 @@
 // alone. docs/explanation/speedup.md has the measurements behind these estimates.
 namespace paceline::core::lockstep {
 
-// This describes the way between a worker and the coordinator. The defaults hold within one host.
+// The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
   double round_trip = 2e-4;  // seconds
   double seconds_per_byte = 1e-9;
@@ -29,27 +29,26 @@ struct Link {
 
 struct Candidate {
   WorkerId id;
-  std::optional<sync::StepTime> time;  // It is null until the worker has made a few steps.
+  std::optional<sync::StepTime> time;  // Null until the worker has made a few steps.
   bool is_on_trial = true;             // Its time may still be far off.
   std::uint64_t capacity = 1;
   Link link = {};
   bool is_remote = false;
-  bool has_weights = false;  // It has those of the run, and needs no copy.
+  bool has_weights = false;  // It has the run's weights, and needs no copy.
   bool has_optimizer = false;
-  std::uint64_t largest_part = 0;              // It has made a few steps on so many positions.
+  std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
 };
 
 struct Plan {
   protocol::Mode mode = protocol::Mode::Alone;
-  // Each worker computes so many positions of each step. With whole batches it makes so many steps
-  // of each round.
+  // Each worker's positions in a step. With whole batches, its steps in a round.
   std::map<WorkerId, std::uint64_t> shares;
   std::uint64_t steps = 1;  // in a round
   Compression compression = Compression::Float32;
-  bool is_trial = false;  // It serves to measure new workers.
+  bool is_trial = false;  // The plan serves to measure new workers.
   double step_seconds = 0;
-  CodeChoice code = {};  // It is set if the user names a code. The workers have its slots in order.
+  CodeChoice code = {};  // Set if the user names a code. The workers have its slots in order.
 
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const;
@@ -68,18 +67,18 @@ class Corrections {
 
 struct Situation {
   sync::Batching batch;
-  double float32_bytes = 0;  // An exchange has so many without compression,
-  double int8_bytes = 0;     // and so many with it.
+  double float32_bytes = 0;  // Size of an exchange without compression.
+  double int8_bytes = 0;     // Size of an exchange with compression.
   double pieces = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
-  double steps_left = 0;          // This is a guess, unless the script names its last step.
-  std::uint64_t local_steps = 0;  // The user asks for so many. With 0 the run chooses.
+  double steps_left = 0;          // A guess, unless the script names its last step.
+  std::uint64_t local_steps = 0;  // The user's choice. With 0 the run chooses.
   bool must_split = false;
   std::optional<Compression> compression = {};
-  std::string code = {};   // The user asks for this gradient code,
-  std::uint64_t seed = 1;  // whose coefficients follow from this seed.
+  std::string code = {};   // The gradient code that the user asks for.
+  std::uint64_t seed = 1;  // Seed of the code's coefficients.
   Corrections corrections = {};
-  std::vector<Machine> machines = {};  // They list only the aggregators that the run may use now.
+  std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
 
   double bytes(Compression bits) const;  // of an exchange
 };
@@ -89,7 +88,7 @@ struct Situation {
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current);
 
-// explain() says this if one worker trains alone because of the network.
+// The text of explain() if one worker trains alone because of the network.
 inline constexpr std::string_view kNetworkObstacle =
     "a larger batch or a faster network would help";
 

@@ -25,11 +25,11 @@ struct ScriptCode::State {
   coding::RunCode code;
   Layout layout;
   std::vector<protocol::Range> segments = {};  // The weight follows the vector.
-  std::size_t segment_floats = 0;              // A code word needs so many floats for them.
-  std::vector<protocol::Range> matrices = {};  // A low-rank code sketches these parts.
-  coding::LayeredShard shard = {};             // It consists of the matrices, without gaps.
+  std::size_t segment_floats = 0;              // Size of the segments in a code word.
+  std::vector<protocol::Range> matrices = {};  // The parts that a low-rank code sketches.
+  coding::LayeredShard shard = {};             // The matrices, without gaps.
   std::optional<coding::LayeredDecoder> decoder = {};
-  std::uint64_t decoding = 0;  // The decoder works on this round.
+  std::uint64_t decoding = 0;  // The round that the decoder works on.
   bool has_warned = false;     // The user knows that fingerprints differ.
 
   std::uint32_t components() const { return code.linear->shape().components; }
@@ -153,8 +153,8 @@ class CodedEncoder final : public Encoder {
   coding::Round first_;
   std::size_t passes_;
   std::span<const double> encoding_;
-  std::vector<double> weights_;               // This is `encoding_` times each pass's weight.
-  std::vector<std::vector<float>> matrices_;  // Each pass so far has an entry.
+  std::vector<double> weights_;               // `encoding_` times each pass's weight.
+  std::vector<std::vector<float>> matrices_;  // One entry for each pass so far.
   MutablePayload word_;
   coding::Sketcher sketcher_;
 };
@@ -230,10 +230,10 @@ class CodedReducer final : public Reducer {
 
  private:
   struct Slot {
-    Payload answer;  // It belongs to `wanted_`.
+    Payload answer;  // The answer to `wanted_`.
     bool has_word = false;
     bool is_lost = false;
-    std::uint32_t asked = 0;  // The worker was asked for this extension last.
+    std::uint32_t asked = 0;  // The last extension that the worker was asked for.
   };
 
   Slot* slot_of(WorkerId worker) {
@@ -358,7 +358,7 @@ class CodedReducer final : public Reducer {
   std::uint64_t round_;
   std::vector<WorkerId> workers_;
   std::vector<Slot> slots_;
-  coding::Round wanted_;     // The reducer waits for this round of the sketches.
+  coding::Round wanted_;     // The round of sketches that the reducer waits for.
   std::size_t word_floats_;  // without the fingerprints
   std::map<std::uint32_t, float> fingerprints_;  // by partition
   bool has_mismatch_ = false;
@@ -392,8 +392,8 @@ Result<coding::RunCode> example_of(std::string_view spec, std::uint32_t workers)
   return code;
 }
 
-// Lists codes that tolerate as many missing workers as `like` and send as little, if so many
-// workers can. The best one comes first.
+// Lists codes that tolerate as many missing workers as `like` and send as little, as far as
+// `workers` allows. The best one comes first.
 std::vector<std::string> codes_near(const coding::RunCode& like, std::uint32_t workers) {
   const coding::CodeShape& shape = like.linear->shape();
   const std::uint32_t stragglers = std::min(shape.stragglers, workers - 1);

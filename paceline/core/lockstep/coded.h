@@ -17,7 +17,7 @@
 // first words that suffice give the mean (docs/explanation/gradient-codes.md).
 namespace paceline::core::lockstep {
 
-// A code word travels as one Piece with this index.
+// Index of the one Piece that carries a code word.
 inline constexpr std::uint32_t kCodeWord = 0xFFFFFFFF;
 
 // Fails if scripts cannot train with `spec`, whatever the number of workers. If the code exists for
@@ -25,11 +25,11 @@ inline constexpr std::uint32_t kCodeWord = 0xFFFFFFFF;
 Status check_code(std::string_view spec, std::uint32_t workers);
 
 struct CodeChoice {
-  protocol::Coding coding = {};  // One worker has no code. Then `spec` is empty.
-  std::uint32_t offered = 0;     // So many workers were there. The code may use fewer.
+  protocol::Coding coding = {};  // `spec` is empty for a single worker, which has no code.
+  std::uint32_t offered = 0;     // Number of available workers. The code may use fewer.
   std::uint32_t partitions = 1;
-  std::vector<std::uint64_t> loads = {1};  // The worker of each slot has so many partitions.
-  std::string reason = {};                 // It says which code the run has, and why.
+  std::vector<std::uint64_t> loads = {1};  // Number of partitions of each slot.
+  std::string reason = {};                 // Which code the run has, and why.
 };
 
 // Returns the user's code if it exists for `workers` and has at most `most_partitions` partitions.
@@ -42,7 +42,7 @@ CodeChoice choose_code(std::string_view spec, std::uint32_t workers, std::uint64
 class Reducer {
  public:
   struct Result {
-    double weight = 0;       // This is the sum of the weights in the mean.
+    double weight = 0;       // The sum of the weights in the mean.
     bool is_failed = false;  // No mean can be found, because too many workers are lost.
   };
   using Means = std::vector<std::pair<std::uint32_t, Payload>>;  // by the index of the piece
@@ -58,8 +58,8 @@ class Reducer {
   virtual std::optional<Result> advance(Means& means, Outbox& out) = 0;
 };
 
-// This is one code for one script's vector. On the coordinator it also tracks the ranks of a
-// low-rank code from step to step. Its encoders and reducers may outlive it.
+// One code for one script's vector. On the coordinator it also tracks the ranks of a low-rank code
+// from step to step. Its encoders and reducers may outlive it.
 class ScriptCode {
  public:
   static Result<ScriptCode> make(const protocol::Coding& coding, std::span<const Tensor> tensors);

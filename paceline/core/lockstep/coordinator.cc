@@ -14,10 +14,11 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr Duration kTick = std::chrono::milliseconds(250);
-// After a stop, open rounds have so long beyond their steps. The last replica has so long.
+// After a stop, the extra time for open rounds beyond their steps, and the time for the last
+// replica.
 constexpr Duration kLastRounds = std::chrono::seconds(5);
 constexpr Duration kLastReplica = std::chrono::seconds(60);
-// The workers of other hosts find a new coordinator within this time, if they are running.
+// Time within which the running workers of other hosts find a new coordinator.
 constexpr Duration kRegather = std::chrono::seconds(2);
 constexpr const char* kResultLost =
     "the workers that had the last model were lost before they gave it";

@@ -24,7 +24,7 @@ class Coordinator {
   struct Ending {
     Stop reason;
     Time since{};
-    std::uint64_t batches = 0;  // The saved model of a complete run must have so many batches.
+    std::uint64_t batches = 0;  // Batches that the saved model of a complete run must have.
     bool is_saved = false;      // The last checkpoint is being written.
   };
 
@@ -70,9 +70,9 @@ class Coordinator {
   Members members_;
   HangDetector hangs_{options_.timeouts.hang, out_, stats_};
   Quorum quorum_{options_.quorum, members_.machines()};
-  std::optional<protocol::Enroll> script_;  // The first worker of this host has described it.
-  std::optional<Training> training_;        // It exists from then on.
-  std::map<WorkerId, Presence> early_;      // These have enrolled before.
+  std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
+  std::optional<Training> training_;        // Null until `script_` is known.
+  std::map<WorkerId, Presence> early_;      // Workers that enrolled before `script_` was known.
   Time began_{};
   bool has_started_ = false;  // The first workers are there.
   Reminder reminder_;

@@ -30,7 +30,7 @@ class Copies {
   WorkerId nearest(const Plan& plan) const;
   // Call it while the plan trains, and the coordinator is not fetching.
   void renew(const Plan& plan);
-  // True: a spare has seen more than so many positions, and the coordinator is fetching it.
+  // True: a spare has seen more than `trained` positions, and the coordinator is fetching it.
   bool recover(std::uint64_t trained);
   void distrust(WorkerId worker);  // Its replica is wrong, and so are the copies of it.
 
@@ -41,9 +41,9 @@ class Copies {
   Members& members_;
   Outbox& out_;
   std::uint64_t deliveries_ = 0;
-  std::optional<Time> due_;        // No copy is renewed before.
-  std::optional<Time> began_;      // The delivery of the last spare began then.
-  std::optional<WorkerId> asked_;  // The coordinator fetches this worker's spare.
+  std::optional<Time> due_;        // Earliest time to renew a copy.
+  std::optional<Time> began_;      // Start of the last spare's delivery.
+  std::optional<WorkerId> asked_;  // The worker whose spare the coordinator is fetching.
 };
 
 }  // namespace paceline::core::lockstep

@@ -28,7 +28,7 @@ class Courier {
   void take(const protocol::Spare& spare);
 
   bool wants_snapshot() const { return fetch_.has_value(); }
-  void give(const Replica& replica);  // It sends the snapshot, if one is wanted.
+  void give(const Replica& replica);  // Sends the snapshot, if one is wanted.
 
   struct Delivery {
     Replica replica;
@@ -36,7 +36,7 @@ class Courier {
   };
   // The script must load a replica before it does anything else.
   bool has_delivery() const { return incoming_ && incoming_->round() > 0; }
-  std::optional<Delivery> hand_over();  // It returns null while the replica travels.
+  std::optional<Delivery> hand_over();  // Null while the replica travels.
   const std::optional<Replica>& spare() const { return spare_; }
 
  private:

@@ -13,20 +13,20 @@ namespace paceline::core::lockstep {
 class DriftCheck {
  public:
   struct Evidence {
-    double norm = 0;                 // The optimizer got a gradient with this norm. 0: unknown.
-    std::vector<float> sample = {};  // These are a few weights. Most steps have none.
+    double norm = 0;                 // Norm of the gradient that the optimizer got. 0: unknown.
+    std::vector<float> sample = {};  // A few weights. Most steps have none.
   };
   struct Verdict {
-    // This worker's weights are garbage. Of two workers, it is the one that has moved far more.
+    // The worker whose weights are garbage. Of two workers, it is the one that has moved far more.
     std::optional<WorkerId> spoiled = {};
-    // The weights of these workers differ so much from the majority's, relative to their norm.
+    // Distance of each drifted worker's weights from the majority's, relative to their norm.
     std::map<WorkerId, double> drift = {};
   };
 
   Verdict compare(const std::map<WorkerId, Evidence>& workers);
 
  private:
-  std::vector<float> agreed_;  // This is the majority's last sample.
+  std::vector<float> agreed_;  // The majority's last sample.
 };
 
 }  // namespace paceline::core::lockstep

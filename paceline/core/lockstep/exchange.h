@@ -49,9 +49,9 @@ class Layout {
  private:
   std::size_t header_ = 0;
   std::size_t size_ = 0;
-  std::size_t trained_ = 0;  // The first trained tensor begins here.
+  std::size_t trained_ = 0;  // Offset of the first trained tensor.
   std::uint32_t stripes_ = 1;
-  std::vector<std::uint32_t> cuts_{0, 1};  // These are the sums of the first slices.
+  std::vector<std::uint32_t> cuts_{0, 1};  // Prefix sums of the slices.
 };
 
 inline bool is_spread(const protocol::Route& route) { return !route.owners.empty(); }
@@ -64,11 +64,11 @@ class AggregatorLinks {
  public:
   explicit AggregatorLinks(Outbox& out) : out_(out) {}
 
-  void keep(const std::set<NodeId>& owners);  // Dials these, and closes all other links.
+  void keep(const std::set<NodeId>& owners);  // Dials `owners`, and closes all other links.
   void on_up(NodeId node);
   void close(NodeId node);
   bool is_up(NodeId owner) const;
-  std::vector<NodeId> overdue() const;  // These links should be up by now.
+  std::vector<NodeId> overdue() const;  // Links that should be up by now.
 
  private:
   struct Dial {
@@ -91,7 +91,7 @@ class Encoder {
   // A reducer wants more numbers of a low-rank sketch.
   virtual void take(const protocol::Extend&, Outbox&) {}
 
-  double norm = 0;  // The pieces carry it. The owner sets it before it completes the last pass.
+  double norm = 0;  // Sent with the pieces. The owner sets it before it completes the last pass.
 };
 
 // Sends a vector without a gradient code, from its last piece to its first one. It keeps the
@@ -123,7 +123,7 @@ class PlainEncoder final : public Encoder {
   BufferPool& pool_;
   std::vector<Payload> pieces_;
   std::vector<bool> has_mean_;
-  // The pieces from these indices on are packed, are sent, and have their means.
+  // Lowest indices of the pieces that are packed, that are sent, and that have their means.
   std::uint32_t packed_;
   std::uint32_t sent_;
   std::uint32_t gathered_;

@@ -14,20 +14,20 @@
 
 namespace paceline::core::lockstep {
 
-// EpochOver has this epoch when the scripts that trained have ended.
+// The epoch in EpochOver once the scripts that trained have ended.
 inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
 
 // The coordinator knows this about a worker on its present link. A broken link clears it.
 struct Presence {
   protocol::Enroll script;
-  std::optional<protocol::Report> report = {};  // It is null until the script is between two steps.
-  std::uint64_t assigned = 0;                   // This is the newest round or replica that it got.
+  std::optional<protocol::Report> report = {};  // Null until the script is between two steps.
+  std::uint64_t assigned = 0;                   // The newest round or replica that it got.
   std::optional<protocol::EpochOver> told = {};
   std::optional<Sender> delivery = {};           // A replica is on its way to the worker.
-  std::optional<protocol::Position> spare = {};  // The worker keeps such a spare (copies.h).
+  std::optional<protocol::Position> spare = {};  // Position of the worker's spare (copies.h).
   bool is_leaving = false;
   bool has_drifted = false;  // Its weights differ from those of the others, whatever their id says.
-  bool is_spoiled = false;   // They are garbage.
+  bool is_spoiled = false;   // Its weights are garbage.
   bool has_diverged = false;  // Its weights are not finite, so they count as no replica.
   bool is_benched = false;    // The run does not trust its gradients now.
 
@@ -61,7 +61,7 @@ class Members {
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
   bool share_a_host(WorkerId a, WorkerId b) const { return machines_.share_a_host(a, b); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
-  Presence* find(WorkerId worker);                    // It is null if the worker is not enrolled.
+  Presence* find(WorkerId worker);                    // Null if the worker is not enrolled.
   std::vector<WorkerId> present() const;
 
   // ---- who comes and goes
@@ -71,7 +71,7 @@ class Members {
   void remove(WorkerId worker, std::optional<Failure> failure);
   void died(const ProcessDied& died);
   void note(Failure failure);  // remove() and died() call this themselves.
-  // Returns the workers that have said nothing for too long. They may be sending so many bytes.
+  // Returns the workers that have said nothing for too long. They may be sending `bytes` bytes.
   // Call it on each tick, because it also advances deserted_since() and await_lost_machine().
   std::vector<WorkerId> silent(double bytes);
   // The first step waits for these workers, which have not reported yet.
@@ -88,10 +88,10 @@ class Members {
   void take(WorkerId worker, const protocol::Probe& probe, std::size_t model_bytes);
   void start_probes();   // Call it on each tick.
   void repeat_probes();  // The coordinator was frozen, so the open probes measure nothing.
-  // The worker has made so many steps like the one that it reports.
+  // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps);
   bool has_link(WorkerId worker) const { return members_[worker.value].link.has_value(); }
-  // It is null until the worker's link is measured.
+  // Null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId worker, const sync::Batching& batch) const;
   // Forgets what is known of workers that have sat out for long, so that they get another trial.
   // True: there was such a worker.
@@ -111,14 +111,14 @@ class Members {
     Time heard{};
     bool is_named = false;  // The user knows that it is silent.
     std::optional<Link> link;
-    std::optional<Time> probe_by;  // It waits for its turn, at most until then.
+    std::optional<Time> probe_by;  // Deadline of the wait for its turn to be probed.
     std::optional<Probing> probing;
     sync::StepTimer timer;
-    std::uint64_t steps = 0;  // The timer has seen so many,
-    std::uint64_t units = 0;  // and the last one had so many positions.
+    std::uint64_t steps = 0;  // Steps that the timer has seen.
+    std::uint64_t units = 0;  // Positions in the last step.
     std::uint64_t largest_part = 0;
     std::optional<Time> out_since;
-    std::uint32_t trials = 0;  // It has sat out after so many in a row.
+    std::uint32_t trials = 0;  // Consecutive trials after which it sat out.
   };
 
   bool covers_a_batch() const;  // The workers can compute a batch with one pass each.
@@ -136,7 +136,7 @@ class Members {
   std::optional<Time> ticked_;
   Time last_present_{};
   struct Grace {
-    Duration left{};  // The machine that was lost last has so long to come back.
+    Duration left{};  // Time left for the machine that was lost last to come back.
     bool is_announced = false;
   } grace_;
 };

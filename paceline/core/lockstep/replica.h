@@ -27,7 +27,7 @@ Ranges gaps(std::span<const protocol::Range> set, std::uint64_t end);
 struct Replica {
   protocol::Position position;
   Payload model;  // float32 [parameters]
-  Payload state;  // The script has its own format for optimizers, schedulers and epochs.
+  Payload state;  // Optimizers, schedulers and epochs, in the script's own format.
 };
 
 std::uint64_t model_bytes_of(const protocol::Enroll& script);
@@ -65,7 +65,7 @@ bool holds_replica(const Checkpoint& checkpoint);  // False: a run with servers 
 // The error says why the script cannot go on from the checkpoint.
 Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::Enroll& script);
 
-// Returns what RunStats::start and a checkpoint tell later scripts about this one.
+// Returns what RunStats::start and a checkpoint tell later scripts about `script`.
 nlohmann::json start_of(const protocol::Enroll& script);
 
 }  // namespace paceline::core::lockstep

@@ -28,12 +28,12 @@ namespace paceline::core::lockstep {
 //   (5) a Commit is for the last attempt, and each worker that gets it has all means by then.
 class Rounds {
  public:
-  // This is what a round has shown.
+  // What a round has shown.
   struct Closed {
     protocol::Mode mode = protocol::Mode::Alone;
     Compression compression = Compression::Float32;
     std::uint64_t positions = 0;
-    std::optional<double> exchange_seconds = {};  // The worker that came last waited so long.
+    std::optional<double> exchange_seconds = {};  // Wait of the worker that came last.
     DriftCheck::Verdict verdict = {};
     bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   };
@@ -62,8 +62,8 @@ class Rounds {
   void take(WorkerId worker, const protocol::Gathered& gathered);
   void take(WorkerId worker, const protocol::Unreachable& unreachable);
   void take(WorkerId worker, const protocol::Report& report);
-  void tick();                 // It takes the slices from aggregators that are gone or stuck.
-  void drop(WorkerId worker);  // It takes no part in any open round.
+  void tick();                 // Takes the slices from aggregators that are gone or stuck.
+  void drop(WorkerId worker);  // Removes the worker from all open rounds.
   void flush();                // Rounds of several steps are to end now.
   void cancel();               // All workers abandon all rounds.
 
@@ -89,18 +89,18 @@ class Rounds {
   };
   struct Exchange {
     std::map<WorkerId, Vector> vectors;
-    std::unique_ptr<Reducer> reducer = {};  // It is null without a code.
-    std::uint32_t averaged = 0;        // The coordinator has sent so many means of this attempt.
-    std::optional<Time> offered = {};  // The attempt has had all vectors since then.
+    std::unique_ptr<Reducer> reducer = {};  // Null without a code.
+    std::uint32_t averaged = 0;             // Means that the coordinator has sent in this attempt.
+    std::optional<Time> offered = {};       // Time at which the attempt had all vectors.
   };
   struct Round {
-    protocol::Assign assign;  // It has no parts.
+    protocol::Assign assign;  // Without parts.
     Layout layout = {};
-    Duration patience{};  // A spread attempt may take so long after its last Offer.
+    Duration patience{};  // Time limit of a spread attempt after its last Offer.
     std::map<WorkerId, Share> shares = {};
     std::uint32_t committed = 0;  // exchanges
-    Exchange exchange = {};       // This is the next one.
-    Ranges trained = {};          // A worker that has finished the round has seen these positions.
+    Exchange exchange = {};       // The next exchange.
+    Ranges trained = {};          // Positions that a worker has seen once it finishes the round.
   };
 
   void split_step(Round& round, const Plan& plan, std::uint64_t step);
@@ -134,20 +134,20 @@ class Rounds {
   BufferPool& pool_;
   std::vector<Tensor> tensors_;
   Layout layout_;
-  std::optional<ScriptCode> code_;  // It changes only while no round is open.
+  std::optional<ScriptCode> code_;  // Changes only while no round is open.
   std::uint64_t units_;
   std::uint64_t least_;
   std::uint64_t number_;
   std::uint64_t epoch_ = 0;
-  std::uint64_t step_ = 0;  // No round has this step yet.
-  Ranges owed_;             // No round has these positions of earlier steps.
+  std::uint64_t step_ = 0;  // First step that no round has yet.
+  Ranges owed_;             // Positions of earlier steps that no round has.
   std::deque<Round> open_;
   Averager averager_{out_, pool_};
   Aggregators aggregators_{out_};
   std::vector<WorkerId> dropouts_;
   bool scales_loss_;
   DriftCheck drift_;
-  std::uint64_t doubted_ = 0;  // The guard's doubt is about positions before this one.
+  std::uint64_t doubted_ = 0;  // End of the positions that the guard doubts.
 };
 
 }  // namespace paceline::core::lockstep

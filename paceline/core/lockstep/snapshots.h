@@ -39,7 +39,7 @@ class Snapshots {
   // Its replica is wrong, and so is a copy of it. True: the copy is dropped.
   bool distrust(WorkerId worker);
 
-  // The time since the last copy is at least so many times the cost of a new one.
+  // Whether the time since the last copy is at least `times` the cost of a new one.
   bool is_cheap(int times = 50) const { return age() >= times * took_; }
   Duration age() const { return out_.now() - fetched_; }
   bool is_due(std::uint64_t step) const;  // A checkpoint is due.
@@ -67,11 +67,11 @@ class Snapshots {
   BufferPool& pool_;
   std::uint64_t model_bytes_;
   std::optional<Replica> replica_;
-  std::optional<WorkerId> source_;  // The copy came from this worker.
+  std::optional<WorkerId> source_;  // The worker that the copy came from.
   std::optional<Fetch> fetch_;
   std::uint64_t fetches_ = 0;
   Time fetched_{};
-  Duration took_{};  // A fetch holds up its worker for about so long.
+  Duration took_{};  // Estimated time for which a fetch holds up its worker.
   bool is_wanted_ = false;
   std::uint32_t writing_ = 0;
   Time written_{};

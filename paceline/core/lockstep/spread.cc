@@ -11,12 +11,12 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr double kSpreadGain = 1.1;  // Aggregators must be so much faster than the coordinator.
-constexpr double kFarSlower = 2;     // A link that is less slow than this counts as a usual one.
+constexpr double kSpreadGain = 1.1;  // Least speed-up of aggregators over the coordinator.
+constexpr double kFarSlower = 2;     // Slowdown from which a link counts as unusual.
 constexpr double kLeastSlicePiece = 8U << 10U;    // floats
 constexpr double kLargestSlicePiece = 1U << 20U;  // floats
 constexpr double kWantedStripes = 32;
-constexpr double kWindowShare = 0.25;  // An aggregator keeps at most this share of its pieces.
+constexpr double kWindowShare = 0.25;  // Largest share of its pieces that an aggregator keeps.
 constexpr double kWindowRoundTrips = 4;
 
 constexpr Duration kFirstPause = std::chrono::seconds(10);
@@ -25,14 +25,14 @@ constexpr Duration kForgiven = std::chrono::minutes(20);  // after the end of th
 constexpr Duration kLeastPatience = std::chrono::seconds(10);
 constexpr double kPatienceOverEstimate = 5;
 
-// This is a machine that takes part in an exchange.
+// A machine that takes part in an exchange.
 struct Site {
   const Machine* machine = nullptr;
   double workers = 0;
   double seconds_per_byte = HUGE_VAL;
-  double share = 0;  // It owns so much of the vector.
+  double share = 0;  // Share of the vector that it owns.
 
-  // Its link carries so many vectors in each direction, if the round has `all` workers.
+  // Vectors that its link carries in each direction, if the round has `all` workers.
   double load(double all) const { return workers * (1 - share) + (all - workers) * share; }
 };
 

@@ -16,7 +16,7 @@ namespace paceline::core::lockstep {
 struct Spread {
   protocol::Slicing slicing;
   std::vector<NodeId> owners;  // [slices]
-  double seconds = 0;          // An exchange takes so long, as the links suggest it.
+  double seconds = 0;          // Duration of an exchange, estimated from the links.
 };
 
 // Returns the slices that keep the busiest link least busy. It returns null if the coordinator
@@ -32,7 +32,7 @@ class Aggregators {
   void pause(NodeId aggregator, const std::string& why);
   // Returns the machines without the aggregators that pause or are on an absent machine.
   std::vector<Machine> usable(std::vector<Machine> machines) const;
-  // An exchange that should take so many seconds counts as stuck after this time.
+  // Returns the time after which an exchange that should take `seconds` counts as stuck.
   Duration patience(double seconds) const;
 
  private:

@@ -17,7 +17,7 @@
 
 namespace paceline::core::lockstep {
 
-// The script does this next.
+// What the script does next.
 enum class Action : std::uint8_t {
   Wait,        // It asks again when something has happened.
   Train,       // It trains turn(), and calls end_step().
@@ -35,11 +35,11 @@ struct Turn {
   std::uint64_t step = 0;  // With whole batches it may skip steps of other workers.
   protocol::Mode mode = protocol::Mode::Alone;
   bool is_extra = false;     // It trains owed positions. Neither the step nor a schedule moves on.
-  Ranges parts;              // It may be empty. Under a code, each one is a pass of its own.
+  Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
   bool is_screened = false;  // The script calls may_apply().
 };
 
-// This is the outcome of an exchange of gradients.
+// The outcome of an exchange of gradients.
 enum class Outcome : std::uint8_t {
   Wait,
   Mean,  // gradient() has the weighted mean, and weight() the sum of the weights.
@@ -89,7 +89,7 @@ class Stepper {
   // ---- from the owners of pieces
   bool take(NodeId owner, const protocol::Mean& mean, const Payload& payload);
   void link_up(NodeId aggregator);
-  void link_down(NodeId aggregator);  // It also closes a link that is up.
+  void link_down(NodeId aggregator);  // Also closes a link that is up.
   void tick();
 
   // ---- between two steps
@@ -129,34 +129,34 @@ class Stepper {
  private:
   struct Round {
     protocol::Assign assign;
-    Layout layout;  // It is sliced for the round.
+    Layout layout;  // Sliced for the round.
     Time assigned{};
-    std::uint64_t passed = 0;    // The script is beyond so many of its steps.
+    std::uint64_t passed = 0;    // Steps of the round that the script has passed.
     std::uint64_t computed = 0;  // positions
-    std::vector<std::pair<Duration, std::uint64_t>> times = {};  // Each step has its positions.
-    double norm = 0;  // This is the largest one of its gradients.
+    std::vector<std::pair<Duration, std::uint64_t>> times = {};  // Each step's time and positions.
+    double norm = 0;                                             // Largest norm of its gradients.
     bool is_cut = false;
-    std::optional<Time> pushed = {};             // Its change of the model left then.
-    std::shared_ptr<PlainEncoder> encoder = {};  // It sends that change, or the step's gradient.
+    std::optional<Time> pushed = {};             // Time at which its change of the model left.
+    std::shared_ptr<PlainEncoder> encoder = {};  // Sends that change, or the step's gradient.
 
     bool is_over() const { return is_cut || passed == assign.steps; }
   };
   struct Inbound {
-    std::map<std::uint32_t, Payload> means;  // These pieces are not unpacked yet.
+    std::map<std::uint32_t, Payload> means;  // Pieces that are not unpacked yet.
     std::optional<protocol::Commit> commit;
     Time committed{};
   };
   struct OpenStep {
-    protocol::Assign assign;  // It has no parts, and outlives an abandoned round.
+    protocol::Assign assign;  // Without parts. Outlives an abandoned round.
     Layout layout = {};
     Time began{};
     Time pass_began{};
-    std::size_t passes = 0;     // So many vectors of this step are complete.
+    std::size_t passes = 0;     // Number of complete vectors.
     bool is_overtaken = false;  // Under a code, the mean has come before the last pass ended.
     std::uint32_t exchanges = 0;
     std::shared_ptr<Encoder> encoder = {};
-    std::size_t measured = 0;  // So many floats at the end of the vector
-    double squares = 0;        // have this sum of squares.
+    std::size_t measured = 0;  // Floats at the end of the vector that are in `squares`.
+    double squares = 0;        // Sum of squares of the measured floats.
     std::optional<Time> waits_since = {};
     Duration waited{};
     Ranges missing = {};
@@ -165,7 +165,7 @@ class Stepper {
   enum class Copy : std::uint8_t { Base, Change, Rebase, Merged };
 
   Round* find(std::uint64_t round);
-  Round* current();  // It is the first round that is not pushed.
+  Round* current();  // The first round that is not pushed.
   const protocol::Commit* commit_of(const protocol::ExchangeId& exchange) const;
   std::set<NodeId> owners() const;  // of all rounds
   std::shared_ptr<Encoder> make_encoder(bool is_coded);
@@ -184,28 +184,28 @@ class Stepper {
   bool is_open_ended_;  // The script finds the end of an epoch only when it gets there.
   std::vector<Tensor> tensors_;
   Layout layout_;
-  std::optional<ScriptCode> code_;  // The rounds in `rounds_` have this code, if any.
+  std::optional<ScriptCode> code_;  // The code of the rounds in `rounds_`, if any.
   Rng ids_;
   std::vector<float> vector_;
   protocol::Position position_;
 
   AggregatorLinks links_{out_};
   std::deque<Round> rounds_;
-  std::uint64_t assigned_ = 0;  // This is the newest round.
-  protocol::Report finished_;   // It describes the round that was finished last.
+  std::uint64_t assigned_ = 0;  // The newest round.
+  protocol::Report finished_;   // Report of the round that was finished last.
   std::map<protocol::ExchangeId, Inbound> inbound_;
   std::optional<OpenStep> step_;
   Turn turn_;
   double weight_ = 0;
   OverflowFilter overflows_;
-  std::optional<std::pair<std::uint64_t, double>> refusal_;  // It has the round and the norm.
-  Time ended_{};                                             // The last step ended then,
-  Duration after_exchange_{};  // so long after its last mean had arrived.
+  std::optional<std::pair<std::uint64_t, double>> refusal_;  // The round and the norm.
+  Time ended_{};                                             // End of the last step.
+  Duration after_exchange_{};  // Time from that step's last mean to its end.
 
-  Copy copy_ = Copy::Base;       // The script copies its model for this purpose.
-  std::vector<float> base_;      // All workers have this model after the last merge.
-  std::uint64_t base_id_ = 0;    // A replica with these weights equals `base_`.
-  std::uint64_t pushed_id_ = 0;  // The replica had these weights at the last push.
+  Copy copy_ = Copy::Base;       // Purpose for which the script copies its model.
+  std::vector<float> base_;      // The model of all workers after the last merge.
+  std::uint64_t base_id_ = 0;    // Id of the weights in `base_`.
+  std::uint64_t pushed_id_ = 0;  // Id of the replica's weights at the last push.
 };
 
 }  // namespace paceline::core::lockstep

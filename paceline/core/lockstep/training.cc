@@ -13,10 +13,10 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
-// Another mode or other workers must seem better for so long, because a busy host has bad moments.
+// Time for which another mode or other workers must seem better. A busy host has bad moments.
 constexpr Duration kPatience = std::chrono::seconds(2);
-constexpr double kRoundingDrift = 1e-5;  // The run repairs more than this if that is cheap,
-constexpr double kGrossDrift = 1e-2;     // and more than this at once.
+constexpr double kRoundingDrift = 1e-5;  // Drift above which the run repairs if that is cheap.
+constexpr double kGrossDrift = 1e-2;     // Drift above which the run repairs at once.
 constexpr double kLeastStepsLeft = 200;
 constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 % of the time.
 

@@ -11,13 +11,13 @@
 namespace paceline::core::lockstep {
 
 struct Options {
-  std::uint32_t workers = 1;  // Without `machines`, the run has so many workers on this host.
-  std::vector<Machine> machines = {};  // The run has these hosts when the coordinator starts.
+  std::uint32_t workers = 1;           // Workers on this host, if `machines` is empty.
+  std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
   std::uint64_t seed = 1;
   std::uint64_t budget = 0;       // Batches until the run stops. With 0 the script decides.
   std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
   bool must_split = false;        // The run splits batches even if one worker alone is faster.
-  std::optional<Compression> compression = {};  // of local steps. If it is null, the run chooses.
+  std::optional<Compression> compression = {};  // For local steps. If null, the run chooses.
   std::string code = {};
   Timeouts timeouts = {};
   QuorumOptions quorum = {};
@@ -84,7 +84,7 @@ class Training {
   // Fetches the best replica after wind_down(). True: the coordinator has it, or there is none.
   bool secure();
   bool is_complete() const { return is_complete_; }  // The scripts that trained have ended.
-  // The coordinator lacks steps of a script that has ended, or has fewer than so many batches.
+  // The coordinator lacks steps of a script that has ended, or has fewer than `batches` batches.
   bool has_lost_the_result(std::uint64_t batches) const;
   bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
   // Why the run must end, once no worker that trains has finite weights.
@@ -93,7 +93,7 @@ class Training {
   Snapshots& snapshots() { return snapshots_; }
 
  private:
-  // This is the replica that has seen most. The coordinator has it if no worker does.
+  // The replica that has seen most. The coordinator has it if no worker does.
   struct Lead {
     protocol::Position position;
     std::optional<WorkerId> worker;
@@ -138,16 +138,16 @@ class Training {
   Speedometer speedometer_;
 
   Plan plan_;
-  Plan explained_;                   // The user was told of this plan.
-  std::size_t explained_among_ = 0;  // At most so many workers were there then.
+  Plan explained_;                   // The plan that the user was told of.
+  std::size_t explained_among_ = 0;  // Most workers among which a plan was explained.
   Time chosen_at_{};
-  std::uint64_t epoch_ = 0;  // The scripts that train are in this epoch,
-  std::uint64_t until_ = 0;  // which ends before this step.
+  std::uint64_t epoch_ = 0;  // Epoch of the scripts that train.
+  std::uint64_t until_ = 0;  // First step after that epoch.
   bool wants_barrier_ = false;
-  std::optional<StopMode> stop_mode_;  // It is set when the run winds down.
+  std::optional<StopMode> stop_mode_;  // Set when the run winds down.
   bool is_complete_ = false;
   std::optional<std::string> divergence_;
-  // It is null until a script ends. Only scripts that end in order raise it, to their positions.
+  // Null until a script ends. Only scripts that end in order raise it, to their positions.
   std::optional<std::uint64_t> ended_after_;
 };
 

@@ -16,7 +16,7 @@ struct WorkerOptions {
   std::string coordinator;  // its address
   protocol::Enroll script;
   std::uint64_t seed = 1;
-  Duration step_floor{};  // A whole batch takes at least so long, and a part its share of that.
+  Duration step_floor{};  // Least time for a whole batch. A part takes its share of that.
 };
 
 // The role of one script under split batches. The driver calls step(), and the script calls the
@@ -135,10 +135,10 @@ class Worker {
   Courier courier_{options_.script, out_, pool_};
 
   bool is_linked_ = false;
-  std::optional<protocol::Report> reported_;  // It is null on a new link.
-  std::optional<Loop> loop_;     // It is null until the script asks, also after Restore.
-  Action doing_ = Action::Wait;  // The script has not called done() for this.
-  std::uint64_t flushed_ = 0;    // The coordinator wants the rounds up to this one to end.
+  std::optional<protocol::Report> reported_;  // Null on a new link.
+  std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.
+  Action doing_ = Action::Wait;               // The action that awaits the script's done().
+  std::uint64_t flushed_ = 0;                 // Last round that the coordinator wants to end.
   std::optional<protocol::EpochOver> over_;
   bool is_behind_ = false;  // The script passes epochs, and its position stays where it was.
   bool saves_ = false;

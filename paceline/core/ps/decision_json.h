@@ -12,7 +12,7 @@ namespace paceline::core::ps {
 struct DecisionLine {
   sync::Event event;
   sync::Decision decision;
-  Version version = 0;  // The model has this version after the decision.
+  Version version = 0;  // The model's version after the decision.
   bool operator==(const DecisionLine&) const = default;
 };
 

@@ -86,7 +86,7 @@ class SmallRun {
     protocol::OptimizerConfig optimizer{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8};
     std::string code;  // else plain gradients
     const CodeLibrary* codes = nullptr;
-    std::uint64_t lost_of = 0;  // one message of so many is lost; 0: none
+    std::uint64_t lost_of = 0;  // messages for each lost one; 0: none is lost
   };
 
   SmallRun(PullSource& source, Options options) : source_(source), options_(std::move(options)) {

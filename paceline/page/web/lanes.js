@@ -3,8 +3,8 @@
 const LANES_TOP = 18;
 const AXIS_HEIGHT = 26;
 const STRIP_HEIGHT = 26;
-const THIN_PITCH = 12; // Lanes that are closer than this have no names.
-const COLUMN_WIDTH = 4; // Spans that are too thin to see become columns of this width.
+const THIN_PITCH = 12;  // Least distance of lanes that have names, in pixels.
+const COLUMN_WIDTH = 4;  // Pixels of a column that replaces spans too thin to see.
 
 // Sets the canvas's size, which clears it, and returns its context.
 function prepareCanvas(canvas, width, height) {
@@ -29,7 +29,7 @@ function fitText(ctx, text, width) {
 }
 
 class LaneView {
-  offset = 0; // These seconds are added to the window that all views share.
+  offset = 0;  // Seconds added to the window that all views share.
 
   constructor() {
     this.title = el("h3");

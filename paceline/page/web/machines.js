@@ -39,9 +39,9 @@ function machineColumns(run, isLive) {
 }
 
 class Machines {
-  order = null; // It is {name, sign} once the reader has sorted the table.
+  order = null;  // {name, sign} once the reader has sorted the table.
   showsAll = false;
-  chosen = 0; // A comparison shows the workers of this run.
+  chosen = 0;  // The run whose workers a comparison shows.
 
   change(state) {
     this.show(Object.assign(this, state).page);

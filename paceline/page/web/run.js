@@ -23,7 +23,7 @@ function sharesOf(seconds) {
 }
 
 class Run {
-  spans = new Map(); // For each rank it has a sorted list of {occupation, begin, end}.
+  spans = new Map();  // For each rank, a sorted list of {occupation, begin, end}.
   barriers = [];
 
   constructor(index) {

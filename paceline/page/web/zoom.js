@@ -16,7 +16,7 @@ function naturalWidth(run) {
 class Lanes {
   views = [];
   runs = [];
-  range = "detail"; // It is "detail", "whole", or "free" once the reader has moved the window.
+  range = "detail";  // "detail", "whole", or "free" once the reader has moved the window.
   scale = 1; // The reader's zoom of the detail, which goes on following a live run.
 
   constructor() {
@@ -107,7 +107,7 @@ class Lanes {
   listenTo(view) {
     const { canvas, strip } = view;
     const placeOf = (x) => clamp((x - view.left) / view.width, 0, 1);
-    const pointers = new Map(); // It has the x of each finger or button that is down.
+    const pointers = new Map();  // The x of each finger or button that is down.
     const describe = (event) => {
       const content = view.describe(event.offsetX, event.offsetY);
       return content ? showTooltip(event.clientX, event.clientY, content) : hideTooltip();

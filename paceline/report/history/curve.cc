@@ -9,7 +9,7 @@ namespace {
 
 constexpr double kMaxCount = 9e15;  // A double, and so a browser, holds such integers exactly.
 
-// A pause is a silence if it is this long, and this many times as long as the curve's usual one.
+// Shortest pause that counts as a silence: in seconds, and as a multiple of the curve's usual one.
 constexpr double kSilenceSeconds = 10;
 constexpr double kSilenceFactor = 10;
 

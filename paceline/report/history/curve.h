@@ -27,8 +27,8 @@ class Curve {
   struct Entry {
     double begin = 0;  // seconds
     double end = 0;
-    double count = 0;    // It has so many points,
-    double seconds = 0;  // and these are their means.
+    double count = 0;    // Number of points.
+    double seconds = 0;  // Mean over the points, like `step`.
     double step = 0;
     double weight = 0;  // Only finite values count for the weight and the mean value.
     double value = 0;
@@ -41,11 +41,11 @@ class Curve {
   void thin_out();
 
   std::vector<Entry> entries_;
-  double count_ = 0;        // The curve has got so many points.
-  double last_step_ = 0;    // The newest point has this step,
-  double last_pause_ = 0;   // and came so many seconds after the one before.
-  double max_count_ = 1;    // One entry may have so many points,
-  double max_seconds_ = 0;  // and cover so much time.
+  double count_ = 0;        // Number of points received.
+  double last_step_ = 0;    // Step of the newest point.
+  double last_pause_ = 0;   // Seconds between the two newest points.
+  double max_count_ = 1;    // Most points in one entry.
+  double max_seconds_ = 0;  // Most time that one entry covers.
 };
 
 }  // namespace paceline::report

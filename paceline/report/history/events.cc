@@ -12,7 +12,7 @@ namespace {
 
 struct EventKind {
   std::string_view name;
-  std::ptrdiff_t most;  // These add up to 1,000.
+  std::ptrdiff_t most;  // Limit for the kind. All limits add up to 1,000.
 };
 constexpr std::array<EventKind, 7> kEventKinds = {{{"joined", 250},
                                                    {"left", 250},

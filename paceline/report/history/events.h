@@ -33,7 +33,7 @@ class EventLog {
   void add(Kind kind, double seconds, std::optional<std::size_t> rank, std::string_view text);
   void compare_workers(const Json& status, double now, bool is_news);
 
-  std::vector<Event> events_;  // They are in the order of their times.
+  std::vector<Event> events_;  // Ordered by time.
   // A new coordinator's first statuses have no workers and no choice, so the log remembers both.
   std::vector<bool> is_present_;
   std::string choice_;

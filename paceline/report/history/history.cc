@@ -6,9 +6,9 @@
 namespace paceline::report {
 namespace {
 
-// Frames come twice a second. The run's clock has not begun anew if it moves by less than this.
+// Seconds by which the run's clock may shift without counting as new. Frames come twice a second.
 constexpr double kClockSlack = 1;
-// A monitor whose first frame is later than this has missed the beginning.
+// Seconds after which a first frame means that the monitor has missed the beginning.
 constexpr double kLateStart = 10;
 
 bool is_run_time(double seconds) { return seconds >= 0 && seconds <= kMaxSeconds; }

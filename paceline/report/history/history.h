@@ -36,9 +36,9 @@ class History {
   Curve* curve_of(const std::string& name);
 
   Json status_;
-  double seconds_ = 0;  // This is the time of the last frame on the history's own clock.
-  double offset_ = 0;   // The present leader's time 0 is this time on that clock,
-  double began_ = 0;    // and this Unix time.
+  double seconds_ = 0;  // The time of the last frame on the history's own clock.
+  double offset_ = 0;   // The present leader's time 0, on the history's clock.
+  double began_ = 0;    // The present leader's time 0, as Unix time.
   std::map<std::string, Curve> curves_;
   RecentSpans spans_;
   Overview overview_;

@@ -7,8 +7,8 @@
 
 #include "paceline/report/frame.h"
 
-// These are the two views of what each worker did: the last spans, and the whole run in buckets.
-// All times must be finite. from_json() skips what is damaged.
+// The two views of what each worker did: the last spans, and the whole run in buckets. All times
+// must be finite. from_json() skips what is damaged.
 namespace paceline::report {
 
 // Workers of higher ranks get no lane.
@@ -19,11 +19,11 @@ std::optional<std::size_t> lane_of(const Json& rank);
 
 class RecentSpans {
  public:
-  // 100 workers make so many in about 50 steps. The JSON has about 600 KB.
+  // About 50 steps of 100 workers. The JSON has about 600 KB.
   static constexpr std::size_t kMaxSpans = 20'000;
   static constexpr std::size_t kMaxBarriers = 8'000;
 
-  // Cuts off what overlaps the worker's last span, and extends that span if this one continues it.
+  // Cuts off what overlaps the worker's last span, and extends that span if `span` continues it.
   void add(Span span);
   void add_barrier(double at);
 
@@ -55,7 +55,7 @@ class Overview {
   using Seconds = std::array<double, kOccupations>;
   struct Lane {
     Seconds totals = {};
-    double seen = 0;  // The totals held then.
+    double seen = 0;  // Time of the totals.
     std::vector<Seconds> buckets = {};
   };
 

@@ -11,7 +11,7 @@ namespace paceline::report {
 // Returns a sentence that says how the workers train under this policy.
 std::string policy_reason(std::string_view policy, bool is_coded);
 
-// These are the settings that advice() needs beside the status.
+// The settings that advice() needs beside the status.
 struct AdviceSettings {
   bool is_script = false;
   std::uint64_t local_steps = 1;

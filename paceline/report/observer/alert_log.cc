@@ -10,7 +10,7 @@ namespace paceline::report {
 namespace {
 
 constexpr double kRecentAlert = 60;  // seconds
-// A worker may be back at once. Its alert stays so many seconds, so that people see it.
+// Least seconds that an alert stays, so that people see it even if the worker is back at once.
 constexpr double kShortestAlert = 10;
 
 bool is_in_run(const core::RunStats& stats, std::size_t rank) {

@@ -11,7 +11,7 @@
 
 namespace paceline::report {
 
-// This is an entry of the status's `alerts`.
+// An entry of the status's `alerts`.
 struct StatusAlert {
   std::string kind;
   std::optional<std::uint32_t> rank = {};
@@ -27,7 +27,7 @@ class AlertLog {
  public:
   static constexpr std::size_t kMaxAlerts = 100;
 
-  // It takes over the conditions from the status of an earlier coordinator.
+  // Takes over the conditions from the status of an earlier coordinator.
   explicit AlertLog(const Json& before);
 
   // Call this while a condition holds. One that returns within a minute is still the same alert.
@@ -37,8 +37,8 @@ class AlertLog {
 
   struct Worker {
     std::string machine;
-    std::optional<double> joined;  // The run last let it in then.
-    double added = 0;              // Its machine brought its rank then.
+    std::optional<double> joined;  // Time of its last admission.
+    double added = 0;              // Time at which its machine brought its rank.
   };
   // Returns the oldest alert first. If there are too many, those that are over go first.
   Json to_json(double seconds, const core::RunStats& stats, std::span<const Worker> workers) const;
@@ -46,7 +46,7 @@ class AlertLog {
  private:
   struct Condition {
     StatusAlert alert;
-    double held = 0;  // It was last raised then.
+    double held = 0;  // Time at which it was last raised.
   };
   std::vector<Condition> conditions_;
 };

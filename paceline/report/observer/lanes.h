@@ -41,14 +41,14 @@ class Lanes {
   void on_decide(Time now, const protocol::Decide& decide);
   void on_commit(Time now, const protocol::Commit& commit);
 
-  std::unique_ptr<Timeline> timeline_;        // It counts in seconds of the run's clock.
-  std::vector<std::unique_ptr<Lane>> lanes_;  // [workers] It is null until the worker takes part.
-  std::optional<Time> known_;  // A worker that a drain finds without a lane has waited since then.
+  std::unique_ptr<Timeline> timeline_;        // In seconds of the run's clock.
+  std::vector<std::unique_ptr<Lane>> lanes_;  // [workers] Null until the worker takes part.
+  std::optional<Time> known_;  // Start of the wait of a worker that a drain finds without a lane.
   bool has_ended_ = false;
   std::uint32_t servers_ = 0;
   std::uint64_t decided_ = 0;
   protocol::ExchangeId committed_;
-  std::uint32_t commits_ = 0;  // So many workers have got that Commit.
+  std::uint32_t commits_ = 0;  // Number of workers that have got that Commit.
 };
 
 }  // namespace paceline::report

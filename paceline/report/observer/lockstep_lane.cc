@@ -76,15 +76,15 @@ class LockstepLane final : public Lane {
   struct Round {
     std::uint64_t number;
     protocol::Mode mode;
-    std::uint64_t steps;  // The worker makes so many.
+    std::uint64_t steps;  // The worker's steps in the round.
     Time assigned;
   };
   struct Exchange {
     protocol::ExchangeId id;
     bool is_merge = false;
-    Time first{};                        // The worker began to send by then,
-    std::optional<Time> arrived = {};    // and its last piece arrived then.
-    std::optional<Time> committed = {};  // If it is spread, the last Offer came then.
+    Time first{};                        // Latest time at which the worker began to send.
+    std::optional<Time> arrived = {};    // Arrival of the worker's last piece.
+    std::optional<Time> committed = {};  // Arrival of the last Offer, if it is spread.
     bool is_spread = false;
   };
 
@@ -163,7 +163,7 @@ class LockstepLane final : public Lane {
 
   void end_exchange(Time now, const protocol::Report& report) {
     const Duration took = reported(report.exchange_nanoseconds);
-    std::optional<std::uint64_t> pushed;  // The worker pushes this round now.
+    std::optional<std::uint64_t> pushed;  // The round that the worker is pushing.
     if (exchange_->id.round != report.finished || !exchange_->committed) {
       guess(now);
       since_ = now;
@@ -203,14 +203,14 @@ class LockstepLane final : public Lane {
     has_trained_ = false;
   }
 
-  std::deque<Round> rounds_;  // The worker has not reported these yet.
+  std::deque<Round> rounds_;  // Rounds that the worker has not reported yet.
   std::optional<Exchange> exchange_;
-  Occupation state_ = Occupation::Away;  // The worker does this outside an exchange.
-  Time since_{};                         // Its step began then.
-  std::int64_t earlier_exchanges_ = 0;   // The step had so many other exchanges,
-  Duration earlier_waits_{};             // and waited so long in them.
-  bool has_trained_ = false;             // It has had a round in this epoch.
-  // The last step and its exchange took so long.
+  Occupation state_ = Occupation::Away;  // Occupation outside an exchange.
+  Time since_{};                         // Start of the worker's step.
+  std::int64_t earlier_exchanges_ = 0;   // Number of earlier exchanges in the step.
+  Duration earlier_waits_{};             // Time spent waiting in those exchanges.
+  bool has_trained_ = false;             // Whether it has had a round in this epoch.
+  // Durations of the last step and of its exchange.
   Duration step_{};
   Duration upload_{};
   Duration download_{};

@@ -35,7 +35,7 @@ class MetricMeans {
   static constexpr double kLongWait = 10;
   static constexpr double kMergeWait = 600;
   static constexpr std::size_t kMaxNames = 256;      // Further names are dropped, except "loss".
-  static constexpr std::size_t kMaxPending = 65536;  // With so many steps, nothing waits.
+  static constexpr std::size_t kMaxPending = 65536;  // Pending steps at which all waiting ends.
 
   // Call this for every Telemetry, also for one without metrics.
   void add(std::uint32_t worker, std::span<const protocol::Metric> metrics, double seconds);
@@ -51,13 +51,13 @@ class MetricMeans {
   struct Sum {
     double mean = 0;
     double weight = 0;
-    double logged = 0;   // This is an estimate, because a Telemetry has no times.
-    double arrived = 0;  // The waits begin then.
+    double logged = 0;   // Estimated time, because a Telemetry has none.
+    double arrived = 0;  // Start of the waits.
     double open_until = 0;
   };
   struct Series {
     std::map<std::uint64_t, Sum> pending;
-    std::map<std::uint32_t, std::uint64_t> reached;  // It has the workers that usually log it.
+    std::map<std::uint32_t, std::uint64_t> reached;  // For the workers that usually log it.
     std::optional<std::uint64_t> last_step;
     double last_seconds = 0;
   };

@@ -132,7 +132,7 @@ void Observer::add_workers(Time now, const core::RunStats& stats) {
 
 void Observer::take(Time now, std::uint32_t rank, const protocol::Telemetry& telemetry) {
   workers_[rank].take(telemetry);
-  // The run ends with the script of worker 0, so that one has the last word.
+  // The run ends with the script of worker 0, so that script has the last word.
   const bool is_main = rank == 0 || !workers_.front().is_present();
   for (const auto count : {&protocol::Telemetry::total_steps, &protocol::Telemetry::epoch_steps,
                            &protocol::Telemetry::first_step, &protocol::Telemetry::step_batches}) {

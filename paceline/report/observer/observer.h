@@ -27,9 +27,9 @@ class Observer {
  public:
   struct Options {
     store::RunSpec config;
-    std::string run;    // This is the name of the run's folder.
-    double epoch = 0;   // The run's clock was zero at this Unix time.
-    Frame before = {};  // The previous coordinator's observer made this frame last.
+    std::string run;    // The name of the run's folder.
+    double epoch = 0;   // Unix time at which the run's clock was zero.
+    Frame before = {};  // Last frame of the previous coordinator's observer.
   };
   explicit Observer(Options options);
 
@@ -44,11 +44,11 @@ class Observer {
   std::vector<std::string> take_lines() { return std::exchange(lines_, {}); }
 
  private:
-  // These count optimizer steps.
+  // Progress in optimizer steps.
   struct Progress {
     std::uint64_t step = 0;
     std::optional<std::uint64_t> total = {};
-    // These two are not rounded. They count samples if the batches differ in size.
+    // Exact amounts, not rounded. In samples if the batches differ in size.
     double done = 0;
     std::optional<double> end = {};
   };
@@ -85,24 +85,24 @@ class Observer {
 
   const Options options_;
   double began_;
-  std::optional<Time> framed_;  // The last frame was made then.
+  std::optional<Time> framed_;  // Time of the last frame.
   bool has_trained_ = false;    // under this coordinator
 
   Lanes lanes_;
   MetricMeans means_;
   AlertLog alerts_;
   std::vector<WorkerWatch> workers_;
-  protocol::Telemetry script_;  // This has the script's counts of steps, and no metrics.
+  protocol::Telemetry script_;  // The script's counts of steps, without metrics.
   Rate applied_;
   Rate worker_steps_;
   Forecast forecast_;
 
-  std::map<std::string, double> metrics_;  // These are the latest values.
+  std::map<std::string, double> metrics_;  // The latest values.
   std::vector<std::string> lines_;
-  std::optional<std::size_t> evaluations_;  // So many have become points.
+  std::optional<std::size_t> evaluations_;  // Evaluations that have become points.
   std::uint64_t plotted_samples_ = 0;
-  std::optional<double> diverged_loss_;  // A C++ model has had it since the last frame.
-  double speed_plotted_ = 0;             // These times are those of frames.
+  std::optional<double> diverged_loss_;  // Of a C++ model, since the last frame.
+  double speed_plotted_ = 0;             // In the time of frames.
   double diverged_ = 0;
   std::optional<double> saved_;
   std::uint64_t checkpoints_;

@@ -67,7 +67,7 @@ class ObserverTest : public testing::Test {
     }
     pass(500ms);
   }
-  // In each second the worker of another machine computes, and then sends for so long.
+  // In each second the worker of another machine computes, and then sends for `sending`.
   void exchange(Duration time, Duration sending) {
     for (const Time end = now_ + time; now_ < end; look()) {
       say(1, protocol::Assign{.round = ++round_, .mode = protocol::Mode::Exact});

@@ -8,7 +8,7 @@
 namespace paceline::report {
 
 struct Reading {
-  double seconds = 0;  // The counter first had this value then.
+  double seconds = 0;  // Time at which the counter first had the value.
   double count = 0;
 };
 
@@ -21,7 +21,7 @@ class Rate {
   std::optional<double> per_second() const;
 
  private:
-  std::deque<Reading> readings_;  // The oldest comes first.
+  std::deque<Reading> readings_;  // Oldest first.
   double now_ = 0;
 };
 
@@ -39,7 +39,7 @@ class Forecast {
   double seconds_at(double step) const;
 
   std::vector<Reading> readings_;
-  double apart_ = 0;  // A reading is kept if it comes so long after the one before.
+  double apart_ = 0;  // Least seconds between two kept readings.
   std::optional<double> step_;
   std::optional<double> seconds_per_step_;
 };

@@ -105,11 +105,11 @@ class PolicyLane final : public Lane {
     holders_ = 0;
   }
 
-  std::vector<Change> changes_;  // They are in order, from the end of the last computation on.
+  std::vector<Change> changes_;  // In order, from the end of the last computation on.
   std::optional<Event> released_;
   std::optional<Event> held_;
   std::optional<Event> stepped_;
-  std::uint32_t holders_ = 0;  // So many servers hold the push of the released step.
+  std::uint32_t holders_ = 0;  // Servers that hold the push of the released step.
   Duration pull_{};            // Transfer time of the last parameters.
 };
 

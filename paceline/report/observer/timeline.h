@@ -29,8 +29,8 @@ class Timeline {
 
  private:
   struct Lane {
-    std::optional<Span> open;            // It ends at the last change.
-    Occupation next = Occupation::Away;  // The worker does this since that change.
+    std::optional<Span> open;            // Ends at the last change.
+    Occupation next = Occupation::Away;  // Occupation since the last change.
     Totals counted = {};
     Totals drained = {};
   };

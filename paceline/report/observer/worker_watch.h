@@ -42,7 +42,7 @@ class WorkerWatch {
   // Adds the seconds under earlier coordinators.
   Timeline::Totals with_earlier(Timeline::Totals totals) const;
 
-  // These are per second. `busy` counts the seconds in which the worker computes.
+  // Amounts per second. `busy` counts the seconds in which the worker computes.
   struct Rates {
     std::optional<double> steps;
     std::optional<double> positions;
@@ -65,12 +65,12 @@ class WorkerWatch {
   Timeline::Totals earlier_ = {};
   bool is_admitted_ = false;
   bool is_present_ = false;
-  std::optional<double> knocked_;  // It last asked to join then.
-  std::optional<double> joined_;   // This is the last `knocked_` that succeeded.
+  std::optional<double> knocked_;  // Time of its last request to join.
+  std::optional<double> joined_;   // The last `knocked_` that succeeded.
   std::optional<double> heard_;
   double forgiven_ = 0;
-  double probed_ = 0;            // The coordinator sent its last Probe then,
-  double probe_bytes_ = 0;       // with so many bytes.
+  double probed_ = 0;            // Time of the coordinator's last Probe.
+  double probe_bytes_ = 0;       // Size of the last Probe.
   double seconds_per_byte_ = 0;  // of its link
 
   std::string device_;

@@ -238,7 +238,7 @@ class SetupDrawer {
 
   Rng rng_;
   Setup setup_;
-  Duration length_{};  // One worker would train for about so long.
+  Duration length_{};  // Rough training time of one worker.
 };
 
 }  // namespace

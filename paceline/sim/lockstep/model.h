@@ -74,8 +74,8 @@ class Judge final : public Learner {
   std::size_t counters_;
   bool is_rounded_ = false;  // A merge was compressed, so the counters mean nothing.
   std::vector<std::uint32_t> attempts_;
-  std::vector<bool> may_lack_;             // A script has skipped these positions on purpose.
-  std::vector<std::vector<float>> alone_;  // [steps + 1] The script alone has these weights.
+  std::vector<bool> may_lack_;             // Positions that a script has skipped on purpose.
+  std::vector<std::vector<float>> alone_;  // [steps + 1] Weights of the script alone.
   std::map<std::pair<std::uint64_t, std::uint64_t>, double> sums_;  // by the id and the step
 };
 

@@ -11,8 +11,8 @@
 
 namespace paceline::sim::lockstep {
 
-// This checks the promises of run.h that span a whole run, also across a resume. A method that
-// returns text returns the broken promise, or nothing.
+// Checks the promises of run.h that span a whole run, also across a resume. A method that returns
+// text returns the broken promise, or nothing.
 class Promises {
  public:
   explicit Promises(const Setup& setup);  // The setup outlives this object.
@@ -21,7 +21,7 @@ class Promises {
   std::string see(const protocol::Assign& assign);
   void see_step(const protocol::Position& position);
   std::string see_epoch(std::uint64_t epoch, const Model& model);
-  // It fills in the checkpoint's position. `id` stands for the id that a checkpoint does not keep.
+  // Fills in the checkpoint's position. `id` stands for the id that a checkpoint does not keep.
   std::string see_save(const core::Save& save, std::uint64_t id, protocol::Position& position);
   // The run waits for twenty steps, and the last one may have included a long pause. So only one
   // script hangs.
@@ -39,7 +39,7 @@ class Promises {
   const Setup& setup_;
   Judge judge_;
   std::uint64_t most_trained_ = 0;
-  std::map<std::uint64_t, std::vector<float>> returns_;  // The key is the epoch.
+  std::map<std::uint64_t, std::vector<float>> returns_;  // By epoch.
   bool has_whole_batches_ = false;
   bool has_hung_ = false;
   bool has_failed_ = false;

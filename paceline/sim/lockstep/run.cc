@@ -20,10 +20,10 @@ namespace {
 using core::lockstep::count_of;
 
 constexpr Duration kWrite = std::chrono::milliseconds(30);  // of a checkpoint
-constexpr Duration kStuck = std::chrono::seconds(200);      // No step has ended for so long.
-constexpr Duration kHung = std::chrono::minutes(20);        // A script that hangs adds so much.
+constexpr Duration kStuck = std::chrono::seconds(200);      // Longest time in which no step ends.
+constexpr Duration kHung = std::chrono::minutes(20);        // Extra time if a script hangs.
 constexpr Duration kReportEvery = std::chrono::milliseconds(500);
-constexpr Duration kNoRescue = std::chrono::seconds(10);  // A hung process ends then.
+constexpr Duration kNoRescue = std::chrono::seconds(10);  // Time until a hung process ends.
 constexpr std::uint64_t kEndless = 1'000'000;             // events
 
 // Names the message, with the numbers that explain a run.
@@ -348,8 +348,8 @@ class Run final : Driver, Script::Listener {
   Outcome& outcome_;
   std::vector<StepClock> clocks_;
   std::deque<Process> processes_;
-  Pid running_ = 0;                                           // This script calls the Listener.
-  const core::lockstep::Coordinator* coordinator_ = nullptr;  // It is the newest one.
+  Pid running_ = 0;                                           // The script that calls the Listener.
+  const core::lockstep::Coordinator* coordinator_ = nullptr;  // The newest one.
   std::map<Site, std::optional<protocol::Position>> saved_{{0, outcome_.saved}};
   bool resumes_ = false;
   Time first_step_ = Time::max();

@@ -16,13 +16,13 @@ namespace paceline::sim::lockstep {
 // One worker computes wrong gradients.
 struct Garbage {
   std::uint32_t worker = 0;
-  std::uint64_t from = 0;   // It begins after so many steps of its process,
-  std::uint64_t steps = 1;  // and lasts for so many.
+  std::uint64_t from = 0;   // Steps of its process before the garbage begins.
+  std::uint64_t steps = 1;  // Number of steps with garbage.
   float value = 1e9F;
   bool is_after_exchange = false;
 };
 
-// One process of this worker hangs, in its first step from that one on.
+// One process of a worker hangs, in its first step at or after the given step.
 struct Hang {
   std::uint32_t worker = 0;
   std::uint64_t step = 0;
@@ -32,31 +32,31 @@ struct Hang {
 
 // All workers run this script.
 struct Program {
-  std::uint64_t units = 32;  // These three are as in protocol::Enroll.
+  std::uint64_t units = 32;  // As in protocol::Enroll, like the next two fields.
   std::uint64_t least = 1;
   std::uint64_t grain = 1;
-  std::uint64_t steps = 100;      // The script makes so many, unless it leaves its epochs early.
+  std::uint64_t steps = 100;      // The script's steps, unless it leaves its epochs early.
   std::uint64_t epoch_steps = 0;  // With 0 the script has no loader.
   bool names_last_step = true;    // Otherwise the run does not know when the script ends.
-  // The script leaves each epoch after so many steps, or with 0 not at all.
+  // Steps after which the script leaves each epoch. 0: never.
   std::uint64_t breaks_after = 0;
   bool breaks_in_step = false;    // It takes the next batch first.
-  std::uint32_t exchanges = 1;    // A step has so many backward passes.
-  std::uint64_t skips_every = 0;  // Each such step has none,
-  bool skips_alone = false;       // either on all workers or on one.
-  // The script raises an error on this worker, in its first step from that one on.
+  std::uint32_t exchanges = 1;    // Backward passes in a step.
+  std::uint64_t skips_every = 0;  // Period of the steps without a backward pass.
+  bool skips_alone = false;       // Only one worker skips, instead of all.
+  // A worker whose script raises an error, and the earliest step in which it does.
   std::optional<std::pair<std::uint32_t, std::uint64_t>> fails = {};
   std::optional<Garbage> garbage = {};
-  std::uint64_t spike_every = 0;  // Each such position has a gradient that is so much larger.
+  std::uint64_t spike_every = 0;  // Period of the positions with a much larger gradient.
   float spike = 1;
   std::optional<Hang> hang = {};
-  // The loader of one worker pauses for so long before every seventh step. That is no hang.
+  // Pause of one worker's loader before every seventh step. That is no hang.
   Duration slow_load{};
   bool is_slow_load_busy = false;
-  Duration validation{};      // The main script takes so long after each epoch.
-  Duration copy{};            // A copy of the model takes so long.
+  Duration validation{};      // Time that the main script takes after each epoch.
+  Duration copy{};            // Time for a copy of the model.
   bool counts = true;         // The model counts how often it has seen each position.
-  std::uint64_t padding = 0;  // It has so many further floats.
+  std::uint64_t padding = 0;  // Further floats in the model.
 
   bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
 };
@@ -72,11 +72,11 @@ struct Setup {
 };
 
 struct Outcome : SimResult {
-  std::optional<protocol::Position> saved;  // The last checkpoint has this position.
+  std::optional<protocol::Position> saved;  // Position of the last checkpoint.
   double seconds = 0;                 // from the begin of the first step to the last one's end
-  std::vector<std::uint64_t> steps;   // [workers] The scripts have made so many.
-  std::vector<std::uint64_t> shares;  // [workers] The last step was divided so.
-  std::vector<std::pair<Site, Time>> steps_ended;  // A script has trained a step there and then.
+  std::vector<std::uint64_t> steps;   // [workers] Steps that each script has made.
+  std::vector<std::uint64_t> shares;  // [workers] Division of the last step.
+  std::vector<std::pair<Site, Time>> steps_ended;  // Place and time of each trained step.
 };
 
 Setup draw_setup(std::uint64_t seed);

@@ -37,7 +37,7 @@ Outcome run_well(const lockstep::Setup& setup, double least_speedup) {
   return outcome;
 }
 
-// These are the first seeds of `paceline-swarm --lockstep`. CI runs thousands.
+// The first seeds of `paceline-swarm --lockstep`. CI runs thousands.
 TEST(Lockstep, KeepsEveryPromiseUnderFaults) {
   std::uint64_t complete = 0;
   for (std::uint64_t seed = 1; seed <= 200; ++seed) {
@@ -67,7 +67,7 @@ TEST(Lockstep, KeepsExactStepsAndTellsTheTruthWhenStepsAreNoisy) {
 
 TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.split->mode, Mode::Alone);
-  // Nothing is known before the first step, so that one is mostly the slow first worker's.
+  // Nothing is known before the first step, so that step is mostly the slow first worker's.
   EXPECT_LT(run(with_slowdowns({50, 1})).seconds, 1.25 * 300 * kBatch);
 
   lockstep::Setup far = with_slowdowns({1, 1});

@@ -16,14 +16,14 @@ class Script {
   class Listener {
    public:
     virtual ~Listener() = default;
-    virtual void fail(const std::string& what) = 0;  // It ignores an empty text.
+    virtual void fail(const std::string& what) = 0;  // Ignores an empty text.
     virtual void note(const std::string& text) = 0;
     virtual void stepped(WorkerId worker, Time began, const protocol::Position& position,
                          bool has_trained) = 0;  // A step is void if its exchange has failed.
     virtual void restored(const protocol::Position& before, const protocol::Position& now) = 0;
     virtual void returned(std::uint64_t epoch, const Model& model) = 0;
     virtual void ended(bool has_failed) = 0;
-    virtual bool may_hang() = 0;  // It is true once.
+    virtual bool may_hang() = 0;  // True once.
   };
 
   // The references outlive the script.
@@ -45,7 +45,7 @@ class Script {
   // A checkpoint has this besides the model.
   struct Loop {
     std::uint64_t epoch = 0;
-    std::uint64_t first = 0;  // The epoch begins with this step.
+    std::uint64_t first = 0;  // First step of the epoch.
     float momentum = 0;
   };
 
@@ -84,7 +84,7 @@ class Script {
   core::lockstep::Worker worker_;
   Model model_;
   Loop loop_;
-  protocol::Position had_;  // The model had this position after its last step or restore.
+  protocol::Position had_;  // The model's position after its last step or restore.
 
   State state_ = &Script::ask;
   State after_copy_ = nullptr;
@@ -94,8 +94,8 @@ class Script {
   Time busy_until_{};
   std::optional<Time> hung_since_;
   Duration longest_load_{};
-  Time began_{};     // The step began then.
-  Duration half_{};  // Half of the pass takes so long.
+  Time began_{};     // Start of the step.
+  Duration half_{};  // Duration of half the pass.
   std::uint64_t steps_ = 0;
   std::uint32_t exchanges_ = 0;
   std::size_t passes_ = 0;  // Under a code an exchange has several.

@@ -10,7 +10,7 @@
 namespace paceline::sim {
 namespace {
 
-// Once the faults are over, every process makes progress within this time. It covers a link that
+// Time within which every process makes progress once the faults are over. It covers a link that
 // breaks, a give-up, a silence and a repeated message.
 constexpr Duration kCalm = std::chrono::seconds(90);
 constexpr double kGarbage = 1e7;  // A bad worker's push with a larger norm is garbage.

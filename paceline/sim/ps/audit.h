@@ -71,22 +71,21 @@ class Audit {
   std::deque<Process>& processes_;
   const Topology& topology_;
   const HostChecker& hosts_;
-  std::map<std::uint32_t, std::uint64_t>
-      takeovers_;                   // Each shard of this generation has had so many.
-  std::uint64_t acknowledged_ = 0;  // All servers have reported this decision as carried out.
-  // This leader has given up servers with a healthy copy of each shard. Its checkpoint is now the
+  std::map<std::uint32_t, std::uint64_t> takeovers_;  // For each shard of this generation.
+  std::uint64_t acknowledged_ = 0;  // Last decision that all servers have reported as carried out.
+  // A leader that has given up servers with a healthy copy of each shard. Its checkpoint is now the
   // only copy.
   std::optional<Site> keeper_;
-  protocol::Coding coding_;           // The coordinator has given this code to its workers.
+  protocol::Coding coding_;           // The code that the coordinator has given to its workers.
   std::optional<Fallback> fallback_;  // The coordinator may still find that the servers need it.
   std::optional<SyncChecker> sync_;
   UpdateChecker updates_;
-  std::map<PushId, Time> untold_;  // These pushes are dropped, and their workers do not know yet.
-  // Each Join names its in-flight steps. The key is the worker and the attempt.
+  std::map<PushId, Time> untold_;  // Dropped pushes whose workers do not know yet.
+  // The in-flight steps of each Join, by worker and attempt.
   std::map<std::pair<NodeId, std::uint64_t>, protocol::InFlight> in_flight_;
   std::uint64_t hash_ = 0xcbf29ce484222325U;
   std::uint64_t seen_decisions_ = 0;
-  Time progressed_{};  // The coordinator made its last decision then.
+  Time progressed_{};  // Time of the coordinator's last decision.
   std::set<PushId> garbage_;
   bool has_history_ = false;
   bool is_ruined_ = false;  // Garbage got in when the guard could not know it.

@@ -28,10 +28,10 @@ struct CheckedCode {
   std::vector<std::uint32_t> slots_of(const std::vector<PushId>& pushes) const;
 
   std::unique_ptr<coding::GradientCode> linear;
-  std::vector<WorkerId> ranks;  // These workers have the code's slots. If empty, rank i has slot i.
+  std::vector<WorkerId> ranks;  // The worker in each slot of the code. If empty, rank i has slot i.
 };
 
-// This checks promise 1: the policy releases workers and applies pushes as its definition says.
+// Checks promise 1: the policy releases workers and applies pushes as its definition says.
 class SyncChecker {
  public:
   // `code` is null in a run without a gradient code.
@@ -47,7 +47,7 @@ class SyncChecker {
     std::uint64_t quota = 0;   // 0 without a plan
     bool waiting = false;
     std::optional<PushId> last;
-    std::uint64_t superstep = 0;  // Its step began in this superstep.
+    std::uint64_t superstep = 0;  // Superstep in which its step began.
   };
 
   std::string check_event(const core::ps::DecisionLine& line);
@@ -67,8 +67,8 @@ class SyncChecker {
   Step high_ = 0;
   bool is_bounded_ = false;
   std::shared_ptr<const CheckedCode> code_;
-  std::map<WorkerId, Worker> workers_;  // These workers are in the run.
-  std::set<WorkerId> away_;             // These workers may come back.
+  std::map<WorkerId, Worker> workers_;  // The workers in the run.
+  std::set<WorkerId> away_;             // Workers that may come back.
   bool was_away_ = false;               // The worker that leaves now was away.
   std::map<WorkerId, PushId> newest_;
   std::set<PushId> buffer_;
@@ -122,11 +122,11 @@ class UpdateChecker {
  private:
   struct Step {
     protocol::Range superstep;           // samples of its superstep, under a code
-    std::optional<std::uint64_t> first;  // Its samples begin here in Stream::positions.
-    Version version = 0;                 // This was the newest version at its lease.
+    std::optional<std::uint64_t> first;  // Index of its first sample in Stream::positions.
+    Version version = 0;                 // Newest version at its lease.
     std::uint64_t samples = 0;           // sample count in the push
     std::uint64_t taken = 0;             // samples used, including failed ones
-    std::vector<Payload> gradient;       // Each server got one part.
+    std::vector<Payload> gradient;       // One part for each server.
     std::vector<bool> arrived;
     bool is_told = false;    // The policy has heard of its push.
     Version applied_in = 0;  // version that the step made; 0: none
@@ -137,9 +137,9 @@ class UpdateChecker {
   struct Moment {  // The model had this state after a decision.
     Version version = 0;
     std::vector<float> parameters;
-    std::vector<float> state;  // This is the optimizer's state.
+    std::vector<float> state;  // The optimizer's state.
     std::uint64_t samples = 0;
-    std::size_t trail = 0;  // Its last sample is at this index of `trail_`.
+    std::size_t trail = 0;  // Index of its last sample in `trail_`.
   };
   // The applied samples of all moments form a tree, because a run may go back and branch off.
   struct Applied {
@@ -188,7 +188,7 @@ class UpdateChecker {
   // The checker does not decode sketches. It compares the result within a tolerance, and then
   // continues from the server's parameters.
   bool is_low_rank_ = false;
-  std::map<Version, float> moved_;   // Each version moved by at most this much.
+  std::map<Version, float> moved_;   // Largest move of each version.
   std::vector<std::uint64_t> cuts_;  // Shard s covers [cuts_[s], cuts_[s + 1]).
   std::vector<float> parameters_;
   std::vector<float> velocity_;
@@ -198,17 +198,17 @@ class UpdateChecker {
   std::uint64_t skipped_ = 0;  // samples skipped before the last decision
   std::uint64_t pushes_ = 0;   // pushes applied
   std::map<Version, std::vector<float>> versions_;
-  std::vector<Moment> moments_;  // The index is the decision's number.
-  std::vector<Moment> former_;   // The run has gone back from these. The first is the beginning.
+  std::vector<Moment> moments_;  // By the decision's number.
+  std::vector<Moment> former_;   // Moments that the run has undone. The first is the beginning.
   std::vector<Applied> trail_{1};
   std::size_t last_applied_ = 0;
   std::vector<protocol::Decide> decides_;
   std::map<WorkerId, protocol::InFlight> going_on_;
   std::map<PushId, Step> steps_;
   std::map<std::pair<WorkerId, Incarnation>, Stream> streams_;
-  std::vector<SampleState> sample_states_;  // The index is the position in the run's stream.
+  std::vector<SampleState> sample_states_;  // By position in the run's stream.
   std::set<PushId> dropped_;
-  std::vector<std::uint64_t> decided_;  // Each server has carried out this many decisions.
+  std::vector<std::uint64_t> decided_;  // Decisions that each server has carried out.
   bool is_new_coordinator_ = false;     // The coordinator has decided nothing yet.
   bool had_takeover_ = false;
   bool is_recoded_ = false;

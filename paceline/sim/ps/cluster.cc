@@ -14,9 +14,9 @@ namespace paceline::sim {
 namespace {
 
 constexpr std::uint64_t kMaxEvents = 20'000'000;
-// An unchecked run is stuck if nobody computes for this long.
+// Time without any computation after which an unchecked run is stuck.
 constexpr Duration kStill = std::chrono::hours(1);
-// It is also stuck if its policy drops this many pushes of each worker for one that it applies.
+// Dropped pushes of each worker, for one applied push, at which the run is also stuck.
 constexpr std::uint64_t kMaxDropped = 100;
 
 core::agent::Options agent_options(const Scenario& scenario) {

@@ -27,7 +27,7 @@ class Cluster final : Driver {
   struct Slot {
     StepClock clock;
     Step computed = 0;
-    std::vector<const Fault*> faults = {};  // These faults wait for a step of this worker.
+    std::vector<const Fault*> faults = {};  // Faults that wait for a step of this worker.
   };
   // A server takes its pushes one after the other.
   struct Queue {
@@ -36,10 +36,10 @@ class Cluster final : Driver {
     Duration waited{};
     Duration busy{};
   };
-  // These counts tell whether a run is stuck, without a look at every process.
+  // Counts that tell whether a run is stuck, without a look at every process.
   struct Activity {
     std::size_t computing = 0;
-    Time last{};  // A computation or a process ended last at this time.
+    Time last{};  // Last end of a computation or a process.
   };
 
   // cluster.cc feeds the roles and carries out their outputs.
@@ -91,12 +91,12 @@ class Cluster final : Driver {
   std::deque<Process> processes_;
   Pid awaited_ = 0;  // First process that the ended run still waits for.
   core::ps::Coordinator* coordinator_ = nullptr;  // The newest coordinator.
-  core::Outputs outputs_;                         // All steps reuse this memory.
+  core::Outputs outputs_;                         // Reused by all steps.
   std::deque<Slot> slots_;
   std::vector<Queue> queues_;
   Activity activity_;
-  std::optional<Audit> audit_;      // Only a checked run has one.
-  std::optional<StepWatch> watch_;  // Only a run with an observer has one.
+  std::optional<Audit> audit_;      // Only in a checked run.
+  std::optional<StepWatch> watch_;  // Only in a run with an observer.
 };
 
 }  // namespace paceline::sim

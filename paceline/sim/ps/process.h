@@ -16,14 +16,14 @@
 
 namespace paceline::sim {
 
-// This stands for a worker's compute thread.
+// A worker's simulated compute thread.
 struct ComputeThread {
   std::uint32_t serial = 0;  // The end of an earlier computation is ignored.
   bool is_cancelled = false;
   bool is_blocked = false;  // The script does not begin the batch yet.
   Duration batch_takes{};
   std::unique_ptr<core::ps::Trainer> trainer;
-  Script* script = nullptr;  // It points to the trainer if that is a script.
+  Script* script = nullptr;  // The trainer, if that is a script.
   std::optional<core::Compute> job;
   const Fault* hang = nullptr;  // The thread has been stuck since `hung_since`.
   Time hung_since{};
@@ -35,14 +35,14 @@ struct Process : ProcessState {
                std::unique_ptr<core::ps::Evaluator>>
       role;
   ComputeThread thread;
-  std::unique_ptr<core::ps::CachedModel> cached;  // The first worker of a host has one.
+  std::unique_ptr<core::ps::CachedModel> cached;  // Only for the first worker of a host.
 
   // Only the Audit uses these.
-  std::uint64_t generation = 0;  // A server or a backup belongs to this one.
-  std::uint64_t takeovers = 0;   // A server is its shard's primary after so many.
-  Time progressed{};             // The process started, or began its last computation, then.
-  Incarnation incarnation = 0;   // Its last Welcome had this one.
-  core::GradientComputed made;   // It computed this push last.
+  std::uint64_t generation = 0;  // Of a server or a backup.
+  std::uint64_t takeovers = 0;   // Takeovers before a server became its shard's primary.
+  Time progressed{};             // Start of the process, or of its last computation.
+  Incarnation incarnation = 0;   // From its last Welcome.
+  core::GradientComputed made;   // The last push that it computed.
 };
 
 }  // namespace paceline::sim

@@ -47,7 +47,7 @@ class StepWatch {
   }
 
   Observer& observer_;
-  std::vector<PushId> released_;  // Each worker was last released for this push.
+  std::vector<PushId> released_;  // The push for which each worker was last released.
   std::uint64_t decisions_ = 0;
   std::uint64_t steps_ = 0;
 };

@@ -510,7 +510,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
              share);
 }
 
-// This repeats the server's arithmetic, one number at a time.
+// Repeats the server's arithmetic, one number at a time.
 std::string UpdateChecker::decode(const protocol::Update& update, std::vector<float>& mean) {
   const auto weights = code_->linear->decoding_of(code_->slots_of(update.pushes));
   if (!weights) return cat("promise 7: ", to_string(weights.error()));

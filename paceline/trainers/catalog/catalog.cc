@@ -206,7 +206,7 @@ Result<std::vector<Layer>> Network::finish() && {
 }
 
 Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classes) const {
-  constexpr std::int64_t kMax = 1 << 14;  // No real model is this large, and nothing overflows.
+  constexpr std::int64_t kMax = 1 << 14;  // Beyond any real model, yet nothing overflows.
   const auto sane = [](std::int64_t n) { return n >= 1 && n <= kMax; };
   if (!sane(image.channels) || !sane(image.height) || !sane(image.width) || !sane(classes)) {
     return fail(Code::InvalidArgument,

@@ -28,14 +28,14 @@ enum class Op : std::uint8_t { Conv, Dense, BatchNorm, Relu, MaxPool, MeanPool, 
 
 struct Layer {
   Op op = Op::Relu;
-  std::string name = {};  // A layer with parameters has a name, such as "stage1.0.conv1".
+  std::string name = {};  // Name of a layer with parameters, such as "stage1.0.conv1".
   Shape in = {};
   Shape out = {};
-  // These apply to Conv and MaxPool. A Residual has the stride of its whole body.
+  // For Conv and MaxPool. A Residual has the stride of its whole body.
   std::int64_t kernel = 1;
   std::int64_t stride = 1;
   std::int64_t padding = 0;
-  bool bias = false;  // This applies to Conv and Dense.
+  bool bias = false;  // For Conv and Dense.
   // Residual: out = body(in) + shortcut(in). The shortcut has no parameters ("option A" of He et
   // al. 2016): every stride-th row and column, new channels zero, half of them on either side.
   std::vector<Layer> body = {};
@@ -45,7 +45,7 @@ struct Model {
   std::string name;
   std::string doc;
   std::string source;
-  std::string data;  // The model is made for this data set.
+  std::string data;  // The data set that the model is made for.
   // Returns the layers for images of this shape. Images that are too small are an error.
   Result<std::vector<Layer>> layers(const Shape& image, std::int64_t classes) const;
   // layers() calls this to fill in a network.
@@ -64,7 +64,7 @@ class Network {
   Network& batch_norm(std::string name);
   Network& relu();
   Network& max_pool(std::int64_t kernel, std::int64_t stride, std::int64_t padding);
-  Network& mean_pool();  // It averages over the whole image.
+  Network& mean_pool();  // Averages over the whole image.
   Network& flatten();
   Network& residual(Network body, std::int64_t stride);
 

@@ -24,7 +24,7 @@ enum class Format : std::uint8_t {
 
 // The size and the checksum describe the unpacked content, so any .gz of it passes.
 struct DataFile {
-  std::string name;  // The name has no .gz.
+  std::string name;  // Without ".gz".
   std::uint64_t bytes = 0;
   std::string sha256 = {};  // A file without a checksum is not verified.
 };
@@ -33,14 +33,14 @@ struct DataSource {
   std::string name;
   std::string doc;
   std::string source;
-  std::string fix;           // It tells the user how to get the files.
-  std::string default_path;  // A package installs the files here, if there is one.
+  std::string fix;           // Advice on how to get the files.
+  std::string default_path;  // Folder in which a package installs the files, if any.
   Format format = Format::Idx;
   Shape shape;
   std::int64_t classes = 0;
   std::uint64_t train_samples = 0;
   std::uint64_t test_samples = 0;
-  // These describe each channel of the training images, scaled to 0..1.
+  // Statistics of each channel of the training images, scaled to 0..1.
   std::vector<float> mean;
   std::vector<float> deviation;
   // Idx has the images and then the labels. Cifar has any number of files, in order.
@@ -86,7 +86,7 @@ class Images {
 
  private:
   std::shared_ptr<const Dataset> data_;
-  std::vector<std::array<float, 256>> levels_;  // Each channel has a table of all pixel values.
+  std::vector<std::array<float, 256>> levels_;  // For each channel, a table of all pixel values.
 };
 // Describes that formula in Python's spelling, for the user of a saved model.
 std::string describe_inputs(const DataSource& source);
@@ -94,7 +94,7 @@ std::string describe_inputs(const DataSource& source);
 // --- The formats, on bytes. Views point into the bytes; nothing is copied before it is checked.
 
 struct IdxView {
-  std::vector<std::uint32_t> sizes;  // The slowest dimension comes first.
+  std::vector<std::uint32_t> sizes;  // Slowest dimension first.
   std::span<const std::uint8_t> data;
 };
 // Parses unsigned bytes in 1 to 4 dimensions. The data must fill the rest of the file exactly.

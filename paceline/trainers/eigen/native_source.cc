@@ -27,7 +27,7 @@ using View = Eigen::Map<Matrix>;
 using ConstView = Eigen::Map<const Matrix>;
 using Buffer = Eigen::ArrayXf;  // aligned
 
-// We compute this many samples at once. A larger batch runs in pieces and needs no extra memory.
+// Samples computed at once. A larger batch runs in pieces and needs no extra memory.
 constexpr Index kRows = 256;
 constexpr Index kPacket = 16;  // floats; a multiple of every instruction set's vector
 

@@ -98,13 +98,13 @@ class Exchange final : public core::ps::Trainer {
   bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // The worker has the initial parameters.
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
   std::vector<float> rates_ PACELINE_GUARDED_BY(mutex_);
-  std::uint64_t position_ PACELINE_GUARDED_BY(mutex_) = 0;  // The last step has this batch.
+  std::uint64_t position_ PACELINE_GUARDED_BY(mutex_) = 0;  // Batch of the last step.
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);
   // The step began at this time. Between two of the script's loops no step is under way.
   std::optional<Clock::time_point> began_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Clock::time_point> waits_since_ PACELINE_GUARDED_BY(mutex_);
-  Duration waited_ PACELINE_GUARDED_BY(mutex_){};  // The script waited this long since began_.
+  Duration waited_ PACELINE_GUARDED_BY(mutex_){};  // The script's waiting time since began_.
   core::ps::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
 };
 

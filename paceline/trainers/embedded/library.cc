@@ -183,7 +183,7 @@ int paceline_policy_ending(char* why, std::size_t size, int* run_exit_code) {
 
 void paceline_policy_leave() { member.reset(); }
 
-// Tells the agent that the script has run out of memory in a pass over so many samples.
+// Tells the agent that the script has run out of memory in a pass over `samples` samples.
 void paceline_out_of_memory(int to_agent, std::uint64_t samples) {
   constexpr int kTimeoutMs = 5000;
   os::write_line(to_agent, runtime::to_line(runtime::Event(core::agent::OutOfMemory{samples})),

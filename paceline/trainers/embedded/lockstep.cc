@@ -240,14 +240,14 @@ class SharedWorker {
 
   const runtime::EmbeddedWorker embedded_;
   runtime::RunProcess process_;
-  bool has_finished_ = false;  // Only the script's thread uses it.
+  bool has_finished_ = false;  // Used only by the script's thread.
   Mutex mutex_;
   Condition changed_;
   std::optional<Worker> worker_ PACELINE_GUARDED_BY(mutex_);
   bool is_posted_ PACELINE_GUARDED_BY(mutex_) = false;  // The loop will fetch the outputs.
   std::size_t ready_from_ PACELINE_GUARDED_BY(mutex_) = kNothingReady;
   std::optional<core::Stop> gives_up_ PACELINE_GUARDED_BY(mutex_);
-  std::optional<core::Stop> ended_ PACELINE_GUARDED_BY(mutex_);  // The driver has returned this.
+  std::optional<core::Stop> ended_ PACELINE_GUARDED_BY(mutex_);  // The driver's result.
   std::thread thread_;
 };
 

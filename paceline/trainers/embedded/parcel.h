@@ -11,7 +11,7 @@
 namespace paceline::script {
 
 struct Parcel {
-  Payload payload;  // It is null until the parcel has all its bytes.
+  Payload payload;  // Null until the parcel has all its bytes.
   std::unique_ptr<Draft> draft = {};
   std::size_t missing = 0;
 };

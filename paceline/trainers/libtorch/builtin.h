@@ -13,8 +13,8 @@ namespace paceline::train {
 struct Builtin {
   std::string model = "cnn";
   std::string data = "fashion_mnist";
-  std::string path = {};   // The data's files are in this folder, or in their default one.
-  std::uint64_t seed = 1;  // It decides the initial parameters.
+  std::string path = {};   // Folder of the data's files. Empty for the default.
+  std::uint64_t seed = 1;  // Seed of the initial parameters.
 };
 
 // Reads the training set.

@@ -18,9 +18,9 @@
 namespace paceline::train {
 namespace {
 
-// The evaluation processes this many images at once.
+// Images evaluated at once.
 constexpr std::int64_t kEvaluationBatch = 256;
-// These are PyTorch's defaults.
+// PyTorch's defaults.
 constexpr double kNormMomentum = 0.1;
 constexpr double kNormEpsilon = 1e-5;
 

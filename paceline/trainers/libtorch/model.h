@@ -13,8 +13,8 @@
 
 namespace paceline::train {
 
-// This class holds the tensors of a built-in model, and computes its layers with LibTorch's
-// functions. torch::nn would do the same, but its headers take three times as long to compile.
+// Holds the tensors of a built-in model, and computes its layers with LibTorch's functions.
+// torch::nn would do the same, but its headers take three times as long to compile.
 //
 // Convolutions run channels-last, which is the faster layout on a CPU.
 class CatalogModel {

@@ -16,7 +16,7 @@
 namespace paceline::train {
 
 struct NamedTensor {
-  std::string name;  // It is the name in PyTorch's state_dict(), such as "conv1.weight".
+  std::string name;  // The name in PyTorch's state_dict(), such as "conv1.weight".
   at::Tensor value;
   bool is_buffer = false;  // Otherwise the tensor is a parameter.
 };
@@ -33,17 +33,17 @@ struct Task {
   // All numbers travel as float32. Half precision and integers up to 2^24 stay exact; integers are
   // rounded when they arrive. Double precision is rounded to float32.
   std::vector<NamedTensor> tensors;
-  // This is torch::nn::Module::train(). It gets true before a gradient and false before an
-  // evaluation. It may be empty.
+  // Like torch::nn::Module::train(). It gets true before a gradient and false before an evaluation.
+  // It may be empty.
   std::function<void(bool on)> set_training = {};
-  std::uint64_t samples = 0;  // The training set has this many.
+  std::uint64_t samples = 0;  // Size of the training set.
   // The mean loss over the samples, a scalar to differentiate. indices: int64 [n], each < samples.
   // May depend on the model, the samples and LibTorch's random numbers (dropout), which are seeded
   // for each batch: then equal seeds give equal runs.
   std::function<at::Tensor(const at::Tensor& indices)> loss;
   // Measures the model on test data; only an evaluator needs it. Gradients are off.
   std::function<core::EvaluationResult()> evaluate = {};
-  // This free text says how the model's inputs are made. The saved model keeps it.
+  // Free text on how the model's inputs are made. The saved model keeps it.
   std::string inputs = {};
 };
 
@@ -54,7 +54,7 @@ Result<std::unique_ptr<core::GradientSource>> make_source(Task task);
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(Task task);
 
 struct RunInfo {
-  std::uint64_t seed = 1;  // This is run.seed, which all processes of a run share.
+  std::uint64_t seed = 1;  // run.seed, which all processes of a run share.
   bool evaluate = false;   // This process needs only Task::evaluate.
 };
 

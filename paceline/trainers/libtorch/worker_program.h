@@ -17,8 +17,8 @@ struct WorkerProgram {
   std::function<Result<std::unique_ptr<core::Evaluation>>(const store::RunSpec&)> make_evaluation;
 };
 
-// This is the main function of a worker or evaluator that `paceline train` starts. It reads the
-// command line, runs the role and returns the exit code.
+// The main function of a worker or evaluator that `paceline train` starts. It reads the command
+// line, runs the role and returns the exit code.
 int run_worker_program(int argc, char** argv, const WorkerProgram& program);
 
 }  // namespace paceline::train

@@ -13,7 +13,7 @@
 
 namespace paceline::core::ps {
 
-// These weights of one update's pushes go into its protocol::Update.
+// The weights of one update's pushes, for its protocol::Update.
 struct Weights {
   std::uint64_t total = 0;
   std::uint64_t largest = 0;

@@ -20,7 +20,7 @@ class Checkpointer {
   Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
                const Strategy& strategy, const DecisionLog& log, RunStats& stats);
 
-  // Training begins after so many samples.
+  // Begins training, with `samples` already applied.
   void start(std::uint64_t samples);
 
   bool is_writing() const { return writing_ > 0; }
@@ -44,7 +44,7 @@ class Checkpointer {
  private:
   struct Collection {
     std::uint64_t number = 0;
-    std::uint64_t decision = 0;  // The checkpoint is the state after it.
+    std::uint64_t decision = 0;  // The last decision that the checkpoint includes.
     Time since{};
     Checkpoint checkpoint;
   };

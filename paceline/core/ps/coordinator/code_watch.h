@@ -20,7 +20,7 @@ class CodeWatch {
 
   // Call it on each tick. expects_push: some worker has a step. Null: the code stays.
   std::optional<Stop> tick(bool expects_push);
-  void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen so long.
+  void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen for `time`.
 
  private:
   bool could_grow();
@@ -29,10 +29,10 @@ class CodeWatch {
   const Outbox& out_;
   const Roster& roster_;
   const CodeGroup& group_;
-  Time owed_at_;                 // A worker last owed a push then.
-  std::vector<WorkerId> ready_;  // These workers have been ready,
-  Time ready_since_{};           // since then.
-  bool is_examined_ = false;     // They give no better code.
+  Time owed_at_;                 // Last time at which a worker owed a push.
+  std::vector<WorkerId> ready_;  // Workers that are ready.
+  Time ready_since_{};           // Time at which `ready_` last changed.
+  bool is_examined_ = false;     // The workers in `ready_` give no better code.
 };
 
 }  // namespace paceline::core::ps

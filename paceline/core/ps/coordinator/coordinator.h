@@ -29,7 +29,7 @@ class Coordinator {
   Coordinator(const Coordinator&) = delete;  // Its parts refer to each other.
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // This adds to the outputs.
+  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
 
   // The statistics as of the last step.
   const RunStats& stats() const { return metrics_.stats(); }
@@ -53,7 +53,7 @@ class Coordinator {
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
 
-  // These messages come from a server of the run.
+  // Messages from a server of the run.
   void from_server(std::uint32_t server, const protocol::Register& message);
   void from_server(std::uint32_t server, const protocol::Initialised&);
   void from_server(std::uint32_t server, const protocol::Held& held);
@@ -61,13 +61,13 @@ class Coordinator {
   void from_server(std::uint32_t server, const protocol::Decided& decided);
   void from_server(std::uint32_t server, const protocol::Pong& pong);
   void from_server(std::uint32_t server, const protocol::ShardState& head, const Payload& payload);
-  // These come from a worker that has a slot.
+  // Messages from a worker that has a slot.
   void from_worker(WorkerId worker, const protocol::Join& join);
   void from_worker(WorkerId worker, const protocol::Ready& ready);
   void from_worker(WorkerId worker, const protocol::Ask& ask);
   void from_worker(WorkerId worker, const protocol::Progress& progress);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
-  // These may come from anybody.
+  // Messages from anybody.
   void from_node(NodeId node, const protocol::Join& join);
   void from_node(NodeId node, const protocol::Evaluated& evaluated);
   void from_node(NodeId node, const protocol::Failed& failed);
@@ -115,7 +115,7 @@ class Coordinator {
   std::optional<CodeWatch> code_watch_;        // the same, with a gradient code
   std::optional<Shutdown> shutdown_;           // once training has ended
   std::optional<Stop> requested_;              // by the user or the agent, and not obeyed yet
-  std::map<WorkerId, Incarnation> held_back_;  // They have said Ready, and are in quarantine.
+  std::map<WorkerId, Incarnation> held_back_;  // Workers that are ready, but in quarantine.
   std::optional<Time> moves_since_;            // The coordinator saves the model for other servers.
   bool is_finished_ = false;
 };

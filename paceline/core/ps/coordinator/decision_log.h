@@ -22,7 +22,7 @@ class DecisionLog {
 
   // Numbers the decision. The caller must send it to all servers now.
   const protocol::Decide& add(protocol::Decide decide, Time now);
-  std::uint64_t last() const { return last_; }  // It is 0 before the first decision.
+  std::uint64_t last() const { return last_; }  // 0 before the first decision.
 
   // An earlier coordinator has numbered the decisions up to `last`. `done` has the last decision of
   // each server, and `missing` has the decisions that some server has not carried out.
@@ -32,8 +32,8 @@ class DecisionLog {
   // The server has carried out all decisions up to `number`, and seen `repeated` pushes twice.
   void done(std::uint32_t server, std::uint64_t number, std::uint64_t repeated, Time now);
   std::uint64_t done(std::uint32_t server) const { return servers_[server].done; }
-  std::uint64_t done() const;      // All servers have carried out this one.
-  std::uint64_t repeated() const;  // This counts the pushes that servers saw twice.
+  std::uint64_t done() const;      // Last decision that all servers have carried out.
+  std::uint64_t repeated() const;  // Number of pushes that servers saw twice.
 
   // Both return the decisions that the server lacks. overdue() does so only when it is time to
   // repeat them. Use missing() for a server that has just connected.
@@ -49,11 +49,11 @@ class DecisionLog {
   struct Server {
     std::uint64_t done = 0;
     std::uint64_t repeated = 0;
-    Time sent{};  // It last got its missing decisions, or carried one out, then.
+    Time sent{};  // Last time that it got its missing decisions, or carried one out.
   };
   std::vector<Server> servers_;
-  std::vector<protocol::Decide> kept_;  // These are the newest decisions.
-  std::size_t forgotten_ = 0;           // So many at the front of kept_ are already cleared.
+  std::vector<protocol::Decide> kept_;  // The newest decisions.
+  std::size_t forgotten_ = 0;           // Cleared entries at the front of kept_.
   std::uint64_t last_ = 0;
 };
 

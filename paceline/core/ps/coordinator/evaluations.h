@@ -10,7 +10,7 @@
 
 namespace paceline::core::ps {
 
-// This class decides which versions the evaluator measures, and tracks the open requests.
+// Decides which versions the evaluator measures, and tracks the open requests.
 //
 // Invariant: at most kWaitingMax are open, and the last one of the run is always among them.
 class Evaluations {
@@ -20,7 +20,7 @@ class Evaluations {
   // An evaluation is due after each `every` samples. With 0 only the final model is measured.
   explicit Evaluations(std::uint64_t every) : every_(every), next_at_(every) {}
 
-  // The numbers of requests come after this one.
+  // Numbers further requests from `number` + 1.
   void begin_after(std::uint64_t number) { number_ = number; }
 
   // Returns true once for each `every` applied samples.

@@ -14,17 +14,17 @@ namespace paceline::core::ps {
 struct Batch {
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
-  std::uint64_t planned = 0;       // Its superstep was planned to have so many samples.
-  std::uint64_t superstep = 0;     // This numbers its superstep.
-  std::optional<WorkerId> failed;  // This worker could not compute the batch.
+  std::uint64_t planned = 0;       // Samples planned for its superstep.
+  std::uint64_t superstep = 0;     // Number of its superstep.
+  std::optional<WorkerId> failed;  // A worker that could not compute the batch.
   bool operator==(const Batch&) const = default;
 };
 
 // A run without a budget stops at the end of each epoch until all samples so far are applied. So
 // all workers have the same model there.
 struct Epochs {
-  std::uint64_t size = 0;  // An epoch has so many samples. It is 0 if the run has a budget.
-  std::uint64_t last = 0;  // The run also stops at this position. 0: nobody has named one.
+  std::uint64_t size = 0;  // Samples in an epoch, or 0 if the run has a budget.
+  std::uint64_t last = 0;  // Position at which the run also stops. 0: nobody has named one.
 };
 
 // The ledger knows whether each sample of the run's stream is free, leased, applied or skipped
@@ -44,7 +44,7 @@ class Ledger {
   explicit Ledger(std::uint64_t samples) : samples_(samples) {}
 
   // Leases at most `size` consecutive samples. All workers together take `whole` samples at once.
-  // `others` says whether another worker could take a batch on which this one has failed.
+  // `others` says whether another worker could take a batch on which `worker` has failed.
   std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
   std::uint64_t free_count() const { return samples_ - next_ + returned_count_; }
   bool has_free() const { return next_ < samples_ || !returned_.empty(); }
@@ -54,8 +54,8 @@ class Ledger {
   // Adds the samples up to the next stop.
   void extend(const Epochs& epochs);
 
-  // Every lease ends with one of the next three calls. This one frees the batch for another worker,
-  // because its push will never be applied.
+  // Every lease ends with one of the next three calls. give_back() frees the batch for another
+  // worker, because its push will never be applied.
   void give_back(const Batch& batch);
   // The batch is in the model.
   void applied(const Batch& batch);
@@ -88,7 +88,7 @@ class Ledger {
   void settle(std::uint64_t begin, std::uint64_t count);
 
   std::uint64_t samples_;
-  std::uint64_t next_ = 0;  // No sample from here on was ever leased.
+  std::uint64_t next_ = 0;  // First sample that was never leased.
   Returned returned_;
   std::uint64_t returned_count_ = 0;  // samples
   // The ranges are sorted and do not touch. Each decision copies them all, so they are not a tree.
@@ -97,8 +97,8 @@ class Ledger {
   std::uint64_t applied_ = 0;
   std::uint64_t skipped_ = 0;
   std::uint64_t superstep_ = 0;
-  std::uint64_t planned_ = 0;    // The current superstep has so many samples.
-  std::uint64_t plan_left_ = 0;  // So many of them are not leased yet.
+  std::uint64_t planned_ = 0;    // Samples of the current superstep.
+  std::uint64_t plan_left_ = 0;  // Part of planned_ that is not leased yet.
 };
 
 }  // namespace paceline::core::ps

@@ -9,9 +9,9 @@
 
 namespace paceline::core::ps {
 
-// This is the mean over the workers of a running mean of each one's losses. A loss costs O(1),
-// amortised. The sum is recomputed after as many losses as there are workers, so rounding errors
-// stay small. While the sum is not finite, it is recomputed after each loss.
+// The mean over the workers of a running mean of each one's losses. A loss costs O(1), amortised.
+// The sum is recomputed after as many losses as there are workers, so rounding errors stay small.
+// While the sum is not finite, it is recomputed after each loss.
 class LossMean {
  public:
   explicit LossMean(std::size_t workers) : means_(workers) {}
@@ -48,8 +48,8 @@ class LossMean {
 
   std::vector<double> means_;  // [workers] A mean is 0 until the worker's first loss.
   double sum_ = 0;
-  std::size_t count_ = 0;  // So many means are not 0.
-  std::size_t noted_ = 0;  // So many losses came since sum_up().
+  std::size_t count_ = 0;  // Number of means that are not 0.
+  std::size_t noted_ = 0;  // Losses since sum_up().
 };
 
 }  // namespace paceline::core::ps

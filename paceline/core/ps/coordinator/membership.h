@@ -27,10 +27,10 @@ class Membership {
   };
   struct Admission {
     Verdict verdict = Verdict::Stale;
-    Incarnation incarnation = 0;  // It is 0 if the verdict is Stale or Replaced.
+    Incarnation incarnation = 0;  // 0 if the verdict is Stale or Replaced.
   };
 
-  // Incarnations come after this one.
+  // Numbers further incarnations from `last` + 1.
   void begin_after(Incarnation last) { last_incarnation_ = last; }
 
   // `worker` must be below the run's number of workers, because slots are made up to the highest
@@ -51,7 +51,7 @@ class Membership {
     return incarnation != 0 && this->incarnation(worker) == incarnation;
   }
 
-  std::vector<WorkerId> members() const;  // They are sorted by id.
+  std::vector<WorkerId> members() const;  // Sorted by id.
   std::size_t count() const { return count_; }
 
   void heard(WorkerId worker, Time now);
@@ -62,11 +62,11 @@ class Membership {
 
  private:
   struct Slot {
-    Incarnation incarnation = 0;  // It is 0 while the slot is empty.
+    Incarnation incarnation = 0;  // 0 while the slot is empty.
     std::uint64_t process_id = 0;
     std::uint64_t attempt = 0;
     Time heard{};
-    std::vector<std::uint64_t> replaced;  // These processes were the last to lose this slot.
+    std::vector<std::uint64_t> replaced;  // The last processes that lost this slot.
   };
   static constexpr std::size_t kMaxReplaced = 16;
 
@@ -74,7 +74,7 @@ class Membership {
     return worker.value < slots_.size() ? &slots_[worker.value] : nullptr;
   }
 
-  std::vector<Slot> slots_;  // [workers] It grows when a worker asks to join.
+  std::vector<Slot> slots_;  // [workers] Grows when a worker asks to join.
   std::size_t count_ = 0;    // members
   Incarnation last_incarnation_ = 0;
 };

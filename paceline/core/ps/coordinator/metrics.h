@@ -24,7 +24,7 @@ class Metrics {
 
   RunStats& stats() { return stats_; }
   const RunStats& stats() const { return stats_; }
-  RunStats stats_at(Time now) const;  // This includes the waits that are still open.
+  RunStats stats_at(Time now) const;  // Includes the waits that are still open.
   Time since_start() const { return stats_.training ? out_.now() - stats_.started : Time{}; }
 
   // The run stands here before training, or after an update.

@@ -20,8 +20,7 @@ namespace paceline::core::ps {
 
 class CodeLibrary;  // push/codes.h
 
-// This says what a position of the run's stream stands for. Only the words in logs and metrics
-// depend on it.
+// What a position of the run's stream stands for. Only the words in logs and metrics depend on it.
 enum class StreamUnit : std::uint8_t { Samples, Batches };
 
 struct EvaluationOptions {
@@ -32,16 +31,16 @@ struct EvaluationOptions {
 };
 
 struct CoordinatorOptions {
-  std::uint32_t workers = 1;  // Without `machines`, the run has so many workers on this host.
+  std::uint32_t workers = 1;  // Workers on this host, if `machines` is empty.
   std::uint32_t servers = 1;
-  std::vector<Machine> machines = {};  // The run has these hosts when the coordinator starts.
+  std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
   std::uint64_t seed = 1;
-  // This is the run's budget. With 0 the run trains epoch after epoch until it is stopped.
+  // The run's budget. With 0 the run trains epoch after epoch until it is stopped.
   std::uint64_t samples = 0;
   StreamUnit stream_unit = StreamUnit::Samples;
   std::uint64_t batch_size = 1;              // per worker and step
-  std::vector<std::uint64_t> batch_sizes;    // These replace batch_size for the first ranks.
-  MakeDraft make_draft = make_memory_draft;  // It holds what the servers get of a checkpoint.
+  std::vector<std::uint64_t> batch_sizes;    // Overrides batch_size for the first ranks.
+  MakeDraft make_draft = make_memory_draft;  // Holds what the servers get of a checkpoint.
   optim::OptimizerConfig optimizer;
   double lr = 0.1;
   optim::LrScale lr_scale = optim::LrScale::PerSample;
@@ -51,11 +50,10 @@ struct CoordinatorOptions {
   Timeouts timeouts;
   QuorumOptions quorum;
   RecordingOptions recording;
-  // Training begins when so many workers are ready, and the others join later. 0 means all.
+  // Ready workers with which training begins. The others join later. 0 means all.
   std::uint32_t start_workers = 0;
-  // This names a gradient code with its options, or is empty. The code is drawn from `seed`, for
-  // the workers that the run has. With a code the policy is bsp, and the code says when a superstep
-  // is over.
+  // A gradient code with its options, or empty. The code is drawn from `seed`, for the workers that
+  // the run has. With a code the policy is bsp, and the code says when a superstep is over.
   std::string code;
   CheckpointOptions checkpoints;
   RunHistory history;

@@ -18,10 +18,10 @@ struct PendingPush {
   Version version = 0;                // of the parameters that the worker got
   std::uint64_t samples_applied = 0;  // by the run, at the release
   ServerSet holders;
-  // These are known once all servers hold the push.
-  std::vector<Batch> trained = {};  // The push stands for these samples.
-  std::vector<Batch> failed = {};   // These samples gave no gradient.
-  Batch first = {};                 // It orders the pushes of an update, and names the superstep.
+  // Known once all servers hold the push.
+  std::vector<Batch> trained = {};  // Samples that the push stands for.
+  std::vector<Batch> failed = {};   // Samples that gave no gradient.
+  Batch first = {};                 // Orders the pushes of an update, and names the superstep.
   double norm = 0;                  // See protocol::Push.
 
   bool is_complete() const { return holders.has_all(); }
@@ -33,7 +33,7 @@ struct PendingPush {
   }
 };
 
-// The coordinator keeps at most so many reports that it cannot use yet. Servers repeat the others.
+// Most reports that the coordinator keeps before it can use them. Servers repeat the others.
 inline constexpr std::size_t kMaxReports = 1U << 18U;
 
 // Servers may hold pushes of incarnations that this coordinator did not number. No policy knows of
@@ -45,7 +45,7 @@ class Orphans {
   // last_foreign: this coordinator's own incarnations come after it.
   explicit Orphans(Incarnation last_foreign) : last_foreign_(last_foreign) {}
 
-  // The pushes of that incarnation count from this one on.
+  // The pushes of that incarnation count from `first` on.
   void adopt(const PushId& first) { adopted_[first.worker] = first; }
   // The worker has left again, so its pushes are orphans after all.
   void disown(WorkerId worker);

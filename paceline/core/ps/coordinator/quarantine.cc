@@ -10,7 +10,7 @@ namespace paceline::core::ps {
 namespace {
 
 constexpr Guard::Measure kMeasure = Guard::Measure::Gradient;
-// The first gradient of a run has nothing to be compared with. From this norm on it is suspect.
+// Norm from which a run's first gradient is suspect. It has nothing to be compared with.
 constexpr double kSuspectNorm = 100;
 
 }  // namespace

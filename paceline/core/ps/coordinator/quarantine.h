@@ -55,10 +55,10 @@ class Quarantine {
   const Ledger& ledger_;
   const bool has_main_worker_;
   Guard guard_;
-  std::vector<Batch> doubted_;                // The suspect's push had these samples.
-  std::map<WorkerId, std::uint64_t> failed_;  // So many pushes in a row had no gradient.
+  std::vector<Batch> doubted_;                // Samples of the suspect's push.
+  std::map<WorkerId, std::uint64_t> failed_;  // Consecutive pushes without a gradient.
   std::vector<WorkerId> expelled_;
-  // These are values of Ledger::samples(), which grows with each epoch.
+  // Values of Ledger::samples(), which grows with each epoch.
   std::optional<std::uint64_t> main_waits_in_;
   std::optional<std::uint64_t> main_was_alone_in_;
 };

@@ -16,14 +16,14 @@
 namespace paceline::core::ps {
 
 struct RosterOptions {
-  std::uint32_t workers = 1;  // Without `machines`, the run has so many workers on this host.
+  std::uint32_t workers = 1;  // Workers on this host, if `machines` is empty.
   std::uint32_t servers = 1;
   std::uint64_t seed = 1;
   optim::OptimizerConfig optimizer;
-  std::shared_ptr<const GradientCode> code;  // It is null without a code.
+  std::shared_ptr<const GradientCode> code;  // Null without a code.
   bool is_resumed = false;  // The first parameters come from a checkpoint, not from a worker.
-  Incarnation after = 0;    // Earlier coordinators have numbered the incarnations up to this one.
-  std::string start = {};   // The run began here (Join::start). If empty, the first worker sets it.
+  Incarnation after = 0;    // Last incarnation that earlier coordinators have numbered.
+  std::string start = {};   // The run's Join::start. If empty, the first worker sets it.
   protocol::Coding coding = {};
   std::vector<Machine> machines = {};
 };
@@ -37,9 +37,9 @@ class Roster {
  public:
   struct Server {
     bool up = false;               // Its link is up.
-    std::uint64_t process_id = 0;  // It is 0 until the server registers.
+    std::uint64_t process_id = 0;  // 0 until the server registers.
     std::string address;
-    Time since{};  // The link has been up, or down, since then.
+    Time since{};  // Time at which the link went up or down.
     Time heard{};
     bool is_foreign = false;  // It has not shown on this link that it obeys this coordinator.
     bool initialised = false;
@@ -48,7 +48,7 @@ class Roster {
     bool up = false;
     bool in = false;
     bool is_gone = false;       // Nobody waits for it any more.
-    std::uint64_t attempt = 0;  // It joined with this Join::attempt.
+    std::uint64_t attempt = 0;  // The Join::attempt with which it joined.
     Time heard{};
   };
   using Verdict = Membership::Verdict;
@@ -60,7 +60,7 @@ class Roster {
   // The caller must remove the workers that are gone, and then call settle().
   Machines::Change update(std::vector<Machine> machines);
   void settle(const Machines::Change& change);
-  // The shards with their optimizer's state may need so long between here and their servers.
+  // Time that the shards with their optimizer's state may need between here and their servers.
   Duration transfer_time() const;
 
   // ---- links. The roster ignores nodes that this run does not have.
@@ -78,7 +78,7 @@ class Roster {
   bool has_model() const { return !first_.tensors.empty(); }
   bool has_workers_optimizers() const {
     return !first_.optimizer_configs.empty();
-  }  // The servers apply these.
+  }  // For the servers.
   Epochs epochs() const { return {first_.dataset_size, last_position_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
   std::uint64_t dataset_size() const { return first_.dataset_size; }
@@ -86,7 +86,7 @@ class Roster {
   const protocol::Profile& profile() const { return first_.profile; }
   const std::string& inputs() const { return first_.inputs; }
   const std::string& start() const { return start_; }                // See protocol::Join::start.
-  std::vector<protocol::OptimizerConfig> optimizer_configs() const;  // The servers apply these.
+  std::vector<protocol::OptimizerConfig> optimizer_configs() const;  // For the servers.
   std::uint64_t shard_size(std::uint32_t server) const;              // floats
 
   // ---- servers
@@ -109,18 +109,18 @@ class Roster {
   void adopt(WorkerId worker, Incarnation earlier);
   bool leave(WorkerId worker, Time now);         // Returns false if it was not in.
   void ended(WorkerId worker);                   // Its process has ended for good.
-  void await(WorkerId worker, bool is_awaited);  // This has no effect once the worker has ended.
+  void await(WorkerId worker, bool is_awaited);  // No effect once the worker has ended.
   bool has_ended(WorkerId worker) const { return workers_[worker.value].is_dead; }
   std::vector<WorkerId> ready_workers() const;
   std::uint32_t slots() const { return static_cast<std::uint32_t>(workers_.size()); }
   std::uint64_t reads_ahead(WorkerId worker) const { return workers_[worker.value].reads_ahead; }
   bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
-  Time empty_since() const { return empty_since_; }  // It is valid if count() is 0.
+  Time empty_since() const { return empty_since_; }  // Valid if count() is 0.
   void ready(WorkerId worker);
   bool is_in(WorkerId worker) const { return members_.is_in(worker); }
   bool is_ready(WorkerId worker) const { return workers_[worker.value].ready; }
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
-  // It is not ready yet, and the run expects it.
+  // Whether the run expects the worker, which is not ready yet.
   bool is_awaited(WorkerId worker) const {
     return !workers_[worker.value].ready && !workers_[worker.value].ended;
   }
@@ -153,7 +153,7 @@ class Roster {
     bool is_dead = false;  // Its process has ended for good, or its machine is absent.
     bool ready = false;
     bool caches_model = false;
-    std::uint64_t attempt = 0;  // This incarnation began with this Join::attempt.
+    std::uint64_t attempt = 0;  // The Join::attempt that began this incarnation.
     std::uint64_t reads_ahead = 0;
   };
   void set_state(Worker& worker, bool ready, bool ended);
@@ -168,13 +168,13 @@ class Roster {
   Evaluator evaluator_;
   std::uint32_t ready_ = 0;
   std::uint32_t awaited_ = 0;
-  Time oldest_heard_{};  // Every member has sent something since then.
+  Time oldest_heard_{};  // Time since which every member has sent something.
   Time empty_since_{};
   std::optional<WorkerId> initialiser_;
 
-  std::uint64_t parameter_count_ = 0;  // This counts floats. It is 0 until a worker has joined.
-  std::uint64_t last_position_ = 0;    // This becomes Epochs::last.
-  protocol::Join first_;  // This is the request of the first worker. It is empty until then.
+  std::uint64_t parameter_count_ = 0;  // Floats. 0 until a worker has joined.
+  std::uint64_t last_position_ = 0;    // See Epochs::last.
+  protocol::Join first_;               // The first worker's request. Empty until it comes.
   std::string start_;
 };
 

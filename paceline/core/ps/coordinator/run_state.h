@@ -34,7 +34,7 @@ struct WorkerLease {
 // each give one, so Training cannot tell these cases apart.
 struct RunState {
   Ledger ledger;
-  PushTracker pushes;  // It expects the pushes of the workers that are in flight.
+  PushTracker pushes;  // Expects the pushes of the workers that are in flight.
   Version version = 0;
   std::optional<protocol::PolicyState> policy = {};  // null: the policy begins afresh
   std::map<WorkerId, WorkerLease> workers = {};      // Other workers begin with step 0.

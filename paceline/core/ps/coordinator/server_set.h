@@ -5,7 +5,7 @@
 
 namespace paceline::core::ps {
 
-// This is a subset of a run's servers. It allocates no memory for up to 64 servers.
+// A subset of a run's servers. It allocates no memory for up to 64 servers.
 class ServerSet {
  public:
   explicit ServerSet(std::size_t servers)

@@ -33,7 +33,7 @@ class Shutdown {
   void request(const Stop& stop);
   void evaluator_joined();
   void evaluator_left();
-  void postpone(Duration time) { since_ += time; }  // The coordinator was frozen so long.
+  void postpone(Duration time) { since_ += time; }  // The coordinator was frozen for `time`.
 
   // Call it after each input. Null: the run has not ended yet.
   std::optional<Stop> outcome();

@@ -8,7 +8,7 @@
 namespace paceline::core::ps {
 namespace {
 
-// Workers that have lost their coordinator find the new one within this time.
+// Time within which workers that have lost their coordinator find the new one.
 constexpr Duration kRejoin = std::chrono::milliseconds(1500);
 
 Stop servers_disagree() {

@@ -39,7 +39,7 @@ class Startup {
   // The Join of this worker must wait for the servers, or for a worker of this host.
   bool defers(WorkerId worker) const;
   void machines_changed(const Machines::Change& change);
-  void postpone(Duration time);  // The coordinator was frozen so long.
+  void postpone(Duration time);  // The coordinator was frozen for `time`.
 
   // Returns a reason to stop if the servers of an earlier coordinator are of no use.
   std::optional<Stop> take(std::uint32_t server, const protocol::Register& message);

@@ -148,7 +148,7 @@ void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::De
   }
 }
 
-// This runs before the samples of dropped pushes return to the ledger.
+// Runs before the samples of dropped pushes return to the ledger.
 void Training::note_contributions(const sync::Decision& decision) {
   const bool is_supplied = ledger_.has_free();
   if (is_supplied && !decision.apply.empty()) metrics_.stats().supplied_until = out_.now();

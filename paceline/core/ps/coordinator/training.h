@@ -66,7 +66,7 @@ class Training {
   // failure: the exit code if the run cannot go on for lack of workers.
   void tick(ExitCode failure);
 
-  void postpone(Duration time);  // The coordinator was frozen so long.
+  void postpone(Duration time);  // The coordinator was frozen for `time`.
   void checkpoint();             // Takes a checkpoint now.
   void evaluate_last();
 
@@ -133,7 +133,7 @@ class Training {
 
   std::deque<Event> events_;  // The first one is being decided.
   std::map<WorkerId, Time>
-      leaving_;  // They have said goodbye, and the servers hold their last push.
+      leaving_;  // Workers that have said goodbye, and whose last push the servers hold.
   EmptyPushes empty_;
   Time staffed_at_{};  // when a worker was last ready
   std::optional<Stop> ending_;

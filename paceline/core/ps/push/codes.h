@@ -12,20 +12,20 @@
 #include "paceline/core/ps/push/push.h"
 #include "paceline/protocol/messages.h"
 
-// This interface has what a gradient code adds to a run. core/ps/push/coded implements it, so the
-// roles compile without linear algebra.
+// What a gradient code adds to a run. core/ps/push/coded implements it, so the roles compile
+// without linear algebra.
 namespace paceline::core::ps {
 
 // A code, as the coordinator sees it.
 class GradientCode {
  public:
   virtual ~GradientCode() = default;
-  virtual std::string spec() const = 0;          // It spells out every option.
-  virtual std::uint32_t partitions() const = 0;  // A superstep has this many.
-  virtual std::uint32_t stragglers() const = 0;  // This many workers may be missing.
+  virtual std::string spec() const = 0;          // With every option spelled out.
+  virtual std::uint32_t partitions() const = 0;  // In one superstep.
+  virtual std::uint32_t stragglers() const = 0;  // Most workers that may be missing.
   virtual bool needs_whole_tensors() const = 0;  // Shards end between tensors.
   virtual Status check(
-      std::span<const Tensor> tensors) const = 0;  // It fails for a model that does not fit.
+      std::span<const Tensor> tensors) const = 0;  // Fails for a model that does not fit.
   // Makes a BSP policy whose superstep ends when its pushes can be decoded.
   virtual std::unique_ptr<sync::SyncPolicy> make_policy() const = 0;
 };

@@ -10,9 +10,8 @@
 
 namespace paceline::core::ps {
 
-// This Trainer drives a model that only computes gradients: a LibTorch module, an Eigen network or
-// the simulator's objective. It finds the samples of a batch (SampleOrder). It never copies the
-// model.
+// A Trainer for a model that only computes gradients: a LibTorch module, an Eigen network or the
+// simulator's objective. It finds the samples of a batch (SampleOrder). It never copies the model.
 class ModelTrainer final : public Trainer {
  public:
   // `source` outlives the trainer. `dataset_size` counts the training samples and is at least 1.

@@ -30,11 +30,11 @@ class CodeLibrary;  // codes.h
 // A worker knows this once the coordinator has welcomed it.
 struct MakerOptions {
   WorkerId worker;
-  std::uint64_t seed = 0;               // This is the run's seed.
-  std::vector<protocol::Shard> shards;  // They are in the order of the flat vector.
+  std::uint64_t seed = 0;               // The run's seed.
+  std::vector<protocol::Shard> shards;  // In the order of the flat vector.
   std::vector<Tensor> tensors;
   protocol::Coding coding;
-  BufferPool* pool = nullptr;  // It outlives the maker.
+  BufferPool* pool = nullptr;  // Must outlive the maker.
 };
 
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config);
@@ -79,13 +79,13 @@ Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
 struct HeldPush {
   PushId push;
   std::uint64_t samples = 0;
-  Payload payload;  // Without a code, it is null if the push has no samples.
+  Payload payload;  // Without a code, null if the push has no samples.
   std::vector<float> rates;
   std::uint64_t failed = 0;
   double norm = 0;
-  Version version = 0;  // Its worker started from this version.
-  Time reported{};      // The server last reported it to the coordinator then.
-  Duration wait{};      // The next report follows after this time. It is 0 before the first.
+  Version version = 0;  // Version from which its worker started.
+  Time reported{};      // Time of the last report to the coordinator.
+  Duration wait{};      // Delay until the next report. 0 before the first.
 };
 
 // Names the push that a worker makes from these parameters.
@@ -98,8 +98,8 @@ struct WorkerPushes {
   std::vector<HeldPush> held;
   std::optional<PushId> last_decided;           // Older pushes arrive too late.
   std::optional<PushId> last_come;              // It may arrive again.
-  std::optional<protocol::Recipient> released;  // The worker last got parameters for this step.
-  Version version = 0;                          // Those parameters had this version.
+  std::optional<protocol::Recipient> released;  // Last step for which the worker got parameters.
+  Version version = 0;                          // Version of those parameters.
   bool is_over = false;    // A later push was dropped, so this incarnation has ended.
   bool is_served = false;  // It got parameters after its last Ping, on its present link.
 
@@ -110,14 +110,14 @@ struct WorkerPushes {
   bool is_computing() const;
 };
 
-// A merger sees this much of its server.
+// What a merger sees of its server.
 struct ServerView {
   Time now{};
   Version version = 0;
   const WorkerTable<WorkerPushes>& workers;
-  Duration retry;    // The merger asks again after this time without an answer.
-  Duration give_up;  // It fails after this time without any answer,
-  Time led_since{};  // but only the time since then counts.
+  Duration retry;    // Time without an answer until the merger asks again.
+  Duration give_up;  // Time without any answer until the merger fails.
+  Time led_since{};  // Start of the time that counts for `give_up`.
 };
 
 // A merger turns pushes into the mean of their gradients, for one server.

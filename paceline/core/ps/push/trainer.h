@@ -20,7 +20,7 @@ namespace paceline::core::ps {
 // explains each field.
 struct TrainerInfo {
   std::vector<Tensor> tensors;
-  std::uint64_t dataset_size = 0;  // The run's stream has this many positions in an epoch.
+  std::uint64_t dataset_size = 0;  // Positions of the run's stream in an epoch.
   std::string inputs = {};
   std::uint64_t reads_ahead = 0;
   std::string untrained = {};
@@ -28,7 +28,7 @@ struct TrainerInfo {
   std::string start = {};
   std::uint64_t max_steps = 0;
   protocol::Profile profile = {};
-  OwnMemory memory = {};  // It does not travel.
+  OwnMemory memory = {};  // Not sent.
 
   std::uint64_t parameter_count() const {
     std::uint64_t count = 0;
@@ -45,22 +45,22 @@ struct OptimizerStart {
 
 // A batch is a range of positions in the run's stream. The trainer finds the data by itself.
 struct BatchRequest {
-  std::uint64_t seed = 0;  // The run's seed decides the order of the data.
+  std::uint64_t seed = 0;  // The run's seed, which decides the order of the data.
   std::uint64_t begin = 0;
   std::uint64_t count = 0;
-  // It becomes true when nobody needs the result. The trainer may then stop with an error.
+  // Becomes true when nobody needs the result. The trainer may then stop with an error.
   const std::atomic<bool>& cancelled;
 };
 
 struct BatchResult {
-  float loss = 0;   // This is the mean over the batch, before any update.
-  Duration took{};  // The trainer's own timing counts. With 0, the worker times the batch.
+  float loss = 0;   // The mean over the batch, before any update.
+  Duration took{};  // The trainer's own timing. With 0, the worker times the batch.
   // A trainer with its own schedule gives the learning rate of each parameter group with a
   // gradient.
   std::vector<float> rates = {};
 };
 
-// These are views of the flat float32 parameter vector, with one span for each shard.
+// Views of the flat float32 parameter vector, with one span for each shard.
 using Shards = std::span<const std::span<float>>;
 using ConstShards = std::span<const std::span<const float>>;
 

@@ -43,7 +43,7 @@ class ParameterShard {
   BufferPool* pool_;
   std::vector<float> parameters_;
   std::optional<optim::ShardOptimizer> optimizer_;
-  Payload snapshot_;  // It is null once the parameters have moved.
+  Payload snapshot_;  // Null once the parameters have moved.
 };
 
 }  // namespace paceline::core::ps

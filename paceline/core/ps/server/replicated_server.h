@@ -23,21 +23,21 @@ namespace paceline::core::ps {
 // Source: primary-backup replication (Budhiraja et al., "The primary-backup approach", 1993).
 class ReplicatedServer {
  public:
-  // The backup has this long to answer, and longer if its copy has shown a slow link.
+  // Time for the backup to answer. It gets longer if its copy has shown a slow link.
   static constexpr Duration kPatience = std::chrono::seconds(3);
 
   // A backup gets its server's address as `follows`. A server gets an empty one.
   ReplicatedServer(ServerOptions options, BufferPool& pool, std::string follows = {});
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // It appends to `outputs`.
+  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
 
   const Server& server() const { return server_; }
   bool follows() const { return !leader_.empty(); }
 
  private:
   struct Waiting {
-    std::uint64_t after = 0;  // It goes out once the backup has answered this Ping.
+    std::uint64_t after = 0;  // The Ping that the backup must answer first.
     Time since{};
     Send send;
   };
@@ -60,19 +60,19 @@ class ReplicatedServer {
 
   // ---- as the server ----
   bool is_linked_ = false;         // The link to the backup is up.
-  std::uint64_t asked_ = 0;        // This is the number of the last Ping.
-  std::uint64_t answered_ = 0;     // The backup has answered up to this Ping.
-  std::uint64_t copied_ = 0;       // This Ping followed the copy, and numbers it. 0 means none.
-  std::uint64_t holds_since_ = 0;  // Answers wait from this Ping on, or never with 0.
+  std::uint64_t asked_ = 0;        // The number of the last Ping.
+  std::uint64_t answered_ = 0;     // Last Ping that the backup has answered.
+  std::uint64_t copied_ = 0;       // The Ping that followed the copy, and numbers it. 0: none.
+  std::uint64_t holds_since_ = 0;  // First Ping from which answers wait. 0: they never do.
   bool is_replicated_ = false;
-  std::uint64_t dropping_ = 0;  // All answers wait until BackupDropped names this copy.
+  std::uint64_t dropping_ = 0;  // The copy for whose BackupDropped all answers wait.
   Duration patience_ = kPatience;
   std::deque<Waiting> waiting_;
-  Time heard_{};  // The backup last answered then, or its copy left.
+  Time heard_{};  // Time of the backup's last answer, or at which its copy left.
   Time looked_{};
 
   // ---- as the backup ----
-  std::string leader_;     // This is the server's address.
+  std::string leader_;     // The server's address.
   bool has_copy_ = false;  // It has the copy and all later messages.
 };
 

@@ -20,12 +20,12 @@ namespace paceline::core::ps {
 
 struct ServerOptions {
   std::uint32_t index = 0;
-  std::string coordinator;             // This is the coordinator's address.
-  std::string address;                 // Others reach this server here.
-  std::uint64_t process_id = 1;        // Each process draws this id, which is not 0.
+  std::string coordinator;             // The coordinator's address.
+  std::string address;                 // Address at which others reach this server.
+  std::uint64_t process_id = 1;        // Random id of the process, never 0.
   const CodeLibrary* codes = nullptr;  // With null, the server refuses a run with a code.
   Duration retry = std::chrono::seconds(1);
-  Duration give_up = std::chrono::seconds(30);  // It waits this long for more of a sketch.
+  Duration give_up = std::chrono::seconds(30);  // Longest wait for more of a sketch.
   std::uint64_t generation = 0;  // See RunHistory::generation. A backup takes its server's.
 };
 
@@ -47,7 +47,7 @@ class Server {
   Server(ServerOptions options, BufferPool& pool);
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // It appends to `outputs`.
+  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
 
   // Checkers and tests read these.
   std::span<const float> parameters() const { return shard_.parameters(); }
@@ -113,12 +113,12 @@ class Server {
   struct Link {
     bool is_up = false;
     bool is_led = false;     // The coordinator has sent a decision on this link.
-    std::uint64_t term = 0;  // Its Lead had this term.
+    std::uint64_t term = 0;  // Term of its Lead.
     Time heard{};
-    Time steady_since{};  // It has not been silent or frozen since then.
+    Time steady_since{};  // Start of the time without silence or freezing.
   };
   Link coordinator_;
-  std::uint64_t term_ = 0;  // This is the highest term of any Lead.
+  std::uint64_t term_ = 0;  // The highest term of any Lead.
 
   ParameterShard shard_;
   bool initialised_ = false;
@@ -126,15 +126,15 @@ class Server {
   std::unique_ptr<PushMerger> merger_;
   Version version_ = 0;
   std::uint64_t decided_ = 0;
-  std::uint64_t told_ = 0;             // The coordinator knows that this many decisions are done.
-  std::deque<protocol::Decide> last_;  // Other servers may not have these decisions yet.
-  protocol::RunProgress first_progress_;  // The run stood here before the first decision.
+  std::uint64_t told_ = 0;                // Decisions that the coordinator knows to be done.
+  std::deque<protocol::Decide> last_;     // Decisions that other servers may not have yet.
+  protocol::RunProgress first_progress_;  // Progress before the first decision.
   std::uint64_t repeated_ = 0;
 
   WorkerTable<WorkerPushes> workers_;
   std::size_t held_count_ = 0;
-  std::vector<PushId> unreported_;  // The coordinator has not heard of these held pushes.
-  Time report_due_ = Time::max();   // No report is repeated before this time.
+  std::vector<PushId> unreported_;  // Held pushes that the coordinator has not heard of.
+  Time report_due_ = Time::max();   // Earliest time to repeat a report.
   // A reader gets parameters and pushes nothing: the evaluator, or the coordinator.
   struct Reader {
     protocol::Recipient recipient;

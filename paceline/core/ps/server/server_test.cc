@@ -17,7 +17,7 @@ PushId id(std::uint32_t worker, Step step, Incarnation incarnation = 1) {
 protocol::Recipient recipient(const PushId& push) {
   return {worker_node(push.worker), push.incarnation, push.step};
 }
-// Of so many batches of 8 samples.
+// An update with one batch of 8 samples for each push.
 protocol::Update update(std::vector<PushId> pushes, float lr) {
   const std::vector<std::uint64_t> weights(pushes.size(), 8);
   return {std::move(pushes), 8 * weights.size(), 8, lr, 1, std::nullopt, weights};

@@ -22,7 +22,7 @@ class CachedModel {
   // The arguments are those of the worker's TrainerInfo.
   CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size, std::string inputs);
 
-  void note(const Received& received);  // It sees each message that the worker gets.
+  void note(const Received& received);  // Call it with each message that the worker gets.
   // Returns null before the first whole model.
   std::optional<Checkpoint> checkpoint() const;
 
@@ -32,7 +32,7 @@ class CachedModel {
     Payload parameters;
   };
   struct Whole {
-    protocol::Welcome welcome;  // The model came in this incarnation.
+    protocol::Welcome welcome;  // Of the incarnation in which the model came.
     protocol::CommitMarker marker;
     std::vector<Part> parts;
   };
@@ -41,7 +41,7 @@ class CachedModel {
   const std::uint64_t dataset_size_;
   const std::string inputs_;
   protocol::Welcome welcome_;
-  std::vector<Part> parts_;  // Each server sent its part last.
+  std::vector<Part> parts_;  // The last part from each server.
   std::map<Version, protocol::CommitMarker> markers_;
   std::optional<Whole> cached_;
 };

@@ -38,7 +38,7 @@ class ComputeSlot {
   State state_ = State::Free;
   GradientComputed finished_;
   Time began_{};
-  Time floor_{};  // The batch does not end before this time.
+  Time floor_{};  // Earliest end of the batch.
 };
 
 }  // namespace paceline::core::ps

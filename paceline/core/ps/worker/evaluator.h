@@ -11,8 +11,8 @@
 namespace paceline::core::ps {
 
 struct EvaluatorOptions {
-  std::string coordinator;       // This is the coordinator's address.
-  std::uint64_t process_id = 1;  // Each process draws this id, which is not 0.
+  std::string coordinator;       // The coordinator's address.
+  std::uint64_t process_id = 1;  // Random id of the process, never 0.
   std::uint64_t parameter_count = 0;
   Duration retry = std::chrono::seconds(1);
 };
@@ -28,12 +28,12 @@ class Evaluator {
   explicit Evaluator(EvaluatorOptions options);
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // It appends to `outputs`.
+  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
 
  private:
   struct Task {
     protocol::Evaluate what;
-    std::vector<Payload> parameters;  // A shard that has not arrived is null.
+    std::vector<Payload> parameters;  // Null for a shard that has not arrived.
   };
   struct Early {
     NodeId from;
@@ -72,11 +72,11 @@ class Evaluator {
   Time asked_{};
   std::uint64_t attempt_ = 0;
   static constexpr std::size_t kMaxWaiting = 6;
-  std::uint64_t skipped_ = 0;                  // Requests below this number are skipped.
-  std::vector<protocol::Shard> shards_;        // It is empty before the Welcome.
-  std::deque<Task> tasks_;                     // They are sorted by number.
-  std::vector<Early> early_;                   // These arrived before their request.
-  std::optional<protocol::Evaluated> answer_;  // A repeated request gets it again.
+  std::uint64_t skipped_ = 0;                  // Number below which requests are skipped.
+  std::vector<protocol::Shard> shards_;        // Empty before the Welcome.
+  std::deque<Task> tasks_;                     // Sorted by number.
+  std::vector<Early> early_;                   // Parameters that arrived before their request.
+  std::optional<protocol::Evaluated> answer_;  // Kept for a repeated request.
   std::optional<protocol::Evaluate> measuring_;
 };
 

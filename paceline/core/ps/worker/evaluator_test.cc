@@ -65,7 +65,7 @@ TEST_F(EvaluatorTest, PullsWhatIsLostNotWhatIsOnItsWay) {
   EXPECT_THAT(step(from(server_node(1), protocol::Pong{1})), IsEmpty()) << "they came before it";
 }
 
-// After a broken link a server has only newer parameters. Another question takes this one's place.
+// After a broken link a server has only newer parameters. A new question replaces the open one.
 TEST_F(EvaluatorTest, NeverMixesTwoVersions) {
   evaluate(1);
   parameters(0, 1);

@@ -102,7 +102,7 @@ class ShardClient {
   ServerLinks& links_;
   Incarnation incarnation_;
   std::vector<Shard> shards_;
-  std::vector<float> scalars_;  // They go with the first parameters.
+  std::vector<float> scalars_;  // Sent with the first parameters.
   protocol::Push push_;
   std::uint64_t pushed_bytes_ = 0;
   std::uint64_t pulled_bytes_ = 0;

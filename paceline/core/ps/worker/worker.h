@@ -19,18 +19,18 @@ namespace paceline::core::ps {
 struct WorkerOptions {
   WorkerId id;
   std::string coordinator;       // its address
-  std::uint64_t process_id = 1;  // The process draws this id once. It is not 0.
+  std::uint64_t process_id = 1;  // Random id of the process, never 0.
   TrainerInfo trainer;
-  // The servers' optimizer begins with so many vectors and these scalars (OptimizerStart).
+  // Number of vectors, and the scalars, with which the servers' optimizer begins (OptimizerStart).
   std::size_t state_vectors = 0;
   std::vector<float> state_scalars = {};
   bool caches_model = false;  // Its driver keeps the last model.
   const CodeLibrary* codes =
-      nullptr;            // It outlives the worker. Null: a run with a code is refused.
-  Duration step_floor{};  // No gradient takes less time. This imitates a slow machine.
+      nullptr;            // Must outlive the worker. Null: a run with a code is refused.
+  Duration step_floor{};  // Least time for a gradient, to imitate a slow machine.
   Duration retry = std::chrono::seconds(1);  // The wait for a repetition doubles up to retry_max.
   Duration retry_max = std::chrono::seconds(8);
-  // If the worker cannot reach a server for so long while the run goes on, it gives its samples
+  // Time without reaching a server, while the run goes on, after which the worker gives its samples
   // back and joins again. The coordinator must give up on a server sooner.
   Duration give_up = std::chrono::seconds(60);
 };
@@ -52,7 +52,7 @@ class Worker {
   Worker(const Worker&) = delete;  // Its parts refer to each other.
 
   Outputs step(Time now, const Input& input);
-  void step(Time now, const Input& input, Outputs& outputs);  // This adds to the outputs.
+  void step(Time now, const Input& input, Outputs& outputs);  // Appends to `outputs`.
 
   // The samples that its trainer may read ahead. The incarnation is 0 if it knows of none.
   protocol::Lease samples() const { return stay_ ? stay_->steps.samples() : protocol::Lease{}; }

@@ -42,7 +42,7 @@ class CodedBSP final : public sync::PolicyBase {
   protocol::Coding coding_;
   std::map<WorkerId, bool> waits_;      // True means that the worker has pushed.
   std::map<WorkerId, PushId> pushes_;   // A push stays when its worker leaves.
-  std::vector<std::uint32_t> present_;  // These number the keys of pushes_ in the code.
+  std::vector<std::uint32_t> present_;  // The keys of pushes_, as numbered in the code.
 };
 
 }  // namespace paceline::core::ps::coded

@@ -37,11 +37,11 @@ class Partitions {
   BufferPool& pool_;
   std::vector<protocol::Shard> shards_;
   std::uint32_t components_;
-  std::vector<std::uint32_t> partitions_;  // This worker's partitions are in ascending order.
+  std::vector<std::uint32_t> partitions_;  // This worker's partitions, in ascending order.
   std::vector<double> encoding_;
   std::vector<double> weights_;
   std::uint64_t seed_;
-  std::vector<MutablePayload> gradients_;  // A partition without samples has null.
+  std::vector<MutablePayload> gradients_;  // Null for a partition without samples.
 };
 
 // Finite gradients may still overflow when they are weighted and added up.

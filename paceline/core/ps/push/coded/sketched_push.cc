@@ -61,7 +61,7 @@ class SketchMaker final : public PushMaker {
   struct Shard {
     std::vector<TensorShape> tensors;
     coding::Sketcher sketcher;
-    Version version = 0;  // The gradients were computed at this version.
+    Version version = 0;  // Version at which the gradients were computed.
   };
 
   Result<Payload> sketch(std::uint32_t server, const coding::Round& round) {
@@ -163,7 +163,7 @@ class SketchMerger final : public PushMerger {
 
  private:
   struct Sketches {
-    std::vector<std::uint32_t> workers;  // Their numbers in the code ascend.
+    std::vector<std::uint32_t> workers;  // Numbers in the code, in ascending order.
     std::vector<std::span<const float>> payloads;
   };
 
@@ -231,13 +231,13 @@ class SketchMerger final : public PushMerger {
   std::unique_ptr<coding::GradientCode> code_;
   coding::LayeredDecoder decoder_;
   bool is_decodable_ = false;                 // The held pushes suffice for the code.
-  std::uint32_t round_ = 0;                   // The server asks for this round. 0 means none.
-  std::map<std::uint32_t, Payload> answers_;  // These workers answered in this round.
-  std::set<PushId> told_;                     // The server has asked for these in this round.
+  std::uint32_t round_ = 0;                   // The round that the server asks for. 0 means none.
+  std::map<std::uint32_t, Payload> answers_;  // Answers in this round, by worker.
+  std::set<PushId> told_;                     // Pushes that the server has asked for in this round.
   Time looked_{};
-  Time heard_{};  // A worker last answered, or was still computing, at this time.
+  Time heard_{};  // Last time that a worker answered, or was still computing.
   Time asked_{};
-  Duration wait_{};  // After this time the server asks all workers again.
+  Duration wait_{};  // Delay until the server asks all workers again.
 };
 
 }  // namespace
