@@ -13,7 +13,7 @@ import sys
 import pytest
 import safetensors.torch
 import torch
-from conftest import run_script, start_script, wait_for
+from conftest import run_script, start_script
 
 POLICY = ["--sync", "elastic_bsp"]
 
@@ -63,7 +63,8 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
             optimizer.step()
             scheduler.step()
             print(epoch, *indices.tolist(), file=seen)
-            if paceline.rank() == victim and epoch == 1 and number == 3:
+            if paceline.rank() == victim and epoch == 1 and number == 1:
+                victim = -1
                 os.kill(os.getpid(), signal.SIGKILL)
         model.eval()
         right = (model(x).argmax(1) == y).float().mean().item()
@@ -151,7 +152,7 @@ for number, rows in enumerate(loader):
     else:
         closure()
         optimizer.step()
-    if paceline.is_main() and number == 50:
+    if paceline.is_main() and number == 20:
         processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
         os.kill(next(each["pid"] for each in processes if each["role"] == "coordinator"), signal.SIGKILL)
     time.sleep(0.03)  # as if it had more to do: the coordinator dies before the next batch is read
@@ -197,13 +198,10 @@ def test_one_worker_under_a_policy_trains_the_model_that_the_script_trains_alone
 @pytest.mark.full
 def test_a_lost_server_costs_what_was_trained_since_the_cached_model(tmp_path):
     """The first worker has the newest model. The next checkpoint would come after a minute."""
-    (tmp_path / "train.py").write_text(SCRIPT)
-    run = start_script(tmp_path / "train.py", tmp_path, 0, -1, cwd=tmp_path, options=["-np", 2, "--step-floor-ms", 20, *POLICY])
-    wait_for("half of the run", lambda: len((tmp_path / "seen-0").read_text().splitlines()) > 90 if (tmp_path / "seen-0").exists() else 0)
-    listed = json.loads((tmp_path / "runs/latest/processes.json").read_text())["processes"]
-    os.kill(next(each["pid"] for each in listed if each["role"] == "server"), signal.SIGKILL)
-    _, errors = run.communicate(timeout=300)
-    assert run.returncode == 0 and "the run goes on from the newest model" in errors, errors
+    server = "next(each['pid'] for each in json.load(open(folder / 'runs/latest/processes.json'))['processes'] if each['role'] == 'server')"
+    done, _ = run(tmp_path, workers=2, victim=0, floor=20, script="import json" + SCRIPT.replace("os.getpid()", server),
+                  options=[*POLICY, "--set", "cluster.restarts=3"])
+    assert "the run goes on from the newest model" in done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 360 and summary["ledger"]["again"]["server"] < 90, summary["ledger"]
 
@@ -262,6 +260,7 @@ BEFORE_PREPARE = '''
 import os, random, numpy, torch, paceline
 draws = torch.rand(1).item(), numpy.random.rand(), random.random(), hash("a label")
 print(os.environ["CUDA_VISIBLE_DEVICES"], *draws, flush=True)
+open("meeting", "w" if paceline.rank() else "r")  # The run ends with the first script, which waits here for the other.
 '''
 
 
@@ -269,6 +268,7 @@ print(os.environ["CUDA_VISIBLE_DEVICES"], *draws, flush=True)
 def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
     """Else each would split its data in another way, and train on the samples that the first one tests with."""
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "2,5")
+    os.mkfifo(tmp_path / "meeting")
     done, _ = run(tmp_path, workers=2, script=BEFORE_PREPARE, options=[])
     log = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text()
     (gpu, *draws), (other_gpu, *other_draws) = done.stdout.split(), log.splitlines()[0].split()
@@ -511,7 +511,7 @@ def test_the_pieces_work_without_prepare(tmp_path):
 
 
 LARGE = '''
-import json, os, pathlib, signal, torch, paceline
+import json, os, pathlib, signal, time, torch, paceline
 
 model = torch.nn.Embedding(300, 4000, _weight=torch.zeros(300, 4000))  # row i counts sample i
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
@@ -521,12 +521,14 @@ for number, rows in enumerate(loader):
     optimizer.zero_grad()
     model(rows).sum().backward()
     optimizer.step()
-    if victims and number % 10 == 9:
+    while victims and number % 10 == 9:  # A server dies only once its backup is whole.
         processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
         victim = next(each for each in processes if (each["role"], each["rank"]) == victims[0])
         if victim.get("is_replicated", True):
             os.kill(victim["pid"], signal.SIGKILL)
             del victims[0]
+            break
+        time.sleep(0.02)
 print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
 '''
 
