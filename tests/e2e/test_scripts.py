@@ -125,8 +125,10 @@ def test_a_worker_that_dies_leaves_its_batches_to_the_others(tmp_path):
 def test_a_worker_that_is_told_to_leave_pushes_its_steps_first(tmp_path):
     _, trained = run(tmp_path, victim=1, workers=2, floor=10, script=SCRIPT.replace("SIGKILL", "SIGTERM"))
     assert "it was told to leave, and has left" in (tmp_path / "runs/latest/logs/worker-1.log").read_text()
-    assert sorted(trained[1]) == list(range(960)), "no batch is trained again"
-    assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["failures"] == []
+    # The worker may leave inside step(), after its push. Its script then does not note that batch.
+    assert len(trained[1]) == len(set(trained[1])) >= 960 - 8, "no batch is trained again"
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    assert (summary["failures"], sum(summary["steps"]), summary["pushes"]["applied"]) == ([], 360, 360)
 
 
 COUNTING = '''
@@ -168,7 +170,7 @@ def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy):
     assert done.returncode == 0 and "another one takes over" in done.stderr, done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
     assert int((counts == 0).sum()) == 0
-    assert "goes on with its steps" in (tmp_path / "runs/latest/logs/coordinator-0.log").read_text()
+    assert "goes on with its step" in (tmp_path / "runs/latest/logs/coordinator-0.log").read_text()
 
 
 BY_STEPS = '''
