@@ -91,7 +91,7 @@ void Coordinator::on(const Received& received) {
       return;
     // A repetition may come late. Only the first one on a link shows a server that is behind.
     const Roster::Server& known = roster_.servers()[from.index];
-    if (registration && !known.is_foreign && known.heard > known.since &&
+    if (registration && !known.is_foreign && known.has_spoken &&
         registration->process_id == known.process_id &&
         registration->decided < log_.done(from.index))
       return;

@@ -89,6 +89,7 @@ void Roster::connected(NodeId node, Time now) {
   }
   // A server of another generation may link again and again. That is no sign of life.
   if (node.role != Role::Server || !servers_[node.index].is_foreign) heard(node, now);
+  if (node.role == Role::Server) servers_[node.index].has_spoken = false;
 }
 
 void Roster::disconnected(NodeId node, Time now) {
@@ -104,7 +105,10 @@ void Roster::disconnected(NodeId node, Time now) {
 void Roster::heard(NodeId node, Time now) {
   if (!has(node)) return;
   if (node.role == Role::Worker) members_.heard(WorkerId{node.index}, now);
-  if (node.role == Role::Server) servers_[node.index].heard = now;
+  if (node.role == Role::Server) {
+    servers_[node.index].heard = now;
+    servers_[node.index].has_spoken = true;
+  }
   if (node.role == Role::Evaluator) evaluator_.heard = now;
 }
 

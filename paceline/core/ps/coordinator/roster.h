@@ -41,6 +41,7 @@ class Roster {
     std::string address;
     Time since{};  // Time at which the link went up or down.
     Time heard{};
+    bool has_spoken = false;  // A message has arrived on its present link.
     bool is_foreign = false;  // It has not shown on this link that it obeys this coordinator.
     bool initialised = false;
   };
