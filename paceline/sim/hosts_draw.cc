@@ -142,7 +142,7 @@ void add_hosts(Scenario& scenario, Duration length) { HostsDrawer(scenario, leng
 
 // The policy and the optimizer are drawn as for one host. The model and the budget are tiny.
 Scenario draw_hosts(std::uint64_t seed) {
-  const Scenario drawn = draw_whole_batches(seed);
+  const Scenario drawn = draw_sound_workers(seed);
   Rng rng = Rng(seed).stream("run on hosts");
   Scenario scenario{.seed = seed, .policy = drawn.policy, .run = drawn.run, .parameter_count = 12};
   const Duration length = seconds(5) + Duration{rng.between(0, Duration(seconds(20)).count())};

@@ -221,7 +221,7 @@ struct Scenario {
 // Draws the sizes, policy, speeds, network, faults and timeouts from a seed. It also draws which
 // kinds of faults are on (swarm testing).
 Scenario draw_scenario(std::uint64_t seed);
-Scenario draw_whole_batches(std::uint64_t seed);  // The same, but no worker sends garbage.
+Scenario draw_sound_workers(std::uint64_t seed);  // The same, but no worker sends garbage.
 // Draws all that a scenario file (tests/scenarios) leaves open. `file` is the file's content.
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file);
 

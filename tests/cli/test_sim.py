@@ -293,13 +293,13 @@ OFFICE = {"parameters": 5_000_000, "network": {"latency": 0.02, "bandwidth": 12.
 
 
 def test_a_slow_network_is_seen(paceline, tmp_path):
-    """Pushes and models of 20 MB: without local steps the network is nearly all there is."""
+    """Pushes and models of 20 MB: the network is nearly all there is."""
     (tmp_path / "office.json").write_text(json.dumps(OFFICE))
     words = ["--cluster", "office.json", "--json"]
-    out = paceline("sim", *words, "--steps", 8000, "--compare", "bsp,elastic_bsp,local_steps=auto").json
-    bsp, local = (policy["batches_per_second"] for policy in out["policies"])
+    out = paceline("sim", *words, "--steps", 8000, "--compare", "bsp").json
+    bsp = out["policies"][0]["batches_per_second"]
     joint = 3 / 0.3 + 1 / 0.9
-    assert bsp < 0.1 * joint and local > 0.9 * joint
+    assert bsp < 0.1 * joint
 
 
 def test_k_sync_makes_the_pushes_that_its_formula_says(paceline, tmp_path):

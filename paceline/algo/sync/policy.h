@@ -34,16 +34,10 @@ struct Left {
   bool operator==(const Left&) const = default;
 };
 
-// A policy keeps this in a checkpoint. It measures the workers again, because they may differ.
-struct State {
-  std::uint64_t superstep = 1;  // number of the current superstep
-  bool operator==(const State&) const = default;
-};
-
 // The run continues from a checkpoint or under a new coordinator. This event comes before the first
 // worker joins.
 struct Resumed {
-  State state;
+  std::uint64_t superstep = 1;
   bool operator==(const Resumed&) const = default;
 };
 
@@ -86,7 +80,9 @@ class SyncPolicy {
   virtual ~SyncPolicy() = default;
   virtual std::string spec() const = 0;  // as the registry parses it: "ssp:3"
   virtual Decision step(const Event& event) = 0;
-  virtual State state() const { return {}; }
+  // Number of the current superstep. A checkpoint keeps nothing else, because the workers may
+  // change.
+  virtual std::uint64_t superstep() const { return 1; }
   // Does it reserve the slot of a worker that may return, so that others compute its batches?
   virtual bool reserves_slots() const { return false; }
   // Does it drop a push that was computed before the last update?

@@ -65,7 +65,7 @@ std::optional<Decision> PolicyBase::accept(const Left& event, Time now) {
 
 std::optional<Decision> PolicyBase::accept(const Resumed& event, Time) {
   if (has_begun_) return std::nullopt;
-  superstep_ = event.state.superstep;
+  superstep_ = event.superstep;
   return Decision{.reason = cat("the run goes on with superstep ", superstep_)};
 }
 

@@ -34,7 +34,7 @@ class PolicyBase : public SyncPolicy {
   // exceptions.
   Answer try_step(const Event& event);
 
-  State state() const final { return {superstep_}; }
+  std::uint64_t superstep() const final { return superstep_; }
 
   // Returns an error if the policy is stuck: all workers wait, or pushes wait for an update that no
   // worker is left to complete.
@@ -59,7 +59,7 @@ class PolicyBase : public SyncPolicy {
   // when the worker is back, or left() when the run gives it up.
   virtual Decision away(WorkerId worker, Time now) { return left(worker, now); }
 
-  std::uint64_t superstep_ = 1;  // A policy with supersteps keeps this up to date for state().
+  std::uint64_t superstep_ = 1;  // A policy with supersteps keeps this up to date.
 
  private:
   // These return nothing if the event makes no sense.

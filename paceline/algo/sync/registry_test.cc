@@ -37,7 +37,9 @@ TEST(RegistryTest, EntriesAreComplete) {
     names.push_back(entry.name);
     EXPECT_EQ(spec_of(entry.example), entry.example);
     EXPECT_FALSE(entry.doc.empty() || entry.source.empty());
-    const std::string file = entry.name == "dssp_literal" ? "dssp" : entry.name;
+    const std::string file = entry.name == "dssp_literal" ? "dssp"
+                             : entry.name == "backup"     ? "backup_workers"
+                                                          : entry.name;
     EXPECT_EQ(entry.file, cat("paceline/algo/sync/", file, ".cc"));
     EXPECT_TRUE(entry.spec.starts_with(entry.name));
   }

@@ -19,7 +19,7 @@ std::string shown(const Joined& joined) { return cat("join ", joined.worker); }
 std::string shown(const Left& left) {
   return cat(left.may_return ? "away " : "leave ", left.worker);
 }
-std::string shown(const Resumed& resumed) { return cat("resume ", resumed.state.superstep); }
+std::string shown(const Resumed& resumed) { return cat("resume ", resumed.superstep); }
 std::string shown(const Pushed& pushed) {
   const PushId& push = pushed.push;
   const std::string incarnation =

@@ -96,7 +96,7 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
     add_text(out, ",\"event\":\"left\",\"worker\":", left->worker.value,
              ",\"may_return\":", left->may_return ? "true" : "false");
   } else if (const auto* resumed = std::get_if<sync::Resumed>(&event.what)) {
-    add_text(out, ",\"event\":\"resumed\",\"superstep\":", resumed->state.superstep);
+    add_text(out, ",\"event\":\"resumed\",\"superstep\":", resumed->superstep);
   } else {
     out += ",\"event\":\"pushed\",\"push\":";
     write(out, std::get<sync::Pushed>(event.what).push);
@@ -140,7 +140,7 @@ Result<DecisionLine> parse_decision(std::string_view text) {
       const bool may_return = json.contains("may_return") && json["may_return"].get<bool>();
       line.event.what = sync::Left{WorkerId{whole<std::uint32_t>(json.at("worker"))}, may_return};
     } else if (event == "resumed") {
-      line.event.what = sync::Resumed{{whole<std::uint64_t>(json.at("superstep"))}};
+      line.event.what = sync::Resumed{whole<std::uint64_t>(json.at("superstep"))};
     } else {
       return fail(Code::Corruption, "unknown event \"" + event + "\"");
     }

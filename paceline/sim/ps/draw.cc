@@ -375,10 +375,10 @@ void draw_bad_worker(Scenario& scenario) {
 
 }  // namespace
 
-Scenario draw_whole_batches(std::uint64_t seed) { return Drawer(seed).draw(); }
+Scenario draw_sound_workers(std::uint64_t seed) { return Drawer(seed).draw(); }
 
 Scenario draw_scenario(std::uint64_t seed) {
-  Scenario scenario = draw_whole_batches(seed);
+  Scenario scenario = draw_sound_workers(seed);
   draw_bad_worker(scenario);
   return scenario;
 }

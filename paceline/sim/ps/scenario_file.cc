@@ -113,7 +113,7 @@ void add_script(const Json& of, std::uint64_t seed, Scenario& scenario) {
 
 Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   Rng rng = Rng(seed).stream("scenario file");
-  Scenario scenario = draw_whole_batches(seed);
+  Scenario scenario = draw_sound_workers(seed);
   const auto parsed = parse_json<Json>(file, kLocalJson);
   if (!parsed) {
     return fail(Code::InvalidArgument, cat("this is no scenario: ", parsed.error().what),
@@ -122,7 +122,7 @@ Result<Scenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   try {
     const Json& all = *parsed;
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
-    while (scenario.run.workers < least) scenario = draw_whole_batches(rng.next());
+    while (scenario.run.workers < least) scenario = draw_sound_workers(rng.next());
     if (auto ok = known(all, {"about", "least_workers", "policies", "samples", "backups", "is_calm",
                               "may_fail", "torn_percent", "script", "faults"});
         !ok) {

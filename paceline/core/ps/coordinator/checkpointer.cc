@@ -57,20 +57,23 @@ void Checkpointer::begin(protocol::Decide& decide, Version version,
   decide.recipients.push_back({kCoordinator, 0, number_});
 }
 
-bool Checkpointer::take(std::uint32_t server, const protocol::ShardState& state,
-                        const Payload& payload) {
-  if (!collection_ || state.number != collection_->number) return false;
+std::optional<Checkpoint> Checkpointer::take(std::uint32_t server,
+                                             const protocol::ShardState& state,
+                                             const Payload& payload) {
+  if (!collection_ || state.number != collection_->number) return std::nullopt;
   Checkpoint& checkpoint = collection_->checkpoint;
   Checkpoint::Shard& shard = checkpoint.shards[server];
-  if (state.version != checkpoint.version) return false;
+  if (state.version != checkpoint.version) return std::nullopt;
   const std::size_t vectors = Checkpoint::Shard{shard.count, payload}.vectors();
   const auto differs = [&](const auto& other) {
     return other.values && other.vectors() != vectors;
   };
-  if (vectors == 0 || std::ranges::any_of(checkpoint.shards, differs)) return false;
+  if (vectors == 0 || std::ranges::any_of(checkpoint.shards, differs)) return std::nullopt;
   shard.values = payload;
   checkpoint.scalars = state.scalars;
-  return true;
+  if (missing_server()) return std::nullopt;
+  last_.collecting = out_.now() - collection_->since;
+  return std::exchange(collection_, std::nullopt)->checkpoint;
 }
 
 // A link keeps its order, so a shard that was sent arrives before the answer to a later ping.
@@ -86,12 +89,6 @@ std::optional<std::uint32_t> Checkpointer::missing_server() const {
     if (!collection_->checkpoint.shards[s].values) return s;
   }
   return std::nullopt;
-}
-
-std::optional<Checkpoint> Checkpointer::finish() {
-  if (!collection_ || missing_server()) return std::nullopt;
-  last_.collecting = out_.now() - collection_->since;
-  return std::exchange(collection_, std::nullopt)->checkpoint;
 }
 
 void Checkpointer::write(Save::When when, Checkpoint checkpoint) {

@@ -29,13 +29,12 @@ class Checkpointer {
 
   // Adds the request for the shards to `decide`, which must be the next decision.
   void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress);
-  // True: the message belongs to the checkpoint that is being collected.
-  bool take(std::uint32_t server, const protocol::ShardState& state, const Payload& payload);
+  // Returns the checkpoint if this shard completes it.
+  std::optional<Checkpoint> take(std::uint32_t server, const protocol::ShardState& state,
+                                 const Payload& payload);
   // The server has answered a ping. True: its shard was lost on the way, and the collection ends.
   bool abandon_if_lost(std::uint32_t server);
   std::optional<std::uint32_t> missing_server() const;
-  // Null: a part is missing.
-  std::optional<Checkpoint> finish();
 
   void write(Save::When when, Checkpoint checkpoint);
   // is_periodic: the run goes on training.

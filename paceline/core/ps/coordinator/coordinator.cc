@@ -413,16 +413,6 @@ void Coordinator::remove_silent() {
 
 // ---- checkpoints ----
 
-void Coordinator::write_if_collected() {
-  std::optional<Checkpoint> checkpoint = checkpointer_.finish();
-  if (!checkpoint) return;
-  if (const Status finite = check_finite(*checkpoint); !finite) {  // The earlier checkpoints stay.
-    return finish({ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
-  }
-  if (shutdown_) return shutdown_->save(std::move(*checkpoint));
-  checkpointer_.write(Save::When::Running, std::move(*checkpoint));
-}
-
 void Coordinator::on(const Saved& saved) {
   checkpointer_.written(saved, !shutdown_ || !shutdown_->has_model());
 }
@@ -529,7 +519,10 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Pong& pong) 
 
 void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& head,
                               const Payload& payload) {
-  if (checkpointer_.take(server, head, payload)) write_if_collected();
+  std::optional<Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
+  if (!checkpoint) return;
+  if (shutdown_) return shutdown_->save(std::move(*checkpoint));
+  checkpointer_.write(Save::When::Running, std::move(*checkpoint));
 }
 
 // ---- messages of workers ----

@@ -84,7 +84,6 @@ class Coordinator {
   void lose_server(const std::string& why, Successor successor = Successor::Generation);
   bool is_ours(std::uint32_t server, const protocol::Register& message);
   void admit_deferred();
-  void write_if_collected();
   void begin_move();
   void advance_move(const Input& input);
 

@@ -18,7 +18,6 @@ class LeasedSamples {
   LeasedSamples() = default;
   explicit LeasedSamples(const protocol::SampleStream& stream);
 
-  std::uint64_t first() const { return first_; }  // index
   std::uint64_t size() const { return size_; }
   std::span<const Batch> batches() const { return batches_; }
   std::span<Batch> batches() { return batches_; }

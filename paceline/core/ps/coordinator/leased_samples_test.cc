@@ -15,7 +15,7 @@ TEST(LeasedSamples, APushTakesTheFirstSamplesAndTheIndicesGoOn) {
   EXPECT_EQ(samples.take(8), (std::vector<Batch>{{0, 7}, {7, 1}}));
   EXPECT_EQ(samples.stream(), (protocol::SampleStream{8, {{8, 3}}}));
   EXPECT_EQ(count_of(samples.take(1000)), 3U);
-  EXPECT_EQ(samples.first(), 11U);
+  EXPECT_EQ(samples.stream().first, 11U);
 }
 
 }  // namespace leased_samples_test

@@ -41,7 +41,7 @@ Training::Training(Parts parts, RunState state)
                             " parameters, ", ledger_.samples(), " ", options_.unit()));
   if (const auto& policy = state.policy) {
     rule_.restore(*policy, version_);
-    feed(sync::Resumed{{policy->superstep}});
+    feed(sync::Resumed{policy->superstep});
   }
 }
 
@@ -207,7 +207,7 @@ void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.mess
 // ---- numbered decisions ----
 
 protocol::RunProgress Training::progress() const {
-  protocol::PolicyState policy{.superstep = strategy_.policy().state().superstep};
+  protocol::PolicyState policy{.superstep = strategy_.policy().superstep()};
   rule_.save(policy);
   return ledger_.progress(policy);
 }

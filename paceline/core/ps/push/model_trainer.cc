@@ -12,7 +12,6 @@ namespace paceline::core::ps {
 
 ModelTrainer::ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs)
     : source_(source),
-      dataset_size_(dataset_size),
       info_{
           .tensors = source.tensors(), .dataset_size = dataset_size, .inputs = std::move(inputs)} {}
 
@@ -29,7 +28,7 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
                     .gradient = {gradient.begin(), gradient.end()},
                     .seed = Rng(batch.seed).stream("batch", batch.begin).next(),
                     .cancelled = &batch.cancelled};
-  const SampleOrder order(batch.seed, dataset_size_);
+  const SampleOrder order(batch.seed, info_.dataset_size);
   for (std::uint64_t i = 0; i < batch.count; ++i)
     task.samples[i] = order.sample_at(batch.begin + i);
   auto result = source_.gradient(task);

@@ -24,7 +24,6 @@ class ModelTrainer final : public Trainer {
 
  private:
   GradientSource& source_;
-  std::uint64_t dataset_size_;
   TrainerInfo info_;
 };
 
