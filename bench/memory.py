@@ -170,7 +170,7 @@ def main():
     parser.add_argument("--millions", type=int, default=25, help="of parameters")
     parser.add_argument("--steps", type=int, default=240)
     parser.add_argument("--local-steps", type=int, default=4)
-    parser.add_argument("--step-floor-ms", type=int, default=4000, help="a whole batch takes at least so long")
+    parser.add_argument("--step-floor-ms", type=int, default=4000, help="least time for a whole batch")
     parser.add_argument("--keep", type=pathlib.Path, help="keep the runs in this new folder")
     parser.add_argument("options", nargs="*", help="for `paceline run`, after --")
     args = parser.parse_args()

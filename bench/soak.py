@@ -158,7 +158,7 @@ def main():
     parser.add_argument("--every", type=float, default=5, help="seconds between two kills, on average")
     parser.add_argument("--policy", default="elastic_bsp")
     parser.add_argument("--spare", action="append", default=[], help="a role that is not killed; may come again")
-    parser.add_argument("--hosts", type=int, default=1, help="more than 1: a script, on so many hosts")
+    parser.add_argument("--hosts", type=int, default=1, help="number of hosts; with more than 1, a script trains")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="a new folder that keeps the run and its logs")
     args = parser.parse_args()

@@ -209,7 +209,7 @@ def main() -> None:
     parser.add_argument("--pretrained-steps", type=int, default=60, help="default: 60")
     parser.add_argument("--floor-ms", type=int, default=160, help="the time of a whole batch at speed 1 (default: 160)")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--jobs", type=int, default=1, help="so many runs of a case train side by side (default: 1)")
+    parser.add_argument("--jobs", type=int, default=1, help="runs of a case that train side by side (default: 1)")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     parser.add_argument("--write", action="store_true", help="put the tables into docs/explanation/speedup.md")
     args = parser.parse_args()

@@ -69,7 +69,7 @@ constexpr ExportedField kRunTotals[] = {
     {"samples", "samples_total", "Samples that were applied to the model."},
     {"seconds", "training_seconds_total", "Time since the first step."},
     {"checkpoints", "checkpoints_total", "Checkpoints that the run has written."},
-    {"total_steps", "planned_steps", "The run ends after so many optimizer steps."},
+    {"total_steps", "planned_steps", "Number of optimizer steps after which the run ends."},
     {"progress", "progress_ratio", "The part of the run that is done."},
     {"speedup", "speedup_ratio", "The run's speed over that of its fastest worker alone."},
 };

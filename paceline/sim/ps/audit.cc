@@ -309,7 +309,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     if (process.is_alive && now <= process.paused_until) return {};
   }
   // A coordinator waits for workers for a while before it gives them up.
-  const Time led = processes_[coordinator_pid].progressed;  // It started then.
+  const Time led = processes_[coordinator_pid].progressed;  // Time of its start.
   if (now - std::max({progressed_, calm, led}) > kCalm) {
     return cat("promise 5: nothing is decided since ", to_seconds(progressed_), " s, phase ",
                to_string(coordinator.stats().phase));

@@ -10,7 +10,7 @@
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
 
-// The C functions of both back ends read a script's description, and write texts for it.
+// The C functions of both engines read a script's description, and write texts for it.
 namespace paceline::script {
 
 // Throws if the description is wrong.
