@@ -1,7 +1,5 @@
 #include "paceline/net/identity.h"
 
-#include <array>
-
 #include <openssl/rand.h>
 #include <openssl/sha.h>
 

@@ -4,7 +4,6 @@
 #include "paceline/net/transport.h"
 
 #include <algorithm>
-#include <deque>
 #include <map>
 #include <optional>
 #include <set>

@@ -21,11 +21,6 @@ namespace {
 
 bool continues_character(char byte) { return (static_cast<unsigned char>(byte) & 0xC0U) == 0x80U; }
 
-// Each character counts as one column.
-std::size_t columns_of(std::string_view words) {
-  return words.size() - static_cast<std::size_t>(std::ranges::count_if(words, continues_character));
-}
-
 std::string first_columns(std::string_view words, std::size_t columns) {
   std::size_t end = 0;
   while (end < words.size() && (continues_character(words[end]) || columns-- > 0)) ++end;

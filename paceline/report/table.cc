@@ -6,15 +6,12 @@
 #include "paceline/base/check.h"
 
 namespace paceline::report {
-namespace {
 
-// Counts characters. UTF-8 continuation bytes take no column.
-std::size_t width_of(const std::string& text) {
+// UTF-8 continuation bytes take no column.
+std::size_t columns_of(std::string_view text) {
   return static_cast<std::size_t>(std::ranges::count_if(
       text, [](char c) { return (static_cast<unsigned char>(c) & 0xC0U) != 0x80U; }));
 }
-
-}  // namespace
 
 void Table::add(std::vector<std::string> cells) {
   PACELINE_CHECK(cells.size() <= columns_.size(), "a row has no more cells than columns");
@@ -28,7 +25,7 @@ std::string Table::text(std::size_t indent) const {
   std::vector<std::size_t> widths(columns_.size());
   const auto widen = [&](const std::vector<std::string>& cells) {
     for (std::size_t i = 0; i < cells.size(); ++i)
-      widths[i] = std::max(widths[i], width_of(cells[i]));
+      widths[i] = std::max(widths[i], columns_of(cells[i]));
   };
   widen(heads);
   std::ranges::for_each(rows_, widen);
@@ -37,7 +34,7 @@ std::string Table::text(std::size_t indent) const {
   const auto line = [&](const std::vector<std::string>& cells) {
     std::string text(indent, ' ');
     for (std::size_t i = 0; i < cells.size(); ++i) {
-      const std::string fill(widths[i] - width_of(cells[i]), ' ');
+      const std::string fill(widths[i] - columns_of(cells[i]), ' ');
       if (i > 0) text += "  ";
       text += columns_[i].align == Align::Right ? fill + cells[i] : cells[i] + fill;
     }

@@ -1,9 +1,13 @@
 #pragma once
 
 #include <string>
+#include <string_view>
 #include <vector>
 
 namespace paceline::report {
+
+// Returns the width of a text, with one column for each character.
+std::size_t columns_of(std::string_view text);
 
 // A Table aligns text for a terminal. Each column is as wide as its widest cell.
 class Table {

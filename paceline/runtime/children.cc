@@ -8,7 +8,6 @@
 #include "paceline/base/text.h"
 #include "paceline/os/events.h"
 #include "paceline/os/self.h"
-#include "paceline/runtime/watchdog.h"
 
 namespace paceline::runtime {
 namespace {

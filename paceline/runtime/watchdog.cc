@@ -4,9 +4,7 @@
 #include <cmath>
 #include <cstdlib>
 #include <ctime>
-#include <fstream>
 #include <utility>
-#include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/os/self.h"

@@ -7,7 +7,6 @@
 #include <ctime>
 #include <fstream>
 #include <iterator>
-#include <optional>
 #include <system_error>
 
 #include "paceline/base/text.h"

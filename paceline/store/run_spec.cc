@@ -5,7 +5,6 @@
 #include <concepts>
 #include <filesystem>
 #include <fstream>
-#include <limits>
 #include <map>
 #include <sstream>
 #include <utility>

@@ -3,7 +3,6 @@
 #include <cmath>
 #include <complex>
 #include <numbers>
-#include <utility>
 
 #include "paceline/algo/coding/linear_code.h"
 #include "paceline/algo/coding/placement.h"

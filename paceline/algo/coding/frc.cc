@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <functional>
-#include <utility>
 
 #include "paceline/algo/coding/groups.h"
 #include "paceline/algo/coding/placement.h"

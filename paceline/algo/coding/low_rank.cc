@@ -3,8 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/coding/encode.h"
-
 namespace paceline::coding {
 
 std::optional<Ranks> ranks_for(std::uint32_t rank, std::uint32_t p, std::uint32_t q,

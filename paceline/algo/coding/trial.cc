@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cmath>
 #include <numeric>
-#include <utility>
 
 #include "paceline/algo/coding/encode.h"
 #include "paceline/algo/coding/frames.h"

@@ -25,17 +25,6 @@ tl::unexpected<Error> not_of(std::string_view key, std::string_view name,
 // The shards compute in float, so the range must also hold after rounding: 1 - 1e-12 rounds to 1.
 bool is_decay(double value) { return value >= 0 && static_cast<float>(value) < 1; }
 
-Status check_name(const std::string& name) {
-  const std::string names[] = {"sgd", "adam", "adamw"};
-  for (const auto& known : names) {
-    if (name == known) return {};
-  }
-  const auto meant = nearest(name, names);
-  return bad_key("name", cat("\"", name, "\" is no optimizer"),
-                 meant.empty() ? cat("use one of ", join(names))
-                               : cat("did you mean \"", meant, "\"? There are ", join(names)));
-}
-
 Status check_sgd(const OptimizerConfig& config) {
   const OptimizerConfig unset;
   if (!is_decay(config.momentum)) {
@@ -67,14 +56,19 @@ Status check_adam(const OptimizerConfig& config) {
   return {};
 }
 
+using CheckRule = Status (*)(const OptimizerConfig&);
+constexpr Named<CheckRule> kRules[] = {
+    {"sgd", check_sgd}, {"adam", check_adam}, {"adamw", check_adam}};
+
 }  // namespace
 
 Status check(const OptimizerConfig& config) {
-  if (auto ok = check_name(config.name); !ok) return ok;
+  const auto check_rule = parse<CheckRule>(config.name, kRules, "name", "optimizer");
+  if (!check_rule) return fail(check_rule.error());
   if (!(config.weight_decay >= 0) || !std::isfinite(static_cast<float>(config.weight_decay))) {
     return out_of_range("weight_decay", config.weight_decay, "give 0 or a positive number");
   }
-  return config.name == "sgd" ? check_sgd(config) : check_adam(config);
+  return (*check_rule)(config);
 }
 
 void Optimizer::step(std::span<float> parameters, std::span<const float> gradient, float lr,

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cmath>
 #include <numbers>
-#include <span>
 
 #include "paceline/algo/optim/names.h"
 #include "paceline/base/text.h"

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <optional>
-#include <utility>
 
 #include "paceline/algo/sync/asp.h"
 #include "paceline/algo/sync/backup_workers.h"

@@ -16,7 +16,6 @@ class Requests {
   explicit Requests(Parts parts) : parts_(parts) {}
 
   void add(const Asked& asked);
-  bool is_empty() const { return open_.empty(); }
   // The leader makes the changes that the requests ask for.
   void apply(ClusterMap& map);
   // Answers the requests that are done, too old, or meant for another leader.

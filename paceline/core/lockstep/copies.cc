@@ -1,7 +1,6 @@
 #include "paceline/core/lockstep/copies.h"
 
 #include <algorithm>
-#include <utility>
 
 namespace paceline::core::lockstep {
 namespace {

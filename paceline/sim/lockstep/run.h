@@ -47,7 +47,7 @@ struct Program {
   // A worker whose script raises an error, and the earliest step in which it does.
   std::optional<std::pair<std::uint32_t, std::uint64_t>> fails = {};
   std::optional<Garbage> garbage = {};
-  std::uint64_t spike_every = 0;  // Period of the positions with `spike` times the gradient.
+  std::uint64_t spike_every = 0;  // Period of the positions that add `spike` to the gradient.
   float spike = 1;
   std::optional<Hang> hang = {};
   // Pause of one worker's loader before every seventh step. That is no hang.
