@@ -89,9 +89,7 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
                   ? train::native_sources(config.model.name, config.data.name, config.data.path)
                   : others(config);
   if (!make) return fail(make.error());
-  store::RunSpec whole = config;  // Each candidate says whether it splits batches.
-  whole.sync.split_batches = store::SplitBatches::Off;
-  return Training{.run = store::coordinator_options(whole),
+  return Training{.run = store::coordinator_options(config),
                   .dataset_size = data.train_samples,
                   .make = std::move(*make),
                   // A model that the user names also sets the size of the transfers.

@@ -62,7 +62,7 @@ def test_a_resumed_script_keeps_every_key(paceline, tmp_path, settings):
     paceline("run", "--resume", folder, "train.sh", "--epochs", 3, env=SHELL)
     assert newest_spec(runs) == first | {"run.resume": str(folder)}
 
-    done = paceline("run", "--resume", folder, "--sync", "" if first["sync.policy"] else "bsp", "train.sh", env=SHELL)
+    done = paceline("run", "--resume", folder, "--set=sync.policy=" if first["sync.policy"] else "--sync=bsp", "train.sh", env=SHELL)
     assert done.code == 2 and "leave out --sync" in done.err
     done = paceline("train", "--resume", folder)
     assert done.code == 2 and "paceline run --resume" in done.err

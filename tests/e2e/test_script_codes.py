@@ -76,6 +76,6 @@ for epoch in range(2):
 def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path, codes):
     *_, plain = run(tmp_path, ON_SERVERS, "-n", 4, engine=["--sync", "bsp"])
     for code in codes:
-        _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "0,0,100,0", engine=["--sync", "bsp"])
+        _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=["--sync", "bsp"])
         assert summary["batches"] == 60 and summary["servers"] == 2 and summary["code"]
         torch.testing.assert_close(coded, plain, rtol=0, atol=1e-3)

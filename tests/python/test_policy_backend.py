@@ -103,9 +103,11 @@ def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeyp
     def draws(rank, positions):
         session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1")
         session.begin_epoch()
-        return [session.begin_pass(turn.passes[0]) and torch.rand(1).item() for turn in iter(session.next_turn, None)]
+        while turn := session.next_turn():
+            session.begin_pass(turn.passes[0])
+            yield torch.rand(1).item()
 
-    first, second = draws(0, [0, 1, 10]), draws(1, [1, 2, 10])
+    first, second = list(draws(0, [0, 1, 10])), list(draws(1, [1, 2, 10]))
     assert first[0] != first[1] == second[0] != second[1]
 
 
