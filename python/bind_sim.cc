@@ -125,7 +125,6 @@ lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named
   if (train) {
     const cli::ConfigArgs args{.config = std::get<0>(*train), .set = std::get<1>(*train)};
     experiment.training = training_of(args);
-    lab::grow_budget(experiment, args);
   }
   Watch watch(candidates.size() * seeds);
   experiment.progress = [&watch](double share) { watch.progress(share); };

@@ -50,15 +50,6 @@ std::uint64_t parameters_of(const train::Model& model) {
   return trained;
 }
 
-// Counts the parameters in weight matrices, which a low-rank code can sketch.
-std::uint64_t dense_parameters_of(const train::Model& model) {
-  std::uint64_t dense = 0;
-  for (const Tensor& tensor : tensors_of(model)) {
-    if (tensor.matrix().columns > 1) dense += tensor.size();
-  }
-  return dense;
-}
-
 bool is_there(const train::DataSource& source) {
   if (!source.has_files()) return true;
   return !source.default_path.empty() && train::check_files(source, source.default_path);
@@ -100,7 +91,6 @@ int list_models(bool json) {
       out.push_back({{"name", model.name},
                      {"spec", model.name},
                      {"parameters", parameters_of(model)},
-                     {"dense_parameters", dense_parameters_of(model)},
                      {"data", model.data},
                      {"image", {data.shape.channels, data.shape.height, data.shape.width}},
                      {"classes", data.classes},

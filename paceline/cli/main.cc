@@ -161,10 +161,12 @@ int main(int argc, char** argv) {
   std::vector<Option> run_options = script_options(run);
   run_options.insert(
       run_options.begin() + 1,
-      {{"--split-batches auto|on|off", "The workers divide each batch (auto)", &run.split_batches},
+      {{"--split-batches auto|on|off",
+        "The workers divide each batch; off: whole batches with merges (auto)", &run.split_batches},
        {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},
-       {"--sync POLICY", "Whole batches under one of `paceline list policies`", &run.sync},
-       {"--code CODE", "Exact steps under one of `paceline list codes`", &run.code},
+       {"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
+        &run.sync},
+       {"--code CODE", "Uses a gradient code from `paceline list codes`", &run.code},
        resume(run)});
   const std::vector<Option> opening = open_options(run);
   run_options.insert(run_options.begin() + 1, opening.begin(), opening.end());

@@ -28,38 +28,21 @@ constexpr std::size_t kLongestList = 200;  // Most characters in the list of los
 // Limit of a run's virtual time. Even a run that only waits costs simulation time.
 constexpr Duration kLimit = std::chrono::seconds(10'000'000);
 
-struct Spelling {
-  std::string policy;
-  std::optional<std::uint64_t> local_steps;  // 0 means auto; null means 1.
-};
+constexpr std::string_view kLocalSteps = "local_steps=";
 
-// Parses a policy, "split:local_steps=16" or "split,local_steps=16".
-Result<Spelling> read_spelling(std::string_view text) {
-  constexpr std::string_view kOption = "local_steps=";
-  Spelling spelling;
+// Parses "split", "split:local_steps=16" or "split,local_steps=16". It returns 0 for auto.
+Result<std::uint64_t> local_steps_of(std::string_view text) {
   const std::size_t name = text.find_first_of(":,");
-  spelling.policy = text.substr(0, name);
-  if (name == std::string_view::npos) return spelling;
-  std::vector<std::string> options;
-  for (const std::string_view option : split(text.substr(name + 1), ',')) {
-    if (!option.starts_with(kOption)) {
-      options.emplace_back(option);
-      continue;
-    }
-    if (!is_split(text)) {
-      return fail(Code::InvalidArgument, cat("'", text, "': a policy makes no local steps"),
-                  cat("write ", kSplit, ":", option));
-    }
-    const std::string_view value = option.substr(kOption.size());
-    const auto steps = parse_uint(value);
-    if (value != "auto" && (!steps || *steps == 0 || *steps > sync::kMaxCount)) {
-      return fail(Code::InvalidArgument, cat("'", text, "': ", option, " is not possible"),
-                  cat("give auto, or a whole number from 1 to ", sync::kMaxCount));
-    }
-    spelling.local_steps = steps.value_or(0);
+  if (name == text.npos) return 1;
+  const std::string_view option = text.substr(name + 1);
+  if (option.starts_with(kLocalSteps)) {
+    const std::string_view value = option.substr(kLocalSteps.size());
+    const std::uint64_t steps = parse_uint(value).value_or(0);
+    if (value == "auto" || (steps > 0 && steps <= sync::kMaxCount)) return steps;
   }
-  if (!options.empty()) spelling.policy += cat(":", join(options, ","));
-  return spelling;
+  return fail(
+      Code::InvalidArgument, cat("'", text, "': ", option, " is not possible"),
+      cat("write split:local_steps=H, with auto or a whole number from 1 to ", sync::kMaxCount));
 }
 
 // Writes down the pushes of a run.
@@ -191,8 +174,7 @@ class Job {
       return fail(Code::InvalidArgument, "split has no policy, so it makes no decisions",
                   "leave out --decisions or split");
     }
-    const Spelling spelling = *read_spelling(experiment_.candidates[candidate_].policy);
-    return run_split(scenario, spelling.local_steps.value_or(1), options);
+    return run_split(scenario, *local_steps_of(scenario.policy), options);
   }
 
   sim::Scenario scenario_with(const Sources& sources) {
@@ -225,7 +207,6 @@ class Job {
       scenario.dataset_size = kDataset;
     }
     run.seed = seed_;
-    if (!candidate.make && !coded) scenario.policy = read_spelling(candidate.policy)->policy;
     run.code.clear();  // The candidate replaces the configuration's code and policy.
     if (coded) {
       run.code = candidate.policy;
@@ -387,22 +368,20 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
     if (!code) return fail(code.error());
     return code->spec();
   }
-  const auto spelling = read_spelling(candidate.policy);
-  if (!spelling) return fail(spelling.error());
-  std::string spec(kSplit);
-  if (!is_split(spelling->policy)) {
-    const auto policy = sync::make_policy(spelling->policy);
-    if (!policy) return fail(policy.error());
-    spec = (*policy)->spec();
-    if (const Status fits = sync::check_workers(spec, workers); !fits) return fail(fits.error());
-  } else if (trim(spelling->policy) != kSplit) {
-    return fail(Code::InvalidArgument, cat("'", candidate.policy, "' has an unknown option"),
-                "write split, or split:local_steps=8");
+  if (is_split(candidate.policy)) {
+    return local_steps_of(candidate.policy).map([](std::uint64_t steps) {
+      return steps == 1 ? cat(kSplit)
+                        : cat(kSplit, ":", kLocalSteps, steps == 0 ? "auto" : cat(steps));
+    });
   }
-  if (!spelling->local_steps) return spec;
-  const char* const separator = spec.find(':') == std::string::npos ? ":" : ",";
-  return cat(spec, separator,
-             "local_steps=", *spelling->local_steps == 0 ? "auto" : cat(*spelling->local_steps));
+  if (const std::size_t at = candidate.policy.find(kLocalSteps); at != std::string::npos) {
+    return fail(Code::InvalidArgument,
+                cat("'", candidate.policy, "': a policy makes no local steps"),
+                cat("write ", kSplit, ":", candidate.policy.substr(at)));
+  }
+  const auto policy = sync::make_policy(candidate.policy);
+  if (!policy) return fail(policy.error());
+  return sync::check_workers((*policy)->spec(), workers).map([&] { return (*policy)->spec(); });
 }
 
 Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& candidates,

@@ -105,14 +105,4 @@ Machine machine_of(std::uint32_t threads) {
   return {.run_all = std::bind_front(side_by_side, threads), .processor_seconds = thread_seconds};
 }
 
-void grow_budget(Experiment& experiment, const cli::ConfigArgs& args) {
-  const bool has_budget = sets(args, "train.samples") || sets(args, "train.epochs") ||
-                          sets(args, "train.eval_every_samples");
-  if (!args.config.empty() || has_budget) return;
-  // The budget gives bsp as many updates as it has with eight workers.
-  const std::uint64_t times = (experiment.cluster.workers.size() + 7) / 8;
-  experiment.training->run.samples *= times;
-  experiment.training->run.evaluation.every_samples *= times;
-}
-
 }  // namespace paceline::lab

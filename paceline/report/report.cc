@@ -204,11 +204,6 @@ constexpr Row kRows[] = {
     {"pushes", pushes},
     {"pushed", [](const Json& s) { return size(number(field(s, "bytes"), "pushed")); }},
     {"pulled", [](const Json& s) { return size(number(field(s, "bytes"), "pulled")); }},
-    {"less than with every gradient in full",
-     [](const Json& s) {
-       const auto saved = number(field(s, "bytes"), "saved");
-       return saved && *saved > 0 ? size(saved) : std::string();
-     }},
     {"left out of files", left_out},
     {"SHA-256 of the model",
      [](const Json& s) {

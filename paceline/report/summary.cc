@@ -26,12 +26,6 @@ Json staleness_json(const core::RunStats& stats) {
           {"max", stats.pushes.staleness.rbegin()->first}};
 }
 
-Json histogram_json(const core::RunStats& stats) {
-  Json out = Json::array();
-  for (const auto& [versions, pushes] : stats.pushes.staleness) out.push_back({versions, pushes});
-  return out;
-}
-
 Json failure_json(const core::Failure& failure) {
   const bool is_worker = failure.node.role == Role::Worker;
   return {{"role", to_string(failure.node.role)},
@@ -82,15 +76,6 @@ Json list_of(const Items& items, Make make) {
   Json out = Json::array();
   for (const auto& item : items) out.push_back(make(item));
   return out;
-}
-
-// Returns the bytes saved against a run that pushes each gradient and pulls the model after each
-// step, as float32.
-std::uint64_t saved_bytes(const core::RunStats& stats) {
-  std::uint64_t steps = 0;
-  for (const core::WorkerStats& worker : stats.workers) steps += worker.steps;
-  const std::uint64_t usual = 2 * sizeof(float) * stats.model.parameter_count * steps;
-  return usual - std::min(usual, stats.bytes.pushed + stats.bytes.pulled);
 }
 
 // With whole batches, this compares the samples a second of the run with those of its fastest
@@ -255,8 +240,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["exit_code"] = to_int(outcome.exit_code);
   out["error"] = outcome.error ? error_json(*outcome.error)["error"] : Json(nullptr);
   out.update(training_json(config, stats, outcome.logged_loss));
-  const bool has_policy = has_servers(config, stats);
-  out["policy"] = has_policy ? Json(config.sync.policy) : Json();
+  out["policy"] = has_servers(config, stats) ? Json(config.sync.policy) : Json();
   const bool own = !config.model.program.empty();
   out["model"] = own && !config.is_script() ? config.model.program : config.model.name;
   out["data"] = own ? Json(nullptr) : Json(config.data.name);
@@ -310,9 +294,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
                    {"repeated", stats.pushes.repeated},
                    {"failed", stats.pushes.failed},
                    {"cancelled", stats.pushes.cancelled}};
-  out["bytes"] = {{"pushed", stats.bytes.pushed},
-                  {"pulled", stats.bytes.pulled},
-                  {"saved", has_policy ? Json(saved_bytes(stats)) : Json()}};
+  out["bytes"] = {{"pushed", stats.bytes.pushed}, {"pulled", stats.bytes.pulled}};
   out["versions"] = stats.version;
   out["barriers"] = stats.pushes.barriers;
   out["clock_gap_max"] = stats.pushes.clock_gap_max;
@@ -323,7 +305,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["left_out"] = outcome.saved.left_out;
   out["param_sha256"] = or_null(stats.model.sha256);
   out["accuracy"] = list_of(stats.evaluations, evaluation_json);
-  out["staleness_histogram"] = histogram_json(stats);
+  out["staleness_histogram"] = stats.pushes.staleness;
   return out;
 }
 
