@@ -45,7 +45,7 @@ def test_metrics():
     source = "paceline/core/ps/coordinator/metrics.cc"
     lines = section(JSON, "metrics.jsonl")
     assert sorted(first_column(lines)) == sorted(assigned(source, "line", "Metrics::record("))
-    evaluation = lines.split("A line an evaluation")[1]
+    evaluation = lines.split("A line for each evaluation")[1]
     assert re.findall(r"`(\w+)`", evaluation) == assigned(source, "line", 'line["seconds"]', "Metrics::record(")
 
 
@@ -73,6 +73,6 @@ def test_cluster_files():
 
 def test_wire_format_names_only_messages_that_exist():
     header = (docs.ROOT / "paceline/protocol/messages.h").read_text()
-    variant = re.search(r"using Message =\s+std::variant<(.*?)>;", header, re.S).group(1)
+    variant = re.search(r"using MessageVariant =\s+std::variant<(.*?)>;", header, re.S).group(1)
     named = set(re.findall(r"^\w+ +-> [a-z, ]+ ([A-Z]\w+)", WIRE, re.M))
     assert len(named) > 10 and named <= set(re.findall(r"\w+", variant))
