@@ -64,12 +64,13 @@ std::string first_sentence(const std::string& doc) {
   return doc.substr(0, doc.find_first_of(".\n"));
 }
 
+std::string padded(std::string text, std::size_t width) {
+  text.resize(width, ' ');
+  return text;
+}
+
 // A newcomer reads about the first groups. The others only name their commands.
 std::string help_of_all(const std::vector<Command>& commands) {
-  const auto padded = [](std::string text, std::size_t width) {
-    text.resize(width, ' ');
-    return text;
-  };
   const auto described = [&](std::string_view title, Group group) {
     std::string out = cat("\n", title, ":\n");
     for (const Command& command : commands) {
@@ -107,9 +108,7 @@ std::string help_of(const Command& command) {
   std::string out =
       cat("  ", command.example, "\n\n", wrapped(command.doc, 0), "\n", usage, " [OPTIONS]\n\n");
   for (const Option& option : command.options) {
-    std::string name = option.name;
-    name.resize(width + 2, ' ');
-    out += cat("  ", name, option.doc, "\n");
+    out += cat("  ", padded(option.name, width + 2), option.doc, "\n");
   }
   return out;
 }

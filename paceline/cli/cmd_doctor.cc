@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cstdio>
 #include <string>
-#include <thread>
 #include <vector>
 
 #include <nlohmann/json.hpp>
@@ -113,9 +112,8 @@ int cmd_doctor(const DoctorArgs& args) {
   if (args.json) {
     Json list = Json::array();
     for (const Finding& each : findings) {
-      list.push_back({{"good", each.is_good},
-                      {"what", each.what},
-                      {"fix", each.fix.empty() ? Json() : Json(each.fix)}});
+      list.push_back(
+          {{"good", each.is_good}, {"what", each.what}, {"fix", report::or_null(each.fix)}});
     }
     print_json({{"good", is_good}, {"findings", list}});
   } else {

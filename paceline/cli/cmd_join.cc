@@ -1,14 +1,12 @@
 // `paceline join` adds this machine to a run.
 
 #include <string>
-#include <utility>
 #include <vector>
 
 #include "paceline/cli/commands.h"
 #include "paceline/cli/job_scheduler.h"
 #include "paceline/cli/joining.h"
 #include "paceline/cli/live_run.h"
-#include "paceline/cli/output.h"
 #include "paceline/cli/page.h"
 
 namespace paceline::cli {
@@ -41,20 +39,12 @@ Result<Hosting> plan_joining(const JoinArgs& args, const Session& session) {
       join_run({[&] { return std::vector{*key}; }, true, *application}, args, *script, session);
   if (!hosting) return hosting;
   hosting->page = *page;
-  hosting->on_invitation = [words = script_words(args)](const auto& keys) {
-    invite(keys, words);
-    return Status{};
-  };
+  hosting->invitation = script_words(args);
   return hosting;
 }
 
 }  // namespace
 
-int cmd_join(const JoinArgs& args) {
-  return in_session([&](const Session& session) {
-    auto hosting = plan_joining(args, session);
-    return hosting ? host_run(std::move(*hosting), session) : report_error(hosting.error(), false);
-  });
-}
+int cmd_join(const JoinArgs& args) { return host_run(std::bind_front(plan_joining, args)); }
 
 }  // namespace paceline::cli

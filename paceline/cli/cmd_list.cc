@@ -27,12 +27,8 @@ constexpr std::string_view kDataFile = "paceline/trainers/catalog/data.cc";
 
 // Formats a number with thousands separators.
 std::string grouped(std::uint64_t value) {
-  const std::string digits = cat(value);
-  std::string out;
-  for (std::size_t i = 0; i < digits.size(); ++i) {
-    if (i > 0 && (digits.size() - i) % 3 == 0) out += ',';
-    out += digits[i];
-  }
+  std::string out = cat(value);
+  for (std::size_t at = out.size(); at > 3; at -= 3) out.insert(at - 3, 1, ',');
   return out;
 }
 

@@ -35,14 +35,15 @@ auto ask_patiently(const NamedRun& run, const Ask& ask) -> decltype(ask(net::Joi
   }
 }
 
-template <typename Ask>
-auto ask_as_owner(const OwnerArgs& args, const Ask& ask) -> decltype(ask(runtime::Owner{})) {
+Result<std::string> ask_own_run(const OwnerArgs& args, const runtime::Request& request) {
   const auto run = NamedRun::find(args);
   if (!run) return fail(run.error());
   if (const auto live = run->token(); !live) return fail(live.error());
   const auto key = find_owner_key(args, *run);
   if (!key) return fail(key.error());
-  return ask_patiently(*run, [&](const net::JoinToken& at) { return ask({at.address, *key}); });
+  return ask_patiently(*run, [&](const net::JoinToken& at) {
+    return runtime::ask_as_owner({at.address, *key}, request);
+  });
 }
 
 int print_ended_run(const store::RunFolder& run, bool json) {
@@ -71,16 +72,14 @@ int cmd_status(const StatusArgs& args) {
 }
 
 int cmd_stop(const OwnerArgs& args) {
-  const auto told = ask_as_owner(args, runtime::ask_to_stop);
+  const auto told = ask_own_run(args, runtime::stop_request());
   if (!told) return report_error(told.error(), args.json);
   args.json ? print_json({{"stopping", true}}) : print("the run saves its model, and ends\n");
   return 0;
 }
 
 int cmd_remove(const RemoveArgs& args) {
-  const auto token = ask_as_owner(args, [&](const runtime::Owner& owner) {
-    return runtime::ask_to_remove(owner, args.machine);
-  });
+  const auto token = ask_own_run(args, core::agent::Remove{args.machine});
   if (!token) return report_error(token.error(), args.json);
   args.json ? print_json({{"removed", args.machine}, {"token", *token}})
             : print(cat(args.machine, " is removed. Machines join with this token from now on: ",

@@ -4,7 +4,6 @@
 #include <optional>
 #include <string>
 #include <utility>
-#include <vector>
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
@@ -13,7 +12,6 @@
 #include "paceline/cli/job_scheduler.h"
 #include "paceline/cli/joining.h"
 #include "paceline/cli/load_config.h"
-#include "paceline/cli/output.h"
 #include "paceline/cli/page.h"
 #include "paceline/cli/rendezvous.h"
 #include "paceline/cli/terminal.h"
@@ -48,22 +46,6 @@ Result<std::optional<store::RunSpec>> saved_spec(const RunArgs& args) {
   return *saved;
 }
 
-Result<store::RunSpec> fresh_spec(const RunArgs& args, const Script& script) {
-  return on_this_host(store::script_defaults(), args, script);
-}
-
-// Each engine saves the optimizer's state in its own format.
-Result<store::RunSpec> continued_spec(const store::RunSpec& saved, const RunArgs& args,
-                                      const Script& script) {
-  auto spec = on_this_host(saved, args, script);
-  if (!spec || spec->engine() == saved.engine()) return spec;
-  return fail(Code::InvalidArgument,
-              cat(saved.run.resume, " trained ",
-                  saved.is_lockstep() ? "in lockstep" : "on the parameter server",
-                  ", and a resumed run keeps its engine"),
-              "leave out --sync", "--resume");
-}
-
 Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& config,
                                 const JobScheduler& scheduler) {
   if (args.open.is_given) return open_run(args);
@@ -84,36 +66,42 @@ Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& confi
   return runtime::NewRun{};
 }
 
-Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler,
-                           std::optional<Rendezvous>& rendezvous, const Session& session) {
+Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler, const Session& session) {
   const auto saved = saved_spec(args);
   if (!saved) return fail(saved.error());
   if (*saved && !args.workers) args.workers = (*saved)->cluster.workers;
   const auto script = find_script(args);
   if (!script) return fail(script.error());
-  const auto config = *saved ? continued_spec(**saved, args, *script) : fresh_spec(args, *script);
+  const auto config = on_this_host(saved->value_or(store::script_defaults()), args, *script);
   if (!config) return fail(config.error());
+  // Each engine saves the optimizer's state in its own format.
+  if (const auto& before = *saved; before && before->engine() != config->engine()) {
+    return fail(Code::InvalidArgument,
+                cat(before->run.resume, " trained ",
+                    before->is_lockstep() ? "in lockstep" : "on the parameter server",
+                    ", and a resumed run keeps its engine"),
+                "leave out --sync", "--resume");
+  }
   auto run = port_of(args, *config, scheduler);
   if (!run) return fail(run.error());
   run->script_sha256 = script->sha256;
   const auto page = open_page(session.monitor, args.page);
   if (!page) return fail(page.error());
-  if (scheduler.size > 1) rendezvous.emplace(scheduler, runs_folder(args), script->python);
-  const auto on_invitation = [args, &rendezvous](const std::vector<net::JoinToken>& keys) {
-    if (args.open.is_given) invite(keys, script_words(args));
-    return rendezvous ? rendezvous->publish(keys) : Status{};
-  };
-  return Hosting{.config = *config, .run = *run, .on_invitation = on_invitation, .page = *page};
+  Hosting hosting{.config = *config, .run = *run, .page = *page};
+  if (args.open.is_given) hosting.invitation = script_words(args);
+  if (scheduler.size > 1)
+    hosting.rendezvous = std::make_shared<Rendezvous>(scheduler, runs_folder(args), script->python);
+  return hosting;
 }
 
 // These processes do not read a resumed run. They know only the options.
-Result<Hosting> plan_other(RunArgs args, const JobScheduler& scheduler,
-                           std::optional<Rendezvous>& rendezvous, const Session& session) {
+Result<Hosting> plan_other(RunArgs args, const JobScheduler& scheduler, const Session& session) {
   const auto script = find_script(args);
   if (!script) return fail(script.error());
-  if (const auto config = fresh_spec(args, *script); !config) return fail(config.error());
+  if (const auto config = on_this_host(store::script_defaults(), args, *script); !config)
+    return fail(config.error());
   const std::string folder = runs_folder(args);
-  rendezvous.emplace(scheduler, folder, script->python);
+  const auto rendezvous = std::make_shared<Rendezvous>(scheduler, folder, script->python);
   args.set.push_back(cat("run.dir=", folder, "/others"));  // All processes may share one folder.
   // The first process of each machine stands for it, and opens a page if the user has named one.
   const bool is_secondary = scheduler.local > 0;
@@ -122,29 +110,27 @@ Result<Hosting> plan_other(RunArgs args, const JobScheduler& scheduler,
   const Joining joining{.find = [&] { return rendezvous->find(); },
                         .application = {.listens = !is_secondary, .is_secondary = is_secondary}};
   auto hosting = join_run(joining, args, *script, session);
-  if (hosting) hosting->page = page.value_or("");
+  if (!hosting) return hosting;
+  hosting->page = page.value_or("");
+  hosting->rendezvous = rendezvous;
   return hosting;
 }
 
-int run_script(RunArgs args, const Session& session) {
+Result<Hosting> plan_script(RunArgs args, const Session& session) {
   const auto scheduler = scheduler_or_none();
-  if (!scheduler) return report_error(scheduler.error(), false);
+  if (!scheduler) return fail(scheduler.error());
   if (scheduler->locals > 1 && !args.workers) args.workers = 1;  // Each process brings one worker.
   hide_job_scheduler(*scheduler);
   if (scheduler->size > 1) {
     args.set.insert(args.set.begin(), cat("cluster.min_machines=", scheduler->size));
   }
   add_settings(args, args.set);
-  std::optional<Rendezvous> rendezvous;  // Removes its files when the run has ended.
   const auto plan = scheduler->rank == 0 ? plan_first : plan_other;
-  auto hosting = plan(std::move(args), *scheduler, rendezvous, session);
-  return hosting ? host_run(std::move(*hosting), session) : report_error(hosting.error(), false);
+  return plan(std::move(args), *scheduler, session);
 }
 
 }  // namespace
 
-int cmd_run(const RunArgs& args) {
-  return in_session([&](const Session& session) { return run_script(args, session); });
-}
+int cmd_run(const RunArgs& args) { return host_run(std::bind_front(plan_script, args)); }
 
 }  // namespace paceline::cli

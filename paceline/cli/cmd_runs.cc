@@ -1,7 +1,5 @@
 // The commands `runs` and `report` describe past runs.
 
-#include <filesystem>
-#include <optional>
 #include <string>
 #include <vector>
 

@@ -1,8 +1,6 @@
 // `paceline train` begins a run of a C++ model.
 
 #include <string>
-#include <utility>
-#include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
@@ -40,21 +38,14 @@ Result<Hosting> plan_training(TrainArgs args, const Session& session) {
   const auto run = open_run(args);
   if (!run) return fail(run.error());
   hosting.run = *run;
-  hosting.on_invitation = [words = words_to_join(*config)](const auto& keys) {
-    invite(keys, words);
-    return Status{};
-  };
+  hosting.invitation = words_to_join(*config);
   return hosting;
 }
 
 }  // namespace
 
 int cmd_train(const TrainArgs& args) {
-  return in_session([&](const Session& session) {
-    auto hosting = plan_training(args, session);
-    return hosting ? host_run(std::move(*hosting), session)
-                   : report_error(hosting.error(), args.json);
-  });
+  return host_run(std::bind_front(plan_training, args), args.json);
 }
 
 }  // namespace paceline::cli

@@ -6,7 +6,6 @@
 #include <string>
 #include <utility>
 
-#include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
 #include "paceline/cli/output.h"

@@ -51,11 +51,6 @@ struct JoinArgs : ScriptArgs {
 struct CheckArgs : ConfigArgs {
   bool keys = false;  // Prints the table of keys instead.
 };
-// The agent passes these to the coordinator and the servers.
-struct RoleArgs {
-  std::string folder;       // The run's folder.
-  std::uint32_t index = 0;  // A server's index.
-};
 struct ListArgs {
   std::string what;
   bool json = false;
@@ -64,10 +59,8 @@ struct RunsArgs {
   std::string dir = "runs";
   bool json = false;
 };
-struct StatusArgs {
+struct StatusArgs : RunsArgs {
   std::string run;  // Empty for the latest run.
-  std::string dir = "runs";
-  bool json = false;
 };
 struct WatchArgs : StatusArgs {
   std::optional<std::string> page;
@@ -82,11 +75,9 @@ struct DoctorArgs {
   std::string key;  // Without "ADDRESS:PORT/TOKEN", only this machine is checked.
   bool json = false;
 };
-struct ReportArgs {
+struct ReportArgs : RunsArgs {
   std::vector<std::string> runs;
-  std::string dir = "runs";
   std::string output = "report.html";
-  bool json = false;
 };
 
 int cmd_train(const TrainArgs& args);

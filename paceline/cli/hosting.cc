@@ -102,6 +102,23 @@ void warn_of_a_slow_link(const std::string& address, double bytes_per_second, do
              " s. If a faster network connects both machines, join with that address"));
 }
 
+// Tells the user what to type on other machines. `words` follow the token.
+void invite(const std::vector<net::JoinToken>& keys, const std::string& words) {
+  const auto is_loopback = [](const net::JoinToken& key) {
+    return runtime::is_loopback(runtime::ip_of(key.address));
+  };
+  std::string text = cat(
+      is_loopback(keys.front()) ? "only this machine, or a tunnel to it, can join the run. There"
+                                : "other machines can join this run. On each",
+      ", type:\n    paceline join ", net::to_string(keys.front()), words.empty() ? "" : " ", words);
+  std::vector<std::string> others;
+  for (std::size_t i = 1; i < keys.size(); ++i) {
+    if (!is_loopback(keys[i])) others.push_back(keys[i].address);
+  }
+  if (!others.empty()) text += cat("\n  or, if that address does not work, with ", join(others));
+  notify(text);
+}
+
 HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Session& session) {
   using Machine = monitor::Monitor::Machine;
   monitor::Monitor& monitor = session.monitor;
@@ -120,6 +137,10 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
     if (unjudged_rate > 0 && parameters > 0)
       warn_of_a_slow_link(address, std::exchange(unjudged_rate, 0), parameters);
   };
+  const auto on_invitation = [&](const std::vector<net::JoinToken>& keys) {
+    if (hosting.invitation) invite(keys, *hosting.invitation);
+    return is_first && hosting.rendezvous ? hosting.rendezvous->publish(keys) : Status{};
+  };
   HostResult result = runtime::run_host(
       {.config = hosting.config,
        .folder = folder,
@@ -132,7 +153,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .on_frame = on_frame,
        .on_history = [&](const report::Json& history) { monitor.restore(history); },
        .on_pause = [&](Duration time) { monitor.expect_silence(time); },
-       .on_invitation = hosting.on_invitation});
+       .on_invitation = on_invitation});
   monitor.close_folder();
   return result;
 }
@@ -235,18 +256,7 @@ void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& 
       : say_result_of_model(result, summary, hosting.json, written.has_value());
 }
 
-}  // namespace
-
-int in_session(const std::function<int(const Session&)>& command) {
-  return guarded_with_terminal([&](int guard) {
-    monitor::Monitor monitor;
-    const int exit_code = command({guard, monitor, std::chrono::steady_clock::now()});
-    monitor.end();
-    return exit_code;
-  });
-}
-
-int host_run(Hosting hosting, const Session& session) {
+int run_planned(Hosting hosting, const Session& session) {
   // Another run may have the port. A new folder would become `latest`, and hide that run.
   if (const std::string& listen = hosting.run.listen; !listen.empty()) {
     if (const auto port = runtime::Port::open({listen}); !port)
@@ -258,6 +268,20 @@ int host_run(Hosting hosting, const Session& session) {
   const HostResult result = run_agent(hosting, *folder, session);
   finish(hosting, result, session.monitor);
   return to_int(result.exit_code);
+}
+
+}  // namespace
+
+int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool json) {
+  return guarded_with_terminal([&](int guard) {
+    monitor::Monitor monitor;
+    const Session session{guard, monitor, std::chrono::steady_clock::now()};
+    auto hosting = plan(session);
+    const int exit_code =
+        hosting ? run_planned(std::move(*hosting), session) : report_error(hosting.error(), json);
+    monitor.end();
+    return exit_code;
+  });
 }
 
 Result<runtime::NewRun> open_run(const OpenArgs& args) {
@@ -295,9 +319,8 @@ Result<std::string> listen_address(const std::string& given, const char* option)
 
 Status check_advertised(const std::string& address) {
   const auto is_tcp = [](const std::string& text) {
-    const auto parsed = net::parse_address(text);
-    return parsed && parsed->kind == net::Address::Kind::Tcp && parsed->port != 0 &&
-           parsed->host != "0.0.0.0" && parsed->host != "::";
+    const auto parsed = net::parse_tcp_address(text);
+    return parsed && parsed->port != 0 && parsed->host != "0.0.0.0" && parsed->host != "::";
   };
   if (address.empty() || is_tcp(address) || is_tcp(address + ":1")) return {};
   return fail(Code::InvalidArgument, cat("other machines cannot dial '", address, "'"),
@@ -320,22 +343,6 @@ Status check_closed(const OpenArgs& args, const store::RunSpec& config, std::uin
               cat("the run would wait for ", config.cluster.min_machines, " machines, but only ",
                   machines, " can reach it"),
               "add --open", "--min-machines");
-}
-
-void invite(const std::vector<net::JoinToken>& keys, const std::string& words) {
-  const auto is_loopback = [](const net::JoinToken& key) {
-    return runtime::is_loopback(runtime::ip_of(key.address));
-  };
-  std::string text = cat(
-      is_loopback(keys.front()) ? "only this machine, or a tunnel to it, can join the run. There"
-                                : "other machines can join this run. On each",
-      ", type:\n    paceline join ", net::to_string(keys.front()), words.empty() ? "" : " ", words);
-  std::vector<std::string> others;
-  for (std::size_t i = 1; i < keys.size(); ++i) {
-    if (!is_loopback(keys[i])) others.push_back(keys[i].address);
-  }
-  if (!others.empty()) text += cat("\n  or, if that address does not work, with ", join(others));
-  notify(text);
 }
 
 Status check_worker_program(const store::RunSpec& config) {

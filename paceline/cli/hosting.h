@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "paceline/cli/commands.h"
+#include "paceline/cli/rendezvous.h"
 #include "paceline/monitor/monitor.h"
 #include "paceline/runtime/host.h"
 #include "paceline/store/run_spec.h"
@@ -20,21 +21,20 @@ struct Session {
   monitor::Monitor& monitor;
   std::chrono::steady_clock::time_point began;
 };
-// Calls `command` as guarded_with_terminal() does, with a monitor that outlives the run.
-int in_session(const std::function<int(const Session&)>& command);
 
 struct Hosting {
   store::RunSpec config;  // With this machine's command and workers.
   runtime::NewRun run = {};
   std::optional<runtime::Admission> admission = {};  // Set if the machine joins a run.
-  std::function<Status(const std::vector<net::JoinToken>&)> on_invitation = {};
-  std::string page = {};    // Address from open_page().
-  std::string report = {};  // File for a copy of the report.
+  std::optional<std::string> invitation = {};        // What other machines type after the token.
+  std::shared_ptr<Rendezvous> rendezvous = {};       // Removes its files when the run has ended.
+  std::string page = {};                             // Address from open_page().
+  std::string report = {};                           // File for a copy of the report.
   bool json = false;
 };
-// Makes the run's folder, runs the agent to its end, and tells the user the result. Returns the
-// exit code.
-int host_run(Hosting hosting, const Session& session);
+// Calls `plan` under guarded_with_terminal(). Then it makes the run's folder, runs the agent to its
+// end, and tells the user the result. Returns the exit code.
+int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool json = false);
 
 // Returns where a new run listens. The user may choose port and token in PACELINE_JOIN, so that all
 // machines can start with the same variable.
@@ -46,8 +46,6 @@ Status check_closed(const OpenArgs& args, const store::RunSpec& config, std::uin
 // Turns the [ADDRESS:]PORT of that option into an address. An empty text stays empty.
 Result<std::string> listen_address(const std::string& given, const char* option);
 Status check_advertised(const std::string& address);
-// Tells the user what to type on other machines. `words` follow the token.
-void invite(const std::vector<net::JoinToken>& keys, const std::string& words);
 
 // Checks that the program of the C++ workers exists.
 Status check_worker_program(const store::RunSpec& config);

@@ -6,8 +6,9 @@
 #include <vector>
 
 #include "paceline/base/text.h"
+#include "paceline/cli/environment.h"
+#include "paceline/os/machine.h"
 #include "paceline/os/process.h"
-#include "paceline/runtime/control.h"
 
 namespace paceline::cli {
 namespace {
@@ -31,14 +32,14 @@ constexpr std::array<Variables, 3> kSchedulers{
       "WORLD_SIZE",
       "LOCAL_RANK",
       "LOCAL_WORLD_SIZE",
-      {"MASTER_ADDR", "MASTER_PORT", nullptr}},
+      {"MASTER_ADDR", "MASTER_PORT", ""}},
      {"Open MPI",
       "OMPI_COMM_WORLD_SIZE",
       "OMPI_COMM_WORLD_RANK",
       "OMPI_COMM_WORLD_SIZE",
       "OMPI_COMM_WORLD_LOCAL_RANK",
       "OMPI_COMM_WORLD_LOCAL_SIZE",
-      {"PMIX_NAMESPACE", nullptr, nullptr}},
+      {"PMIX_NAMESPACE", "", ""}},
      {"Slurm",
       "SLURM_STEP_NUM_TASKS",
       "SLURM_PROCID",
@@ -47,10 +48,6 @@ constexpr std::array<Variables, 3> kSchedulers{
       "SLURM_STEP_TASKS_PER_NODE",
       {"SLURM_JOB_ID", "SLURM_STEP_ID", "SLURM_RESTART_COUNT"}}}};
 
-std::string get(const char* name) {
-  const char* const value = name == nullptr ? nullptr : std::getenv(name);
-  return value == nullptr ? "" : value;
-}
 // Returns the number that a value begins with. Slurm's "2(x3)" means 2 on each of 3 machines.
 std::uint32_t number_in(const std::string& value, std::uint32_t otherwise) {
   const auto number = parse_uint(value.substr(0, value.find_first_not_of("0123456789")));
@@ -58,9 +55,9 @@ std::uint32_t number_in(const std::string& value, std::uint32_t otherwise) {
 }
 
 Result<std::optional<JobScheduler>> look_for(const Variables& its) {
-  const std::string rank = get(its.rank);
-  const std::string size = get(its.size);
-  const bool is_here = !get(its.mark).empty();
+  const std::string rank = variable(its.rank);
+  const std::string size = variable(its.size);
+  const bool is_here = !variable(its.mark).empty();
   const auto number = parse_uint(rank);
   const auto count = parse_uint(size);
   // A shell inside a Slurm job has a rank too, and is no step of it.
@@ -79,10 +76,10 @@ Result<std::optional<JobScheduler>> look_for(const Variables& its) {
   JobScheduler scheduler{.name = its.name,
                          .rank = static_cast<std::uint32_t>(*number),
                          .size = static_cast<std::uint32_t>(*count),
-                         .local = number_in(get(its.local), 0),
-                         .locals = number_in(get(its.locals), 1)};
+                         .local = number_in(variable(its.local), 0),
+                         .locals = number_in(variable(its.locals), 1)};
   for (const char* const part : its.job) {
-    if (const std::string value = get(part); !value.empty()) {
+    if (const std::string value = variable(part); !value.empty()) {
       scheduler.job += cat(scheduler.job.empty() ? "" : "-", value);
     }
   }
@@ -91,12 +88,12 @@ Result<std::optional<JobScheduler>> look_for(const Variables& its) {
 
 // Each node checks this by itself, because the nodes cannot tell each other without the master.
 Status check_master(const JobScheduler& scheduler) {
-  const std::string master = get("MASTER_ADDR");
+  const std::string master = variable("MASTER_ADDR");
   if (scheduler.name != "torchrun" || scheduler.size == 1 || os::can_resolve(master)) return {};
   return fail(
       Code::InvalidArgument,
       cat("the name of torchrun's master, \"", master, "\", cannot be resolved on ",
-          runtime::host_name(), ", so the job's ", scheduler.size, " processes cannot form a run"),
+          os::host_name(), ", so the job's ", scheduler.size, " processes cannot form a run"),
       "give torchrun the master's IP address, with --master-addr or --local-addr", "MASTER_ADDR");
 }
 
@@ -111,7 +108,7 @@ Result<std::optional<JobScheduler>> find_job_scheduler() {
     return scheduler;
   }
   // The mpirun of MPICH or Intel sets no variable that tells its jobs apart.
-  if (const auto size = parse_uint(get("PMI_SIZE")); size && *size > 1) {
+  if (const auto size = parse_uint(variable("PMI_SIZE")); size && *size > 1) {
     return fail(Code::InvalidArgument,
                 cat("an mpirun that is not Open MPI's has started ", *size, " processes"),
                 "use Open MPI's, or unset PMI_SIZE and start the others with `paceline join`",

@@ -1,6 +1,7 @@
 // This file declares the commands of `paceline` and their options. The program starts in
 // milliseconds, because LibTorch is in paceline-worker and the simulator is in paceline-lab.
 
+#include <algorithm>
 #include <cerrno>
 #include <cstring>
 #include <string>
@@ -107,9 +108,8 @@ int start_laboratory(char** argv) {
   const std::string program = os::program_folder() + "/paceline-lab";
   std::vector<std::string> words{program};
   for (char** word = argv + 1; *word != nullptr; ++word) words.emplace_back(*word);
+  const bool json = std::ranges::count(words, "--json") > 0;
   os::replace_process(std::move(words));
-  bool json = false;
-  for (char** word = argv; *word != nullptr; ++word) json |= std::string_view(*word) == "--json";
   return report_error({.code = Code::Refused,
                        .what = cat(program, " cannot be started: ", std::strerror(errno)),
                        .fix = "build it: make build",
@@ -143,7 +143,6 @@ int main(int argc, char** argv) {
   RemoveArgs remove;
   ReportArgs report;
   DoctorArgs doctor;
-  RoleArgs role;
   std::string shell;
 
   const auto resume = [](ConfigArgs& args) {
@@ -245,27 +244,22 @@ int main(int argc, char** argv) {
         json_option(list.json)},
        [&] { return cmd_list(list); },
        Group::Setup},
-      {.name = "coordinator",
-       .example = "paceline train demo.toml",
-       .doc = "Internal: coordinates a run.",
-       .options = {{"FOLDER", "The run's folder", &role.folder, true}},
-       .run = [&] { return paceline::runtime::run_coordinator(role.folder); },
-       .group = Group::Internal},
-      {.name = "server",
-       .example = "paceline train demo.toml",
-       .doc = "Internal: serves a shard.",
-       .options = {{"FOLDER", "The run's folder", &role.folder, true},
-                   {"--index I", "The shard's index", &role.index, true}},
-       .run = [&] { return paceline::runtime::run_server(role.folder, role.index); },
-       .group = Group::Internal},
-      {.name = "backup",
-       .example = "paceline train demo.toml",
-       .doc = "Internal: holds the backup of a shard.",
-       .options = {{"FOLDER", "The run's folder", &role.folder, true},
-                   {"--index I", "The shard's index", &role.index, true}},
-       .run = [&] { return paceline::runtime::run_backup(role.folder, role.index); },
-       .group = Group::Internal},
   };
+  // The agent starts the processes of a run with these commands.
+  using paceline::Role;
+  std::string folder;
+  std::uint32_t index = 0;
+  for (const Role role : {Role::Coordinator, Role::Server, Role::Backup}) {
+    commands.push_back({to_string(role),
+                        "paceline train demo.toml",
+                        "Internal: a process of a run.",
+                        {{"FOLDER", "The run's folder", &folder, true},
+                         {"--index I", "The shard's index", &index, role != Role::Coordinator}},
+                        [&, role] {
+                          return paceline::runtime::run_role(folder, {role, index});
+                        },
+                        Group::Internal});
+  }
   for (Command& command : commands) {
     command.run = [argv, body = std::move(command.run)] {
       hide_tokens(argv);

@@ -3,7 +3,6 @@
 #include <cstdio>
 #include <filesystem>
 #include <system_error>
-#include <utility>
 
 #include <nlohmann/json.hpp>
 
@@ -50,13 +49,10 @@ Status check_writable(const std::string& file) {
     return store::write_file(file, {});  // This call fails, and says why.
   }
   const std::string beside = file + ".try";
-  if (auto ok = store::write_file(beside, {}); !ok) {
-    Error refused = ok.error();
-    refused.where = file;
-    return fail(std::move(refused));
-  }
-  std::filesystem::remove(beside, error);
-  return {};
+  Status ok = store::write_file(beside, {});
+  if (!ok) ok.error().where = file;
+  if (ok) std::filesystem::remove(beside, error);
+  return ok;
 }
 
 }  // namespace paceline::cli

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <filesystem>
-#include <span>
 #include <utility>
 
 #include "paceline/base/hash.h"
@@ -40,9 +39,7 @@ print(spec.origin if spec else "", file=answer)
 // The line that names the interpreter does not count, because installers write a local path there.
 std::string fingerprint(std::string_view text) {
   if (text.starts_with("#!")) text.remove_prefix(std::min(text.find('\n'), text.size()));
-  Sha256 hash;
-  hash.update(std::as_bytes(std::span(text)));
-  return hash.hex();
+  return sha256_hex(text);
 }
 
 Status find_module(const std::string& name, Script& script) {

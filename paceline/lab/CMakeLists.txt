@@ -1,5 +1,5 @@
 # The laboratory has `paceline sim` and the other commands that need the simulator.
-set(commands barrier_searches* cmd_* code_* commands.h comparison_report* laboratory.* program.cc run_counter.* training.*)
+set(commands barrier_searches* cmd_* code_* commands.h laboratory.* program.cc run_counter.* training.*)
 
 # Cluster files and comparisons are as pure as the simulator.
 paceline_module(compare DEPS sim report EXCEPT ${commands} jemalloc_settings.cc *main.cc LINK nlohmann_json::nlohmann_json TEST_SOURCES cluster_fuzz.cc)

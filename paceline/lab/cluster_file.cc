@@ -19,14 +19,6 @@ using FileJson = nlohmann::json;
 // Key under which each object keeps the line numbers of its fields. No real field has this name.
 constexpr const char* kLines = "\n";
 
-// The code below throws this, and parse_cluster() catches it.
-struct Refused {
-  Error error;
-};
-[[noreturn]] void refuse(std::string where, std::string what, std::string fix) {
-  throw Refused{{Code::InvalidArgument, std::move(what), std::move(fix), std::move(where)}};
-}
-
 struct Range {
   double low;
   double high;
@@ -109,8 +101,10 @@ class Fields {
     return Fields(*value, path_of(name), file_);
   }
 
+  // parse_cluster() catches the error.
   [[noreturn]] void wrong(const std::string& name, const std::string& what, std::string fix) const {
-    refuse(line_of(name), cat(path_of(name), " ", what), std::move(fix));
+    throw Error{Code::InvalidArgument, cat(path_of(name), " ", what), std::move(fix),
+                line_of(name)};
   }
   [[noreturn]] void missing(const char* name, std::string fix) const {
     std::vector<std::string> names;
@@ -380,13 +374,14 @@ Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& wher
   }
   try {
     if (!root->is_object()) {
-      refuse(cat(where, ":1"), "this is no cluster", "give {\"workers\": [{\"step\": 1.0}, ...]}");
+      return fail(Code::InvalidArgument, "this is no cluster",
+                  "give {\"workers\": [{\"step\": 1.0}, ...]}", cat(where, ":1"));
     }
     return cluster_of(Fields(*root, "", where), where);
   } catch (const FileJson::exception& error) {
     return fail(Code::InvalidArgument, cat("this is no cluster: ", error.what()), {}, where);
-  } catch (const Refused& refused) {
-    return fail(refused.error);
+  } catch (const Error& error) {
+    return fail(error);
   }
 }
 

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <chrono>
-#include <cmath>
 #include <cstring>
 #include <optional>
 #include <string>
@@ -148,10 +147,6 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
 
 // ---- words ----
 
-Json number_or_null(std::optional<double> value) {
-  return value && std::isfinite(*value) ? Json(*value) : Json();
-}
-
 Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>& trial,
                const Speed& speed) {
   const GradientCode& code = *question.code;
@@ -181,10 +176,10 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
           {"survivor_sets", trial ? Json(trial->survivor_sets.size()) : Json()},
           {"exhaustive", trial ? Json(trial->exhaustive) : Json()},
           {"worst_relative_error",
-           {{"float32", number_or_null(trial ? trial->error_float : std::nullopt)},
-            {"float64", number_or_null(trial ? trial->error_double : std::nullopt)}}},
+           {{"float32", report::or_null(trial ? trial->error_float : std::nullopt)},
+            {"float64", report::or_null(trial ? trial->error_double : std::nullopt)}}},
           {"worst_condition",
-           number_or_null(trial ? std::optional(trial->amplification) : std::nullopt)},
+           report::or_null(trial ? std::optional(trial->amplification) : std::nullopt)},
           {"encode_bytes_per_second", speed.encode},
           {"decode_bytes_per_second", speed.decode},
           {"memcpy_bytes_per_second", speed.copy}};

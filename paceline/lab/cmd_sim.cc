@@ -14,10 +14,12 @@
 #include "paceline/cli/output.h"
 #include "paceline/lab/commands.h"
 #include "paceline/lab/compare_json.h"
-#include "paceline/lab/comparison_report.h"
 #include "paceline/lab/laboratory.h"
 #include "paceline/lab/run_counter.h"
+#include "paceline/lab/sim_observer.h"
 #include "paceline/lab/winner.h"
+#include "paceline/page/page.h"
+#include "paceline/report/report.h"
 #include "paceline/report/table.h"
 #include "paceline/store/run_folder.h"
 
@@ -25,6 +27,7 @@ namespace paceline::lab {
 namespace {
 
 namespace fs = std::filesystem;
+using report::Json;
 using report::Table;
 
 Error in_compare(Error error) {
@@ -46,6 +49,45 @@ std::vector<std::string> decision_files(const std::string& file,
     files.push_back((path.parent_path() / name).string());
   }
   return files;
+}
+
+// ---- the report ----
+
+// Returns a run's summary with the means over the seeds.
+Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
+  Json summary = to_json(policy);
+  summary["model"] = "simulation";
+  summary["data"] = comparison.cluster;
+  summary["workers"] = comparison.workers;
+  summary["servers"] = comparison.servers;
+  summary["seed"] = comparison.first_seed;
+  if (comparison.target_accuracy) summary["target_accuracy"] = *comparison.target_accuracy;
+  summary.erase("by_seed");
+  summary.erase("failures");  // A run lists them under this name.
+  summary["pushes"] = {{"applied", summary["pushes"]}};
+  std::map<std::uint64_t, std::uint64_t> staleness;
+  for (const Outcome& outcome : policy.outcomes) {
+    for (const auto& [versions, pushes] : outcome.staleness) staleness[versions] += pushes;
+  }
+  summary["staleness_histogram"] = staleness;
+  return summary;
+}
+
+// The curves and lanes are those of each policy's first seed.
+std::string comparison_html(const Comparison& comparison) {
+  std::vector<report::ReportRun> runs;
+  for (const PolicyOutcome& policy : comparison.policies) {
+    runs.push_back({summary_of(comparison, policy), {}, policy.history, policy.policy});
+  }
+  Json data = report::page_data(runs);
+  for (const FailedPolicy& each : comparison.failed) {
+    data["problems"].push_back(cat("No metrics of ", each.policy, ": ", to_string(each.error)));
+  }
+  if (comparison.workers > kRecordedWorkers) {
+    data["problems"].push_back(cat("The page shows the first ", kRecordedWorkers, " of ",
+                                   comparison.workers, " workers. Its totals count all."));
+  }
+  return page::report_html(data);
 }
 
 // ---- the table ----
@@ -90,11 +132,8 @@ std::string table_of(const Comparison& comparison) {
                                      {"barriers", Align::Right},
                                      {"queue ms", Align::Right},
                                      {"pushed", Align::Right}};
-  const auto local_steps = [](const PolicyOutcome& policy) {
-    return spread_of(policy, [](const Outcome& o) { return static_cast<double>(o.local_steps); });
-  };
   const bool are_local = std::ranges::any_of(comparison.policies, [&](const PolicyOutcome& policy) {
-    return local_steps(policy).high > 1;
+    return spread_of(policy, &Outcome::local_steps).high > 1;
   });
   if (are_local) columns.push_back({"local steps", Align::Right});
   if (comparison.trained) {
@@ -114,10 +153,10 @@ std::string table_of(const Comparison& comparison) {
                         1),
             " %"),
         staleness_text(policy),
-        fixed(mean([](const Outcome& o) { return static_cast<double>(o.barriers); }), 0),
+        fixed(mean(&Outcome::barriers), 0),
         fixed(1e3 * mean(&Outcome::server_queue_seconds), 2),
-        bytes_text(mean([](const Outcome& o) { return static_cast<double>(o.pushed_bytes); }))};
-    if (are_local) cells.push_back(with_spread(local_steps(policy), 0));
+        bytes_text(mean(&Outcome::pushed_bytes))};
+    if (are_local) cells.push_back(with_spread(spread_of(policy, &Outcome::local_steps), 0));
     if (comparison.trained) {
       cells.push_back(with_spread(spread_of(policy, &Outcome::test_accuracy), 4));
       if (comparison.target_accuracy) cells.push_back(target_text(policy));
@@ -188,8 +227,7 @@ int cmd_sim(const SimArgs& args, const Laboratory& laboratory) {
   if (!comparison) return report_error(comparison.error(), args.json);
   if (args.json) {
     nlohmann::ordered_json json = to_json(*comparison);
-    json["report"] = nullptr;
-    if (!args.report.empty()) json["report"] = args.report;
+    json["report"] = report::or_null(args.report);
     json["decisions"] = decisions;
     print_json(json);
     return 0;

@@ -41,14 +41,6 @@ Metric quantile(double share) {
   };
 }
 
-// A policy has a time to target only if every seed reached the target.
-Json seconds_to_target(const PolicyOutcome& policy) {
-  const bool all = std::ranges::all_of(policy.outcomes, [](const Outcome& outcome) {
-    return outcome.seconds_to_target.has_value();
-  });
-  return all ? mean_of(policy, &Outcome::seconds_to_target) : nullptr;
-}
-
 template <typename Value>
 Json by_worker(const PolicyOutcome& policy, std::vector<Value> Outcome::*metric) {
   Json list = Json::array();
@@ -84,38 +76,9 @@ Json by_seed(const PolicyOutcome& policy) {
   return list;
 }
 
-struct Named {
-  const char* name;
-  Metric metric;
-};
-
-Metric count(std::uint64_t Outcome::*which) {
-  return [which](const Outcome& o) { return static_cast<double>(o.*which); };
-}
-
-// Returns the metrics whose spread the JSON also reports.
-std::vector<Named> metrics() {
-  return {
-      {"seconds", &Outcome::seconds},
-      {"pushes", count(&Outcome::pushes)},
-      {"batches_per_second", &Outcome::batches_per_second},
-      {"samples_per_second", &Outcome::samples_per_second},
-      {"wait_share_mean", &Outcome::wait_share_mean},
-      {"clock_gap_max", count(&Outcome::clock_gap_max)},
-      {"barriers", count(&Outcome::barriers)},
-      {"failures", count(&Outcome::failures)},
-      {"test_accuracy", &Outcome::test_accuracy},
-  };
-}
-
 double events_per_second(const PolicyOutcome& policy) {
-  double events = 0;
-  double seconds = 0;
-  for (const Outcome& outcome : policy.outcomes) {
-    events += static_cast<double>(outcome.events);
-    seconds += outcome.compute_seconds;
-  }
-  return seconds > 0 ? events / seconds : 0;
+  const double seconds = spread_of(policy, &Outcome::compute_seconds).mean;
+  return seconds > 0 ? spread_of(policy, &Outcome::events).mean / seconds : 0;
 }
 
 Json failed_json(const std::vector<FailedPolicy>& failed) {
@@ -138,13 +101,24 @@ Json to_json(const PolicyOutcome& policy) {
   Json json;
   Json spread;
   json["policy"] = policy.policy;
-  for (const Named& each : metrics()) {
-    json[each.name] = mean_of(policy, each.metric);
-    spread[each.name] = range_of(policy, each.metric);
-  }
-  json["seconds_to_target"] = seconds_to_target(policy);
-  spread["seconds_to_target"] = range_of(policy, &Outcome::seconds_to_target);
-  json["local_steps"] = mean_of(policy, count(&Outcome::local_steps));
+  const auto add = [&](const char* name, const Metric& metric) {
+    json[name] = mean_of(policy, metric);
+    spread[name] = range_of(policy, metric);
+  };
+  add("seconds", &Outcome::seconds);
+  add("pushes", &Outcome::pushes);
+  add("batches_per_second", &Outcome::batches_per_second);
+  add("samples_per_second", &Outcome::samples_per_second);
+  add("wait_share_mean", &Outcome::wait_share_mean);
+  add("clock_gap_max", &Outcome::clock_gap_max);
+  add("barriers", &Outcome::barriers);
+  add("failures", &Outcome::failures);
+  add("test_accuracy", &Outcome::test_accuracy);
+  add("seconds_to_target", &Outcome::seconds_to_target);
+  // A policy has a time to target only if every seed reached the target.
+  if (spread_of(policy, &Outcome::seconds_to_target).count < policy.outcomes.size())
+    json["seconds_to_target"] = nullptr;
+  json["local_steps"] = mean_of(policy, &Outcome::local_steps);
   const std::string& reason = policy.outcomes.front().local_steps_reason;
   json["local_steps_reason"] = or_null(reason);
   json["steps"] = by_worker(policy, &Outcome::steps);
@@ -156,11 +130,11 @@ Json to_json(const PolicyOutcome& policy) {
   tell("staleness", "p50", quantile(0.5));
   tell("staleness", "p95", quantile(0.95));
   tell("staleness", "max", quantile(1));
-  tell("bytes", "pushed", count(&Outcome::pushed_bytes));
-  tell("bytes", "pulled", count(&Outcome::pulled_bytes));
+  tell("bytes", "pushed", &Outcome::pushed_bytes);
+  tell("bytes", "pulled", &Outcome::pulled_bytes);
   tell("server_queue", "seconds", &Outcome::server_queue_seconds);
   tell("server_queue", "busy_share", &Outcome::server_busy_share);
-  json["events"] = mean_of(policy, count(&Outcome::events));
+  json["events"] = mean_of(policy, &Outcome::events);
   json["events_per_second"] = events_per_second(policy);
   json["compute_seconds"] = mean_of(policy, &Outcome::compute_seconds);
   json["spread"] = std::move(spread);

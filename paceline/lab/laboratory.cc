@@ -1,8 +1,5 @@
 #include "paceline/lab/laboratory.h"
 
-#include <algorithm>
-#include <cmath>
-#include <cstdio>
 #include <cstring>
 #include <filesystem>
 #include <fstream>

@@ -1,5 +1,4 @@
 #include "paceline/base/check.h"
-#include "paceline/base/text.h"
 #include "paceline/lab/cluster_spec.h"
 
 namespace paceline::lab {

@@ -3,8 +3,7 @@
 #include <algorithm>
 #include <atomic>
 #include <ctime>
-#include <exception>
-#include <mutex>
+#include <future>
 #include <system_error>
 #include <thread>
 #include <utility>
@@ -45,28 +44,23 @@ bool sets(const cli::ConfigArgs& args, std::string_view key) {
 void side_by_side(std::uint32_t threads, std::size_t count,
                   const std::function<void(std::size_t)>& work) {
   std::atomic<std::size_t> next{0};
-  std::mutex mutex;
-  std::exception_ptr failed;  // The first exception of any thread.
   const auto take = [&] {
     try {
       for (std::size_t i = next++; i < count; i = next++) work(i);
     } catch (...) {
       next = count;
-      const std::lock_guard lock(mutex);
-      if (!failed) failed = std::current_exception();
+      throw;
     }
   };
-  {
-    std::vector<std::jthread> others;
-    try {
-      for (std::size_t t = 1; t < std::min<std::size_t>(threads, count); ++t) {
-        others.emplace_back(take);
-      }
-    } catch (const std::system_error&) {  // The threads that did start do all the work.
+  std::vector<std::future<void>> others;  // Their destructors wait.
+  try {
+    while (others.size() + 1 < std::min<std::size_t>(threads, count)) {
+      others.push_back(std::async(std::launch::async, take));
     }
-    take();
+  } catch (const std::system_error&) {  // The threads that did start do all the work.
   }
-  if (failed) std::rethrow_exception(failed);
+  take();
+  for (std::future<void>& other : others) other.get();
 }
 
 double thread_seconds() {

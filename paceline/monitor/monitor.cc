@@ -9,9 +9,9 @@
 #include "paceline/os/interfaces.h"
 #include "paceline/os/machine.h"
 #include "paceline/page/page.h"
-#include "paceline/protocol/handshake.h"
 #include "paceline/report/prometheus.h"
 #include "paceline/runtime/control.h"
+#include "paceline/runtime/request_handler.h"
 
 namespace paceline::monitor {
 
@@ -19,35 +19,27 @@ using report::Json;
 
 namespace {
 
-constexpr std::size_t kTokenLetters = 32;
 // Time for which a page counts as open, and end() waits for it. A page asks once a second.
 constexpr auto kPagePatience = std::chrono::seconds(3);
 constexpr auto kPageInterval = std::chrono::milliseconds(1200);
 
-std::string text_of(const Json& json) {
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
-
-Result<runtime::Owner> owner_of(const store::RunFolder& folder) {
+Result<std::string> ask_run(const store::RunFolder& folder, const runtime::Request& request) {
   const auto run = runtime::read_join_token(folder);
   if (!run) return fail(run.error());
   const auto key = runtime::read_owner_key(runtime::owner_key_file(folder));
   if (!key) return fail(key.error());
-  return runtime::Owner{run->address, *key};
+  return runtime::ask_as_owner({run->address, *key}, request);
 }
 
 }  // namespace
 
 Result<std::string> Monitor::serve(PageOptions options) {
-  if (options.token.empty()) {
-    protocol::Secret random{};
-    if (const Status drawn = os::draw_random(random); !drawn) return fail(drawn.error());
-    options.token = protocol::secret_hex(random).substr(0, kTokenLetters);
-  }
+  const auto token = options.token.empty() ? runtime::draw_token() : options.token;
+  if (!token) return fail(token.error());
   net::Address address = options.address;
   const bool is_everywhere = address.host == "0.0.0.0" || address.host == "::";
-  rules_ = {options.token, std::move(options.hosts), is_everywhere};
-  rules_.hosts.push_back(is_everywhere ? runtime::host_name() : address.host);
+  rules_ = {*token, std::move(options.hosts), is_everywhere};
+  rules_.hosts.push_back(is_everywhere ? os::host_name() : address.host);
   auto server = HttpServer::open(address, [this](const Request& asked) { return answer(asked); });
   if (!server) return fail(server.error());
   server_ = std::move(*server);
@@ -57,7 +49,7 @@ Result<std::string> Monitor::serve(PageOptions options) {
     if (address.host != "::") std::erase_if(hosts, os::is_ipv6);
     address.host = hosts.empty() ? "localhost" : hosts.front();
   }
-  return cat("http://", net::to_string(address), "/?token=", options.token);
+  return cat("http://", net::to_string(address), "/?token=", *token);
 }
 
 void Monitor::open_folder(const store::RunFolder& folder, const std::string& config,
@@ -69,7 +61,7 @@ void Monitor::open_folder(const store::RunFolder& folder, const std::string& con
     owned_ = machine == Machine::First ? std::optional(folder) : std::nullopt;
     cached_.clear();
   }
-  archive_ = std::make_unique<Archive>(folder, [this] { return text_of(saved()); });
+  archive_ = std::make_unique<Archive>(folder, [this] { return report::json_line(saved()); });
 }
 
 void Monitor::close_folder() {
@@ -166,8 +158,8 @@ Response Monitor::act(std::string_view action, const Request& request) {
   }
   if (!folder || !request.is_local)
     return {403, "Only the page of a live run's first machine can do this, on that machine.\n"};
-  const Status done =
-      owner_of(*folder).and_then(action == "/save" ? runtime::ask_to_save : runtime::ask_to_stop);
+  const auto done = action == "/save" ? ask_run(*folder, core::SaveNow{})
+                                      : ask_run(*folder, runtime::stop_request());
   if (!done) return {503, to_string(done.error()) + "\n"};
   return {.body = action == "/save" ? "The run writes a checkpoint.\n"
                                     : "The run saves its model, and ends.\n"};
@@ -178,14 +170,14 @@ std::string Monitor::data(const Request& request) {
   const MutexLock lock(mutex_);
   asked_at_ = Steady::now();
   asked_.notify_all();
-  if (cached_.empty() || cached_since_ != since) cached_ = text_of(run(since));
+  if (cached_.empty() || cached_since_ != since) cached_ = report::json_line(run(since));
   cached_since_ = since;
   const auto stale = stale_seconds();
   // Only stale_seconds changes between two frames, so it goes in front of the cached fields.
   return cat(R"({"live":)", !has_ended_, R"(,"actions":)",
              owned_ && request.is_local ? R"(["save","stop"])" : "[]", R"(,"problems":)",
-             text_of(problems_), R"(,"runs":[{"stale_seconds":)", stale ? fixed(*stale, 1) : "null",
-             ",", std::string_view(cached_).substr(1), "]}");
+             report::json_line(problems_), R"(,"runs":[{"stale_seconds":)",
+             stale ? fixed(*stale, 1) : "null", ",", std::string_view(cached_).substr(1), "]}");
 }
 
 Json Monitor::saved() {
@@ -206,7 +198,7 @@ Json Monitor::run(std::optional<double> since) const {
     json = std::move(shown.history);
     json["name"] = shown.name;
     json["label"] = shown.name;
-    json["config"] = shown.config_toml.empty() ? Json() : Json(shown.config_toml);
+    json["config"] = report::or_null(shown.config_toml);
     json["summary"] = nullptr;
     json["table"] = Json::array();
   }

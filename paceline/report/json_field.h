@@ -1,5 +1,7 @@
 #pragma once
 
+#include <algorithm>
+#include <limits>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -18,6 +20,11 @@ Json or_null(const std::optional<T>& value) {
 }
 inline Json or_null(std::string_view text) { return text.empty() ? Json(nullptr) : Json(text); }
 
+// Returns one line. It never throws, because it replaces invalid UTF-8.
+inline std::string json_line(const Json& json) {
+  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
+}
+
 inline const Json& field(const Json& object, const char* name) {
   static const Json kNothing;
   if (!object.is_object()) return kNothing;
@@ -30,6 +37,15 @@ inline std::optional<double> as_number(const Json& value) {
 }
 inline std::optional<double> number(const Json& object, const char* name) {
   return as_number(field(object, name));
+}
+
+// A number of another type counts as 0, and one that is too large as the largest.
+template <typename T = std::uint64_t>
+T whole_number(const Json& object, const char* name) {
+  const Json& value = field(object, name);
+  if (!value.is_number_unsigned()) return 0;
+  return static_cast<T>(
+      std::min<std::uint64_t>(value.get<std::uint64_t>(), std::numeric_limits<T>::max()));
 }
 
 inline std::string text(const Json& object, const char* name) {

@@ -250,10 +250,8 @@ std::vector<std::string> troubles(const Json& summary) {
   std::vector<std::string> out;
   const Json& error = field(summary, "error");
   if (error.is_object()) {
-    const std::string where = text(error, "where");
-    const std::string fix = text(error, "fix");
-    out.push_back(
-        cat(where.empty() ? "" : where + ": ", text(error, "what"), fix.empty() ? "" : "; " + fix));
+    out.push_back(to_string(Error{
+        .what = text(error, "what"), .fix = text(error, "fix"), .where = text(error, "where")}));
   }
   for (std::string& alert : alert_lines(summary)) out.push_back(std::move(alert));
   for (const Json& failure : list(summary, "failures")) {
@@ -274,8 +272,7 @@ std::vector<std::string> troubles(const Json& summary) {
 }  // namespace
 
 std::string report_text(std::span<const ReportRun> runs) {
-  std::vector<Table::Column> columns(runs.size() + 1);
-  Table table(columns);
+  Table table(std::vector<Table::Column>(runs.size() + 1));
   for (auto& cells : metric_rows(runs)) table.add(std::move(cells));
   std::string out = table.text();
   for (const ReportRun& run : runs) {

@@ -34,7 +34,7 @@ std::string last_log_line(const std::string& path) {
       if (at == At::Traceback) at = At::Exception;
     }
   }
-  const bool is_calm = last.find("Z info ") == 23;  // log_line() writes this format.
+  const bool is_calm = last.find("Z info ") == 23;  // RunProcess::log() writes this format.
   return is_calm ? std::string() : last;
 }
 

@@ -36,10 +36,8 @@ os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec
   const std::string index = cat(node.index);
   const std::string log = folder.log(node).string();
   if (node == kCoordinator) return {programs.paceline, {"coordinator", path}, log};
-  if (node.role == Role::Server)
-    return {programs.paceline, {"server", path, "--index", index}, log};
-  if (node.role == Role::Backup)
-    return {programs.paceline, {"backup", path, "--index", index}, log};
+  if (node.role == Role::Server || node.role == Role::Backup)
+    return {programs.paceline, {to_string(node.role), path, "--index", index}, log};
   const std::string program =
       spec.model.program.empty() ? programs.paceline + "-worker" : spec.model.program;
   if (node == kEvaluator) return {program, {path, "--evaluate"}, log};

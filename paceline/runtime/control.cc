@@ -37,14 +37,6 @@ Result<Json> ask_leader(std::string& address, const net::Credentials& credential
   return fail(Code::Unavailable, "the run is choosing a new leader", "try again in a moment");
 }
 
-Result<Json> ask_as_owner(Owner owner, const Request& request) {
-  return ask_leader(owner.address, {.identity = owner.key}, request, kDecision);
-}
-
-Status without_answer(const Result<Json>& answer) {
-  return answer ? Status{} : fail(answer.error());
-}
-
 // A busy machine delays a request, so the faster one of two counts.
 Result<double> seconds_for(const net::JoinToken& run, const AskHello& hello) {
   double least = to_seconds(kDecision);
@@ -108,16 +100,13 @@ Result<Json> ask_for_status(const net::JoinToken& run) {
   return fresh || !known.is_object() ? fresh : Result<Json>(known);
 }
 
-Result<Json> ask_for_history(const net::JoinToken& run, Duration timeout,
-                             const std::stop_token& stop) {
-  std::string address = run.address;
-  return ask_leader(address, {run.token}, AskHistory{}, timeout, stop);
+Result<Json> ask_for_history(net::JoinToken run, Duration timeout, const std::stop_token& stop) {
+  return ask_leader(run.address, {run.token}, AskHistory{}, timeout, stop);
 }
 
-Result<Json> ask_for_frames(const net::JoinToken& run, const Json& question, Duration timeout,
+Result<Json> ask_for_frames(net::JoinToken run, const Json& question, Duration timeout,
                             const std::stop_token& stop) {
-  std::string address = run.address;
-  return ask_leader(address, {run.token}, AskFrames{question}, timeout, stop);
+  return ask_leader(run.address, {run.token}, AskFrames{question}, timeout, stop);
 }
 
 // An empty request measures the latency. Longer ones measure the upload, which is the slow
@@ -151,7 +140,7 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
   const AskJoin join{
       .protocol = protocol::kProtocolVersion,
       .script_sha256 = application.script_sha256,
-      .offer = {.name = host_name(),
+      .offer = {.name = os::host_name(),
                 .key = (*port)->identity().fingerprint(),
                 .address = *offered,
                 .workers = application.workers,
@@ -188,26 +177,18 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
 
 // ---- with the owner's key ----
 
-Status ask_to_stop(const Owner& owner) {
-  return without_answer(
-      ask_as_owner(owner, core::agent::StopRun{cat("the owner asked from ", host_name())}));
+Result<std::string> ask_as_owner(Owner owner, const Request& request) {
+  return ask_leader(owner.address, {.identity = owner.key}, request, kDecision)
+      .map([](const Json& answer) { return report::text(answer, "token"); });
 }
 
-Status ask_to_save(const Owner& owner) {
-  return without_answer(ask_as_owner(owner, core::SaveNow{}));
-}
-
-Result<std::string> ask_to_remove(const Owner& owner, const std::string& machine) {
-  return ask_as_owner(owner, core::agent::Remove{machine}).map([](const Json& answer) {
-    return report::text(answer, "token");
-  });
-}
+core::agent::StopRun stop_request() { return {cat("the owner asked from ", os::host_name())}; }
 
 // ---- files ----
 
 Status write_join_token(const store::RunFolder& folder, const net::JoinToken& key,
                         const std::string& outside) {
-  const std::string others = outside.empty() ? "" : cat("\n", host_name(), " ", outside);
+  const std::string others = outside.empty() ? "" : cat("\n", os::host_name(), " ", outside);
   if (os::write_secret(folder.join_token(), cat(net::to_string(key), others, "\n"))) return {};
   return fail(Code::Refused, cat("cannot write ", folder.join_token().string(),
                                  ", so `paceline status` and `paceline stop` "
@@ -224,7 +205,7 @@ Result<net::JoinToken> read_join_token(const store::RunFolder& folder) {
   auto key = net::parse_join_token(lines.front());
   if (!key || lines.size() == 1) return key;
   const auto others = split(lines[1], ' ');
-  if (others.size() == 2 && others[0] != host_name()) key->address = others[1];
+  if (others.size() == 2 && others[0] != os::host_name()) key->address = others[1];
   return key;
 }
 
@@ -237,7 +218,5 @@ Result<net::Identity> read_owner_key(const std::filesystem::path& file) {
               "copy owner.key from the run's folder on the machine that has started the run",
               file.string());
 }
-
-std::string host_name() { return os::host_name(); }
 
 }  // namespace paceline::runtime

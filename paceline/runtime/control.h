@@ -37,10 +37,10 @@ Result<report::Json> ask_host(const std::string& address, const net::Credentials
 // the phase "waiting".
 Result<report::Json> ask_for_status(const net::JoinToken& run);
 // Returns the history that the leader's monitor has saved.
-Result<report::Json> ask_for_history(const net::JoinToken& run, Duration timeout,
+Result<report::Json> ask_for_history(net::JoinToken run, Duration timeout,
                                      const std::stop_token& stop = {});
 // `question` comes from a FrameReader, which also reads the answer (frame_log.h).
-Result<report::Json> ask_for_frames(const net::JoinToken& run, const report::Json& question,
+Result<report::Json> ask_for_frames(net::JoinToken run, const report::Json& question,
                                     Duration timeout, const std::stop_token& stop = {});
 
 struct LinkSpeed {
@@ -89,12 +89,9 @@ struct Owner {
   std::string address;  // Address of any host of the run.
   net::Identity key;
 };
-// Asks the run to save its model and end.
-Status ask_to_stop(const Owner& owner);
-// Asks the run to write a checkpoint now.
-Status ask_to_save(const Owner& owner);
-// Expels the host with this name, address or id. Returns the run's new token.
-Result<std::string> ask_to_remove(const Owner& owner, const std::string& machine);
+// Sends stop_request(), SaveNow or Remove. Returns the run's token, which Remove changes.
+Result<std::string> ask_as_owner(Owner owner, const Request& request);
+core::agent::StopRun stop_request();
 
 // ---- files ----
 
@@ -110,7 +107,5 @@ inline std::filesystem::path owner_key_file(const store::RunFolder& folder) {
   return folder.path / "owner.key";
 }
 Result<net::Identity> read_owner_key(const std::filesystem::path& file);
-
-std::string host_name();
 
 }  // namespace paceline::runtime

@@ -38,11 +38,6 @@ struct ItemRoom {
   std::size_t taken() const { return 3 * kItemsInAnswer - points - spans - barriers; }
 };
 
-std::uint64_t count_in(const report::Json& object, const char* name) {
-  const report::Json& value = report::field(object, name);
-  return value.is_number_unsigned() ? value.get<std::uint64_t>() : 0;
-}
-
 }  // namespace
 
 void FrameLog::add(const report::Frame& frame) {
@@ -55,7 +50,8 @@ void FrameLog::add(const report::Frame& frame) {
 
 report::Json FrameLog::answer(const report::Json& question,
                               std::chrono::steady_clock::time_point now) {
-  const std::uint64_t known = count_in(question, "log") == id_ ? count_in(question, "count") : 0;
+  const std::uint64_t known =
+      report::whole_number(question, "log") == id_ ? report::whole_number(question, "count") : 0;
   const std::size_t missing = std::min(count_ - std::min(known, count_), frames_.size());
   std::vector<report::Json> frames(missing);
   ItemRoom room;
@@ -78,8 +74,8 @@ report::Json FrameLog::answer(const report::Json& question,
 FrameReader::News FrameReader::read(const report::Json& answer) {
   if (!report::field(answer, "frames").is_array()) return {};  // The host no longer leads.
   const bool continues = log_ != 0 || known_.began == 0;
-  log_ = count_in(answer, "log");
-  count_ = count_in(answer, "count");
+  log_ = report::whole_number(answer, "log");
+  count_ = report::whole_number(answer, "count");
   News news{.pause = from_seconds(std::clamp(report::number(answer, "pause").value_or(0), 0.0,
                                              kLongestPauseSeconds))};
   for (const report::Json& json : report::list(answer, "frames")) {

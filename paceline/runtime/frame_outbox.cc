@@ -18,8 +18,7 @@ void FrameOutbox::add(report::Frame frame) {
 
 std::optional<std::string> FrameOutbox::take() {
   if (!frame_) return std::nullopt;
-  const report::Json json = report::to_json(*std::exchange(frame_, std::nullopt));
-  return json.dump(-1, ' ', false, report::Json::error_handler_t::replace);
+  return report::json_line(report::to_json(*std::exchange(frame_, std::nullopt)));
 }
 
 std::optional<report::Frame> parse_frame(std::string_view text) {

@@ -19,7 +19,6 @@
 #include "paceline/runtime/membership.h"
 #include "paceline/runtime/request_handler.h"
 #include "paceline/runtime/run_process.h"
-#include "paceline/store/agent_options.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -294,7 +293,7 @@ void Host::follow_the_map() {
   if (!is_new) return;
   const agent::ClusterMap& map = *view_.map;
   fetcher_.see(view_, progress_.frame);
-  files_.write_soon("map.json", answer_text(view_.map_json()) + "\n");
+  files_.write_soon("map.json", report::json_line(view_.map_json()) + "\n");
   if (const auto coordinator = children_.find(kCoordinator);
       coordinator && map.hosts != before.map->hosts) {
     children_.tell(*coordinator, view_.names());
@@ -400,7 +399,7 @@ void Host::carry_out(const agent::Spawn& spawn) {
     job.start = spawn.coordinator;
     if (progress_.stats) job.before = *progress_.stats;
     if (!progress_.frame.status.is_null())
-      job.frame = answer_text(report::to_json(progress_.frame));
+      job.frame = report::json_line(report::to_json(progress_.frame));
     job.names = view_.names();
   }
   children_.start(spawn.child, spawn.node, command_of(spawn, options_.config, folder, programs_),
@@ -460,7 +459,6 @@ HostResult Host::result() {
                     .error = exit_->error,
                     .saved = std::move(found.saved),
                     .folder = {folder.path},
-                    .run = membership_.admission.run,
                     .servers = map.engine == core::Engine::ParameterServer
                                    ? static_cast<std::uint32_t>(map.shards.size())
                                    : 0,
@@ -483,7 +481,6 @@ HostResult never_begun(const HostOptions& options, Error error) {
           .error = std::move(error),
           .saved = {.problem = "training had not begun"},
           .folder = options.folder,
-          .run = options.admission ? options.admission->run : options.folder.name(),
           .has_led = !options.admission};
 }
 

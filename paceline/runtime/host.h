@@ -60,7 +60,6 @@ struct HostResult {
   std::optional<Error> error;           // Why the run, or this host, has failed.
   store::SavedFiles saved;              // The model on this host, or why there is none.
   store::RunFolder folder;              // Present place of the run's folder.
-  std::string run;                      // The run's name, whichever host leads.
   std::uint32_t servers = 0;            // Number of servers at the end.
   report::Json status = {};             // Status of the last frame.
   // This host led at the end, or is the first one. It writes the summary.

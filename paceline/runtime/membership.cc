@@ -8,7 +8,6 @@
 #include "paceline/runtime/port.h"
 #include "paceline/runtime/request_handler.h"
 #include "paceline/runtime/run_process.h"
-#include "paceline/store/agent_options.h"
 
 namespace paceline::runtime {
 namespace {
@@ -36,7 +35,7 @@ Result<core::agent::Offer> first_offer(const HostOptions& options, const Port& p
   if (!options.run.advertise.empty())
     address = advertised_address(options.run.advertise, port_of(port.address()));
   if (!address) return fail(address.error());
-  return core::agent::Offer{.name = host_name().substr(0, 64),
+  return core::agent::Offer{.name = os::host_name().substr(0, 64),
                             .key = port.identity().fingerprint(),
                             .address = std::move(*address),
                             .workers = options.config.cluster.workers,

@@ -21,7 +21,9 @@ constexpr int kMaxWaiting = 256;
 constexpr std::size_t kMaxProbes = 64;
 constexpr Duration kProbeTimeout = std::chrono::seconds(3);
 
-void reply(const Question& question, const Json& answer) { question.answer(answer_text(answer)); }
+void reply(const Question& question, const Json& answer) {
+  question.answer(report::json_line(answer));
+}
 
 void say_busy(const Question& question) {
   reply(question, refusal({Code::Unavailable, "the run is busy", "try again in a moment"}));
@@ -75,7 +77,7 @@ void RequestHandler::see(std::shared_ptr<const core::RunStats> stats) {
 
 void RequestHandler::write_status() const {
   if (!options_.config.is_script()) return;
-  (void)store::write_file(options_.status, answer_text(view_.complete(status_)));
+  (void)store::write_file(options_.status, report::json_line(view_.complete(status_)));
 }
 
 void RequestHandler::answer(const Question& question) {
@@ -92,12 +94,12 @@ void RequestHandler::answer(const Question& question) {
 // ---- what everybody may ask ----
 
 void RequestHandler::answer(const Question& question, const AskHello& hello) {
-  question.answer(answer_text({{"host", view_.self},
-                               {"is_local", options_.is_local},
-                               {"link_timeout", options_.config.cluster.lost_after},
-                               {"protocol", protocol::kProtocolVersion},
-                               {"script", options_.script_sha256},
-                               {"config", options_.welcome.config}})
+  question.answer(report::json_line({{"host", view_.self},
+                                     {"is_local", options_.is_local},
+                                     {"link_timeout", options_.config.cluster.lost_after},
+                                     {"protocol", protocol::kProtocolVersion},
+                                     {"script", options_.script_sha256},
+                                     {"config", options_.welcome.config}})
                       .append(hello.answer_padding, ' '));
 }
 

@@ -139,10 +139,10 @@ TEST_F(RequestHandlerTest, OnlyTheOwnerReachesTheAgent) {
     ASSERT_FALSE(answer);
     EXPECT_EQ(answer.error().code, Code::Refused);
   }
-  EXPECT_FALSE(ask_to_stop({address, net::Identity::draw().value()}));
+  EXPECT_FALSE(ask_as_owner({address, net::Identity::draw().value()}, stop_request()));
   EXPECT_EQ(leader_->asked, 0);
-  EXPECT_TRUE(ask_to_stop({address, owner_}));
-  EXPECT_EQ(ask_to_remove({address, owner_}, "box").value(), "new");
+  EXPECT_TRUE(ask_as_owner({address, owner_}, stop_request()));
+  EXPECT_EQ(ask_as_owner({address, owner_}, core::agent::Remove{"box"}).value(), "new");
 }
 
 TEST_F(RequestHandlerTest, AFollowerGivesTheLeadersStatusOrElseItsOwn) {

@@ -2,8 +2,8 @@
 
 #include <algorithm>
 #include <cctype>
-#include <charconv>
-#include <limits>
+
+#include <boost/algorithm/hex.hpp>
 
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
@@ -17,44 +17,24 @@ namespace {
 using report::field;
 using report::Json;
 using report::text;
+using report::whole_number;
 
 constexpr JsonLimits kRequestJson{.bytes = 1U << 20U, .depth = 4, .keys = 16, .values = 64};
 constexpr std::size_t kMaxName = 64;      // bytes
 constexpr std::size_t kMaxAddress = 262;  // bytes
 constexpr std::size_t kMaxSentence = 1024;
 
-// A number of another type counts as 0, and one that is too large as the largest.
-template <typename T>
-T whole_number(const Json& object, const char* name) {
-  const Json& value = field(object, name);
-  if (!value.is_number_unsigned()) return 0;
-  return static_cast<T>(
-      std::min<std::uint64_t>(value.get<std::uint64_t>(), std::numeric_limits<T>::max()));
-}
-
 std::string short_text(const Json& object, const char* name, std::size_t bytes = kMaxName) {
   return report::valid_text(printable(text(object, name)), bytes);
 }
 
-std::string hex_of(std::string_view bytes) {
-  constexpr std::string_view kDigits = "0123456789abcdef";
-  std::string hex;
-  for (const char each : bytes) {
-    const auto byte = static_cast<unsigned char>(each);
-    hex += {kDigits[byte >> 4U], kDigits[byte & 15U]};
+// Returns nothing unless the whole text is hexadecimal.
+std::string bytes_of_hex(const std::string& hex) {
+  try {
+    return boost::algorithm::unhex(hex);
+  } catch (const boost::algorithm::hex_decode_error&) {
+    return {};
   }
-  return hex;
-}
-
-// The result ends before the first pair that is not hexadecimal.
-std::string bytes_of_hex(std::string_view hex) {
-  std::string bytes;
-  for (; hex.size() >= 2; hex.remove_prefix(2)) {
-    unsigned char byte = 0;
-    if (std::from_chars(hex.data(), hex.data() + 2, byte, 16).ptr != hex.data() + 2) break;
-    bytes += static_cast<char>(byte);
-  }
-  return bytes;
 }
 
 Json json_of(const AskHello& hello) {
@@ -98,7 +78,7 @@ Result<Request> parse_join(const Json& json) {
                          .is_secondary = field(json, "is_secondary") == true}};
   if (join.offer.name.empty()) join.offer.name = "a machine";
   const std::string& key = join.offer.key;
-  if (key.size() != 64 || hex_of(bytes_of_hex(key)) != key) {
+  if (key.size() != 64 || boost::algorithm::hex_lower(bytes_of_hex(key)) != key) {
     return fail(Code::InvalidArgument, "the machine has sent no valid key");
   }
   const std::string& address = join.offer.address;
@@ -123,7 +103,7 @@ std::optional<net::Address> parse_tcp(std::string_view address) {
 }  // namespace
 
 std::string to_text(const Request& request) {
-  return answer_text(std::visit([](const auto& each) { return json_of(each); }, request));
+  return report::json_line(std::visit([](const auto& each) { return json_of(each); }, request));
 }
 
 Result<Request> parse_request(std::string_view text) {
@@ -144,10 +124,6 @@ Result<Request> parse_request(std::string_view text) {
 }
 
 // ---- answers ----
-
-std::string answer_text(const Json& answer) {
-  return answer.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
 
 Json refusal(const Error& error) {
   return {{"refusal",
@@ -175,12 +151,13 @@ Result<Json> parse_answer(std::string_view text) {
 }
 
 Json to_json(const Welcome& welcome) {
-  return {{"run", welcome.run},
-          {"config", welcome.config},
-          {"job", welcome.job_id},
-          {"secret", protocol::secret_hex(welcome.secret)},
-          {"map", hex_of(core::agent::encode(core::agent::Latest{welcome.map}))},
-          {"unreachable", welcome.unreachable}};
+  return {
+      {"run", welcome.run},
+      {"config", welcome.config},
+      {"job", welcome.job_id},
+      {"secret", protocol::secret_hex(welcome.secret)},
+      {"map", boost::algorithm::hex_lower(core::agent::encode(core::agent::Latest{welcome.map}))},
+      {"unreachable", welcome.unreachable}};
 }
 
 Result<Welcome> parse_welcome(const Json& answer) {

@@ -43,7 +43,6 @@ Result<Request> parse_request(std::string_view text);
 
 // ---- answers ----
 
-std::string answer_text(const report::Json& answer);
 report::Json refusal(const Error& error);
 // Returns the object, or the error of a refusal. An object with the key "redirect" names the
 // address of the leader.

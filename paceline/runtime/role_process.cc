@@ -37,12 +37,7 @@ constexpr Duration kFrameEvery = std::chrono::milliseconds(500);
 
 // Runs one role and returns the exit code. If the role cannot start, the agent gets the error.
 int as_process(RunProcess&& process, const std::function<Result<int>(RunProcess&)>& body) {
-  Result<int> code = 0;
-  if (const Status begun = process.begin(); begun) {
-    code = body(process);
-  } else {
-    code = fail(begun.error());
-  }
+  const Result<int> code = process.begin().and_then([&] { return body(process); });
   if (code) return *code;
   process.log(core::Level::Error, to_string(code.error()));
   process.send(core::agent::CannotStart{code.error()});
@@ -338,14 +333,6 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
   return process.end(stop);
 }
 
-Result<int> evaluate(RunProcess& process, core::Evaluation& evaluation) {
-  process.make_driver({.evaluation = &evaluation});
-  core::ps::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
-                                 .process_id = draw_process_id(),
-                                 .parameter_count = evaluation.parameter_count()});
-  return process.end(process.run(evaluator));
-}
-
 }  // namespace
 
 core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config) {
@@ -359,16 +346,8 @@ core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& 
           .own = info.memory};
 }
 
-int run_coordinator(const std::string& folder) {
-  return as_process({kCoordinator, folder}, coordinate);
-}
-
-int run_server(const std::string& folder, std::uint32_t index) {
-  return as_process({server_node(index), folder}, serve);
-}
-
-int run_backup(const std::string& folder, std::uint32_t index) {
-  return as_process({backup_node(index), folder}, serve);
+int run_role(const std::string& folder, NodeId node) {
+  return as_process({node, folder}, node == kCoordinator ? coordinate : serve);
 }
 
 int run_worker(const std::string& folder, std::uint32_t index,
@@ -402,7 +381,11 @@ int run_evaluator(
   return as_process({kEvaluator, folder}, [&](RunProcess& process) -> Result<int> {
     auto evaluation = make(process.config());
     if (!evaluation) return fail(evaluation.error());
-    return evaluate(process, **evaluation);
+    process.make_driver({.evaluation = evaluation->get()});
+    core::ps::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
+                                   .process_id = draw_process_id(),
+                                   .parameter_count = (*evaluation)->parameter_count()});
+    return process.end(process.run(evaluator));
   });
 }
 

@@ -27,9 +27,7 @@ namespace paceline::runtime {
 core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config);
 
 // `folder` is the run's folder, which holds the completed config.toml.
-int run_coordinator(const std::string& folder);
-int run_server(const std::string& folder, std::uint32_t index);
-int run_backup(const std::string& folder, std::uint32_t index);
+int run_role(const std::string& folder, NodeId node);  // A coordinator, server or backup.
 
 struct WorkerParts {
   std::shared_ptr<core::GradientSource> source;

@@ -3,10 +3,12 @@
 #include <atomic>
 #include <chrono>
 #include <cstdlib>
+#include <ctime>
 #include <new>
 #include <thread>
 #include <utility>
 
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/aggregator.h"
 #include "paceline/net/gateway.h"
@@ -16,7 +18,6 @@
 #include "paceline/os/output.h"
 #include "paceline/os/self.h"
 #include "paceline/protocol/validate.h"
-#include "paceline/runtime/log.h"
 #include "paceline/runtime/telemetry.h"
 #include "paceline/runtime/watchdog.h"
 #include "paceline/store/checkpoint.h"
@@ -31,13 +32,9 @@ const core::StopRequested kAgentEnded{ExitCode::Terminated, "the agent has ended
 
 std::atomic<int> main_script = -1;
 
-os::Fd open_log(const store::RunFolder& folder, NodeId node) {
-  return os::open_to_append(folder.log(node));
-}
-
 Channel channel_of(const EmbeddedWorker& embedded) {
   return {os::Fd(embedded.from_agent), os::Fd(embedded.to_agent),
-          open_log({embedded.folder}, worker_node({embedded.index}))};
+          os::open_to_append(store::RunFolder{embedded.folder}.log(worker_node({embedded.index})))};
 }
 
 }  // namespace
@@ -106,7 +103,7 @@ Status RunProcess::begin() {
   main_script = job_.is_main ? 1 : 0;
   if (embedded_ != nullptr) send(ScriptProcess{os::process_id()});
   folder_.link = job_.link;
-  if (!log_.is_open()) log_ = open_log(folder(), self_);  // The folder has moved meanwhile.
+  if (!log_.is_open()) log_ = os::open_to_append(folder().log(self_));  // The folder has moved.
   auto config = store::read_run_spec(folder().config().string());
   if (!config) return fail(config.error());
   config_ = std::move(*config);
@@ -136,8 +133,22 @@ Status RunProcess::read_job() {
   return {};
 }
 
+// A line has the time in UTC, the level, host, role and rank. Any thread may call this.
 void RunProcess::log(core::Level level, const std::string& text) {
-  log_line(log_.get(), self_, level, text);
+  constexpr const char* kLevels[] = {"debug", "info", "warning", "error"};
+  if (level == core::Level::Debug) return;
+  const auto now = std::chrono::system_clock::now();
+  const std::time_t seconds = std::chrono::system_clock::to_time_t(now);
+  std::tm utc{};
+  gmtime_r(&seconds, &utc);
+  char time[32];
+  std::strftime(time, sizeof time, "%Y-%m-%dT%H:%M:%S", &utc);
+  const std::string milliseconds =
+      std::to_string(1000 + now.time_since_epoch() / std::chrono::milliseconds(1) % 1000).substr(1);
+  const std::string line =
+      cat(time, ".", milliseconds, "Z ", kLevels[static_cast<int>(level)], " ", os::host_name(),
+          " ", to_string(self_.role), " ", self_.index, ": ", printable_lines(text), "\n");
+  os::write_all(log_.get(), line);  // in one piece, whoever else writes
   // The user sees the coordinator's warnings.
   if (self_ == kCoordinator && level == core::Level::Warning) send(Notice{text});
 }
@@ -217,15 +228,24 @@ void RunProcess::tell_agent(const core::Input& input) {
 }
 
 core::Stop RunProcess::drive(Driver::StepFunction step) {
-  if (embedded_ != nullptr) step = watched(std::move(step));
-  if (self_.role == Role::Worker) step = with_telemetry(std::move(step));
+  const Driver::StepFunction watched = [&](Time now, const core::Input& input) {
+    core::Outputs outputs = step(now, input);
+    if (embedded_ == nullptr) return outputs;
+    Watchdog::instance().observe(
+        input, outputs, from_seconds(config_.cluster.hang_after),
+        [this](const std::string& text) { log(core::Level::Warning, text); });
+    return outputs;
+  };
+  TelemetrySender& telemetry = TelemetrySender::instance();
+  telemetry.attach([this](core::Input input) { driver_->post(std::move(input)); });
   os::Bell ended;
   core::Stop stop;
   std::thread loop([&] {
     try {
       stop = driver_->run([&](Time now, const core::Input& input) {
         tell_agent(input);
-        return step(now, input);
+        if (self_.role != Role::Worker) return step(now, input);
+        return telemetry.step(now, input, watched, [this] { return driver_->counters(); });
       });
     } catch (const std::bad_alloc&) {
       stop = {ExitCode::Refused,
@@ -235,29 +255,10 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
   });
   listen_to_agent(ended.fd());
   loop.join();
-  TelemetrySender::instance().attach(nullptr);
+  telemetry.attach(nullptr);
   // The agent must not hear that a hung worker has ended in order, or it would not restart it.
   if (embedded_ != nullptr) Watchdog::instance().release();
   return stop;
-}
-
-Driver::StepFunction RunProcess::watched(Driver::StepFunction step) {
-  const Watchdog::Log warn = [this](const std::string& text) { log(core::Level::Warning, text); };
-  return [step = std::move(step), warn, patience = from_seconds(config_.cluster.hang_after)](
-             Time now, const core::Input& input) {
-    core::Outputs outputs = step(now, input);
-    Watchdog::instance().observe(input, outputs, patience, warn);
-    return outputs;
-  };
-}
-
-Driver::StepFunction RunProcess::with_telemetry(Driver::StepFunction step) {
-  TelemetrySender::instance().attach(
-      [this](core::Input input) { driver_->post(std::move(input)); });
-  return [this, step = std::move(step)](Time now, const core::Input& input) {
-    return TelemetrySender::instance().step(now, input, step,
-                                            [this] { return driver_->counters(); });
-  };
 }
 
 int RunProcess::end(const core::Stop& stop) {

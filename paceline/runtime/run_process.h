@@ -117,8 +117,6 @@ class RunProcess {
 
  private:
   core::Stop drive(Driver::StepFunction step);
-  Driver::StepFunction watched(Driver::StepFunction step);  // Adds the script's Watchdog.
-  Driver::StepFunction with_telemetry(Driver::StepFunction step);
   void tell_agent(const core::Input& input);
   Status read_job();
   void begin_time();

@@ -13,12 +13,6 @@ namespace {
 
 constexpr std::ptrdiff_t kMetricsInMessage = 256;
 
-void read_process_memory(protocol::Telemetry& telemetry) {
-  const os::MemoryUse use = os::memory_use();
-  telemetry.memory_bytes = use.resident_bytes;
-  telemetry.memory_total_bytes = use.total_bytes;
-}
-
 const protocol::Message* message_to_coordinator(const core::Output& output) {
   const auto* send = std::get_if<core::Send>(&output);
   return send != nullptr && send->to == kCoordinator ? &send->message : nullptr;
@@ -98,7 +92,11 @@ core::Outputs TelemetrySender::take(const net::Counters& counters) {
     telemetry = worker_;
     metrics.swap(metrics_);
   }
-  if (telemetry.memory_total_bytes == 0) read_process_memory(telemetry);
+  if (telemetry.memory_total_bytes == 0) {
+    const os::MemoryUse use = os::memory_use();
+    telemetry.memory_bytes = use.resident_bytes;
+    telemetry.memory_total_bytes = use.total_bytes;
+  }
   // Payloads in shared memory pass no socket.
   telemetry.sent_bytes = std::max(counters.bytes_out, counters.payload_bytes_out);
   telemetry.received_bytes = std::max(counters.bytes_in, counters.payload_bytes_in);

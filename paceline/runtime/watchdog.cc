@@ -2,8 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <cstdlib>
-#include <ctime>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -60,12 +58,6 @@ void Watchdog::observe(const core::Input& input, core::Outputs& outputs, Duratio
   }
 }
 
-// This thread's own work does not count. A download shows in the new memory that it fills.
-Watchdog::Usage Watchdog::measure() {
-  const os::Work work = os::work_of_family();
-  return {.at = Clock::now(), .cpu_seconds = work.cpu_seconds, .bytes = work.bytes};
-}
-
 // It reads /proc only during an activity that lasts longer than `interval`.
 protocol::Activity Watchdog::activity(Duration interval) {
   protocol::Activity result;
@@ -82,7 +74,9 @@ protocol::Activity Watchdog::activity(Duration interval) {
     idle_ = {};
   }
   if (now - (usage_ ? usage_->at : since) >= interval) {
-    const Usage usage = measure();
+    // This thread's own work does not count. A download shows in the new memory that it fills.
+    const os::Work work = os::work_of_family();
+    const Usage usage{Clock::now(), work.cpu_seconds, work.bytes};
     const Usage before = usage_.value_or(usage);
     const double seconds = to_seconds(usage.at - before.at);
     const bool is_busy =

@@ -63,7 +63,6 @@ class Watchdog {
     double bytes = 0;
   };
 
-  static Usage measure();
   protocol::Activity activity(Duration interval) PACELINE_EXCLUDES(mutex_);
   void interrupt(const protocol::Interrupt& order, const Log& log) PACELINE_EXCLUDES(mutex_);
   [[noreturn]] void end_process(const Log& log) PACELINE_EXCLUDES(mutex_);

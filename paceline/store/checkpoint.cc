@@ -426,11 +426,8 @@ std::vector<Listed> list_checkpoints(const fs::path& folder) {
     }
     all.push_back(std::move(listed));
   }
-  std::ranges::sort(all, [](const Listed& a, const Listed& b) {
-    const auto key = [](const Listed& each) {
-      return std::tuple(!each.version, each.samples, each.version, std::string_view(each.name));
-    };
-    return key(a) > key(b);
+  std::ranges::sort(all, std::greater(), [](const Listed& each) {
+    return std::tuple(!each.version, each.samples, each.version, std::string_view(each.name));
   });
   return all;
 }
@@ -467,24 +464,19 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   Writer manifest(folder / cat(name, kRun));
   manifest.write(all.dump(1));
   if (const Status written = manifest.put_in_place(); !written) return fail(written.error());
-  sync_to_disk(folder);
+  os::sync_to_disk(folder);
   return path;
 }
-
-bool sync_to_disk(const fs::path& path) { return os::sync_to_disk(path); }
 
 Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
     const fs::path& folder, const std::function<void(const Error&)>& on_damage) {
   Error problem{Code::NotFound, "the run has no checkpoint", "it ended before the first one",
                 folder.string()};
   for (const Listed& each : list_checkpoints(folder)) {
-    if (each.version) {
-      auto checkpoint = read_checkpoint(folder / cat(each.name, kRun));
-      if (checkpoint) return std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
-      problem = checkpoint.error();
-    } else {
-      problem = each.problem;
-    }
+    auto checkpoint =
+        each.version ? read_checkpoint(folder / cat(each.name, kRun)) : fail(each.problem);
+    if (checkpoint) return std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
+    problem = checkpoint.error();
     on_damage(problem);
   }
   return fail(std::move(problem));

@@ -37,9 +37,6 @@ Result<std::filesystem::path> write_checkpoint(const std::filesystem::path& fold
                                                const core::Save& save, std::string_view unit,
                                                std::map<std::string, std::string> metadata = {});
 
-// Waits until a file, or the names in a folder, are on the disk. Returns false if that fails.
-bool sync_to_disk(const std::filesystem::path& path);
-
 // Reads the newest whole checkpoint in the folder, and calls `on_damage` for each damaged one that
 // it skips. Returns Code::NotFound if there is none, and Code::Corruption if none is whole.
 Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(

@@ -6,11 +6,8 @@
 #include "paceline/os/file.h"
 
 namespace paceline::store {
-namespace {
 
 namespace fs = std::filesystem;
-
-}  // namespace
 
 FolderKeeper::FolderKeeper(const RunFolder& folder)
     : first_{folder.path}, told_(folder.path), open_(os::open_to_read(folder.path)) {

@@ -36,6 +36,7 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/core/agent/agent.h"
 #include "paceline/core/agreement.h"
 #include "paceline/core/ps/coordinator/coordinator.h"
 #include "paceline/store/key_table.h"
@@ -95,7 +96,6 @@ std::string print(const std::string& value) {
   out << toml::toml_formatter(toml::value(value), toml::format_flags::allow_unicode_strings);
   return out.str();
 }
-std::string print(bool value) { return value ? "true" : "false"; }
 template <std::unsigned_integral T>
 std::string print(T value) {
   return cat(value);
@@ -288,8 +288,6 @@ class Reader {
   std::string location(const toml::node& node) const {
     return option_.empty() ? cat(name_, ":", node.source().begin.line) : option_;
   }
-  // Replaces the key in the error's `where` with that key's location.
-  Status located(const Status& status) const;
   Status check_train() const;
   Status check_parameter_server() const;
   Status check_lockstep() const;
@@ -300,14 +298,6 @@ class Reader {
   std::string option_;  // The option's name while an override is being read.
   std::map<std::string, std::string, std::less<>> locations_;
 };
-
-Status Reader::located(const Status& status) const {
-  if (status) return status;
-  Error error = status.error();
-  const auto found = locations_.find(error.where);
-  error.where = found == locations_.end() ? name_ : found->second;
-  return fail(std::move(error));
-}
 
 Status Reader::take(const std::string& name, const toml::node& node) {
   locations_[name] = location(node);
@@ -322,10 +312,8 @@ Status Reader::take(const std::string& name, const toml::node& node) {
                                                : cat("write [", name, "] and its keys below"));
   }
   if (!taken) return take_table(name + ".", *node.as_table());
-  if (*taken) return {};
-  Error error = taken->error();
-  error.where = location(node);
-  return fail(std::move(error));
+  if (!*taken) taken->error().where = location(node);
+  return *taken;
 }
 
 Status Reader::take_table(const std::string& prefix, const toml::table& table) {
@@ -504,8 +492,11 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
   if (ok) ok = config_.is_lockstep() ? check_lockstep() : check_parameter_server();
   if (ok) ok = check_cluster();
   if (ok && check) ok = check(config_);
-  if (!ok) return fail(located(ok).error());
-  return std::move(config_);
+  if (ok) return std::move(config_);
+  // The error's `where` is a key, and the user gets that key's location.
+  const auto found = locations_.find(ok.error().where);
+  ok.error().where = found == locations_.end() ? name_ : found->second;
+  return fail(ok.error());
 }
 
 }  // namespace
@@ -636,6 +627,34 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   if (config.is_script()) {
     options.stream_unit = core::ps::StreamUnit::Batches;
   }
+  return options;
+}
+
+core::agent::Options agent_options(const RunSpec& config) {
+  using core::agent::Backups;
+  const RunSpec::Cluster& cluster = config.cluster;
+  core::agent::Options options;
+  options.is_script = config.is_script();
+  options.is_resumed = !config.run.resume.empty();
+  options.evaluates = config.train.evaluate;
+  options.engine = config.engine();
+  options.servers = cluster.servers;
+  options.backups = cluster.backups.is_auto     ? Backups::Auto
+                    : cluster.backups.count > 0 ? Backups::On
+                                                : Backups::Off;
+  options.can_have_backups = can_have_backups(config);
+  options.has_code = config.code.scheme != "none";
+  options.min_machines = cluster.min_machines;
+  options.trusts_all = cluster.trust == Trust::All;
+  options.both_go_on = cluster.two_hosts == TwoHosts::Both;
+  options.restarts = cluster.restarts;
+  options.election_timeout = from_seconds(cluster.election_timeout);
+  options.lost_after = from_seconds(cluster.lost_after);
+  options.minority_timeout = from_seconds(cluster.minority_timeout);
+  options.server_timeout = from_seconds(cluster.server_timeout);
+  options.start_timeout = from_seconds(cluster.start_timeout);
+  options.join_timeout = from_seconds(cluster.join_timeout);
+  options.save_timeout = from_seconds(config.run.save_timeout);
   return options;
 }
 

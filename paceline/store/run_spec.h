@@ -17,6 +17,9 @@
 #include "paceline/core/engine.h"
 #include "paceline/protocol/messages.h"
 
+namespace paceline::core::agent {
+struct Options;
+}
 namespace paceline::core::ps {
 struct CoordinatorOptions;
 }
@@ -179,6 +182,8 @@ std::string to_toml(const RunSpec& config);
 
 // Derives the coordinator's options from a completed spec.
 core::ps::CoordinatorOptions coordinator_options(const RunSpec& config);
+// Derives the agents' options. The caller gives each host its own seed.
+core::agent::Options agent_options(const RunSpec& config);
 // Returns the least time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
 // Returns false under a low-rank code, whose servers keep more state than a backup gets.

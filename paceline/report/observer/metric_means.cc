@@ -1,7 +1,6 @@
 #include "paceline/report/observer/metric_means.h"
 
 #include <algorithm>
-#include <cmath>
 
 namespace paceline::report {
 

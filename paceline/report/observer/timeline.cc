@@ -1,7 +1,5 @@
 #include "paceline/report/observer/timeline.h"
 
-#include <algorithm>
-
 namespace paceline::report {
 
 void Timeline::begin(std::uint32_t worker, Occupation occupation, double at) {
