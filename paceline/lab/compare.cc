@@ -33,7 +33,7 @@ constexpr std::string_view kLocalSteps = "local_steps=";
 // Parses "split", "split:local_steps=16" or "split,local_steps=16". It returns 0 for auto.
 Result<std::uint64_t> local_steps_of(std::string_view text) {
   const std::size_t name = text.find_first_of(":,");
-  if (name == text.npos) return 1;
+  if (name == text.npos) return 0;
   const std::string_view option = text.substr(name + 1);
   if (option.starts_with(kLocalSteps)) {
     const std::string_view value = option.substr(kLocalSteps.size());
@@ -370,8 +370,7 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
   }
   if (is_split(candidate.policy)) {
     return local_steps_of(candidate.policy).map([](std::uint64_t steps) {
-      return steps == 1 ? cat(kSplit)
-                        : cat(kSplit, ":", kLocalSteps, steps == 0 ? "auto" : cat(steps));
+      return steps == 0 ? cat(kSplit) : cat(kSplit, ":", kLocalSteps, steps);
     });
   }
   if (const std::size_t at = candidate.policy.find(kLocalSteps); at != std::string::npos) {
