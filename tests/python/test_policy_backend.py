@@ -100,6 +100,8 @@ def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
 
 
 def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeypatch):
+    monkeypatch.setattr("paceline._compat.find_instances", lambda *_: [])  # Earlier tests leave GradScalers on the heap.
+
     def draws(rank, positions):
         session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1")
         session.begin_epoch()
