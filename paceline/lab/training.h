@@ -22,7 +22,7 @@ Result<Training> training_of(const store::RunSpec& config, const cli::ConfigArgs
 // learns in a few hundred steps. `args` may override it.
 Result<store::RunSpec> example_config(const cli::ConfigArgs& args);
 
-// Makes a machine with this many threads, or with one for each processor if it is 0. If a run
+// Makes a machine with `threads` threads, or with one for each processor if it is 0. If a run
 // throws, all runs end and the exception is thrown again.
 Machine machine_of(std::uint32_t threads);
 
