@@ -243,7 +243,7 @@ int main(int argc, char** argv) {
        {{"policies|codes|models|datasets", "What to list", &list.what, true},
         json_option(list.json)},
        [&] { return cmd_list(list); },
-       Group::Setup},
+       Group::Laboratory},
   };
   // The agent starts the processes of a run with these commands.
   using paceline::Role;

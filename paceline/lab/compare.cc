@@ -28,6 +28,12 @@ constexpr std::size_t kLongestList = 200;  // Most characters in the list of los
 // Limit of a run's virtual time. Even a run that only waits costs simulation time.
 constexpr Duration kLimit = std::chrono::seconds(10'000'000);
 
+// A comma may also follow a policy's name, as in "elastic_bsp,predictor=last".
+std::string with_colon(std::string policy) {
+  if (const std::size_t end = policy.find_first_of(":,"); end != policy.npos) policy[end] = ':';
+  return policy;
+}
+
 constexpr std::string_view kLocalSteps = "local_steps=";
 
 // Parses "split", "split:local_steps=16" or "split,local_steps=16". It returns 0 for auto.
@@ -182,7 +188,7 @@ class Job {
     scenario.seed = seed_;
     const Candidate& candidate = experiment_.candidates[candidate_];
     const bool coded = !candidate.make && is_code(candidate.policy);
-    scenario.policy = coded ? "bsp" : candidate.policy;
+    scenario.policy = coded ? "bsp" : with_colon(candidate.policy);
     if (experiment_.seconds) scenario.stop_at = from_seconds(*experiment_.seconds);
     known_until_ = put(experiment_.cluster, scenario);
     core::ps::CoordinatorOptions& run = scenario.run;
@@ -378,7 +384,7 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
                 cat("'", candidate.policy, "': a policy makes no local steps"),
                 cat("write ", kSplit, ":", candidate.policy.substr(at)));
   }
-  const auto policy = sync::make_policy(candidate.policy);
+  const auto policy = sync::make_policy(with_colon(candidate.policy));
   if (!policy) return fail(policy.error());
   return sync::check_workers((*policy)->spec(), workers).map([&] { return (*policy)->spec(); });
 }

@@ -58,7 +58,7 @@ RUN = [c for c in OURS if subcommand(c[1]) in CHEAP]
 
 
 def test_there_are_commands_to_test():
-    assert len(RUN) > 10 and len(OURS) > len(RUN)
+    assert {subcommand(c[1]) for c in RUN} >= {"list", "check", "zipline"} and len(OURS) > len(RUN)
 
 
 @pytest.mark.parametrize("page, command, output", RUN, ids=[f"{p}: {c}" for p, c, _ in RUN])
