@@ -2,7 +2,7 @@
 
     flood.py ADDRESS SECONDS
 
-It prints a line each time that it has all of them, and then pauses for so many seconds.
+It prints a line each time that it has all of them, and then pauses for the given number of seconds.
 """
 
 import resource

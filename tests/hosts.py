@@ -132,7 +132,7 @@ class Hosts:
         self.cut(range(len(self.names)))
 
     def limit(self, i, megabits):
-        """The link of host i carries at most so many Mbit a second in each direction."""
+        """The link of host i carries at most `megabits` Mbit a second in each direction."""
         burst = max(16_000, int(megabits * 1250))  # 10 ms of traffic.
         for name, device in ((self.names[i], "eth0"), (self._switch, self._ports[i])):
             rate = ["rate", f"{int(megabits * 1000)}kbit", "burst", burst, "latency", "100ms"]

@@ -107,7 +107,7 @@ class OpenRun:
             raise
 
     def wait_for_steps(self, i, ranks, count=20):
-        """Waits until host i has seen each of these workers make so many more steps."""
+        """Waits until host i has seen each of these workers make the given number of further steps."""
 
         def steps():
             made = {each["rank"]: each["steps"] for each in self.status(i).get("workers", [])}
