@@ -51,7 +51,7 @@ class CheckpointTest : public ::testing::Test {
             .samples_skipped = 2,
             .settled = {{0, 5}, {8, 3}},
             .policy = "asp",
-            .policy_state = {9, 2.5, 0.1}}};
+            .policy_state = {9, 2.5}}};
   }
   std::filesystem::path write(Version version, When when = When::Running) {
     return write_checkpoint(folder_, save_of(version, when), "samples", {{"policy", "bsp"}})
@@ -121,7 +121,7 @@ TEST_F(CheckpointTest, ComesBackAsItWas) {
   EXPECT_EQ(checkpoint.seed, before.seed);
   EXPECT_EQ(checkpoint.samples_skipped, 2U);
   EXPECT_EQ(checkpoint.policy, "asp");
-  EXPECT_EQ(checkpoint.policy_state, (protocol::PolicyState{9, 2.5, 0.1}));
+  EXPECT_EQ(checkpoint.policy_state, (protocol::PolicyState{9, 2.5}));
   EXPECT_THAT(floats(checkpoint.optimizer), ElementsAre(7));
 }
 

@@ -164,7 +164,9 @@ TEST_F(ObserverTest, StepsOfHalfAMinuteHaveASteadySpeed) {
   begin_training();
   for (int step = 0; step < 3; ++step) {
     pass(29500ms, 0);
-    if (step > 0) EXPECT_DOUBLE_EQ(status("steps_per_second"), 1.0 / 30);
+    if (step > 0) {
+      EXPECT_DOUBLE_EQ(status("steps_per_second"), 1.0 / 30);
+    }
     pass(500ms, 1);
   }
 }
@@ -180,7 +182,9 @@ TEST_F(ObserverTest, TheTimeLeftCountsValidationAndDoesNotJumpWithIt) {
   for (int tick = 0; tick < 8 * 60; ++tick) {  // An epoch validates for 10 s, and trains for 20 s.
     pass(500ms, tick % 60 < 20 ? 0 : 5);
     const double truth = 0.15 * static_cast<double>(9000 - stats_.version);
-    if (tick >= 60) ASSERT_NEAR(status("seconds_left"), truth, 0.02 * truth) << tick;
+    if (tick >= 60) {
+      ASSERT_NEAR(status("seconds_left"), truth, 0.02 * truth) << tick;
+    }
   }
 }
 
