@@ -132,7 +132,6 @@ Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
   }
   if (std::exchange(spec.cluster.workers, script.workers) != script.workers) {
     spec.cluster.step_floor_ms.clear();
-    spec.cluster.batch_sizes.clear();
   }
   std::vector<store::Override> more;
   if (args.step_floor_ms) {

@@ -315,10 +315,8 @@ class Job {
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;
     outcome.seconds = cut.value_or(outcome.seconds);
     const std::vector<double> rates = throughputs(stats, cut);
-    for (std::size_t w = 0; w < rates.size(); ++w) {
-      const std::uint64_t batch = w < run.batch_sizes.size() ? run.batch_sizes[w] : run.batch_size;
-      outcome.batches_per_second += rates[w] / static_cast<double>(batch);
-    }
+    for (const double rate : rates)
+      outcome.batches_per_second += rate / static_cast<double>(run.batch_size);
     if (experiment_.training)
       outcome.samples_per_second = std::accumulate(rates.begin(), rates.end(), 0.0);
     for (const core::WorkerStats& worker : stats.workers) {

@@ -205,10 +205,6 @@ Result<sim::SimResult> run_split(const sim::Scenario& scenario, std::uint64_t lo
                 cat("split is simulated with at most ", kMaxSplitWorkers, " workers"),
                 "give a smaller cluster, or leave split out");
   }
-  if (!scenario.run.batch_sizes.empty()) {
-    return fail(Code::InvalidArgument, "split chooses each worker's share of the batch itself",
-                "give one batch size, or leave split out");
-  }
   sim::Quadratic quadratic(Model::kWeights);
   core::GradientSource& source = options.source != nullptr ? *options.source : quadratic;
   const std::uint64_t floats = source.parameter_count();

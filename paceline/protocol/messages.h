@@ -71,7 +71,7 @@ struct Grant {
 
 // A policy has learned this about a run. It does not depend on who the workers are.
 struct PolicyState {
-  std::uint64_t superstep = 1;  // See sync::State.
+  std::uint64_t superstep = 1;  // See sync::Resumed.
   double behind = 0;  // Mean staleness of recent pushes, in supersteps (optim::MeanStaleness).
   bool operator==(const PolicyState&) const = default;
 };

@@ -82,13 +82,10 @@ Json list_of(const Items& items, Make make) {
 // worker. The model makes fewer steps one after the other, so that is only an upper bound.
 std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (stats.split) return stats.split->speedup;
-  const std::vector<std::uint64_t>& sizes = config.cluster.batch_sizes;
   const double seconds = seconds_of(stats).value_or(0);
   double fastest = 0;
-  for (std::size_t w = 0; w < stats.workers.size(); ++w) {
-    const core::WorkerStats& worker = stats.workers[w];
-    const std::uint64_t samples =
-        worker.steps * (w < sizes.size() ? sizes[w] : config.train.batch_size);
+  for (const core::WorkerStats& worker : stats.workers) {
+    const std::uint64_t samples = worker.steps * config.train.batch_size;
     // `busy` also counts steps that the run has not applied.
     const double busy = std::min(to_seconds(worker.busy), seconds);
     if (busy > 0) fastest = std::max(fastest, static_cast<double>(samples) / busy);
@@ -113,9 +110,8 @@ std::optional<std::uint64_t> samples_of(const store::RunSpec& config, const core
   return planned - std::min(planned, *samples_owed(stats));
 }
 
-std::optional<std::uint64_t> batches_of(const store::RunSpec& config, const core::RunStats& stats) {
+std::uint64_t batches_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (config.is_script()) return stats.samples.applied;
-  if (!config.cluster.batch_sizes.empty()) return std::nullopt;
   return (stats.samples.applied + config.train.batch_size - 1) / config.train.batch_size;
 }
 
@@ -164,7 +160,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["mode"] = split ? Json(to_string(split->mode)) : Json();
   out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
   out["code"] = split && !split->code.empty() ? split->code : config.code.scheme;
-  out["batches"] = or_null(batches_of(config, stats));
+  out["batches"] = batches_of(config, stats);
   out["samples"] = or_null(samples_of(config, stats));
   out["samples_owed"] = or_null(samples_owed(stats));
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;

@@ -163,10 +163,6 @@ Status RequestHandler::check(const AskJoin& join) const {
     return fail(Code::InvalidArgument, cat("its script is not the run's ", config.model.name),
                 "copy the script from the machine on which the run was started");
   }
-  if (!config.cluster.batch_sizes.empty()) {
-    return fail(Code::InvalidArgument, "the run was started with cluster.batch_sizes",
-                "start it without this setting");
-  }
   if (join.offer.workers == 0 || join.offer.workers > agent::kMaxWorkersOfHost) {
     return fail(Code::InvalidArgument, cat("it brings ", join.offer.workers, " workers"),
                 cat("bring 1 to ", agent::kMaxWorkersOfHost));

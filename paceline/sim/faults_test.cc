@@ -363,18 +363,18 @@ TEST_P(LostMessage, IsMadeGood) {
 
 // ---- every sample counts the same ----
 
-// BSP on any number of workers is one process with the global batch: short last batches, unequal
-// machines and deaths that are repaired included.
+// BSP on any number of workers is one process with the global batch: short last batches
+// and deaths that are repaired included.
 TEST(EverySample, BspOnManyWorkersIsOneProcessWithTheGlobalBatch) {
   for (const char* const optimizer : {"sgd", "adamw"}) {
-    const auto trained = [&](std::vector<std::uint64_t> batch_sizes, std::uint64_t samples) {
+    const auto trained = [&](std::uint32_t workers, std::uint64_t batch_size,
+                             std::uint64_t samples) {
       Scenario scenario;
       scenario.run.optimizer.name = optimizer;
       if (scenario.run.optimizer.name == "sgd") scenario.run.optimizer.momentum = 0.9;
       scenario.run.optimizer.weight_decay = 0.01;
-      scenario.run.workers = static_cast<std::uint32_t>(batch_sizes.size());
-      scenario.run.batch_size = batch_sizes.front();
-      scenario.run.batch_sizes = batch_sizes;
+      scenario.run.workers = workers;
+      scenario.run.batch_size = batch_size;
       scenario.run.samples = samples;
       return run_well(scenario).parameters;
     };
@@ -384,9 +384,9 @@ TEST(EverySample, BspOnManyWorkersIsOneProcessWithTheGlobalBatch) {
       for (std::size_t i = 0; i < a.size(); ++i)
         ASSERT_NEAR(a[i], b[i], tolerance * std::abs(b[i]));
     };
-    expect_same(trained({32, 32}, 33), trained({33}, 33), 1e-6);  // 32 and 1
-    expect_same(trained({32, 32}, 673), trained({64}, 673), 1e-5);
-    expect_same(trained({64, 64, 16}, 1000), trained({144}, 1000), 1e-5);
+    expect_same(trained(2, 32, 33), trained(1, 33, 33), 1e-6);  // 32 and 1
+    expect_same(trained(2, 32, 673), trained(1, 64, 673), 1e-5);
+    expect_same(trained(3, 48, 1000), trained(1, 144, 1000), 1e-5);
   }
 }
 

@@ -133,8 +133,6 @@ void each_key(C& config, const Visit& visit) {
             "machine joins.",
             {0, 1}},
         cluster.backups);
-  visit(Key{"cluster.batch_sizes", "Each worker's own `train.batch_size`.", {1, 1e6}},
-        cluster.batch_sizes);
   visit(Key{"cluster.step_floor_ms",
             "Imitates slow machines: each worker's least milliseconds for a whole batch.",
             {0, 3.6e6}},

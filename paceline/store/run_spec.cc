@@ -401,6 +401,10 @@ Status Reader::check_train() const {
   if (train.samples == 0 && config_.model.program.empty()) {
     return wrong("train.samples = 0 has no end", "give a whole number from 1 on", "train.samples");
   }
+  if (config_.is_script() && train.batch_size != 1) {
+    return wrong("train.batch_size must be 1 for a script",
+                 "leave it out, and set the batch size in the script's loader", "train.batch_size");
+  }
   if (train.stop_at_target && !train.target_accuracy) {
     return wrong("train.stop_at_target needs a target", "set train.target_accuracy",
                  "train.stop_at_target");
@@ -462,16 +466,10 @@ Status Reader::check_cluster() const {
     return wrong("a low-rank code does not go with backups",
                  "set cluster.backups = 0, or use its inner code alone", "cluster.backups");
   }
-  const auto one_each = [&](const char* key, std::size_t size) -> Status {
-    if (size == 0 || size == cluster.workers) return {};
-    return wrong(cat(key, " has ", size, " numbers for ", cluster.workers, " workers"),
-                 "give one a worker, or none", key);
-  };
-  if (auto ok = one_each("cluster.batch_sizes", cluster.batch_sizes.size()); !ok) return ok;
-  if (auto ok = one_each("cluster.step_floor_ms", cluster.step_floor_ms.size()); !ok) return ok;
-  if (!cluster.batch_sizes.empty() && config_.code.scheme != "none") {
-    return wrong("cluster.batch_sizes does not go with a gradient code",
-                 "leave it out, or set code.scheme = \"none\"", "cluster.batch_sizes");
+  if (const auto size = cluster.step_floor_ms.size(); size != 0 && size != cluster.workers) {
+    return wrong(
+        cat("cluster.step_floor_ms has ", size, " numbers for ", cluster.workers, " workers"),
+        "give one a worker, or none", "cluster.step_floor_ms");
   }
   for (const std::string_view topic : split(cluster.accept_difference, ',')) {
     if (topic.empty() || std::ranges::count(core::kTopics, topic) > 0) continue;
@@ -602,7 +600,6 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.seed = config.run.seed;
   options.samples = *config.train.samples;
   options.batch_size = config.train.batch_size;
-  options.batch_sizes = cluster.batch_sizes;
   options.optimizer = config.optimizer.config;
   options.lr = config.optimizer.lr;
   options.lr_scale = config.optimizer.lr_scale;

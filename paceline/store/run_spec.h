@@ -116,8 +116,7 @@ struct RunSpec {
     std::uint32_t workers = 4;
     std::uint32_t servers = 2;
     BackupCount backups{.is_auto = true};
-    std::vector<std::uint64_t> batch_sizes;  // [workers]
-    std::vector<double> step_floor_ms;       // [workers]
+    std::vector<double> step_floor_ms;  // [workers]
     std::uint32_t min_machines = 1;
     std::string accept_difference;  // Topics, separated by commas.
     Trust trust = Trust::All;

@@ -61,7 +61,6 @@ scheme = "none"
 [cluster]
 workers = 4
 servers = 2
-batch_sizes = [64, 64, 64, 16]
 step_floor_ms = [60, 60, 60, 180]
 lost_after = 20
 give_up_after = 90.5
@@ -168,8 +167,6 @@ TEST(RunSpecTest, WhatCannotBeTogetherIsAnError) {
   EXPECT_THAT(with("[cluster]\nstep_floor_ms = [1, 2, 3, -4]"),
               HasSubstr("numbers from 0 to 3600000"));
   EXPECT_THAT(with("[cluster]\nstep_floor_ms = [1, \"2\"]"), HasSubstr("a list of numbers"));
-  EXPECT_THAT(with("[cluster]\nbatch_sizes = [64]"), HasSubstr("has 1 numbers for 4 workers"));
-  EXPECT_THAT(with("[cluster]\nbatch_sizes = [64, 64, 0, 1]"), HasSubstr("from 1 to 1000000"));
   EXPECT_THAT(with("[cluster]\nlost_after = 0"), HasSubstr("a number above 0"));
 }
 
@@ -195,6 +192,15 @@ TEST(RunSpecTest, OptionsAreStrongerThanTheFile) {
   EXPECT_EQ(config->model.name, "quoted");
   EXPECT_EQ(config->train.epochs, 3);
   EXPECT_EQ(config->train.samples, std::nullopt) << "the file's budget gives way";
+}
+
+TEST(RunSpecTest, AScriptTakesItsBatchSizeFromItsLoader) {
+  RunSpec spec = script_defaults();
+  spec.model.program = spec.model.script = "train.py";
+  EXPECT_TRUE(with_overrides(spec, "", std::vector{set("train.batch_size=1")}));
+  const auto refused = with_overrides(spec, "", std::vector{set("train.batch_size=2")});
+  ASSERT_FALSE(refused);
+  EXPECT_THAT(to_string(refused.error()), HasSubstr("must be 1 for a script"));
 }
 
 TEST(RunSpecTest, OnlyAPolicyGivesAScriptTheParameterServer) {
@@ -303,7 +309,7 @@ RunSpec random_config(Rng& rng) {
   } else {
     config.train.epochs = random_number(rng, 0, 1e6);
   }
-  config.train.batch_size = 1 + rng.below(1000);
+  config.train.batch_size = config.is_script() ? 1 : 1 + rng.below(1000);
   config.train.evaluate = rng.chance(3, 4);
   if (config.train.evaluate && rng.chance(1, 2)) {
     config.train.target_accuracy = random_number(rng, 0, 1);
@@ -322,10 +328,8 @@ RunSpec random_config(Rng& rng) {
   config.cluster.workers = static_cast<std::uint32_t>(1 + rng.below(10));
   config.cluster.servers = static_cast<std::uint32_t>(1 + rng.below(10));
   const bool has_floors = rng.chance(1, 2);
-  const bool has_sizes = rng.chance(1, 2);
   for (std::uint32_t i = 0; i < config.cluster.workers; ++i) {
     if (has_floors) config.cluster.step_floor_ms.push_back(random_number(rng, 0, 3.6e6));
-    if (has_sizes) config.cluster.batch_sizes.push_back(1 + rng.below(1000));
   }
   config.cluster.lost_after = random_number(rng, 0, 1e6);
   return config;
@@ -377,7 +381,6 @@ TEST(RunSpecTest, TheCoordinatorGetsWhatIsConfigured) {
   EXPECT_EQ(options.servers, 2U);
   EXPECT_EQ(options.samples, 150000U);
   EXPECT_EQ(options.batch_size, 32U);
-  EXPECT_THAT(options.batch_sizes, ElementsAre(64, 64, 64, 16));
   EXPECT_EQ(options.timeouts.silence, std::chrono::seconds(20));
   EXPECT_EQ(options.timeouts.slot, std::chrono::milliseconds(90'500));
   EXPECT_EQ(options.timeouts.workers, options.timeouts.slot);

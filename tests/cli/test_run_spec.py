@@ -10,14 +10,13 @@ SETTINGS = {
     "run.seed": 7, "run.dir": "elsewhere", "run.save_timeout": 11, "run.checkpoint_every": 12,
     "run.checkpoint_every_samples": 13, "run.checkpoints": 3,
     "data.name": "mnist", "data.path": "/data",
-    "train.samples": 1000, "train.batch_size": 2, "train.target_accuracy": 0.5, "train.stop_at_target": True,
+    "train.samples": 1000, "train.target_accuracy": 0.5, "train.stop_at_target": True,
     "train.eval_every_samples": 14, "train.evaluate": True,
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
     "optimizer.momentum_scale": "none", "optimizer.schedule.name": "step", "optimizer.schedule.at": [0.5],
     "optimizer.schedule.factor": 0.75, "optimizer.schedule.warmup": 0.25,
     "sync.policy": "ssp:2",
     "cluster.servers": 3, "cluster.backups": 1,
-    "cluster.batch_sizes": [1, 2],
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
     "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,
     "cluster.join_timeout": 32, "cluster.accept_difference": "data", "run.id": "mine",
@@ -29,6 +28,7 @@ ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
 OTHERS = {"run.resume", "model.name", "model.program", "model.script", "cluster.workers", "train.epochs", "code.scheme"}
 OTHERS |= {"cluster.min_machines"}  # With more than one machine the run would wait.
+OTHERS |= {"train.batch_size"}  # A script allows only 1.
 SHELL = {"PACELINE_PYTHON": "/bin/sh"}
 
 

@@ -156,9 +156,8 @@ void Observer::take(Time now, std::uint32_t rank, const protocol::Telemetry& tel
 // ---- progress ----
 
 // A step of a C++ model is a batch, so that its curves compare under all policies.
-std::uint64_t Observer::step_at(std::uint64_t samples, Version version) const {
+std::uint64_t Observer::step_at(std::uint64_t samples) const {
   const store::RunSpec& config = options_.config;
-  if (!config.cluster.batch_sizes.empty()) return version;
   return (samples + config.train.batch_size - 1) / config.train.batch_size;
 }
 
@@ -167,10 +166,10 @@ Observer::Progress Observer::progress_of(const core::RunStats& stats) const {
   const std::uint64_t used = stats.samples.applied + stats.samples.skipped;
   Progress progress;
   if (!config.is_script()) {
-    progress = {.step = step_at(used, stats.version), .done = real(used)};
+    progress = {.step = step_at(used), .done = real(used)};
     if (stats.samples.budget == 0) return progress;
     progress.end = real(stats.samples.budget);
-    if (config.cluster.batch_sizes.empty()) progress.total = step_at(stats.samples.budget, 0);
+    progress.total = step_at(stats.samples.budget);
     return progress;
   }
   const auto step_after = [&](std::uint64_t batches) {
@@ -270,7 +269,7 @@ void Observer::add_model_points(Frame& frame, const core::RunStats& stats, std::
   if (!evaluations_) evaluations_ = options_.before.began != 0 ? stats.evaluations.size() : 0;
   for (; *evaluations_ < stats.evaluations.size(); ++*evaluations_) {
     const core::EvaluationStats& each = stats.evaluations[*evaluations_];
-    const std::uint64_t at_step = step_at(each.samples, each.version);
+    const std::uint64_t at_step = step_at(each.samples);
     frame.points.push_back({"test_accuracy", at_step, to_seconds(each.at), each.accuracy});
     frame.points.push_back({"test_loss", at_step, to_seconds(each.at), each.loss});
   }
@@ -415,8 +414,7 @@ void Observer::add_speed(Json& status, const core::RunStats& stats, double batch
   for (const Json& worker : status["workers"]) {
     parts += number(worker, "steps_per_second_alone").value_or(0);
   }
-  status["steps_per_second"] = or_null(
-      config.cluster.batch_sizes.empty() ? times(positions, 1 / step_positions) : worker_steps);
+  status["steps_per_second"] = or_null(times(positions, 1 / step_positions));
   status["samples_per_second"] = or_null(times(positions, config.is_script() ? batch_samples : 1));
   status["sum_of_parts"] =
       parts > 0 && worker_steps ? Json(std::min(1.0, *worker_steps / parts)) : Json();

@@ -179,7 +179,6 @@ class UpdateChecker {
   void move(const std::vector<float>& mean, const protocol::Update& update);
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
   // Counts the samples of the first `workers` workers in a superstep.
-  std::uint64_t batches_of(std::uint32_t workers) const;
 
   const Scenario& scenario_;
   core::GradientSource& source_;

@@ -16,7 +16,6 @@ void run_as_script(Scenario& scenario, ScriptOptions script) {
   run.stream_unit = core::ps::StreamUnit::Batches;
   run.samples = 0;
   run.batch_size = 1;
-  run.batch_sizes.clear();
   run.lr = 1;
   run.schedule = {};
   run.code.clear();

@@ -72,12 +72,6 @@ void UpdateChecker::put(std::uint64_t begin, std::uint64_t count, SampleState st
   for (std::uint64_t i = begin; i < begin + count; ++i) set(i, state);
 }
 
-std::uint64_t UpdateChecker::batches_of(std::uint32_t workers) const {
-  const std::vector<std::uint64_t>& sizes = scenario_.run.batch_sizes;
-  if (sizes.empty()) return workers * scenario_.run.batch_size;
-  return std::accumulate(sizes.begin(), sizes.begin() + workers, std::uint64_t{0});
-}
-
 std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease) {
   const PushId push{worker, lease.incarnation, lease.step};
   const auto [step, is_new] = steps_.try_emplace(push);
@@ -93,7 +87,7 @@ std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease)
   const bool has_fixed_batches = scenario_.policy == "bsp" && is_calm_ && !scenario_.script;
   if (is_new && has_fixed_batches &&
       lease.samples.ranges.front().begin !=
-          version_ * batches_of(scenario_.run.workers) + batches_of(worker.value)) {
+          (version_ * scenario_.run.workers + worker.value) * scenario_.run.batch_size) {
     return cat("promise 4: ", to_string(push), " does not begin where its rank says");
   }
   return take(push, lease.samples);
@@ -494,9 +488,9 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const double base = optim::lr_at(scenario_.run.schedule, scenario_.run.lr, std::min(done, 1.0));
   const auto share = static_cast<double>(update.share);
   const bool may_be_rest = code_ && is_recoded_ && had_takeover_;
-  const std::uint64_t whole = may_be_rest
-                                  ? code_->linear->shape().partitions * scenario_.run.batch_size
-                                  : batches_of(scenario_.run.workers);
+  const std::uint64_t whole =
+      scenario_.run.batch_size *
+      (may_be_rest ? code_->linear->shape().partitions : scenario_.run.workers);
   const bool is_whole =
       code_ ? !may_be_rest : (scenario_.policy == "bsp" && is_calm_ && update.weight > 0);
   const double least =

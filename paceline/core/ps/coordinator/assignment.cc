@@ -14,20 +14,18 @@ double ratio(std::uint64_t part, std::uint64_t whole) {
 
 class DisjointBatches final : public Assignment {
  public:
-  DisjointBatches(const CoordinatorOptions& options, const Strategy& strategy, const Roster& roster,
-                  const WorkerSlots& slots, Ledger& ledger)
-      : options_(options), strategy_(strategy), roster_(roster), slots_(slots), ledger_(ledger) {}
+  DisjointBatches(std::uint64_t batch_size, const Roster& roster, const WorkerSlots& slots,
+                  Ledger& ledger)
+      : batch_size_(batch_size), roster_(roster), slots_(slots), ledger_(ledger) {}
 
-  std::uint64_t step_size(WorkerId worker) const override { return options_.batch_size_of(worker); }
+  std::uint64_t step_size() const override { return batch_size_; }
 
   std::uint64_t superstep_size() const override {
-    std::uint64_t size = strategy_.superstep_size(roster_);
-    for (const auto& [worker, since] : slots_.away()) size += step_size(worker);
-    return size;
+    return (roster_.ready_count() + slots_.away().size()) * batch_size_;
   }
 
   std::optional<Batch> lease(WorkerId worker) override {
-    return ledger_.lease(worker, step_size(worker), superstep_size(), roster_.ready_count() > 1);
+    return ledger_.lease(worker, step_size(), superstep_size(), roster_.ready_count() > 1);
   }
 
   void give_back(std::span<const Batch> batches) override {
@@ -64,8 +62,7 @@ class DisjointBatches final : public Assignment {
   }
 
  private:
-  const CoordinatorOptions& options_;
-  const Strategy& strategy_;
+  std::uint64_t batch_size_;
   const Roster& roster_;
   const WorkerSlots& slots_;
   Ledger& ledger_;
@@ -78,7 +75,7 @@ class SharedSuperstep final : public Assignment {
                   std::optional<Batch> superstep)
       : batch_size_(batch_size), partitions_(partitions), ledger_(ledger), superstep_(superstep) {}
 
-  std::uint64_t step_size(WorkerId) const override { return superstep_size(); }
+  std::uint64_t step_size() const override { return superstep_size(); }
   std::uint64_t superstep_size() const override { return partitions_ * batch_size_; }
 
   std::optional<Batch> lease(WorkerId worker) override {
@@ -118,7 +115,7 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             const WorkerSlots& slots, Ledger& ledger,
                                             std::optional<Batch> superstep) {
   if (!strategy.code())
-    return std::make_unique<DisjointBatches>(options, strategy, roster, slots, ledger);
+    return std::make_unique<DisjointBatches>(options.batch_size, roster, slots, ledger);
   return std::make_unique<SharedSuperstep>(options.batch_size, strategy.code()->partitions(),
                                            ledger, superstep);
 }

@@ -47,7 +47,7 @@ class Assignment {
  public:
   virtual ~Assignment() = default;
 
-  virtual std::uint64_t step_size(WorkerId worker) const = 0;  // samples
+  virtual std::uint64_t step_size() const = 0;  // samples
   // The samples of one step of every worker that takes part.
   virtual std::uint64_t superstep_size() const = 0;
 

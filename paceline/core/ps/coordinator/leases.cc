@@ -22,7 +22,7 @@ protocol::Lease Leases::message_for(WorkerId id) const {
   const std::uint32_t partitions = strategy_.code() ? strategy_.code()->partitions() : 1;
   return {.incarnation = worker.incarnation,
           .step = worker.step,
-          .batch = assignment_.step_size(id) / partitions,
+          .batch = assignment_.step_size() / partitions,
           .partitions = partitions,
           .samples = worker.samples.stream(),
           .more = has_more_for(id)};
@@ -34,7 +34,7 @@ bool Leases::supply(WorkerId id) {
   while (samples.size() <= roster_.reads_ahead(id)) {
     const std::optional<Batch> batch = assignment_.lease(id);
     if (!batch) break;
-    samples.append(*batch, assignment_.step_size(id));
+    samples.append(*batch, assignment_.step_size());
   }
   return samples.size() > 0;
 }

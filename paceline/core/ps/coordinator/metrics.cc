@@ -190,7 +190,6 @@ void Metrics::record(std::uint64_t repeated) {
   line["version"] = stats_.version;
   line["samples"] = stats_.samples.applied;
   line["batches"] = (stats_.samples.applied + options_.batch_size - 1) / options_.batch_size;
-  if (!options_.batch_sizes.empty()) line["batches"] = nullptr;
   if (options_.stream_unit == StreamUnit::Batches) line["samples"] = nullptr;
   line["lr"] = stats_.lr;
   line["train_loss"] = stats_.train_loss;

@@ -39,7 +39,6 @@ struct CoordinatorOptions {
   std::uint64_t samples = 0;
   StreamUnit stream_unit = StreamUnit::Samples;
   std::uint64_t batch_size = 1;              // per worker and step
-  std::vector<std::uint64_t> batch_sizes;    // Overrides batch_size for the first ranks.
   MakeDraft make_draft = make_memory_draft;  // Holds what the servers get of a checkpoint.
   optim::OptimizerConfig optimizer;
   double lr = 0.1;
@@ -60,9 +59,6 @@ struct CoordinatorOptions {
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
 
-  std::uint64_t batch_size_of(WorkerId worker) const {
-    return worker.value < batch_sizes.size() ? batch_sizes[worker.value] : batch_size;
-  }
   std::string_view unit() const {
     return stream_unit == StreamUnit::Batches ? "batches" : "samples";
   }

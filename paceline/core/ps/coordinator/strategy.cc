@@ -22,13 +22,7 @@ void Strategy::regroup(CodeGroup group) {
 }
 
 std::uint64_t Strategy::superstep_size(const Roster& roster) const {
-  if (code()) return code()->partitions() * options_.batch_size;
-  if (options_.batch_sizes.empty()) return roster.ready_count() * options_.batch_size;
-  std::uint64_t size = 0;
-  for (std::uint32_t w = 0; w < roster.slots(); ++w) {
-    if (roster.is_ready({w})) size += options_.batch_size_of({w});
-  }
-  return size;
+  return (code() ? code()->partitions() : roster.ready_count()) * options_.batch_size;
 }
 
 }  // namespace paceline::core::ps

@@ -369,7 +369,7 @@ void Training::leave(WorkerId id, Departure departure) {
 
   protocol::Decide decide;
   const std::uint64_t leased = ledger_.leased_count();
-  const std::uint64_t begun = is_in_batch ? assignment_->step_size(id) : 0;
+  const std::uint64_t begun = is_in_batch ? assignment_->step_size() : 0;
   const bool owes_push = std::exchange(worker.is_in_flight, false) || state == SlotState::Computing;
   PushId push = leases_[id].push(id);
   if (owes_push) drop(push, decide);

@@ -146,7 +146,7 @@ TEST_F(TrainingTest, IfNoGradientComesTheRunEndsWithTheFirstReason) {
 }
 
 TEST_F(TrainingTest, WithoutABudgetOneEpochFollowsTheOther) {
-  options_.batch_sizes = {4, 4};
+  options_.batch_size = 4;
   make("bsp", 2, 0);
   const auto leases = sent<protocol::Lease>(start());  // the data set has 100 samples
   ASSERT_THAT(leases, SizeIs(2));

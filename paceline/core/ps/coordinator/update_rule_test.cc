@@ -55,14 +55,10 @@ TEST_F(UpdateRuleTest, AShortLastBatchMovesAsItsSamplesDo) {
   EXPECT_EQ(last.share, 1.0F);
 }
 
-TEST_F(UpdateRuleTest, APushAloneMovesAsItsShareOfAllBatchSizes) {
-  options_.batch_sizes = {6, 2};
-  make("asp", 2, 100);
-  const auto leases = sent<protocol::Lease>(start());
-  EXPECT_EQ(first_range(leases.at(0)).count, 6U);
-  EXPECT_EQ(first_range(leases.at(1)).count, 2U);
-  EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{0}, 1, 0}, 6)).at(0).updates.at(0).lr, 0.075F);
-  EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{1}, 2, 0}, 2)).at(0).updates.at(0).lr, 0.025F);
+TEST_F(UpdateRuleTest, APushAloneMovesAsItsShareOfTheSuperstep) {
+  make("asp", 4, 100);
+  start();
+  EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{0}, 1, 0})).at(0).updates.at(0).lr, 0.025F);
 }
 
 // Three of four push and all die: once they had moved the model four times too far.
