@@ -85,7 +85,6 @@ void Driver::sum_up(core::RunStats stats) {
   }
   result_.stats = std::move(stats);
   result_.ended = world_.now();
-  result_.lost_messages = network_.lost();
   result_.link_breaks = network_.breaks();
 }
 

@@ -49,7 +49,6 @@ struct SimResult {
   double server_queue_seconds = 0;        // Mean wait of a push for its server.
   std::vector<double> server_busy_share;  // Share of the run for which each server was busy.
 
-  std::uint64_t lost_messages = 0;
   std::uint64_t link_breaks = 0;
   std::uint64_t torn_checkpoints = 0;
   bool operator==(const SimResult&) const = default;

@@ -1,6 +1,5 @@
 #include "paceline/algo/optim/mean.h"
 
-#include <algorithm>
 #include <cstddef>
 
 #include "paceline/base/check.h"

@@ -18,8 +18,7 @@ namespace paceline::sync {
 // Invariants:
 //   (1) an update holds pushes of one superstep, all computed from the version that it began with;
 //   (2) the barrier falls as soon as all but `spare` of the workers that are in wait for it, also
-//   when
-//       that is because a worker leaves.
+//       when that is because a worker leaves.
 // Cost: O(log n) a push, O(n) a barrier.
 class BackupWorkers final : public PolicyBase {
  public:

@@ -167,19 +167,14 @@ std::vector<PolicyEntry> make_entries() {
   };
 }
 
-const std::vector<PolicyEntry>& entries() {
-  static const std::vector<PolicyEntry> all = make_entries();
-  return all;
-}
-
 const PolicyEntry* find(std::string_view name) {
-  const auto entry = std::ranges::find(entries(), name, &PolicyEntry::name);
-  return entry == entries().end() ? nullptr : &*entry;
+  const auto entry = std::ranges::find(policies(), name, &PolicyEntry::name);
+  return entry == policies().end() ? nullptr : &*entry;
 }
 
 tl::unexpected<Error> unknown(std::string_view name) {
   std::vector<std::string> names;
-  for (const PolicyEntry& entry : entries()) names.push_back(entry.name);
+  for (const PolicyEntry& entry : policies()) names.push_back(entry.name);
   const std::string near = nearest(name, names);
   return fail(Code::InvalidArgument,
               name.empty() ? std::string("a policy's name is missing")
@@ -191,7 +186,10 @@ std::string_view name_of(std::string_view spec) { return spec.substr(0, spec.fin
 
 }  // namespace
 
-std::span<const PolicyEntry> policies() { return entries(); }
+std::span<const PolicyEntry> policies() {
+  static const std::vector<PolicyEntry> all = make_entries();
+  return all;
+}
 
 Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec) {
   const std::string_view name = name_of(spec);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <utility>
 
 #include <nlohmann/json.hpp>
@@ -23,20 +24,14 @@ void write(std::string& out, const PushId& push) {
   add_text(out, "[", push.worker.value, ",", push.incarnation, ",", push.step, "]");
 }
 
-void write(std::string& out, const std::vector<PushId>& pushes) {
-  out += '[';
-  for (const PushId& push : pushes) {
-    if (out.back() != '[') out += ',';
-    write(out, push);
-  }
-  out += ']';
-}
+void write(std::string& out, WorkerId worker) { add_text(out, worker.value); }
 
-void write(std::string& out, const std::vector<WorkerId>& workers) {
+template <typename T, typename Project = std::identity>
+void write(std::string& out, const std::vector<T>& items, Project project = {}) {
   out += '[';
-  for (const WorkerId worker : workers) {
+  for (const T& item : items) {
     if (out.back() != '[') out += ',';
-    add_text(out, worker.value);
+    write(out, std::invoke(project, item));
   }
   out += ']';
 }
@@ -101,12 +96,9 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
     out += ",\"event\":\"pushed\",\"push\":";
     write(out, std::get<sync::Pushed>(event.what).push);
   }
-  add_text(out, ",\"version\":", version, ",\"apply\":[");
-  for (std::size_t i = 0; i < decision.apply.size(); ++i) {
-    if (i > 0) out += ',';
-    write(out, decision.apply[i].pushes);
-  }
-  out += "],\"drop\":";
+  add_text(out, ",\"version\":", version, ",\"apply\":");
+  write(out, decision.apply, &sync::Apply::pushes);
+  out += ",\"drop\":";
   write(out, decision.drop);
   out += ",\"cancel\":";
   write(out, decision.cancel);

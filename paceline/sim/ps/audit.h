@@ -9,7 +9,6 @@
 #include <string>
 #include <string_view>
 #include <utility>
-#include <vector>
 
 #include "paceline/sim/host_checker.h"
 #include "paceline/sim/ps/checkers.h"

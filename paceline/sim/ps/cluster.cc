@@ -8,7 +8,6 @@
 #include "paceline/base/text.h"
 #include "paceline/core/ps/push/coded/library.h"
 #include "paceline/core/ps/push/push.h"
-#include "paceline/protocol/codec.h"
 
 namespace paceline::sim {
 namespace {
@@ -57,7 +56,10 @@ Cluster::Cluster(const Scenario& scenario, const SimOptions& options, core::Grad
 Cluster::Slot& Cluster::slot_of(std::uint32_t rank) {
   for (auto w = static_cast<std::uint32_t>(slots_.size()); w <= rank; ++w) {
     const Rng run(scenario_.seed);
-    slots_.push_back({StepClock(speed_of(w), run.stream("speed", w), run.stream("together"))});
+    static const Speed kDefault;
+    const auto& all = scenario_.speeds;
+    const Speed& speed = all.empty() ? kDefault : all[std::min<std::size_t>(w, all.size() - 1)];
+    slots_.push_back({StepClock(speed, run.stream("speed", w), run.stream("together"))});
   }
   return slots_[rank];
 }
@@ -346,12 +348,6 @@ void Cluster::source_failed(Pid pid, const std::string& why) {
       cat(to_string(process.node),
           computes ? cat(", step ", slots_[process.node.index].computed - 1) : std::string(),
           ", at ", fixed(to_seconds(world_.now()), 1), " s of virtual time: ", why);
-}
-
-const Speed& Cluster::speed_of(std::uint32_t worker) const {
-  static const Speed kDefault;
-  const auto& speeds = scenario_.speeds;
-  return speeds.empty() ? kDefault : speeds[std::min<std::size_t>(worker, speeds.size() - 1)];
 }
 
 void Cluster::carry_out(Pid pid, core::Measure& measure) {

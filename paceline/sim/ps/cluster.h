@@ -61,7 +61,6 @@ class Cluster final : Driver {
   bool script_blocks(Pid pid);
   void begin_compute(Pid pid);
   void finish_compute(Pid pid, std::uint32_t serial);
-  const Speed& speed_of(std::uint32_t worker) const;
 
   void after_event() override;
   bool is_over() override;

@@ -263,12 +263,11 @@ class Drawer {
     scenario_.reports_deaths = !one_in(4);
     if (one_in(3)) return judge();
     for (std::uint64_t n = 1 + rng_.below(5); n > 0; --n) {
-      Fault fault;
+      Fault fault{.kind = Fault::Kind::Kill};
       switch (rng_.below(9)) {
         case 0:
         case 1:
         case 2:
-          fault.kind = Fault::Kind::Kill;
           fault.node = worker_node(a_worker());
           if (!one_in(3)) fault.restart_after = between(milliseconds(10), seconds(4));
           break;
@@ -293,7 +292,6 @@ class Drawer {
           fault.node = worker_node(a_worker());
           break;
         default:
-          fault.kind = Fault::Kind::Kill;
           fault.node = scenario_.run.evaluation.enabled ? kEvaluator : worker_node(a_worker());
       }
       when(fault);

@@ -1,6 +1,5 @@
 #include "paceline/sim/ps/script.h"
 
-#include <algorithm>
 #include <utility>
 
 #include "paceline/base/check.h"

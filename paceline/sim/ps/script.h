@@ -3,7 +3,6 @@
 #include <cstdint>
 #include <optional>
 #include <span>
-#include <vector>
 
 #include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/sim/scenario.h"

@@ -5,7 +5,6 @@
 #include <utility>
 
 #include "paceline/algo/coding/low_rank_options.h"
-#include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/core/ps/sample_stream.h"
 #include "paceline/core/ps/shards.h"
@@ -453,15 +452,13 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     if (code_ || step.samples == 0) continue;
     const float factor = ratio(step.samples, largest);
     const bool is_first = mean.empty();
-    for (const Payload& part : step.gradient) {
-      const std::size_t begin =
-          is_first ? 0 : cuts_[static_cast<std::size_t>(&part - step.gradient.data())];
-      const auto values = floats(part);
+    for (std::size_t s = 0; s < step.gradient.size(); ++s) {
+      const auto values = floats(step.gradient[s]);
       for (std::size_t i = 0; i < values.size(); ++i) {
         if (is_first) {
           mean.push_back(factor * values[i]);
         } else {
-          mean[begin + i] += factor * values[i];
+          mean[cuts_[s] + i] += factor * values[i];
         }
       }
     }

@@ -497,11 +497,8 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Initialised&
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Held& held) {
   log_.done(server, held.decided, held.repeated, out_.now());
-  if (training_) {
-    if (training_->take(server, held)) detector_.forgive(held.push.worker);
-    return;
-  }
-  recovery()->take(server, held);
+  if (!training_) return recovery()->take(server, held);
+  if (training_->take(server, held)) detector_.forgive(held.push.worker);
 }
 
 void Coordinator::from_server(std::uint32_t, const protocol::Decide& decide) {

@@ -19,7 +19,7 @@ namespace paceline::core::ps {
 //   Startup   --RunState-->   Training   --Stop-->   Shutdown
 //   Recovery                  WorkerSlots, Leases,   saves the model,
 //                             PushTracker, Ledger,   waits for its
-//                             UpdateRule             evaluation
+//                             Quarantine             evaluation
 //
 // The other parts serve all stages. Each part's header states its invariants.
 class Coordinator {

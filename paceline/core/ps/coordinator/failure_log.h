@@ -1,7 +1,5 @@
 #pragma once
 
-#include <string_view>
-
 #include "paceline/core/failures.h"
 #include "paceline/core/ps/coordinator/metrics.h"
 

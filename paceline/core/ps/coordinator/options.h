@@ -1,8 +1,6 @@
 #pragma once
 
-#include <chrono>
 #include <cstdint>
-#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
@@ -11,10 +9,8 @@
 #include "paceline/algo/optim/optimizer.h"
 #include "paceline/algo/optim/schedule.h"
 #include "paceline/algo/sync/policy.h"
-#include "paceline/core/checkpoint.h"
 #include "paceline/core/machine.h"
 #include "paceline/core/options.h"
-#include "paceline/core/run_stats.h"
 
 namespace paceline::core::ps {
 

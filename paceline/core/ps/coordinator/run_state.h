@@ -1,10 +1,7 @@
 #pragma once
 
-#include <cstdint>
 #include <map>
 #include <optional>
-#include <utility>
-#include <vector>
 
 #include "paceline/core/ps/coordinator/leased_samples.h"
 #include "paceline/core/ps/coordinator/push_tracker.h"

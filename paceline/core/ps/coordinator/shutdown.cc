@@ -5,7 +5,6 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/coordinator/failure_detector.h"
 
 namespace paceline::core::ps {
 

@@ -1,6 +1,5 @@
 #include "paceline/core/ps/coordinator/strategy.h"
 
-#include <algorithm>
 #include <utility>
 
 #include "paceline/base/check.h"

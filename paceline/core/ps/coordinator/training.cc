@@ -5,7 +5,6 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/core/ps/coordinator/failure_detector.h"
 #include "paceline/core/ps/decision_json.h"
 
 namespace paceline::core::ps {
@@ -30,7 +29,6 @@ Training::Training(Parts parts, RunState state)
       assignment_(make_assignment(options_, strategy_, roster_, slots_, ledger_, state.superstep)),
       leases_({strategy_, roster_, ledger_, *assignment_}, std::move(state.workers)),
       pushes_(std::move(state.pushes)),
-      rule_(options_),
       quarantine_({out_, metrics_.stats(), roster_, ledger_}, options_.samples == 0),
       staffed_at_(out_.now()) {
   metrics_.stats().model.parameter_count = roster_.parameter_count();
@@ -40,7 +38,7 @@ Training::Training(Parts parts, RunState state)
                             options_.servers, " servers, ", roster_.parameter_count(),
                             " parameters, ", ledger_.samples(), " ", options_.unit()));
   if (const auto& policy = state.policy) {
-    rule_.restore(*policy, version_);
+    behind_ = {policy->behind, version_};
     feed(sync::Resumed{policy->superstep});
   }
 }
@@ -54,7 +52,7 @@ void Training::start(const std::optional<Stop>& stop) {
   for (WorkerId id{0}; id.value < slots_.size(); ++id.value) {
     if (roster_.is_ready(id)) enter_policy(id);
   }
-  count_postponed();
+  for (const auto& [key, held] : pushes_.take_postponed()) take(key.second, held);
 }
 
 void Training::resize(std::uint32_t workers) {
@@ -126,16 +124,43 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
   if (!strategy_.code()) leave_out_outliers(pushes, decide);
   if (pushes.empty()) return;
-  const double lr = metrics_.stats().lr = scheduled_lr(options_, ledger_);
-  decide.updates.push_back(
-      rule_.make(pushes, assignment_->weigh(pushes),
-                 {.version = version_,
-                  .samples_applied = ledger_.applied_count(),
-                  .lr = lr,
-                  .has_workers_optimizers = roster_.has_workers_optimizers()}));
+  decide.updates.push_back(make_update(pushes));
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
   quarantine_.settled(pushes);
+}
+
+// If an update has m samples of a superstep that was planned to have M, it moves the model by m/M
+// of a step. No update moves the model further than a whole superstep would.
+protocol::Update Training::make_update(std::span<const PendingPush> pushes) {
+  const double done = static_cast<double>(ledger_.applied_count() + ledger_.skipped_count()) /
+                      static_cast<double>(std::max<std::uint64_t>(ledger_.samples(), 1));
+  const double lr = optim::lr_at(options_.schedule, options_.lr, std::min(done, 1.0));
+  metrics_.stats().lr = lr;
+  const Weights weights = assignment_->weigh(pushes);
+  const double share = std::min(weights.share, 1.0);
+  const double rate = options_.lr_scale == optim::LrScale::PerSample ? share : 1;
+  protocol::Update update{.weight = weights.total,
+                          .largest = weights.largest,
+                          .lr = static_cast<float>(lr * rate),
+                          .share = static_cast<float>(share),
+                          .weights = weights.each};
+  for (const PendingPush& push : pushes) {
+    update.pushes.push_back(push.id);
+    behind_.note(static_cast<double>(ledger_.applied_count() - push.samples_applied) /
+                 static_cast<double>(push.first.planned));
+  }
+
+  const optim::OptimizerConfig& optimizer = options_.optimizer;
+  // The run does not correct the momentum of the workers' own optimizers.
+  if (optimizer.name != "sgd" || share == 0 || roster_.has_workers_optimizers()) return update;
+  const auto momentum =
+      optim::scale_momentum(options_.momentum_scale, optimizer.momentum, optimizer.nesterov,
+                            {.share = share, .rate = rate, .behind = behind_.value()});
+  if (momentum) {
+    update.momentum = {momentum->carried, momentum->displaced, momentum->kept, momentum->entered};
+  }
+  return update;
 }
 
 void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide) {
@@ -182,15 +207,11 @@ void Training::cancel(WorkerId id, protocol::Decide& decide) {
 
 void Training::release(WorkerId id, protocol::Decide& decide) {
   WorkerLease& worker = leases_[id];
-  if (std::exchange(worker.is_in_flight, false)) {  // It has its samples and its parameters.
-    slots_.apply(id, SlotEvent::Release, out_.now());
-    metrics_.released(id);
-    leases_.supply(id);
-    return;
-  }
-  if (!leases_.supply(id)) return drain(id);
+  const bool is_in_flight = std::exchange(worker.is_in_flight, false);
+  if (!leases_.supply(id) && !is_in_flight) return drain(id);
   slots_.apply(id, SlotEvent::Release, out_.now());
   metrics_.released(id);
+  if (is_in_flight) return;  // It has its samples and its parameters.
   worker.incarnation = roster_.incarnation(id);
   worker.step = worker.next_step;
   const PushId push = worker.push(id);
@@ -207,9 +228,7 @@ void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.mess
 // ---- numbered decisions ----
 
 protocol::RunProgress Training::progress() const {
-  protocol::PolicyState policy{.superstep = strategy_.policy().superstep()};
-  rule_.save(policy);
-  return ledger_.progress(policy);
+  return ledger_.progress({.superstep = strategy_.policy().superstep(), .behind = behind_.value()});
 }
 
 void Training::publish(protocol::Decide decide) {
@@ -268,10 +287,6 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   feed(sync::Pushed{held.push});
   if (is_leaving(id)) dismiss(id);
   return true;
-}
-
-void Training::count_postponed() {
-  for (const auto& [key, held] : pushes_.take_postponed()) take(key.second, held);
 }
 
 // If no gradient comes any more, the run ends with the model as it is.
@@ -385,14 +400,6 @@ void Training::leave(WorkerId id, Departure departure) {
   recall_drained();
 }
 
-// A lost worker did not come back in time.
-void Training::give_up(WorkerId id) {
-  slots_.apply(id, SlotEvent::GiveUp, out_.now());
-  ledger_.begin_superstep();
-  feed(sync::Left{id});
-  recall_drained();
-}
-
 // At the end of an epoch the drained workers wait for the samples of a host that is cut off.
 bool Training::waits_for(std::span<const WorkerId> workers) const {
   if (options_.samples == 0 && slots_.count(SlotState::Drained) > 0) return true;
@@ -412,7 +419,11 @@ void Training::tick(ExitCode failure) {
   }
   if (ending_) return;
   for (const auto& [id, since] : std::map(slots_.away())) {
-    if (now - since > options_.timeouts.slot || !roster_.machines().is_present(id)) give_up(id);
+    if (now - since <= options_.timeouts.slot && roster_.machines().is_present(id)) continue;
+    slots_.apply(id, SlotEvent::GiveUp, now);  // The lost worker did not come back in time.
+    ledger_.begin_superstep();
+    feed(sync::Left{id});
+    recall_drained();
   }
   if (const Duration alone = now - roster_.empty_since();
       roster_.count() == 0 && alone > options_.timeouts.workers) {

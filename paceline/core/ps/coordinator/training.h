@@ -12,7 +12,6 @@
 #include "paceline/core/ps/coordinator/leases.h"
 #include "paceline/core/ps/coordinator/metrics.h"
 #include "paceline/core/ps/coordinator/quarantine.h"
-#include "paceline/core/ps/coordinator/update_rule.h"
 
 namespace paceline::core::ps {
 
@@ -94,6 +93,7 @@ class Training {
   void feed(Event event);
   void carry_out(const sync::Event& event, const sync::Decision& decision);
   void apply(const sync::Apply& apply, protocol::Decide& decide);
+  protocol::Update make_update(std::span<const PendingPush> pushes);
   void leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide);
   void note_contributions(const sync::Decision& decision);
   void drop(const PushId& push, protocol::Decide& decide);
@@ -107,9 +107,7 @@ class Training {
   void enter_policy(WorkerId worker);
   void drain(WorkerId worker);
   void recall_drained();
-  void give_up(WorkerId worker);
   void dismiss(WorkerId worker);
-  void count_postponed();
   void note_empty(const PushId& push);
   void watch_the_quarantine(ExitCode failure);
 
@@ -128,7 +126,7 @@ class Training {
   std::unique_ptr<Assignment> assignment_;
   Leases leases_;
   PushTracker pushes_;
-  UpdateRule rule_;
+  optim::MeanStaleness behind_;  // in supersteps
   Quarantine quarantine_;
 
   std::deque<Event> events_;  // The first one is being decided.

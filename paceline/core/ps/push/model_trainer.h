@@ -3,7 +3,6 @@
 #include <cstdint>
 #include <span>
 #include <string>
-#include <vector>
 
 #include "paceline/core/gradient_source.h"
 #include "paceline/core/ps/push/trainer.h"

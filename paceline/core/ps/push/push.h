@@ -19,7 +19,7 @@
 #include "paceline/protocol/messages.h"
 
 // A push is what a worker sends to the servers for one step, with one payload for each shard. It is
-// one gradient (plain_push.h) or a coded sum of gradients (coded/). Each kind has a PushMaker for
+// one gradient or a coded sum of gradients (coded/). Each kind has a PushMaker for
 // the worker and a PushMerger for the server.
 namespace paceline::core::ps {
 

@@ -34,11 +34,8 @@ void Server::send(NodeId to, protocol::Message message, Payload payload) {
 }
 
 void Server::fail(ExitCode exit_code, const std::string& why) {
-  if (coordinator_.is_up) {
-    send(kCoordinator, protocol::Failed{exit_code, why});
-  }
-  out_.emplace_back(Stop{exit_code, why});
-  stopped_ = true;
+  if (coordinator_.is_up) send(kCoordinator, protocol::Failed{exit_code, why});
+  on(StopRequested{exit_code, why});
 }
 
 void Server::on(const Started&) {
@@ -462,9 +459,7 @@ void Server::take(NodeId from, const protocol::Ping& ping) {
 }
 
 void Server::take(NodeId from, const protocol::Finish& finish) {
-  if (from != kCoordinator) return;
-  out_.emplace_back(Stop{ExitCode::Ok, finish.why});
-  stopped_ = true;
+  if (from == kCoordinator) on(StopRequested{ExitCode::Ok, finish.why});
 }
 
 void Server::on(const StopRequested& stop) {

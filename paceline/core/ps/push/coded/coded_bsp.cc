@@ -1,7 +1,6 @@
 #include "paceline/core/ps/push/coded/coded_bsp.h"
 
 #include <algorithm>
-#include <utility>
 
 #include "paceline/base/text.h"
 
