@@ -190,7 +190,8 @@ Result<RunFolder> find_run(const fs::path& dir, const std::string& run) {
   std::vector<std::string> names;
   for (const RunFolder& known : *runs) names.push_back(known.name());
   const std::string meant = nearest(run, names);
-  const std::string fix = names.empty()   ? "make one: paceline train CONFIG.toml"
+  const std::string fix = names.empty()
+                              ? "make one: paceline run SCRIPT.py, or paceline train CONFIG.toml"
                           : meant.empty() ? cat("see: paceline runs --dir ", dir.string())
                                           : cat("did you mean ", meant, "?");
   return fail(Code::NotFound, cat("there is no run '", run, "' below ", dir.string()), fix, run);

@@ -426,11 +426,11 @@ Status Reader::check_parameter_server() const {
     return wrong(policy.error().what, policy.error().fix, "sync.policy");
   }
   const auto lacks = [&](const char* feature, const char* key) {
-    return wrong(
-        cat("the parameter server pushes every gradient, and has no ", feature),
-        cat("leave this setting out, or ",
-            config_.is_script() ? "leave out --sync" : "train a script with `paceline run`"),
-        key);
+    return wrong(cat("the parameter server pushes every gradient, and has no ", feature),
+                 cat("leave this setting out, or ", config_.is_script()
+                                                        ? "leave out --sync in a new run"
+                                                        : "train a script with `paceline run`"),
+                 key);
   };
   if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
   if (given.split_batches == SplitBatches::On) return lacks("split batches", "sync.split_batches");

@@ -79,6 +79,8 @@ def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, e
     options = ["-np", workers, "--split-batches", "on", "--local-steps", 1, "--set", "run.checkpoint_every_samples=1"]
     done = run_script("train.py", epochs, options=options, cwd=tmp_path)
     assert done.returncode == 4 and "training has diverged: 'weight' is NaN" in done.stderr, done.stderr
+    assert not json.loads((tmp_path / "runs/latest/summary.json").read_text())["exact"]
+    assert ("--split-batches off" in done.stderr) == (workers > 1)
     saved = {path.stem: safetensors.torch.load_file(path) for path in (tmp_path / "runs/latest/checkpoints").glob("*.safetensors")}
     models = [each for each in saved.values() if "weight" in each]
     assert "final" not in saved and all(each["weight"].isfinite().all() for each in models)

@@ -480,7 +480,7 @@ std::string explain(const Situation& situation, std::span<const Candidate> candi
   if (plan.mode == Mode::Whole) {
     text += cat(
         "train whole batches (", join(shares, " + "), " between two merges", bits, "), because ",
-        situation.batch.samples < 2 * situation.batch.least ? "a batch cannot be divided"
+        situation.batch.samples < 2 * situation.batch.least ? "a batch must stay whole"
                                                             : "a smaller batch is hardly faster");
   } else if (plan.mode == Mode::Local) {
     text += cat("split each batch (", join(shares, " + "), ") and merge", bits, " after ",

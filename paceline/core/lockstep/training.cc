@@ -276,10 +276,13 @@ void Training::discard_replica(WorkerId worker, const Error& why) {
     return presence.has_replica() && presence.report->position.step >= stats_.version;
   });
   if (is_another_left || divergence_) return;
-  divergence_ =
-      cat(to_string(why),
-          ". If the script also diverges alone, lower its learning rate. Otherwise its loss "
-          "may be undefined on a part of a batch: try --split-batches off");
+  divergence_ = cat(to_string(why),
+                    ". If the script also diverges alone, start a new run with a lower learning "
+                    "rate: --resume keeps the old rate");
+  if (members_.size() > 1 && script_.least < script_.units) {
+    *divergence_ += ". If its loss is undefined on a part of a batch, add --split-batches off";
+  }
+  stats_.split->is_exact = false;
   wind_down(StopMode::Cancel);
 }
 
@@ -335,10 +338,11 @@ void Training::note_progress(const protocol::Position& position) {
   const std::uint64_t batches = trained / script_.units;
   SampleCounts& counts = stats_.samples;
   if (batches > counts.applied) stats_.last_applied = stats_.supplied_until = out_.now();
-  if (stats_.training) counts.again.worker += counts.applied - std::min(counts.applied, batches);
+  if (stats_.training && !divergence_)
+    counts.again.worker += counts.applied - std::min(counts.applied, batches);
   counts.applied = batches;
   stats_.version = position.step;
-  stats_.split->is_exact = position.is_exact;
+  stats_.split->is_exact = position.is_exact && !divergence_;
   // While a merge travels, a replica lacks samples that are not owed.
   if (rounds_.is_empty() || !merges(plan_.mode)) {
     stats_.split->owed = count_of(gaps(position.trained, position.step * script_.units));

@@ -148,8 +148,8 @@ void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& set
     stats_.workers[applied.worker.value].applied.samples += applied.samples;
   }
   for (const auto& [push, batch] : settlement.skipped) {
-    out_.log(Level::Warning, cat(batch.count, " ", options_.unit(),
-                                 " are skipped, because no worker could compute them"));
+    out_.log(Level::Warning, cat("no worker could compute ", batch.count, " of the ",
+                                 options_.unit(), ", which the run skips"));
     if (stats_.skipped.size() == kMaxListedSkips) continue;
     stats_.skipped.push_back(
         {batch.begin, batch.count, push.worker, push.step, last_problem(push.worker)});

@@ -1,3 +1,5 @@
+#include <cmath>
+
 #include "paceline/core/ps/coordinator/testing.h"
 
 namespace paceline::core::ps::coordinator_test {
@@ -26,6 +28,17 @@ TEST_F(ShutdownTest, EndsWithTheParametersOfTheLastVersionOnAllShards) {
   EXPECT_THAT(all_of<Save>(end).at(0).checkpoint.shards, SizeIs(2));
   EXPECT_THAT(sent<protocol::Finish>(end), SizeIs(3));
   EXPECT_THAT(stats().model.sha256, SizeIs(64));
+}
+
+TEST_F(ShutdownTest, AModelThatIsNotFiniteFailsTheRunAndIsNotSaved) {
+  make("asp", 1, 2);
+  start();
+  held({{0}, 1, 0});
+  give(0, 1);
+  const Outputs end =
+      step(from(server_node(1), protocol::ShardState{1, 1}, payload_of({1, 2, 3, 4, NAN})));
+  EXPECT_EQ(stop_of(end).value().exit_code, ExitCode::Failed);
+  EXPECT_THAT(all_of<Save>(end), IsEmpty());
 }
 
 TEST_F(ShutdownTest, ASlowSaveHasItsTime) {
