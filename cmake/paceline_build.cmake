@@ -112,10 +112,28 @@ function(paceline_glob result)
   set(${result} ${files} PARENT_SCOPE)
 endfunction()
 
+# Writes libFuzzer's entry point for NAME_fuzz_target.h, which defines fuzz_NAME(std::string_view).
+function(paceline_fuzz_main result header name)
+  cmake_path(ABSOLUTE_PATH header)
+  file(STRINGS ${header} opening REGEX "^namespace " LIMIT_COUNT 1)
+  set(main ${CMAKE_CURRENT_BINARY_DIR}/${name}_fuzz.cc)
+  file(CONFIGURE OUTPUT ${main} @ONLY CONTENT [[
+#include "@header@"
+@opening@
+extern "C" int LLVMFuzzerTestOneInput(const unsigned char* data, std::size_t size) {
+  fuzz_@name@({reinterpret_cast<const char*>(data), size});
+  return 0;
+}
+}
+]])
+  set(${result} ${main} PARENT_SCOPE)
+endfunction()
+
 # paceline_module(sync DEPS base)
 #
 # Builds the files of this folder: the library paceline_sync (alias paceline::sync), the program
-# sync_test of all *_test.cc, and a fuzzer of each *_fuzz.cc. A new file needs no entry anywhere.
+# sync_test of all *_test.cc, and a fuzzer of each *_fuzz.cc and *_fuzz_target.h. A new file
+# needs no entry anywhere.
 #
 #   DEPS           modules that this one uses
 #   LINK           foreign libraries that the sources need; LINK_PUBLIC if the headers need them too
@@ -136,7 +154,7 @@ function(paceline_module name)
   endforeach()
   list(FILTER headers INCLUDE REGEX "\\.h$")
   list(FILTER tests INCLUDE REGEX "_test\\.cc$")
-  list(FILTER fuzzers INCLUDE REGEX "_fuzz\\.cc$")
+  list(FILTER fuzzers INCLUDE REGEX "_fuzz(\\.cc|_target\\.h)$")
   list(FILTER sources EXCLUDE REGEX "(\\.h|_test\\.cc|_fuzz\\.cc)$")
   list(FILTER headers EXCLUDE REGEX "(testing|_fuzz_target)\\.h$")
 
@@ -165,6 +183,10 @@ function(paceline_module name)
   if(PACELINE_FUZZ)
     foreach(fuzzer ${fuzzers})
       cmake_path(GET fuzzer STEM stem)
+      if(stem MATCHES "^(.*)_fuzz_target$")
+        set(stem ${CMAKE_MATCH_1}_fuzz)
+        paceline_fuzz_main(fuzzer ${fuzzer} ${CMAKE_MATCH_1})
+      endif()
       add_executable(${stem} ${fuzzer})
       target_link_libraries(${stem} PRIVATE paceline_${name} ${ARG_LINK} -fsanitize=fuzzer)
     endforeach()

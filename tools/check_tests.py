@@ -13,7 +13,7 @@ OFF = re.compile(r"\b(GTEST_SKIP|DISABLED_\w+)|pytest\.mark\.(skip|xfail)|pytest
 
 
 def problems(root):
-    for pattern in ("*_test.cc", "*_fuzz.cc"):
+    for pattern in ("*_test.cc", "*_fuzz.cc", "*_fuzz_target.h"):
         for path in sorted((root / "paceline").rglob(pattern)):
             lists = [up / "CMakeLists.txt" for up in path.parents if up.is_relative_to(root) and (up / "CMakeLists.txt").exists()]
             if not lists or "paceline_module(" not in lists[0].read_text():

@@ -10,7 +10,8 @@ namespace paceline::protocol::testing {
 
 // The first byte is the type, the rest the message. What is taken for a message has one encoding,
 // the bytes that it came from.
-inline void fuzz_codec(std::span<const std::byte> input) {
+inline void fuzz_codec(std::string_view text) {
+  const auto input = std::as_bytes(std::span(text));
   if (input.empty()) return;
   const auto bytes = input.subspan(1);
   const auto message = decode(std::to_integer<std::uint32_t>(input[0]), bytes);
@@ -18,10 +19,7 @@ inline void fuzz_codec(std::span<const std::byte> input) {
     PACELINE_CHECK(message.error().code == Code::Corruption, "bad bytes are corruption");
     return;
   }
-  const std::string again = encode(*message);
-  PACELINE_CHECK(std::string_view(again) ==
-                     std::string_view(reinterpret_cast<const char*>(bytes.data()), bytes.size()),
-                 "a message has one encoding");
+  PACELINE_CHECK(encode(*message) == text.substr(1), "a message has one encoding");
   PACELINE_CHECK(!name_of(*message).empty(), "a message has a name");
 }
 

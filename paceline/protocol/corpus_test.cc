@@ -13,7 +13,7 @@
 namespace paceline::protocol::testing {
 namespace corpus_test {
 
-using Target = std::function<void(std::span<const std::byte>)>;
+using Target = std::function<void(std::string_view)>;
 
 // A broken promise aborts: see PACELINE_CHECK in the target.
 void replay(const std::string& fuzzer, const Target& target) {
@@ -22,7 +22,7 @@ void replay(const std::string& fuzzer, const Target& target) {
   for (const auto& entry : std::filesystem::directory_iterator(folder)) {
     std::ifstream file(entry.path(), std::ios::binary);
     const std::string bytes(std::istreambuf_iterator<char>(file), {});
-    target(std::as_bytes(std::span(bytes)));
+    target(bytes);
     ++files;
   }
   EXPECT_GT(files, 10) << "the corpus in " << folder << " is not there";

@@ -54,7 +54,8 @@ inline ReadStream read_stream(std::span<const std::byte> stream, std::size_t mos
 
 // The first byte says how the stream is cut; however it is, the same comes out, and what comes out
 // are the bytes that went in.
-inline void fuzz_frame(std::span<const std::byte> input) {
+inline void fuzz_frame(std::string_view text) {
+  const auto input = std::as_bytes(std::span(text));
   if (input.empty()) return;
   const Limits limits{.head_bytes = 5000, .payload_bytes = 200'000};
   const auto stream = input.subspan(1);

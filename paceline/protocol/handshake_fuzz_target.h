@@ -28,7 +28,8 @@ inline std::string real_conversation(bool to_initiator) {
 // The first byte chooses the side and how the bytes are cut; the rest is what the peer sends,
 // laid over (exclusive or) what a real one would: so the fuzzer starts close to a valid proof.
 // Nobody gets in whose bytes differ from the real ones.
-inline void fuzz_handshake(std::span<const std::byte> input) {
+inline void fuzz_handshake(std::string_view text) {
+  const auto input = std::as_bytes(std::span(text));
   if (input.empty()) return;
   const auto first = std::to_integer<unsigned>(input[0]);
   const bool initiates = (first & 1U) != 0;
