@@ -1,11 +1,10 @@
-#include "paceline/algo/coding/approximate.h"
-
 #include <algorithm>
 #include <numeric>
 #include <utility>
 
 #include <Eigen/Dense>
 
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/groups.h"
 #include "paceline/algo/coding/placement.h"
 #include "paceline/base/text.h"

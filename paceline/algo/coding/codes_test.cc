@@ -1,11 +1,11 @@
+#include "paceline/algo/coding/codes.h"
+
 #include <algorithm>
 #include <cmath>
 
 #include <gmock/gmock.h>
 
-#include "paceline/algo/coding/crc.h"
 #include "paceline/algo/coding/frames.h"
-#include "paceline/algo/coding/heterogeneous.h"
 #include "paceline/algo/coding/linear_code.h"
 #include "paceline/algo/coding/survivor_sets.h"
 #include "paceline/algo/coding/testing.h"

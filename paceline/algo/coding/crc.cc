@@ -1,8 +1,7 @@
-#include "paceline/algo/coding/crc.h"
-
 #include <cmath>
 #include <utility>
 
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/frames.h"
 #include "paceline/algo/coding/linear_code.h"
 #include "paceline/algo/coding/placement.h"

@@ -1,9 +1,8 @@
-#include "paceline/algo/coding/cyclic_mds.h"
-
 #include <cmath>
 #include <complex>
 #include <numbers>
 
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/linear_code.h"
 #include "paceline/algo/coding/placement.h"
 #include "paceline/base/text.h"

@@ -37,12 +37,6 @@ void encode(std::span<const double> weights, std::uint32_t components,
 }
 
 template <typename T>
-void encode(const GradientCode& code, std::uint32_t worker,
-            std::span<const std::span<const T>> gradients, std::span<T> payload) {
-  encode<T>(code.encoding_of(worker), code.shape().components, gradients, payload);
-}
-
-template <typename T>
 void decode(const Coefficients& decoding, std::span<const std::span<const T>> payloads,
             std::span<T> sum) {
   PACELINE_CHECK(payloads.size() == decoding.columns, "a payload for each survivor");
@@ -59,10 +53,6 @@ void decode(const Coefficients& decoding, std::span<const std::span<const T>> pa
   }
 }
 
-template void encode(const GradientCode&, std::uint32_t, std::span<const std::span<const float>>,
-                     std::span<float>);
-template void encode(const GradientCode&, std::uint32_t, std::span<const std::span<const double>>,
-                     std::span<double>);
 template void encode(std::span<const double>, std::uint32_t,
                      std::span<const std::span<const float>>, std::span<float>);
 template void encode(std::span<const double>, std::uint32_t,

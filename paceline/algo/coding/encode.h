@@ -16,17 +16,18 @@ constexpr std::size_t component_length(std::size_t size, std::uint32_t component
   return (size + components - 1) / components;
 }
 
-// Writes what `worker` sends into `payload`, which has component_length(size, m) numbers.
-// `gradients` follow the order of partitions_of(worker) and have equal sizes. T is float or double.
-template <typename T>
-void encode(const GradientCode& code, std::uint32_t worker,
-            std::span<const std::span<const T>> gradients, std::span<T> payload);
-
-// Does the same for a caller that has only the weights, encoding_of(worker). An empty gradient
-// counts as zeros.
+// Writes what a worker sends into `payload`, which has component_length(size, m) numbers. `weights`
+// is encoding_of(worker). `gradients` follow the order of partitions_of(worker) and have equal
+// sizes, but an empty one counts as zeros. T is float or double.
 template <typename T>
 void encode(std::span<const double> weights, std::uint32_t components,
             std::span<const std::span<const T>> gradients, std::span<T> payload);
+
+template <typename T>
+void encode(const GradientCode& code, std::uint32_t worker,
+            std::span<const std::span<const T>> gradients, std::span<T> payload) {
+  encode<T>(code.encoding_of(worker), code.shape().components, gradients, payload);
+}
 
 // Writes the sum over all partitions into `sum`, without the padding. `decoding` comes from
 // decoding_of(survivors), and `payloads` follow the order of the survivors. T is float or double.

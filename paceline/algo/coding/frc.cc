@@ -1,8 +1,7 @@
-#include "paceline/algo/coding/frc.h"
-
 #include <algorithm>
 #include <functional>
 
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/groups.h"
 #include "paceline/algo/coding/placement.h"
 #include "paceline/base/text.h"

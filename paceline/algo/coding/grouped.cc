@@ -1,9 +1,8 @@
-#include "paceline/algo/coding/grouped.h"
-
 #include <algorithm>
 #include <map>
 #include <utility>
 
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/frames.h"
 #include "paceline/algo/coding/groups.h"
 #include "paceline/algo/coding/linear_code.h"

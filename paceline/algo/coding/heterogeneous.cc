@@ -1,10 +1,9 @@
-#include "paceline/algo/coding/heterogeneous.h"
-
 #include <algorithm>
 #include <cmath>
 #include <optional>
 #include <utility>
 
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/linear_code.h"
 #include "paceline/algo/coding/placement.h"
 #include "paceline/base/text.h"

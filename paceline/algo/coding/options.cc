@@ -14,20 +14,19 @@ Options::Options(std::string_view spec, std::string_view options, std::string_vi
     const std::size_t at = option.find('=');
     const std::string key{trim(option.substr(0, at))};
     if (at == std::string_view::npos || key.empty()) {
-      if (status_) {
-        status_ =
-            fail(Code::InvalidArgument, cat("code '", spec_, "': '", option, "' is not key=value"),
-                 cat("write for example '", example_, "'"));
-      }
+      refuse(cat(": '", option, "' is not key=value"));
       continue;
     }
     const auto same = [&](const auto& pair) { return pair.first == key; };
-    if (status_ && std::ranges::any_of(given_, same)) {
-      status_ = fail(Code::InvalidArgument, cat("code '", spec_, "': ", key, " is given twice"),
-                     cat("write for example '", example_, "'"));
-    }
+    if (std::ranges::any_of(given_, same)) refuse(cat(": ", key, " is given twice"));
     given_.emplace_back(key, trim(option.substr(at + 1)));
   }
+}
+
+void Options::refuse(const std::string& what) {
+  if (!status_) return;
+  status_ = fail(Code::InvalidArgument, cat("code '", spec_, "'", what),
+                 cat("write for example '", example_, "'"));
 }
 
 std::optional<std::string> Options::word(std::string_view key) {
@@ -42,20 +41,12 @@ std::uint32_t Options::number(std::string_view key, std::optional<std::uint32_t>
                               std::uint32_t low, std::uint32_t high) {
   const std::optional<std::string> text = word(key);
   if (!text) {
-    if (!fallback && status_) {
-      status_ = fail(Code::InvalidArgument, cat("code '", spec_, "' needs ", key),
-                     cat("write for example '", example_, "'"));
-    }
+    if (!fallback) refuse(cat(" needs ", key));
     return fallback.value_or(low);
   }
   const std::optional<std::uint64_t> value = parse_uint(*text);
   if (!value || *value < low || *value > high) {
-    if (status_) {
-      status_ = fail(Code::InvalidArgument,
-                     cat("code '", spec_, "': ", key, " is '", *text, "', not a whole number from ",
-                         low, " to ", high),
-                     cat("write for example '", example_, "'"));
-    }
+    refuse(cat(": ", key, " is '", *text, "', not a whole number from ", low, " to ", high));
     return low;
   }
   return static_cast<std::uint32_t>(*value);

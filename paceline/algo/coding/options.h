@@ -28,6 +28,9 @@ class Options {
   Status finish() const;
 
  private:
+  // Keeps only the first problem. `what` follows the quoted spec.
+  void refuse(const std::string& what);
+
   std::string spec_;
   std::string example_;
   std::vector<std::pair<std::string, std::string>> given_;

@@ -2,22 +2,14 @@
 
 #include <utility>
 
-#include "paceline/algo/coding/approximate.h"
-#include "paceline/algo/coding/crc.h"
-#include "paceline/algo/coding/cyclic_mds.h"
-#include "paceline/algo/coding/frc.h"
-#include "paceline/algo/coding/grouped.h"
-#include "paceline/algo/coding/heterogeneous.h"
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/low_rank_options.h"
-#include "paceline/algo/coding/uncoded.h"
-#include "paceline/algo/coding/ye_abbe.h"
 #include "paceline/base/text.h"
 
 namespace paceline::coding {
-namespace {
 
-std::vector<CodeEntry> make_entries() {
-  return {
+std::span<const CodeEntry> codes() {
+  static const std::vector<CodeEntry> all{
       {"uncoded", "uncoded[:d=D]", "uncoded",
        "Each worker has D partitions of its own (1 if not given) and sends their sum; all must "
        "answer.",
@@ -57,16 +49,8 @@ std::vector<CodeEntry> make_entries() {
        "Raviv et al. 2017, Charles and Papailiopoulos 2018", "paceline/algo/coding/approximate.cc",
        make_approximate},
   };
-}
-
-const std::vector<CodeEntry>& entries() {
-  static const std::vector<CodeEntry> all = make_entries();
   return all;
 }
-
-}  // namespace
-
-std::span<const CodeEntry> codes() { return entries(); }
 
 const CodeEntry& low_rank_code() {
   static const CodeEntry entry{
@@ -99,7 +83,7 @@ Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed)
                 cat("'", spec, "' codes sketches of layers; here a linear code is needed"),
                 "take the one in its parentheses");
   }
-  for (const CodeEntry& entry : entries()) {
+  for (const CodeEntry& entry : codes()) {
     if (entry.name != name) continue;
     if (colon != std::string_view::npos && text.empty()) {
       return fail(Code::InvalidArgument, cat("code '", spec, "': nothing stands behind the colon"),
@@ -109,7 +93,7 @@ Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed)
     return entry.make(options, workers, seed);
   }
   std::vector<std::string> names;
-  for (const CodeEntry& entry : entries()) names.push_back(entry.name);
+  for (const CodeEntry& entry : codes()) names.push_back(entry.name);
   names.push_back(low_rank_code().name);
   const std::string near = nearest(name, names);
   return fail(

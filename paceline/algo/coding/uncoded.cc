@@ -1,8 +1,5 @@
-#include "paceline/algo/coding/uncoded.h"
-
-#include <numeric>
-#include <utility>
-
+#include "paceline/algo/coding/codes.h"
+#include "paceline/algo/coding/groups.h"
 #include "paceline/base/text.h"
 
 namespace paceline::coding {
@@ -29,13 +26,8 @@ Made make_uncoded(Options& options, std::uint32_t workers, std::uint64_t) {
   const std::uint32_t load = options.number("d", 1, 1, kMaxWorkers);
   options.expect("s", 0);
   if (auto status = options.finish(); !status) return fail(status.error());
-  std::vector<std::vector<std::uint32_t>> assignment(workers);
-  for (std::uint32_t w = 0; w < workers; ++w) {
-    assignment[w].resize(load);
-    std::iota(assignment[w].begin(), assignment[w].end(), w * load);
-  }
   return std::make_unique<Uncoded>(CodeShape{workers, workers * load, 0, load, 1},
-                                   std::move(assignment),
+                                   grouped_assignment(make_groups(workers, 1), load),
                                    std::vector(workers, std::vector<double>(load, 1)));
 }
 

@@ -1,5 +1,4 @@
-#include "paceline/algo/coding/ye_abbe.h"
-
+#include "paceline/algo/coding/codes.h"
 #include "paceline/algo/coding/placement.h"
 #include "paceline/base/text.h"
 
