@@ -111,7 +111,6 @@ void Connection::take_frames() {
       if (!payload) return refuse(payload.error().what);
       (*frame)->payload = std::move(*payload);
     }
-    ++setup_.counters.messages_in;
     setup_.counters.payload_bytes_in += size_of((*frame)->payload);
     owner_->on_frame(*this, std::move(**frame));
   }

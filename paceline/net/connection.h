@@ -29,8 +29,7 @@ namespace paceline::net {
 
 // Any thread may read these counters.
 struct AtomicCounters {
-  std::atomic<std::uint64_t> unauthenticated{0}, refused{0}, links{0};
-  std::atomic<std::uint64_t> messages_in{0}, messages_out{0};
+  std::atomic<std::uint64_t> unauthenticated{0}, links{0};
   std::atomic<std::uint64_t> bytes_in{0}, bytes_out{0};
   std::atomic<std::uint64_t> payload_bytes_in{0}, payload_bytes_out{0};
 };

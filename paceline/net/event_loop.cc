@@ -31,8 +31,7 @@ struct EventLoop::State {
   Clock::time_point epoch;
   asio::io_context io{1};
   std::atomic<std::size_t> waiting{0};
-  std::map<std::uint32_t, Timer> timers;
-  std::uint64_t settings = 0;
+  std::map<std::uint32_t, Timer> timers;  // No entry is ever erased.
 };
 
 EventLoop::EventLoop(Clock::time_point epoch) : state_(std::make_unique<State>(epoch)) {}
@@ -66,14 +65,11 @@ void EventLoop::set_timer_on_loop(std::uint32_t id, Time at, Task task) {
   const Time latest = now() + kFarAhead;
   State::Timer& timer =
       state_->timers.try_emplace(id, State::Timer{asio::steady_timer(state_->io)}).first->second;
-  timer.setting = ++state_->settings;
   timer.timer.expires_at(state_->epoch + std::min(at, latest));
-  timer.timer.async_wait([state = state_.get(), id, setting = timer.setting,
-                          run = std::move(task)](const std::error_code& cancelled) {
-    const auto found = state->timers.find(id);
-    if (cancelled || found == state->timers.end() || found->second.setting != setting) return;
-    run();
-  });
+  timer.timer.async_wait(
+      [&timer, setting = ++timer.setting, run = std::move(task)](const std::error_code& cancelled) {
+        if (!cancelled && timer.setting == setting) run();
+      });
 }
 
 asio::io_context& EventLoop::context() { return state_->io; }

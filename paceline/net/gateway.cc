@@ -159,7 +159,7 @@ Status Gateway::Impl::open_socket_file() {
   remove_socket_file(*address);
   std::error_code error;
   socket_file_.open({}, error);
-  listen_with(socket_file_, file_endpoint(*address), error);
+  listen_with(socket_file_, asio::local::stream_protocol::endpoint(address->name), error);
   if (!error) return {};
   return fail(Code::Refused,
               cat("cannot listen at ", address->name, ": ", stream_error(error).what));

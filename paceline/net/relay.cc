@@ -117,7 +117,7 @@ Async<bool> Relay::reach_process(LinkPtr link) {
   while (address && !is_finishing_ && !link->is_closed && Steady::now() < until) {
     if (allows(*link)) {
       std::error_code error;
-      const auto endpoint = file_endpoint(*address);
+      const asio::local::stream_protocol::endpoint endpoint(address->name);
       co_await link->inside.async_connect(endpoint, into(error));
       if (!error) co_return true;
       link->inside.close(error);

@@ -15,10 +15,6 @@ std::string gateway_address(const std::string& sockets) {
   return cat("unix:", sockets, "/gateway");
 }
 
-asio::local::stream_protocol::endpoint file_endpoint(const Address& address) {
-  return {address.name};
-}
-
 void remove_socket_file(const Address& address) {
   std::error_code ignored;
   if (std::filesystem::is_socket(address.name, ignored)) {

@@ -10,8 +10,6 @@
 // A Unix socket is a file. Its folder keeps other users out, and goes when the agent ends.
 namespace paceline::net {
 
-asio::local::stream_protocol::endpoint file_endpoint(const Address& address);
-
 // Removes the socket of an earlier process, even if that process is still dying. It leaves any
 // other kind of file alone.
 void remove_socket_file(const Address& address);

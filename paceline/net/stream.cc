@@ -10,6 +10,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/net/pool.h"
+#include "paceline/os/file.h"
 #include "paceline/os/socket.h"
 
 namespace paceline::net {
@@ -27,7 +28,7 @@ void Stream::read_some(std::span<std::byte> space, IoDone done) {
 
 void Stream::write_some(std::span<const asio::const_buffer> buffers, IoDone done) {
   if (!std::exchange(has_written_, true)) {
-    outgoing_ = os::Fd(os::open_dummy_file());
+    outgoing_ = os::open_to_read("/dev/null");
     const os::Transferred sent = send(buffers);
     outgoing_.reset();  // If the system refuses the descriptor, the bytes go alone.
     if (sent.bytes > 0) return complete(sent, std::move(done));

@@ -129,7 +129,7 @@ class Node {
     }
   }
   bool wait_for_event(const std::string& event, std::ptrdiff_t times = 1) {
-    return wait([&] { return count(events(), event) >= times; });
+    return wait([&] { return std::ranges::count(events(), event) >= times; });
   }
   bool wait_for_messages(std::size_t n) {
     return wait([&] { return got().size() >= n; });
@@ -149,10 +149,6 @@ class Node {
   std::vector<std::string> log() { return copy(log_); }
   std::vector<Got> got() { return copy(got_); }
   Counters counters() const { return transport_->counters(); }
-
-  static std::ptrdiff_t count(const std::vector<std::string>& all, const std::string& one) {
-    return std::ranges::count(all, one);
-  }
 
   EventLoop loop;
   Pool pool;

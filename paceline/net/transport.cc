@@ -74,7 +74,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   void send(NodeId to, const protocol::Message& message, Payload payload);
   bool linked(NodeId peer) const;
   void flush(Duration deadline, std::function<void()> done);
-  Counters counters() const;
+  const AtomicCounters& counters() const { return counters_; }
 
   void on_authenticated(Connection& connection) override;
   void on_frame(Connection& connection, protocol::Frame frame) override;
@@ -157,7 +157,7 @@ Result<std::string> Transport::Impl::listen(const std::string& text) {
   std::error_code error;
   acceptor_.open(Local(), error);
   if (!error) os::close_on_exec(acceptor_.native_handle());
-  if (!error) acceptor_.bind(file_endpoint(*address), error);
+  if (!error) acceptor_.bind(address->name, error);
   if (!error) acceptor_.listen(asio::socket_base::max_listen_connections, error);
   if (error) {
     return fail(Code::Refused, cat("cannot listen at ", text, ": ", stream_error(error).what),
@@ -255,7 +255,7 @@ void Transport::Impl::dial_on_loop(NodeId peer) {
 }
 
 void Transport::Impl::connect_on_loop(NodeId peer, Dialer& dialer, bool via_gateway) {
-  dialer.local.async_connect(file_endpoint(via_gateway ? *dialer.gateway : dialer.address),
+  dialer.local.async_connect((via_gateway ? *dialer.gateway : dialer.address).name,
                              [self = shared_from_this(), peer, attempt = dialer.attempt,
                               via_gateway](std::error_code error) {
                                Dialer* mine = self->dialer_of(peer, attempt);
@@ -377,7 +377,6 @@ void Transport::Impl::on_closed(Connection& connection, const Error& why) {
   Peer& entry = found->second;
   if (entry.link.get() == &connection) return link_lost_on_loop(peer, why);
   if (entry.dialer && entry.dialer->pending.get() == &connection) {
-    if (why.code != Code::Unavailable) ++counters_.refused;
     dial_failed_on_loop(peer, *entry.dialer, why);
   }
 }
@@ -430,7 +429,6 @@ void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload 
          cat("is too slow: ", link.queued_messages(), " messages (",
              bytes_text(static_cast<double>(link.queued_bytes())), ") wait for it")});
   }
-  ++counters_.messages_out;
   counters_.payload_bytes_out += payload_bytes;
   if (link.share(payload))
     return link.send(protocol::encode_frame(message, payload_bytes, true), nullptr);
@@ -469,14 +467,12 @@ void Transport::Impl::flush(Duration deadline, std::function<void()> done) {
 
 void Transport::Impl::check_flush_on_loop(const std::shared_ptr<Flush>& flush) {
   if (closed_) return;
-  const bool empty = std::ranges::all_of(peers_,
-                                         [](const auto& peer) {
-                                           const ConnectionPtr& link = peer.second.link;
-                                           return !link || link->queued_messages() == 0;
-                                         }) &&
-                     std::ranges::all_of(leaving_, [](const auto& one) {
-                       return one.second->queued_messages() == 0;
-                     });
+  const auto is_sent = [](const ConnectionPtr& link) {
+    return !link || link->queued_messages() == 0;
+  };
+  const bool empty =
+      std::ranges::all_of(peers_, is_sent, [](auto& one) { return one.second.link; }) &&
+      std::ranges::all_of(leaving_, is_sent, [](auto& one) { return one.second; });
   if (empty || Clock::now() >= flush->deadline) return flush->done();
   flush->timer.expires_after(std::chrono::milliseconds(1));
   flush->timer.async_wait([self = shared_from_this(), flush](const std::error_code&) {
@@ -502,13 +498,6 @@ void Transport::Impl::close() {
   peers_.clear();
 }
 
-Counters Transport::Impl::counters() const {
-  const AtomicCounters& c = counters_;
-  return {c.unauthenticated, c.refused,          c.links,
-          c.messages_in,     c.messages_out,     c.bytes_in,
-          c.bytes_out,       c.payload_bytes_in, c.payload_bytes_out};
-}
-
 // ---- the public interface ----
 
 Transport::Transport(EventLoop& loop, TransportOptions options, BufferPool& pool, Handlers handlers)
@@ -528,6 +517,10 @@ bool Transport::linked(NodeId peer) const { return impl_->linked(peer); }
 void Transport::flush(Duration deadline, std::function<void()> done) {
   impl_->flush(deadline, std::move(done));
 }
-Counters Transport::counters() const { return impl_->counters(); }
+Counters Transport::counters() const {
+  const AtomicCounters& c = impl_->counters();
+  return {c.unauthenticated,  c.links, c.bytes_in, c.bytes_out, c.payload_bytes_in,
+          c.payload_bytes_out};
+}
 
 }  // namespace paceline::net

@@ -56,10 +56,7 @@ struct Handlers {
 // The counters start when the transport is made.
 struct Counters {
   std::uint64_t unauthenticated = 0;  // Incoming connections that did not prove the secret.
-  std::uint64_t refused = 0;          // Outgoing connections that failed the handshake.
   std::uint64_t links = 0;            // Authenticated connections.
-  std::uint64_t messages_in = 0;
-  std::uint64_t messages_out = 0;
   std::uint64_t bytes_in = 0;
   std::uint64_t bytes_out = 0;
   std::uint64_t payload_bytes_in = 0;

@@ -73,8 +73,6 @@ TEST(TransportContract, DeliversMessagesInOrderBothWays) {
     }
   }
   EXPECT_EQ(server.counters().unauthenticated, 0U);
-  EXPECT_EQ(server.counters().messages_in, kMessages);
-  EXPECT_EQ(server.counters().messages_out, kMessages);
 }
 
 TEST(TransportContract, CarriesPayloadsOfAnySizeWhole) {
@@ -161,7 +159,6 @@ TEST(TransportContract, WhoeverDoesNotKnowTheSecretChangesNothingButACounter) {
   intruder.connect(kServer, address);
   ASSERT_TRUE(intruder.wait_for_log("start all processes with the same secret"));
   ASSERT_TRUE(server.wait_for_unauthenticated(1));
-  ASSERT_TRUE(intruder.wait([&] { return intruder.counters().refused >= 1; }));
   ASSERT_TRUE(server.wait_for_log("does not know this job's secret"));
   EXPECT_TRUE(server.events().empty());
   EXPECT_TRUE(intruder.events().empty());
@@ -179,7 +176,8 @@ TEST(TransportContract, TheCallerRefusesWhoeverDoesNotKnowTheSecret) {
   Node impostor(wrong);
   Node worker(options_of(kWorker));
   worker.connect(kServer, impostor.listen(testing::unix_address()));
-  ASSERT_TRUE(worker.wait([&] { return worker.counters().refused >= 2; }));
+  ASSERT_TRUE(worker.wait_for_log("start all processes with the same secret"));
+  ASSERT_TRUE(impostor.wait_for_unauthenticated(2));
   EXPECT_TRUE(worker.events().empty());
 }
 
@@ -324,7 +322,7 @@ TEST(TransportContract, AFullQueueBreaksTheLinkWithAReason) {
     ASSERT_TRUE(server.wait_for_event("down worker 3"));
     EXPECT_THAT(server.reasons()[0], HasSubstr("too slow"));
     EXPECT_TRUE(server.wait_for_event("up worker 3", 2));  // the caller comes back
-    EXPECT_LE(server.counters().messages_out, 60U);
+    EXPECT_LE(server.counters().payload_bytes_out, 60 * size_of(payload));
   }
 }
 

@@ -84,8 +84,6 @@ Transferred send_with_file(int socket, std::span<const std::span<const std::byte
   return transferred(sendmsg(socket, &envelope.header, MSG_DONTWAIT | MSG_NOSIGNAL));
 }
 
-int open_dummy_file() { return open("/dev/null", O_RDONLY | O_CLOEXEC); }
-
 std::optional<std::size_t> unread_by_peer(int socket) {
   int unread = 0;
   if (ioctl(socket, TIOCOUTQ, &unread) != 0) return std::nullopt;

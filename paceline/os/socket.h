@@ -28,8 +28,6 @@ Transferred receive_with_file(int socket, std::span<std::byte> space);
 // The peer gets a copy of the descriptor if at least one byte is sent.
 Transferred send_with_file(int socket, std::span<const std::span<const std::byte>> parts, int file);
 
-// Returns a new descriptor that gives access to nothing, or -1.
-int open_dummy_file();
 // Returns the kernel's memory, in bytes, that holds what the peer has not read yet.
 std::optional<std::size_t> unread_by_peer(int socket);
 // Returns false if the peer has closed its socket, and not only ended its writing.
