@@ -7,15 +7,14 @@
 #include <string>
 #include <string_view>
 
+struct evp_md_ctx_st;
+
 namespace paceline {
 
 // Computes SHA-256 with OpenSSL, from data that arrives in pieces.
 class Sha256 {
  public:
   Sha256();
-  ~Sha256();
-  Sha256(Sha256&&) noexcept;
-  Sha256& operator=(Sha256&&) noexcept;
 
   void update(std::span<const std::byte> bytes);
   void update(std::string_view text);
@@ -23,10 +22,10 @@ class Sha256 {
   std::string hex();
 
  private:
-  struct State;
-  std::unique_ptr<State> state_;
+  std::unique_ptr<evp_md_ctx_st, void (*)(evp_md_ctx_st*)> context_;
 };
 
+std::string to_hex(std::span<const std::byte> bytes);
 std::string sha256_hex(std::span<const std::byte> bytes);
 std::string sha256_hex(std::string_view text);
 

@@ -2,7 +2,6 @@
 
 #include <map>
 #include <optional>
-#include <string>
 
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"

@@ -4,7 +4,6 @@
 #include <cstring>
 #include <string>
 #include <string_view>
-#include <utility>
 
 #include <arpa/inet.h>
 #include <netinet/in.h>
@@ -15,6 +14,7 @@
 #include <unistd.h>
 
 #include "paceline/net/address.h"
+#include "paceline/os/fd.h"
 
 // Tests use this blocking socket as an unauthenticated peer, and benchmarks use it as a baseline.
 namespace paceline::net::testing {
@@ -29,10 +29,6 @@ inline void allow_many_sockets() {
 class RawSocket {
  public:
   explicit RawSocket(int file) : file_(file) {}
-  ~RawSocket() { close(); }
-  RawSocket(RawSocket&& other) noexcept : file_(std::exchange(other.file_, -1)) {}
-  RawSocket(const RawSocket&) = delete;
-  RawSocket& operator=(const RawSocket&) = delete;
 
   // Connects to an address that listen() returned. With TCP, this side has the address `from`.
   static RawSocket connected(const std::string& text, const char* from = "0.0.0.0") {
@@ -44,31 +40,29 @@ class RawSocket {
       sockaddr_in there{};
       there.sin_family = AF_INET;
       inet_pton(AF_INET, from, &there.sin_addr);
-      failed = ::bind(socket.file_, reinterpret_cast<sockaddr*>(&there), sizeof there);
+      failed = ::bind(socket.file_.get(), reinterpret_cast<sockaddr*>(&there), sizeof there);
       there.sin_port = htons(address.port);
       inet_pton(AF_INET, address.host.c_str(), &there.sin_addr);
       const int on = 1;
-      setsockopt(socket.file_, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-      failed |= ::connect(socket.file_, reinterpret_cast<sockaddr*>(&there), sizeof there);
+      setsockopt(socket.file_.get(), IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+      failed |= ::connect(socket.file_.get(), reinterpret_cast<sockaddr*>(&there), sizeof there);
     } else {
       sockaddr_un there{};
       there.sun_family = AF_UNIX;
       std::memcpy(there.sun_path, address.name.data(), address.name.size());
-      failed = ::connect(socket.file_, reinterpret_cast<sockaddr*>(&there), sizeof there);
+      failed = ::connect(socket.file_.get(), reinterpret_cast<sockaddr*>(&there), sizeof there);
     }
     if (failed != 0) socket.close();
     return socket;
   }
 
-  bool good() const { return file_ >= 0; }
-  void close() {
-    if (file_ >= 0) ::close(std::exchange(file_, -1));
-  }
+  bool good() const { return file_.is_open(); }
+  void close() { file_.reset(); }
 
   // Returns false once the peer is gone.
   bool write(std::string_view bytes) {
     while (!bytes.empty()) {
-      const ssize_t n = ::send(file_, bytes.data(), bytes.size(), MSG_NOSIGNAL);
+      const ssize_t n = ::send(file_.get(), bytes.data(), bytes.size(), MSG_NOSIGNAL);
       if (n <= 0) return false;
       bytes.remove_prefix(static_cast<std::size_t>(n));
     }
@@ -79,7 +73,7 @@ class RawSocket {
     std::string bytes(size, '\0');
     std::size_t done = 0;
     while (done < size) {
-      const ssize_t n = ::recv(file_, bytes.data() + done, size - done, 0);
+      const ssize_t n = ::recv(file_.get(), bytes.data() + done, size - done, 0);
       if (n <= 0) break;
       done += static_cast<std::size_t>(n);
     }
@@ -88,7 +82,7 @@ class RawSocket {
   }
   bool has_ended() const {
     char byte = 0;
-    return ::recv(file_, &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
+    return ::recv(file_.get(), &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
   }
   // Returns everything that arrives until the end of the stream.
   std::string rest() {
@@ -98,7 +92,7 @@ class RawSocket {
   }
 
  private:
-  int file_;
+  os::Fd file_;
 };
 
 }  // namespace paceline::net::testing

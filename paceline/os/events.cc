@@ -9,8 +9,11 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <pthread.h>
+#include <sys/eventfd.h>
 #include <sys/signalfd.h>
 #include <unistd.h>
+
+#include "paceline/os/process.h"
 
 namespace paceline::os {
 
@@ -53,45 +56,29 @@ void write_some(int fd, std::string& bytes) {
   if (n < 0 && errno != EAGAIN && errno != EINTR) bytes.clear();
 }
 
-Bell::Bell() { (void)!pipe2(ends_, O_CLOEXEC | O_NONBLOCK); }
+Bell::Bell() : count_(eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) {}
 
-Bell::~Bell() {
-  for (const int end : ends_) {
-    if (end >= 0) close(end);
-  }
-}
-
-void Bell::ring() { (void)!write(ends_[1], "!", 1); }
+void Bell::ring() { eventfd_write(fd(), 1); }
 
 void Bell::clear() {
-  char rings[256];
-  while (read(ends_[0], rings, sizeof rings) == sizeof rings) {
-  }
+  eventfd_t rings = 0;
+  eventfd_read(fd(), &rings);
 }
 
 Signals::Signals() {
-  sigset_t set;
-  sigemptyset(&set);
-  for (const int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {
-    struct sigaction now {};
-    if (sigaction(signal, nullptr, &now) == 0 && now.sa_handler != SIG_IGN) sigaddset(&set, signal);
-  }
+  sigset_t set = stop_signals();
   sigaddset(&set, SIGCHLD);
   std::signal(SIGCHLD, SIG_DFL);  // If SIGCHLD is ignored, waitpid() reports no children.
   std::signal(SIGPIPE, SIG_IGN);
   std::signal(SIGXFSZ, SIG_IGN);  // A write beyond the size limit then returns an error.
   pthread_sigmask(SIG_BLOCK, &set, nullptr);
-  fd_ = signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
-}
-
-Signals::~Signals() {
-  if (fd_ >= 0) close(fd_);
+  fd_ = Fd(signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK));
 }
 
 std::vector<StopSignal> Signals::take() {
   std::vector<StopSignal> taken;
   signalfd_siginfo info{};
-  while (read(fd_, &info, sizeof info) == sizeof info) {
+  while (read(fd(), &info, sizeof info) == sizeof info) {
     if (info.ssi_signo == SIGINT) taken.push_back(StopSignal::Interrupt);
     if (info.ssi_signo == SIGTERM) taken.push_back(StopSignal::Terminate);
     if (info.ssi_signo == SIGUSR1) taken.push_back(StopSignal::Warning);

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "paceline/base/time.h"
+#include "paceline/os/fd.h"
 
 // A thread waits for pipes, signals and other threads with these.
 namespace paceline::os {
@@ -28,16 +29,13 @@ void write_some(int fd, std::string& bytes);
 class Bell {
  public:
   Bell();
-  ~Bell();
-  Bell(const Bell&) = delete;
-  Bell& operator=(const Bell&) = delete;
 
   void ring();
   void clear();
-  int fd() const { return ends_[0]; }  // Negative if the machine has refused a pipe.
+  int fd() const { return count_.get(); }  // Negative if the machine has refused it.
 
  private:
-  int ends_[2] = {-1, -1};
+  Fd count_;  // An eventfd.
 };
 
 enum class StopSignal : std::uint8_t {
@@ -52,16 +50,13 @@ enum class StopSignal : std::uint8_t {
 // must block all signals.
 class Signals {
  public:
-  Signals();
-  ~Signals();  // The signals stay blocked.
-  Signals(const Signals&) = delete;
-  Signals& operator=(const Signals&) = delete;
+  Signals();  // The signals stay blocked for good.
 
-  std::vector<StopSignal> take();  // Never waits.
-  int fd() const { return fd_; }   // Negative if the machine has refused it.
+  std::vector<StopSignal> take();       // Never waits.
+  int fd() const { return fd_.get(); }  // Negative if the machine has refused it.
 
  private:
-  int fd_ = -1;
+  Fd fd_;
 };
 
 // The threads that `start` makes get no signals.

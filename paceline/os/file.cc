@@ -13,11 +13,8 @@
 #include "paceline/os/spill.h"
 
 namespace paceline::os {
-namespace {
 
 namespace fs = std::filesystem;
-
-}  // namespace
 
 Fd open_to_read(const fs::path& path) { return Fd(open(path.c_str(), O_RDONLY | O_CLOEXEC)); }
 

@@ -28,19 +28,18 @@ std::vector<std::string> temporary_places() {
   return places;
 }
 
-int open_folder(const std::string& path) {
-  return open(path.c_str(), O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+Fd open_folder(const std::string& path) {
+  return Fd(open(path.c_str(), O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC));
 }
 
 void remove_if_abandoned(const std::string& path) {
-  const int fd = open_folder(path);
-  if (fd < 0) return;
+  const Fd folder = open_folder(path);
   struct stat status {};
   std::error_code error;
-  if (fstat(fd, &status) == 0 && status.st_uid == geteuid() && flock(fd, LOCK_EX | LOCK_NB) == 0) {
+  if (fstat(folder.get(), &status) == 0 && status.st_uid == geteuid() &&
+      flock(folder.get(), LOCK_EX | LOCK_NB) == 0) {
     std::filesystem::remove_all(path, error);
   }
-  close(fd);
 }
 
 }  // namespace
@@ -51,12 +50,11 @@ Result<std::unique_ptr<PrivateFolder>> PrivateFolder::make() {
     std::string fresh = cat(place, "/paceline-XXXXXX");
     if (mkdtemp(fresh.data()) == nullptr) continue;
     const std::string path = cat(fresh, kInUse);
-    const int lock = open_folder(fresh);
-    if (lock >= 0) flock(lock, LOCK_EX | LOCK_NB);  // Without locks, nobody removes it either.
-    if (lock >= 0 && std::rename(fresh.c_str(), path.c_str()) == 0) {
-      return std::unique_ptr<PrivateFolder>(new PrivateFolder(path, lock));
+    Fd lock = open_folder(fresh);
+    flock(lock.get(), LOCK_EX | LOCK_NB);  // Without locks, nobody removes it either.
+    if (lock.is_open() && std::rename(fresh.c_str(), path.c_str()) == 0) {
+      return std::unique_ptr<PrivateFolder>(new PrivateFolder(path, std::move(lock)));
     }
-    if (lock >= 0) close(lock);
     rmdir(fresh.c_str());
   }
   return fail(Code::Refused, "cannot make a folder for the run's sockets in /tmp",
@@ -78,7 +76,6 @@ void PrivateFolder::remove_abandoned() {
 PrivateFolder::~PrivateFolder() {
   std::error_code error;
   std::filesystem::remove_all(path_, error);
-  close(lock_);
 }
 
 }  // namespace paceline::os

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/result.h"
+#include "paceline/os/fd.h"
 
 namespace paceline::os {
 
@@ -24,10 +25,10 @@ class PrivateFolder {
   const std::string& path() const { return path_; }
 
  private:
-  PrivateFolder(std::string path, int lock) : path_(std::move(path)), lock_(lock) {}
+  PrivateFolder(std::string path, Fd lock) : path_(std::move(path)), lock_(std::move(lock)) {}
 
   std::string path_;
-  int lock_;
+  Fd lock_;
 };
 
 }  // namespace paceline::os

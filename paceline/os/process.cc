@@ -270,7 +270,7 @@ void end_descendants(Duration patience, const std::function<bool()>& hurries) {
   }
 }
 
-static sigset_t stop_signals() {
+sigset_t stop_signals() {
   sigset_t set;
   sigemptyset(&set);
   for (const int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <csignal>
 #include <functional>
 #include <optional>
 #include <string>
@@ -99,7 +100,7 @@ int guarded(const std::function<int(int guard)>& run, const std::function<void()
 
 // The stop signals are SIGINT, SIGTERM, SIGHUP and SIGUSR1, with which job schedulers warn a job.
 // Those that were ignored when this program started (by nohup, say) stay ignored.
-//
+sigset_t stop_signals();
 // Blocks the stop signals, until Signals or await_stop_signal() takes them.
 void block_stop_signals();
 bool await_stop_signal(Duration timeout);

@@ -1,6 +1,5 @@
 #include "paceline/protocol/handshake.h"
 
-#include <algorithm>
 #include <utility>
 
 #include <openssl/crypto.h>
@@ -9,6 +8,7 @@
 #include <openssl/sha.h>
 
 #include "paceline/base/check.h"
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/protocol/codec.h"
 #include "paceline/protocol/little_endian.h"
@@ -60,31 +60,16 @@ void set_node(std::string& message, std::size_t at, NodeId node) {
   set_word(message, at + 4, node.index);
 }
 
-int hex_value(char digit) {
-  if (digit >= '0' && digit <= '9') return digit - '0';
-  if (digit >= 'a' && digit <= 'f') return digit - 'a' + 10;
-  if (digit >= 'A' && digit <= 'F') return digit - 'A' + 10;
-  return -1;
-}
-
 }  // namespace
 
-std::string secret_hex(const Secret& secret) {
-  constexpr std::string_view kDigits = "0123456789abcdef";
-  std::string hex;
-  for (const std::byte byte : secret) {
-    hex += kDigits[std::to_integer<std::size_t>(byte >> 4)];
-    hex += kDigits[std::to_integer<std::size_t>(byte & std::byte{15})];
-  }
-  return hex;
-}
+std::string secret_hex(const Secret& secret) { return to_hex(secret); }
 
 Result<Secret> parse_secret(std::string_view hex) {
   Secret secret{};
   bool good = hex.size() == 2 * secret.size();
   for (std::size_t i = 0; good && i < secret.size(); ++i) {
-    const int high = hex_value(hex[2 * i]);
-    const int low = hex_value(hex[2 * i + 1]);
+    const int high = OPENSSL_hexchar2int(static_cast<unsigned char>(hex[2 * i]));
+    const int low = OPENSSL_hexchar2int(static_cast<unsigned char>(hex[2 * i + 1]));
     good = high >= 0 && low >= 0;
     secret[i] = static_cast<std::byte>(16 * high + low);
   }

@@ -7,7 +7,6 @@
 #include <span>
 #include <string>
 #include <string_view>
-#include <vector>
 
 #include "paceline/algo/coding/code.h"
 #include "paceline/algo/coding/low_rank_options.h"

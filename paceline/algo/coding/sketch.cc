@@ -1,6 +1,5 @@
 #include "paceline/algo/coding/sketch.h"
 
-#include <algorithm>
 #include <cmath>
 #include <utility>
 

@@ -1,6 +1,5 @@
 #include "paceline/core/agent/servers.h"
 
-#include <algorithm>
 #include <chrono>
 #include <utility>
 

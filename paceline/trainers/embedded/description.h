@@ -45,12 +45,12 @@ inline protocol::Profile profile_of(const nlohmann::json& description) {
   return profile;
 }
 
-// Copies as much of the text as fits into `size` bytes, with a zero at its end.
 inline core::OwnMemory memory_of(const nlohmann::json& description) {
   return {description.value("weight_bytes", std::uint64_t{0}),
           description.value("training_bytes", std::uint64_t{0})};
 }
 
+// Copies as much of the text as fits into `size` bytes, with a zero at its end.
 inline void put(std::string_view text, char* to, std::size_t size) {
   if (size > 0) to[text.copy(to, size - 1)] = '\0';
 }
