@@ -43,14 +43,6 @@ class Mailbox {
   asio::io_context* io_ PACELINE_GUARDED_BY(mutex_);
 };
 
-template <typename Acceptor>
-void listen_with(Acceptor& acceptor, const typename Acceptor::endpoint_type& endpoint,
-                 std::error_code& error) {
-  if (!error) os::close_on_exec(acceptor.native_handle());
-  if (!error) acceptor.bind(endpoint, error);
-  if (!error) acceptor.listen(asio::socket_base::max_listen_connections, error);
-}
-
 Async<> write_last(TlsSocketPtr socket, PacketKind kind, std::string body) {
   co_await socket->write_packet(kind, std::move(body));
   socket->end_writing();
@@ -141,7 +133,9 @@ Status Gateway::Impl::open_port() {
   if (!error) port_.open(endpoint.protocol(), error);
   if (!error) port_.set_option(asio::socket_base::reuse_address(true), error);
   if (!error && wanted->host == "::") port_.set_option(asio::ip::v6_only(false), error);
-  listen_with(port_, endpoint, error);
+  if (!error) os::close_on_exec(port_.native_handle());
+  if (!error) port_.bind(endpoint, error);
+  if (!error) port_.listen(asio::socket_base::max_listen_connections, error);
   if (error) {
     return fail(Code::Refused,
                 cat("cannot listen at ", context_.options.listen, ": ", stream_error(error).what),
@@ -156,10 +150,7 @@ Status Gateway::Impl::open_socket_file() {
   if (const Status made = make_socket_folder(context_.options.sockets); !made) return made;
   const auto address = parse_address(gateway_address(context_.options.sockets));
   if (!address) return fail(address.error());
-  remove_socket_file(*address);
-  std::error_code error;
-  socket_file_.open({}, error);
-  listen_with(socket_file_, asio::local::stream_protocol::endpoint(address->name), error);
+  const std::error_code error = listen_at(socket_file_, *address);
   if (!error) return {};
   return fail(Code::Refused,
               cat("cannot listen at ", address->name, ": ", stream_error(error).what));

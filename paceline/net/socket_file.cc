@@ -4,6 +4,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/net/gateway.h"
+#include "paceline/os/socket.h"
 
 namespace paceline::net {
 
@@ -15,11 +16,15 @@ std::string gateway_address(const std::string& sockets) {
   return cat("unix:", sockets, "/gateway");
 }
 
-void remove_socket_file(const Address& address) {
-  std::error_code ignored;
-  if (std::filesystem::is_socket(address.name, ignored)) {
-    std::filesystem::remove(address.name, ignored);
-  }
+std::error_code listen_at(asio::local::stream_protocol::acceptor& acceptor,
+                          const Address& address) {
+  std::error_code error;
+  if (std::filesystem::is_socket(address.name, error)) std::filesystem::remove(address.name, error);
+  acceptor.open({}, error);
+  if (!error) os::close_on_exec(acceptor.native_handle());
+  if (!error) acceptor.bind(address.name, error);
+  if (!error) acceptor.listen(asio::socket_base::max_listen_connections, error);
+  return error;
 }
 
 Status make_socket_folder(const std::string& path) {

@@ -153,13 +153,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
 Result<std::string> Transport::Impl::listen(const std::string& text) {
   const auto address = parse_unix_address(text);
   if (!address) return fail(address.error());
-  remove_socket_file(*address);
-  std::error_code error;
-  acceptor_.open(Local(), error);
-  if (!error) os::close_on_exec(acceptor_.native_handle());
-  if (!error) acceptor_.bind(address->name, error);
-  if (!error) acceptor_.listen(asio::socket_base::max_listen_connections, error);
-  if (error) {
+  if (const std::error_code error = listen_at(acceptor_, *address)) {
     return fail(Code::Refused, cat("cannot listen at ", text, ": ", stream_error(error).what),
                 "check that its folder exists and has room");
   }

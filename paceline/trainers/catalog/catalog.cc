@@ -79,40 +79,6 @@ void vgg16(Network& net, std::int64_t classes) {
   net.flatten().dense("dense1", 512).relu().dense("dense2", 512).relu().dense("dense3", classes);
 }
 
-const std::vector<Model>& table() {
-  static const std::vector<Model> models{
-      {"softmax", "one dense layer: logistic regression of several classes", "Cox 1966",
-       "synthetic", softmax},
-      {"mlp_small", "dense 32, dense; ReLU between", "Rumelhart, Hinton and Williams 1986",
-       "synthetic", mlp_small},
-      {"mlp", "dense 128, dense 64, dense; ReLU between", "Rumelhart, Hinton and Williams 1986",
-       "mnist", mlp},
-      {"lenet",
-       "conv 6 and conv 16 (5x5, max pooling), dense 120, dense 84, dense; LeNet-5 with ReLU and "
-       "max pooling in place of tanh and trained pooling",
-       "LeCun et al. 1998, section II.B", "mnist", lenet},
-      {"cnn", "conv 16 and conv 32 (3x3, max pooling), dense 64, dense: the demo's", "Paceline",
-       "fashion_mnist", cnn},
-      {"alexnet_small",
-       "the downsized AlexNet of the DSSP and ElasticBSP papers, three convolutions and two dense "
-       "layers: conv 32, conv 32, conv 64 (5x5, max pooling 3x3 by 2), dense 64, dense; the papers "
-       "give no widths, these are cuda-convnet's for CIFAR-10",
-       "Krizhevsky, Sutskever and Hinton 2012; Zhao et al. 2019", "cifar10", alexnet_small},
-      {"resnet20", "CIFAR ResNet of 6n+2 layers, n = 3, shortcuts without parameters",
-       "He et al. 2016, section 4.2", "cifar10", resnet20},
-      {"resnet50",
-       "CIFAR ResNet of 6n+2 layers, n = 8: not the ImageNet network of bottlenecks that bears the "
-       "same number",
-       "He et al. 2016, section 4.2", "cifar100", resnet50},
-      {"resnet110", "CIFAR ResNet of 6n+2 layers, n = 18, shortcuts without parameters",
-       "He et al. 2016, section 4.2", "cifar100", resnet110},
-      {"vgg16",
-       "13 convolutions (3x3) with batch norm, three dense layers (512, 512, classes); no dropout",
-       "Simonyan and Zisserman 2015, configuration D; Ioffe and Szegedy 2015", "cifar10", vgg16},
-  };
-  return models;
-}
-
 void collect(std::span<const Layer> layers, std::vector<Tensor>& out) {
   for (const Layer& layer : layers) {
     const auto n = static_cast<std::uint64_t>(layer.out.channels);
@@ -224,7 +190,39 @@ Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classe
   return layers;
 }
 
-std::span<const Model> models() { return table(); }
+std::span<const Model> models() {
+  static const std::vector<Model> all{
+      {"softmax", "one dense layer: logistic regression of several classes", "Cox 1966",
+       "synthetic", softmax},
+      {"mlp_small", "dense 32, dense; ReLU between", "Rumelhart, Hinton and Williams 1986",
+       "synthetic", mlp_small},
+      {"mlp", "dense 128, dense 64, dense; ReLU between", "Rumelhart, Hinton and Williams 1986",
+       "mnist", mlp},
+      {"lenet",
+       "conv 6 and conv 16 (5x5, max pooling), dense 120, dense 84, dense; LeNet-5 with ReLU and "
+       "max pooling in place of tanh and trained pooling",
+       "LeCun et al. 1998, section II.B", "mnist", lenet},
+      {"cnn", "conv 16 and conv 32 (3x3, max pooling), dense 64, dense: the demo's", "Paceline",
+       "fashion_mnist", cnn},
+      {"alexnet_small",
+       "the downsized AlexNet of the DSSP and ElasticBSP papers, three convolutions and two dense "
+       "layers: conv 32, conv 32, conv 64 (5x5, max pooling 3x3 by 2), dense 64, dense; the papers "
+       "give no widths, these are cuda-convnet's for CIFAR-10",
+       "Krizhevsky, Sutskever and Hinton 2012; Zhao et al. 2019", "cifar10", alexnet_small},
+      {"resnet20", "CIFAR ResNet of 6n+2 layers, n = 3, shortcuts without parameters",
+       "He et al. 2016, section 4.2", "cifar10", resnet20},
+      {"resnet50",
+       "CIFAR ResNet of 6n+2 layers, n = 8: not the ImageNet network of bottlenecks that bears the "
+       "same number",
+       "He et al. 2016, section 4.2", "cifar100", resnet50},
+      {"resnet110", "CIFAR ResNet of 6n+2 layers, n = 18, shortcuts without parameters",
+       "He et al. 2016, section 4.2", "cifar100", resnet110},
+      {"vgg16",
+       "13 convolutions (3x3) with batch norm, three dense layers (512, 512, classes); no dropout",
+       "Simonyan and Zisserman 2015, configuration D; Ioffe and Szegedy 2015", "cifar10", vgg16},
+  };
+  return all;
+}
 
 Result<const Model*> find_model(std::string_view name) {
   std::vector<std::string> names;

@@ -22,7 +22,6 @@ namespace {
 
 using Eigen::Index;
 using Matrix = Eigen::Matrix<float, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>;
-using MatrixMap = Eigen::Map<Matrix, Eigen::AlignedMax>;
 using View = Eigen::Map<Matrix>;
 using ConstView = Eigen::Map<const Matrix>;
 using Buffer = Eigen::ArrayXf;  // aligned
@@ -120,7 +119,18 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
 
   Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
     set_parameters({&parameters, 1});
-    return measure();
+    const std::uint64_t samples = samples_.data().size();
+    double loss = 0;
+    std::uint64_t right = 0;
+    for (std::uint64_t from = 0; from < samples; from += kRows) {
+      const auto count = static_cast<Index>(std::min<std::uint64_t>(samples - from, kRows));
+      for (Index row = 0; row < count; ++row) take(from + static_cast<std::uint64_t>(row), row);
+      loss += forward(count);
+      right += count_right(count);
+    }
+    return core::EvaluationResult{
+        .accuracy = static_cast<double>(right) / static_cast<double>(samples),
+        .loss = loss / static_cast<double>(samples)};
   }
 
  private:
@@ -145,20 +155,6 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
       backward(task, static_cast<Index>(some.size()), share);
     }
     return static_cast<float>(loss * static_cast<double>(share));
-  }
-
-  core::EvaluationResult measure() {
-    const std::uint64_t samples = samples_.data().size();
-    double loss = 0;
-    std::uint64_t right = 0;
-    for (std::uint64_t from = 0; from < samples; from += kRows) {
-      const auto count = static_cast<Index>(std::min<std::uint64_t>(samples - from, kRows));
-      for (Index row = 0; row < count; ++row) take(from + static_cast<std::uint64_t>(row), row);
-      loss += forward(count);
-      right += count_right(count);
-    }
-    return {.accuracy = static_cast<double>(right) / static_cast<double>(samples),
-            .loss = loss / static_cast<double>(samples)};
   }
 
   void take(std::uint64_t sample, Index row) {
