@@ -518,6 +518,9 @@ void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& 
                               const Payload& payload) {
   std::optional<Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
   if (!checkpoint) return;
+  if (const Status finite = check_finite(*checkpoint); !finite) {  // The earlier checkpoints stay.
+    return finish({ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
+  }
   if (shutdown_) return shutdown_->save(std::move(*checkpoint));
   checkpointer_.write(Save::When::Running, std::move(*checkpoint));
 }
