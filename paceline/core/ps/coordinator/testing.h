@@ -27,7 +27,6 @@ class CoordinatorTest : public ::testing::Test {
     options_.workers = workers;
     options_.servers = 2;
     options_.samples = samples;
-    options_.batch_size = 2;
     coordinator_.emplace(options_, *sync::make_policy(policy));
     step(Started{});
   }
@@ -95,7 +94,7 @@ class CoordinatorTest : public ::testing::Test {
   }
   const RunStats& stats() const { return coordinator_->stats(); }
 
-  CoordinatorOptions options_;
+  CoordinatorOptions options_{.batch_size = 2};
   std::optional<Coordinator> coordinator_;
   Time now_{};
 };
