@@ -88,9 +88,8 @@ void Hosts::say(Pid pid, agent::Event event) {
   if (const auto* stats = std::get_if<agent::Stats>(&event)) sites_[site].disk.stats = stats->stats;
   if (auto* stop = std::get_if<core::Stop>(&event))
     stop->run_exit_code = child->second.run_exit_code;
-  // GCC 12 takes a variant that is moved twice for uninitialized, so this copies it.
-  const agent::ChildSaid said{child->second.id, std::move(event)};
-  post(site, std::max(world_.now(), sites_[site].posted), said);
+  post(site, std::max(world_.now(), sites_[site].posted),
+       agent::ChildSaid{child->second.id, std::move(event)});
 }
 
 void Hosts::took(Pid pid, const core::Input& input) {
