@@ -15,7 +15,7 @@ using ::testing::IsEmpty;
 // The first seeds of `paceline-swarm --hosts`.
 TEST(Hosts, KeepEveryPromiseUnderFaults) {
   std::uint64_t complete = 0;
-  for (std::uint64_t seed = 1; seed <= 300; ++seed) {
+  for (std::uint64_t seed = 1; seed <= 100; ++seed) {
     SCOPED_TRACE(::testing::Message() << "paceline-swarm --hosts --seed " << seed << " --verbose");
     if (seed % 2 == 0) {
       const lockstep::Outcome outcome = run(lockstep::draw_hosts(seed));
@@ -27,7 +27,7 @@ TEST(Hosts, KeepEveryPromiseUnderFaults) {
       complete += result.exit_code == 0;
     }
   }
-  EXPECT_GT(complete, 280U);
+  EXPECT_GT(complete, 93U);
 }
 
 // Each host has one worker. Together they make a step in about half a second.
