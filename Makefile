@@ -47,12 +47,16 @@ wheel:
 	@tools/setup wheel
 	@JOBS=$(JOBS) tools/wheel
 
+# The C++ tests compile while the live tests wait. The last build shows their errors, if there are any.
 test:
 	@tools/setup test
 	@$(CONFIGURE)
+	@cmake --build $(BUILD) -j $(JOBS) --target programs test_programs
+	@nice -n 19 cmake --build $(BUILD) -j $(JOBS) >$(BUILD)/unit_tests.log 2>&1 & \
+		$(PYTEST) -m "not full" --ignore tests/full; status=$$?; \
+		echo "compiling the remaining C++ tests"; wait; exit $$status
 	@cmake --build $(BUILD) -j $(JOBS)
 	@ctest --preset release -j $(JOBS)
-	@$(PYTEST) -m "not full" --ignore tests/full
 
 test-full: test
 	@tools/setup full

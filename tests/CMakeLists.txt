@@ -21,6 +21,8 @@ if(PACELINE_TORCH)
   endforeach()
 endif()
 
+add_custom_target(test_programs)
+add_dependencies(test_programs ${helpers})
 foreach(name ${helpers})
   target_compile_options(${name} PRIVATE -O0)
 endforeach()
