@@ -67,8 +67,19 @@ struct Contribution {
   bool operator==(const Contribution&) const = default;
 };
 
+// Totals over the stalls in which the run has gone on without one worker.
+struct Lateness {
+  std::uint64_t stalls = 0;
+  Duration away{};                   // Sum of Stall::away.
+  Duration cost{};                   // Sum of Stall::cost.
+  std::uint64_t replayed_steps = 0;  // Steps that it has made from missed means.
+  std::uint64_t copies = 0;          // Replicas that it has loaded to catch up.
+  std::uint64_t stood_in = 0;        // Stalls of other workers in which it has taken over.
+  bool operator==(const Lateness&) const = default;
+};
+
 struct WorkerStats {
-  enum class State : std::uint8_t { Out, Waiting, Computing, Done, SitsOut };
+  enum class State : std::uint8_t { Out, Waiting, Computing, Done, SitsOut, Late, CatchingUp };
   State state = State::Out;
   std::uint64_t steps = 0;  // Complete pushes, over all incarnations.
   Duration waited{};        // from a push's completion to the release that follows
@@ -80,6 +91,7 @@ struct WorkerStats {
   Contribution supplied;     // `applied` when the samples ran out, with at least one push.
   std::string machine = {};  // Name of its host. Empty until the worker joins.
   std::uint64_t limit = 0;   // Most samples that fit into its memory at once. 0 means unknown.
+  Lateness late = {};
   bool operator==(const WorkerStats&) const = default;
 };
 
@@ -156,6 +168,24 @@ struct ModelStats {
   bool operator==(const ModelStats&) const = default;
 };
 
+// A worker was late, and the run has gone on without it.
+struct Stall {
+  WorkerId worker;
+  Time at{};  // Time from the run's first step until the others began to wait.
+  std::uint64_t step = 0;
+  std::vector<WorkerId> substitutes = {};  // The workers that took over, 16 at most.
+  Duration cost{};                         // Their wait, and their aborted step.
+  std::optional<Duration> away = {};       // Time from `at` until its script was back.
+  bool operator==(const Stall&) const = default;
+};
+
+// A reason why the result is not that of the script alone.
+struct Difference {
+  std::string kind;
+  std::string text;
+  bool operator==(const Difference&) const = default;
+};
+
 // How a run with split batches trains, and what that gains.
 struct SplitStats {
   protocol::Mode mode = protocol::Mode::Alone;
@@ -164,10 +194,14 @@ struct SplitStats {
   // Speed-up of the steps so far over the fastest worker alone. It is an upper bound for the
   // speed-up of learning unless `is_exact`.
   std::optional<double> speedup = {};
-  bool is_exact = true;       // The run has made the steps that the script makes alone.
-  std::uint64_t units = 0;    // Positions in a batch.
-  std::uint64_t samples = 0;  // Samples in a batch, or 0 if the script does not say.
-  std::uint64_t owed = 0;     // Positions of earlier steps that are not trained yet.
+  bool is_exact = true;              // The run has made the steps that the script makes alone.
+  std::uint64_t units = 0;           // Positions in a batch.
+  std::uint64_t samples = 0;         // Samples in a batch, or 0 if the script does not say.
+  std::uint64_t owed = 0;            // Positions of earlier steps that are not trained yet.
+  std::uint64_t repeated_steps = 0;  // Steps that the coordinator has aborted.
+  std::vector<Stall> stalls = {};    // The newest 64. WorkerStats::late counts all.
+  std::vector<Difference> differences = {};  // Empty if `is_exact`.
+  std::string advice = {};                   // A gradient code that would suit the stalls so far.
   bool operator==(const SplitStats&) const = default;
 };
 

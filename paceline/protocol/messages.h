@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 21;
+inline constexpr std::uint32_t kProtocolVersion = 22;
 
 // ---- joining a run ----
 
@@ -648,6 +648,9 @@ struct Assign {
   bool allows_overflow = false;  // A few gradients in a row may be infinite or NaN.
   Slicing slicing = {};
   Route route = {};
+  bool forwards_means = false;  // The worker passes each mean on to the coordinator's journal.
+  // The earlier round that this one replays, or 0. Its means and commits follow at once.
+  std::uint64_t replays = 0;
   bool operator==(const Assign&) const = default;
 };
 
@@ -671,6 +674,7 @@ struct Piece {
   std::uint32_t workers = 1;
   std::uint32_t floats = 0;  // Size of the piece. Not set for a code word.
   Compression compression = Compression::Float32;
+  bool is_pinned = false;  // The worker cannot abort its step.
   bool operator==(const Piece&) const = default;
 };
 
@@ -689,6 +693,7 @@ struct Offer {
   double weight = 0;
   std::uint64_t steps = 0;
   double norm = 0;
+  bool is_pinned = false;
   bool operator==(const Offer&) const = default;
 };
 
@@ -731,6 +736,26 @@ struct Flush {
 struct Abandon {
   std::uint64_t round = 0;
   bool operator==(const Abandon&) const = default;
+};
+
+// The coordinator has gone on without a late worker. This counts as an empty round, which the
+// worker releases when its script asks for work again.
+struct RollCall {
+  std::uint64_t round = 0;
+  bool operator==(const RollCall&) const = default;
+};
+
+// A worker tells the coordinator what it has found out about its script, again on each new link.
+struct Finding {
+  enum class Effect : std::uint8_t {
+    Note,        // The run shows the text once.
+    Waits,       // No step may be repeated or missed, so the run waits for late workers.
+    Difference,  // The result is not that of the script alone.
+  };
+  Effect effect = Effect::Note;
+  std::string kind;  // A word for programs, such as "loop_counter".
+  std::string text;  // What has happened, and which line would help.
+  bool operator==(const Finding&) const = default;
 };
 
 // A worker reports between two steps, when it is done with a round or its script has moved on.
@@ -807,7 +832,7 @@ using MessageVariant =
                  Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
                  Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
-                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush>;
+                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -56,6 +56,9 @@ inline std::string_view validate(Mode mode) {
 inline std::string_view validate(Activity::Kind kind) {
   return require(kind <= Activity::Kind::Computing, "an unknown activity");
 }
+inline std::string_view validate(Finding::Effect effect) {
+  return require(effect <= Finding::Effect::Difference, "an unknown effect");
+}
 inline std::string_view validate(ExitCode code) {
   return require(!to_string(code).empty(), "an unknown exit code");
 }
@@ -171,6 +174,10 @@ inline std::string_view validate(const Enroll& enroll) {
     if (size == 0 || size > kMaxUnits) return "a batch that is empty or too large";
   }
   return {};
+}
+inline std::string_view validate(const Finding& finding) {
+  return require(finding.kind.size() <= 64 && finding.text.size() <= 2000,
+                 "a text that is too long");
 }
 inline std::string_view validate(const Slicing& slicing) {
   for (const std::uint32_t slice : slicing.slices) {

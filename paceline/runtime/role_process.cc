@@ -219,6 +219,7 @@ Result<int> coordinate(RunProcess& process) {
                                 .budget = options.samples,
                                 .local_steps = config.sync.local_steps.count,
                                 .must_split = config.sync.split_batches == store::SplitBatches::On,
+                                .takes_over = config.sync.take_over,
                                 .compression = config.sync.compression,
                                 .code = options.code,
                                 .timeouts = options.timeouts,

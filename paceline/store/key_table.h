@@ -124,6 +124,9 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"sync.compression",
             "Lockstep: merges travel as float32, bf16 or int8. Not set: the run chooses."},
         sync.compression);
+  visit(Key{"sync.take_over",
+            "Lockstep: other workers take the part of a late one. `false`: they wait for it."},
+        sync.take_over);
   visit(Key{"code.scheme", "Gradient code: `none`, or one of `paceline list codes`."}, code.scheme);
   visit(Key{"cluster.workers", "Processes that compute gradients.", {1, 10'000}}, cluster.workers);
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},

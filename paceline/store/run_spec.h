@@ -106,6 +106,7 @@ struct RunSpec {
     SplitBatches split_batches = SplitBatches::Auto;
     LocalSteps local_steps;
     std::optional<Compression> compression;
+    bool take_over = true;
     bool operator==(const Sync&) const = default;
   } sync;
   struct GradientCode {

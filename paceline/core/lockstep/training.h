@@ -17,6 +17,7 @@ struct Options {
   std::uint64_t budget = 0;       // Batches until the run stops. With 0 the script decides.
   std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
   bool must_split = false;        // The run splits batches even if one worker alone is faster.
+  bool takes_over = true;         // Otherwise the run waits for late workers.
   std::optional<Compression> compression = {};  // For local steps. If null, the run chooses.
   std::string code = {};
   Timeouts timeouts = {};
