@@ -81,8 +81,9 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(MainChanged, is_main)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Failure, node, cause, signal, exit_code, text, at, at_step)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Alert, kind, worker, text, at)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Contribution, pushes, samples, until)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Lateness, stalls, away, cost, replayed_steps, copies, stood_in)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(WorkerStats, state, steps, waited, loss, compute, busy, share,
-                                   applied, supplied, machine, limit)
+                                   applied, supplied, machine, limit, late)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Skipped, begin, count, worker, step, why)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(EvaluationStats, at, version, samples, accuracy, loss)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(TrainedAgain, worker, coordinator, server)
@@ -93,8 +94,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PushStats, applied, dropped, repeated, failed
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ByteCounts, pushed, pulled)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CheckpointStats, written, problem)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelStats, parameter_count, saved, sha256)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Stall, worker, at, step, substitutes, cost, away)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SplitStats, mode, reason, code, speedup, is_exact, units,
-                                   samples, owed)
+                                   samples, owed, repeated_steps, stalls, differences, advice)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, local_steps, start, phase, failure, training, started,
                                    last_applied, supplied_until, now, version, samples, split,
                                    pushes, bytes, checkpoints, model, lr, train_loss, workers,
