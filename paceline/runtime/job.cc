@@ -73,7 +73,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(StopRequested, exit_code, why, drains, saves_
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Stop, exit_code, why, run_exit_code, successor)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Replicated, is_replicated, copy)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Machine, first_worker, workers, is_local, is_present,
-                                   bytes_per_second, servers, id, main_worker)
+                                   bytes_per_second, servers, id, main_worker, is_trusted)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(MachinesChanged, machines)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(LeaseRenewed, until)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(BackupDropped, copy)

@@ -56,6 +56,7 @@ std::vector<Machine> ClusterMap::machines(HostId here) const {
                                                 .bytes_per_second = host.offer.bytes_per_second});
     machine.id = host.id;
     if (main_worker - host.first_worker < host.offer.workers) machine.main_worker = main_worker;
+    machine.is_trusted = host.is_trusted;
     for (std::uint32_t index = 0; index < shards.size(); ++index) {
       if (shards[index].primary == host.id) machine.servers.push_back(index);
     }
