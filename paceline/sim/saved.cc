@@ -53,7 +53,8 @@ PACELINE_STRUCT(core::agent::Options, backups, min_machines, both_go_on, restart
 PACELINE_STRUCT(Exponential, mean, min)
 PACELINE_STRUCT(SlowPhase, factor, from, until)
 PACELINE_STRUCT(Straggler, probability, factor)
-PACELINE_STRUCT(Speed, step, jitter, slow, straggler, fixed)
+PACELINE_STRUCT(Stalls, every, length)
+PACELINE_STRUCT(Speed, step, jitter, slow, straggler, fixed, stalls)
 PACELINE_STRUCT(Ratio, of, in)
 PACELINE_STRUCT(NetworkOptions, latency, jitter, bytes_per_second, loss, duplication, reordering,
                 reordering_delay)

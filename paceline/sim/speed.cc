@@ -65,6 +65,7 @@ Duration StepClock::next(Time now, double part) {
         1.0, nanoseconds_of(speed_->fixed) / std::max(1.0, nanoseconds_of(mean_of(speed_->step))));
     took *= fixed + (1 - fixed) * part;
   }
+  took += stalls_in(took) * nanoseconds_of(speed_->stalls.length);
   ++steps_;
   // Each step takes at most half of the remaining range of Time, so the time never overflows.
   return std::max(Duration{1}, bounded(took, std::min(kLongestStep, (Time::max() - now) / 2)));
@@ -143,6 +144,21 @@ double StepClock::slowed_together(Time now) {
     if (now >= episode.from) factor *= each.factor;
   }
   return factor;
+}
+
+// Draws the Poisson number of stalls in `work` nanoseconds.
+double StepClock::stalls_in(double work) {
+  constexpr double kMostDraws = 1000;
+  if (speed_->stalls.every <= Duration{}) return 0;
+  const double mean = work / nanoseconds_of(speed_->stalls.every);
+  if (mean > kMostDraws) return mean;
+  double count = 0;
+  double next = standard_exponential(rng_);
+  while (next < mean) {
+    ++count;
+    next += standard_exponential(rng_);
+  }
+  return count;
 }
 
 double StepClock::straggling() {

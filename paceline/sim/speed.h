@@ -103,6 +103,14 @@ struct Together {
   bool operator==(const Together&) const = default;
 };
 
+// The worker's script pauses now and then, as when its disk is busy. The work between two stalls
+// is exponential. So a worker that computes twice as much also stalls twice as often.
+struct Stalls {
+  Duration every{};  // Mean time of work between two stalls. With 0 there are none.
+  Duration length{};
+  bool operator==(const Stalls&) const = default;
+};
+
 struct Speed {
   Distribution step = std::chrono::milliseconds(60);
   double jitter = 0;            // Largest uniform variation of a step, as a share below 1.
@@ -111,6 +119,7 @@ struct Speed {
   Drift drift;
   std::vector<Together> together;
   Duration fixed{};  // Part of a usual step that does not shrink with a smaller batch.
+  Stalls stalls = {};
   bool operator==(const Speed&) const = default;
 };
 
@@ -140,6 +149,7 @@ class StepClock {
   double straggling();
   double drifting(Time now);
   double slowed_together(Time now);
+  double stalls_in(double work);
 
   struct Episode {
     Rng rng;

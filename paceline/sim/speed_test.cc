@@ -300,5 +300,17 @@ TEST(Speed, AGroupIsSlowTogether) {
   EXPECT_GT(differ, kSteps / 4);
 }
 
+TEST(Speed, ASmallerPartHasFewerStallsOfTheSameLength) {
+  const Speed speed{.step = seconds(4), .stalls = {.every = seconds(5), .length = seconds(7)}};
+  StepClock clock(speed, Rng(1));
+  std::vector<double> stalls;
+  for (std::size_t i = 0; i < kDraws; ++i) {
+    const Duration paused = clock.next(Time{}, 0.25) - seconds(1);
+    ASSERT_EQ(paused % seconds(7), Duration{});
+    stalls.push_back(to_seconds(paused) / 7);
+  }
+  EXPECT_NEAR(mean_of(stalls), 0.2, 0.005);
+}
+
 }  // namespace speed_test
 }  // namespace paceline::sim
