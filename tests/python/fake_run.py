@@ -20,6 +20,7 @@ class FakeRun:
 
     def __init__(self, shares, void=()):
         self.shares, self.void = shares, void
+        self.findings = {}
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
 
@@ -113,6 +114,9 @@ class FakeBackend:
 
     def end_step(self, sample):
         self.step, self.exchanges = self.step + 1, 0
+
+    def report(self, effect, kind, text):
+        self.run.findings.setdefault((effect, kind), text)
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)

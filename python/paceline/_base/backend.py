@@ -101,6 +101,14 @@ class Pause(NamedTuple):
     run_epoch: int = 0  # The run's epoch, with BEHIND.
 
 
+class Effect(enum.IntEnum):
+    """What a finding means for the run. The values are those of `protocol::Finding::Effect`."""
+
+    NOTE = 0  # The run shows the text once.
+    WAITS = 1  # The run waits for late workers, and shows the text when it first does so.
+    DIFFERENCE = 2  # The result is not that of the script alone.
+
+
 class Backend(Protocol):
     """Connects a session with its run. It gets the `Replica` when it is made, and touches it only inside these calls.
 
@@ -122,6 +130,9 @@ class Backend(Protocol):
 
     def end_step(self, sample: Sequence[float]) -> None:
         """The script has trained the assignment. `sample` is empty, or shows whether replicas drift apart."""
+
+    def report(self, effect: Effect, kind: str, text: str) -> None:
+        """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
 
     def flush(self) -> Pause:
         """The script has left its loop early. This merges its local steps."""

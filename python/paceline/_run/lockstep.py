@@ -14,7 +14,7 @@ from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint
 import torch
 
 from paceline._base import process
-from paceline._base.backend import Assignment, Enrollment, Part, Pause, Reason
+from paceline._base.backend import Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
 from paceline._run.parcel import Parcel
@@ -101,6 +101,9 @@ class LockstepBackend:
 
     def end_step(self, sample: Sequence[float]) -> None:
         self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
+
+    def report(self, effect: Effect, kind: str, text: str) -> None:
+        self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode())
 
     def flush(self) -> Pause:
         return self._pause(self._ask(self._library.paceline_lockstep_flush))

@@ -16,7 +16,7 @@ from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void
 import torch
 
 from paceline._base import process
-from paceline._base.backend import ENDLESS, Assignment, Enrollment, Part, Partition, Pause, Reason
+from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Partition, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._data.generators import mix_seed
 from paceline._run import saving
@@ -174,6 +174,9 @@ class PolicyBackend:
                 self._servers.check_skipped()
             self._owes_end = True  # If an exception has ended the turn, the batch must go back to the run.
         self._is_pushed = False
+
+    def report(self, effect: Effect, kind: str, text: str) -> None:
+        """A run with a policy repeats no step, and does not claim to be exact."""
 
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""

@@ -10,7 +10,7 @@ from typing import Any
 import torch
 
 from paceline import _compat
-from paceline._base.backend import Assignment, Backend, Exchange, Part, Partition, Pause
+from paceline._base.backend import Assignment, Backend, Effect, Exchange, Part, Partition, Pause
 from paceline._data.generators import Generators, mix_seed
 from paceline._state.replica import Replica
 from paceline.errors import InvalidArgument
@@ -105,6 +105,9 @@ class CodedBackend:
                     )
             self._leave_step()
         self._inner.end_step(sample)
+
+    def report(self, effect: Effect, kind: str, text: str) -> None:
+        self._inner.report(effect, kind, text)
 
     def flush(self) -> Pause:
         self._leave_step()
