@@ -213,6 +213,13 @@ sim::Straggler straggler_of(Fields fields) {
   return straggler;
 }
 
+sim::Stalls stalls_of(Fields fields) {
+  const sim::Stalls stalls{.every = fields.duration("every", kStep),
+                           .length = fields.duration("length", kStep)};
+  fields.finish();
+  return stalls;
+}
+
 sim::Drift drift_of(Fields fields) {
   const sim::Drift drift{
       .sigma = fields.needed("sigma", {0, 5, "0 to 5, of the speed's logarithm"}),
@@ -297,6 +304,7 @@ WorkerSpec worker_of(Fields& fields, const LinkSpec& network, Groups& groups) {
       from_seconds(fields.number("fixed", {0, mean, "0 to the time of a step"}, 0));
   worker.speed.slow = slow_of(fields);
   if (const auto given = fields.object("straggler")) worker.speed.straggler = straggler_of(*given);
+  if (const auto given = fields.object("stalls")) worker.speed.stalls = stalls_of(*given);
   if (const auto given = fields.object("drift")) worker.speed.drift = drift_of(*given);
   for (const Fields& given : fields.objects("together")) {
     const sim::Together& made = worker.speed.together.emplace_back(together_of(given));

@@ -124,6 +124,7 @@ TEST(ClusterFile, EverythingAWorkerCanHave) {
     "network": {"latency": 0.001, "bandwidth": 1e9},
     "workers": [
       {"step": 1, "straggler": {"probability": 0.01, "factor": 5, "steps": 10},
+       "stalls": {"every": 3, "length": 2},
        "slow": [{"factor": 2, "until": 10}, {"factor": 0.5, "from": 30}],
        "network": {"latency": 0.04},
        "presence": [{"leaves": 50}, {"joins": 60, "dies": 70}, {"joins": 80}]},
@@ -133,6 +134,7 @@ TEST(ClusterFile, EverythingAWorkerCanHave) {
   EXPECT_EQ(cluster.parameters, 61706U);
   const WorkerSpec& first = cluster.workers.at(0);
   EXPECT_EQ(first.speed.straggler, (sim::Straggler{.probability = 0.01, .factor = 5, .steps = 10}));
+  EXPECT_EQ(first.speed.stalls, (sim::Stalls{.every = seconds(3), .length = seconds(2)}));
   EXPECT_THAT(first.speed.slow,
               ElementsAre(sim::SlowPhase{.factor = 2, .until = seconds(10)},
                           sim::SlowPhase{

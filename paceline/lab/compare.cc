@@ -6,7 +6,6 @@
 #include <utility>
 
 #include "paceline/algo/coding/registry.h"
-#include "paceline/algo/sync/limits.h"
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
@@ -32,23 +31,6 @@ constexpr Duration kLimit = std::chrono::seconds(10'000'000);
 std::string with_colon(std::string policy) {
   if (const std::size_t end = policy.find_first_of(":,"); end != policy.npos) policy[end] = ':';
   return policy;
-}
-
-constexpr std::string_view kLocalSteps = "local_steps=";
-
-// Parses "split", "split:local_steps=16" or "split,local_steps=16". It returns 0 for auto.
-Result<std::uint64_t> local_steps_of(std::string_view text) {
-  const std::size_t name = text.find_first_of(":,");
-  if (name == text.npos) return 0;
-  const std::string_view option = text.substr(name + 1);
-  if (option.starts_with(kLocalSteps)) {
-    const std::string_view value = option.substr(kLocalSteps.size());
-    const std::uint64_t steps = parse_uint(value).value_or(0);
-    if (value == "auto" || (steps > 0 && steps <= sync::kMaxCount)) return steps;
-  }
-  return fail(
-      Code::InvalidArgument, cat("'", text, "': ", option, " is not possible"),
-      cat("write split:local_steps=H, with auto or a whole number from 1 to ", sync::kMaxCount));
 }
 
 // Writes down the pushes of a run.
@@ -180,7 +162,7 @@ class Job {
       return fail(Code::InvalidArgument, "split has no policy, so it makes no decisions",
                   "leave out --decisions or split");
     }
-    return run_split(scenario, *local_steps_of(scenario.policy), options);
+    return run_split(scenario, *parse_split(scenario.policy, scenario.run.workers), options);
   }
 
   sim::Scenario scenario_with(const Sources& sources) {
@@ -310,6 +292,7 @@ class Job {
                     .events = result.events,
                     .local_steps = stats.local_steps,
                     .local_steps_reason = stats.split ? stats.split->reason : "",
+                    .advice = stats.split ? stats.split->advice : "",
                     .param_sha256 = stats.model.sha256,
                     .evaluations = stats.evaluations};
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;
@@ -373,11 +356,9 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
     return code->spec();
   }
   if (is_split(candidate.policy)) {
-    return local_steps_of(candidate.policy).map([](std::uint64_t steps) {
-      return steps == 0 ? cat(kSplit) : cat(kSplit, ":", kLocalSteps, steps);
-    });
+    return parse_split(candidate.policy, workers).map(&SplitOptions::spec);
   }
-  if (const std::size_t at = candidate.policy.find(kLocalSteps); at != std::string::npos) {
+  if (const std::size_t at = candidate.policy.find("local_steps="); at != std::string::npos) {
     return fail(Code::InvalidArgument,
                 cat("'", candidate.policy, "': a policy makes no local steps"),
                 cat("write ", kSplit, ":", candidate.policy.substr(at)));
@@ -416,7 +397,10 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
   if (!spellings) return fail(spellings.error());
   for (std::size_t c = 0; c < spellings->size(); ++c) {
     std::string& spelling = (*spellings)[c];
-    if (coding::is_low_rank(spelling) && !experiment.training) {
+    const std::string code =
+        is_split(spelling) ? parse_split(spelling, comparison.workers).value_or(SplitOptions{}).code
+                           : spelling;
+    if (coding::is_low_rank(code) && !experiment.training) {
       return fail(Code::InvalidArgument,
                   cat("'", spelling, "' has no layers to sketch where nothing is trained"),
                   "give a configuration with --train, or compare the code in its parentheses");

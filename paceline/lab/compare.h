@@ -59,6 +59,7 @@ struct Outcome {
   std::optional<double> test_accuracy;  // From the last evaluation.
   std::uint64_t local_steps = 1;        // Mean steps of a worker between two merges.
   std::string local_steps_reason;       // What split has chosen, and why.
+  std::string advice;                   // The gradient code that split recommends.
   std::string param_sha256;             // A live run's summary has the same hash.
   std::vector<core::EvaluationStats> evaluations;
   std::string decisions_sha256;  // Only for the first seed.
@@ -101,12 +102,9 @@ struct Training {
   bool is_example = false;
 };
 
-// The candidate that runs the lockstep engine (split.h).
-inline constexpr std::string_view kSplit = "split";
-
 struct Candidate {
-  // A policy or kSplit, which may end with local_steps=H, or a gradient code under bsp, or the name
-  // of the user's own policy.
+  // A policy, kSplit with its options (split.h), a gradient code under bsp, or the name of the
+  // user's own policy.
   std::string policy;
   // Makes the user's own policy. Null for a registered one.
   std::function<std::unique_ptr<sync::SyncPolicy>()> make;

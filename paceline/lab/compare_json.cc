@@ -121,6 +121,7 @@ Json to_json(const PolicyOutcome& policy) {
   json["local_steps"] = mean_of(policy, &Outcome::local_steps);
   const std::string& reason = policy.outcomes.front().local_steps_reason;
   json["local_steps_reason"] = or_null(reason);
+  json["advice"] = or_null(policy.outcomes.front().advice);
   json["steps"] = by_worker(policy, &Outcome::steps);
   json["wait_share"] = by_worker(policy, &Outcome::wait_share);
   const auto tell = [&](const char* group, const char* name, const Metric& metric) {

@@ -363,11 +363,16 @@ TEST(Winner, IsTheFirstAtTheTargetAndElseTheFastest) {
   EXPECT_THAT(reach(2, 4, 11), HasSubstr("ranges over the seeds overlap"));
 }
 
-TEST(Spelling, SplitBatchesHaveOnlyLocalStepsAsAnOption) {
+TEST(Spelling, SplitHasTheOptionsOfARun) {
   EXPECT_THAT(*split_candidates("split,bsp,split,local_steps=8"),
               ElementsAre("split", "bsp", "split:local_steps=8"));
   EXPECT_EQ(spelling_of({.policy = "split,local_steps=8"}, 4), "split:local_steps=8");
-  EXPECT_FALSE(spelling_of({.policy = "split:3"}, 4));
+  const auto coded = split_candidates("split:code=grouped:s=1,d=3,take_over=false,frc:s=1");
+  EXPECT_EQ(spelling_of({.policy = coded->at(0)}, 4), "split:take_over=false,code=grouped:s=1,d=3");
+  for (const char* wrong : {"split:3", "split:take_over", "split:code=", "split:code=bsp",
+                            "split:local_steps=2,code=frc:s=1"}) {
+    EXPECT_FALSE(spelling_of({.policy = wrong}, 4)) << wrong;
+  }
 }
 
 TEST(Spelling, BackupMustWaitForSomebody) {

@@ -10,6 +10,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/load_config.h"
 #include "paceline/lab/cluster_spec.h"
+#include "paceline/lab/split.h"
 #include "paceline/lab/training.h"
 #include "paceline/os/process.h"
 #include "paceline/os/self.h"
@@ -141,6 +142,9 @@ Status check_set(const SimArgs& args) {
       return refuse(cat("give --compare ", set->value));
     }
     if (set->key == "sync.split_batches") return refuse(cat("give --compare ", kSplit));
+    if (set->key == "sync.take_over") {
+      return refuse(cat("give --compare ", kSplit, ":take_over=", set->value));
+    }
     if (set->key == "run.dir") return refuse("leave it out: nothing is kept of the runs");
     if (!set->key.starts_with("cluster.")) continue;
     const bool is_simulated = set->key == "cluster.workers" || set->key == "cluster.servers" ||

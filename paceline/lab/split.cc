@@ -4,7 +4,9 @@
 #include <atomic>
 
 #include "paceline/algo/optim/shard_optimizer.h"
+#include "paceline/algo/sync/limits.h"
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/coded.h"
 #include "paceline/core/ps/push/model_trainer.h"
 #include "paceline/core/ps/shards.h"
 #include "paceline/protocol/validate.h"
@@ -198,7 +200,49 @@ class SourceLearner final : public sim::lockstep::Learner {
 
 }  // namespace
 
-Result<sim::SimResult> run_split(const sim::Scenario& scenario, std::uint64_t local_steps,
+std::string SplitOptions::spec() const {
+  std::vector<std::string> options;
+  if (local_steps > 0) options.push_back(cat("local_steps=", local_steps));
+  if (!takes_over) options.emplace_back("take_over=false");
+  if (!code.empty()) options.push_back(cat("code=", code));
+  return cat(kSplit, options.empty() ? "" : ":", join(options, ","));
+}
+
+Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers) {
+  SplitOptions options;
+  const std::size_t name = text.find_first_of(":,");
+  if (name == text.npos) return options;
+  for (const std::string_view option : split(text.substr(name + 1), ',')) {
+    const std::string_view key = option.substr(0, option.find('='));
+    const std::string_view value = option.substr(std::min(option.size(), key.size() + 1));
+    const auto refuse = [&](std::string fix) {
+      return fail(Code::InvalidArgument, cat("'", text, "': ", option, " is not possible"),
+                  std::move(fix));
+    };
+    if (key == "local_steps") {
+      options.local_steps = parse_uint(value).value_or(0);
+      if (value != "auto" && (options.local_steps == 0 || options.local_steps > sync::kMaxCount))
+        return refuse(cat("give auto or a whole number from 1 to ", sync::kMaxCount));
+    } else if (key == "take_over") {
+      if (value != "true" && value != "false") return refuse("give true or false");
+      options.takes_over = value == "true";
+    } else if (key == "code" && !value.empty()) {
+      options.code = value;
+    } else if (!options.code.empty()) {
+      options.code += cat(",", option);
+    } else {
+      return refuse("write split:local_steps=H, split:take_over=false or split:code=CODE");
+    }
+  }
+  if (options.code.empty()) return options;
+  if (options.local_steps > 1) {
+    return fail(Code::InvalidArgument, cat("'", text, "': a code makes no local steps"),
+                "leave one of them out");
+  }
+  return core::lockstep::check_code(options.code, workers).map([&] { return options; });
+}
+
+Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptions& split,
                                  const sim::SimOptions& options) {
   if (scenario.run.workers > kMaxSplitWorkers) {
     return fail(Code::InvalidArgument,
@@ -212,7 +256,9 @@ Result<sim::SimResult> run_split(const sim::Scenario& scenario, std::uint64_t lo
                                                core::ps::parts_in(source.tensors(), 0, floats));
   if (!optimizer) return fail(optimizer.error());
   sim::lockstep::Setup setup = setup_of(scenario, floats);
-  setup.run.local_steps = local_steps;
+  setup.run.local_steps = split.local_steps;
+  setup.run.takes_over = split.takes_over;
+  setup.run.code = split.code;
   SourceLearner learner(setup, source, std::move(*optimizer), options);
   return learner.finish(
       run(setup, learner,

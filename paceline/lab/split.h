@@ -1,17 +1,34 @@
 #pragma once
 
 #include <cstdint>
+#include <string>
+#include <string_view>
 
 #include "paceline/base/result.h"
 #include "paceline/sim/simulate.h"
 
 namespace paceline::lab {
 
+// The candidate that runs the lockstep engine.
+inline constexpr std::string_view kSplit = "split";
+
+// The fields are those of core::lockstep::Options.
+struct SplitOptions {
+  std::uint64_t local_steps = 0;
+  bool takes_over = true;
+  std::string code = {};
+
+  std::string spec() const;  // Without the defaults.
+};
+
+// Parses "split", "split,local_steps=16", "split:take_over=false" or "split:code=grouped:s=1,d=3".
+Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers);
+
 // Trains the scenario's model with the lockstep roles, as `paceline run` trains a script. Each
 // worker has a host of its own, and the scenario's servers stay unused. `run.batch_size` is the
-// batch of all workers together. With 0 `local_steps` the run chooses.
+// batch of all workers together.
 // The statistics count samples, as those of the parameter server do.
-Result<sim::SimResult> run_split(const sim::Scenario& scenario, std::uint64_t local_steps,
+Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptions& split,
                                  const sim::SimOptions& options);
 
 }  // namespace paceline::lab
