@@ -191,7 +191,7 @@ struct SplitStats {
   protocol::Mode mode = protocol::Mode::Alone;
   std::string reason = {};  // One sentence on what the run has chosen, and why.
   std::string code = {};    // The gradient code in use.
-  // Speed-up of the steps so far over the fastest worker alone. It is an upper bound for the
+  // Speed-up since the first step over the fastest worker alone. It is an upper bound for the
   // speed-up of learning unless `is_exact`.
   std::optional<double> speedup = {};
   bool is_exact = true;              // The run has made the steps that the script makes alone.
@@ -202,6 +202,8 @@ struct SplitStats {
   std::vector<Stall> stalls = {};    // The newest 64. WorkerStats::late counts all.
   std::vector<Difference> differences = {};  // Empty if `is_exact`.
   std::string advice = {};                   // A gradient code that would suit the stalls so far.
+  double seconds_alone = 0;         // Time that the fastest worker would need for `timed_batches`.
+  std::uint64_t timed_batches = 0;  // Without those of a resumed checkpoint.
   bool operator==(const SplitStats&) const = default;
 };
 

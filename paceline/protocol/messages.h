@@ -775,6 +775,10 @@ struct Report {
   double norm = 0;                 // The largest norm of a gradient in the finished round.
   // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
   std::optional<double> refused_norm = {};
+  std::uint64_t overhead_nanoseconds = 0;  // Part of the usual step that only an exchange needs.
+  std::uint64_t round_nanoseconds = 0;     // Duration of all steps of the round, without waiting.
+  // Total time that this process has spent on other work than steps, such as validation.
+  std::uint64_t side_nanoseconds = 0;
   bool operator==(const Report&) const = default;
 };
 

@@ -97,7 +97,8 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelStats, parameter_count, saved, sha256)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Stall, worker, at, step, substitutes, cost, away)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SplitStats, mode, reason, code, speedup, is_exact, units,
-                                   samples, owed, repeated_steps, stalls, differences, advice)
+                                   samples, owed, repeated_steps, stalls, differences, advice,
+                                   seconds_alone, timed_batches)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, local_steps, start, phase, failure, training, started,
                                    last_applied, supplied_until, now, version, samples, split,
                                    pushes, bytes, checkpoints, model, lr, train_loss, workers,
