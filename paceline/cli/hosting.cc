@@ -215,6 +215,8 @@ std::string where_the_model_is(const HostResult& result) {
 void say_result_of_script(const store::RunSpec& config, const HostResult& result) {
   if (result.error) notify(to_string(*result.error));
   if (result.setup_seconds) {
+    const report::Json training = report::training_json(config, result.stats);
+    for (const std::string& remark : report::remark_lines(training)) notify(remark);
     notify(cat(report::outcome_text(config, result.stats), "; ", where_the_model_is(result)));
   } else if (!result.error && result.exit_code == ExitCode::Ok) {
     notify(

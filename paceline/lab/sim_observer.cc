@@ -105,6 +105,7 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
           {"steps_per_second", per_second(steps)},
           {"samples_per_second", options_.is_trained ? per_second(stats.samples.applied) : Json()},
           {"time", all > 0 ? report::occupations_json(time, 1 / all) : Json()},
+          {"aborts", ended_ ? lanes_.aborts_json(stats) : Json()},
           {"workers", std::move(workers)}};
 }
 

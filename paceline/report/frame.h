@@ -14,11 +14,12 @@
 // under the run's present leader.
 namespace paceline::report {
 
-// What a worker does at a given moment. A worker that sits out waits.
-enum class Occupation : std::uint8_t { Computing, Sending, Waiting, Away };
-inline constexpr std::size_t kOccupations = 4;
-inline constexpr const char* kOccupationNames[kOccupations] = {"computing", "sending", "waiting",
-                                                               "away"};
+// What a worker does at a given moment. A worker that sits out waits. A worker is late from the
+// moment at which the run goes on without it.
+enum class Occupation : std::uint8_t { Computing, Sending, Waiting, Away, Late, CatchingUp };
+inline constexpr std::size_t kOccupations = 6;
+inline constexpr const char* kOccupationNames[kOccupations] = {
+    "computing", "sending", "waiting", "away", "late", "catching_up"};
 
 struct Span {
   std::uint32_t worker = 0;

@@ -69,9 +69,10 @@ constexpr ExportedField kRunTotals[] = {
     {"samples", "samples_total", "Samples that were applied to the model."},
     {"seconds", "training_seconds_total", "Time since the first step."},
     {"checkpoints", "checkpoints_total", "Checkpoints that the run has written."},
+    {"repeated_steps", "repeated_steps_total", "Steps that the run has aborted and repeated."},
     {"total_steps", "planned_steps", "Number of optimizer steps after which the run ends."},
     {"progress", "progress_ratio", "The part of the run that is done."},
-    {"speedup", "speedup_ratio", "The run's speed over that of its fastest worker alone."},
+    {"speedup", "speedup_ratio", "The time of the fastest machine alone over the run's time."},
 };
 constexpr ExportedField kRunGauges[] = {
     {"samples_per_second", "samples_per_second", "The run's recent speed."},
@@ -87,6 +88,11 @@ constexpr ExportedField kWorkerFields[] = {
     {"sent_bytes", "worker_sent_bytes_total", "Bytes that the worker has sent."},
     {"received_bytes", "worker_received_bytes_total", "Bytes that the worker has received."},
     {"heard_seconds", "worker_silence_seconds", "Time since the run last heard of the worker."},
+};
+constexpr ExportedField kLatenessFields[] = {
+    {"stalls", "worker_stalls_total", "Times that the run has gone on without the worker."},
+    {"cost_seconds", "worker_stall_cost_seconds_total",
+     "Time that its stalls have held up the run."},
 };
 
 void export_workers(const Json& status, Exposition& out) {
@@ -105,6 +111,14 @@ void export_workers(const Json& status, Exposition& out) {
     out.family(exported.name, exported.help);
     for (const auto& [worker, labels] : workers)
       out.sample(number(*worker, exported.field), labels);
+  }
+  const Json& lateness = list(status, "lateness");
+  for (const ExportedField& exported : kLatenessFields) {
+    out.family(exported.name, exported.help);
+    for (const auto& [worker, labels] : workers) {
+      const auto rank = whole_number<std::size_t>(*worker, "rank");
+      if (rank < lateness.size()) out.sample(number(lateness[rank], exported.field), labels);
+    }
   }
   out.family("worker_time_seconds_total", "Time that the worker has spent in each state.");
   for (const auto& [worker, labels] : workers) {

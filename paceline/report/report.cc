@@ -161,6 +161,11 @@ constexpr Row kRows[] = {
        }
        return all > 0 ? in_ledger_units(s, all) : std::string();
      }},
+    {"repeated steps",
+     [](const Json& s) {
+       const auto count = number(s, "repeated_steps");
+       return count > 0 ? whole(count) : std::string();
+     }},
     {"skipped",
      [](const Json& s) {
        const auto count = number(field(s, "ledger"), "lost");
@@ -276,6 +281,7 @@ std::string report_text(std::span<const ReportRun> runs) {
   for (auto& cells : metric_rows(runs)) table.add(std::move(cells));
   std::string out = table.text();
   for (const ReportRun& run : runs) {
+    for (const std::string& remark : remark_lines(run.summary)) out += cat(remark, "\n");
     for (const std::string& trouble : troubles(run.summary)) out += cat("! ", trouble, "\n");
   }
   return out;

@@ -53,6 +53,12 @@ std::string joined_words(std::vector<std::string> parts, std::string_view betwee
   return join(parts, between);
 }
 
+// Turns "sits_out" into "sits out".
+std::string state_words(std::string name) {
+  std::ranges::replace(name, '_', ' ');
+  return name;
+}
+
 // The run shows 100 % only when it is complete.
 std::string progress_words(const Json& status) {
   const auto progress = number(status, "progress");
@@ -142,8 +148,7 @@ std::string workers_table(const Json& status) {
     const std::string device = text(worker, "device");
     table.add({cell("rank", whole), printable(text(worker, "host")),
                device.empty() ? "-" : printable(device),
-               field(worker, "sits_out") == true ? "sits out" : printable(text(worker, "state")),
-               cell("steps", whole),
+               printable(state_words(text(worker, "state"))), cell("steps", whole),
                cell(has_samples ? "samples_per_second" : "steps_per_second", rate_words),
                cell("samples_share", whole_percent), cell("memory_bytes", bytes_text),
                cell("heard_seconds", [](double ago) { return cat(rough_duration(ago), " ago"); })});
@@ -158,6 +163,8 @@ struct WorkerGroup {
   std::size_t gone = 0;
   std::size_t unready = 0;  // Absent workers that have never made a step.
   std::size_t sitting_out = 0;
+  std::size_t late = 0;
+  std::size_t catching_up = 0;
   std::optional<double> share = {};  // of all samples so far
   std::optional<double> samples_per_second = {};
   double waiting_seconds = 0;
@@ -188,11 +195,14 @@ std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
       return number(field(worker, "seconds"), key).value_or(0);
     };
     group.waiting_seconds += spent("waiting");
-    group.present_seconds += spent("computing") + spent("sending") + spent("waiting");
+    group.present_seconds += spent("computing") + spent("sending") + spent("waiting") +
+                             spent("late") + spent("catching_up");
     ++group.workers;
     if (field(worker, "present") == false)
       ++(field(worker, "steps") == 0 ? group.unready : group.gone);
     if (field(worker, "sits_out") == true) ++group.sitting_out;
+    if (field(worker, "state") == "late") ++group.late;
+    if (field(worker, "state") == "catching_up") ++group.catching_up;
     group.has_alert |= alerted.contains(rank);
   }
   return groups;
@@ -205,7 +215,8 @@ std::string absence_words(const WorkerGroup& group) {
   };
   return joined_words(
       {some(group.unready, "not ready", "not ready"), some(group.gone, "away", "away"),
-       some(group.sitting_out, "sits out", "sit out")},
+       some(group.sitting_out, "sits out", "sit out"), some(group.late, "late", "late"),
+       some(group.catching_up, "catching up", "catching up")},
       ", ");
 }
 
@@ -430,13 +441,14 @@ std::string status_report(const Json& status) {
   std::vector<std::string> shares;
   for (const char* name : kOccupationNames) {
     const std::optional<double> share = number(field(status, "time"), name);
-    if (share) shares.push_back(cat(name, " ", whole_percent(*share)));
+    if (share > 0) shares.push_back(cat(state_words(name), " ", whole_percent(*share)));
   }
   const std::optional<double> saved = number(status, "checkpoint_age_seconds");
   line("progress", {progress_words(status), step_words(status), time_left_words(status)});
   line("speed", {speed_words(status, " a second"),
                  list(status, "workers").size() > 1 ? speedup_text(status) : ""});
   line("choice", {text(status, "reason")});
+  for (const std::string& remark : remark_lines(status)) line("note", {remark});
   line("metrics", metrics);
   line("time", shares);
   line("advice", {text(status, "advice")});

@@ -6,8 +6,11 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/json.h"
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
 #include "paceline/report/json_field.h"
+#include "paceline/report/stalls.h"
 
 namespace paceline::report {
 namespace {
@@ -128,16 +131,37 @@ Json alerts_json(const core::RunStats& stats) {
   });
 }
 
-// The roles compare positions in the data. They do not see a machine that has trained with other
-// data or code, or with weights that had drifted.
-bool is_exact(const core::RunStats& stats) {
-  const auto has_differed = [&](const core::Alert& alert) {
-    const std::uint32_t rank = alert.worker.value;
-    return (alert.kind == core::AlertKind::Difference || alert.kind == core::AlertKind::Drift) &&
-           rank < stats.workers.size() && stats.workers[rank].applied.samples > 0;
+// The list is empty if and only if the run is exact.
+std::vector<core::Difference> differences_of(const core::RunStats& stats) {
+  if (!stats.split) return {{"policy", "the workers train whole batches under a policy"}};
+  std::vector<core::Difference> all = stats.split->differences;
+  const auto add = [&](std::string kind, std::string text) {
+    if (std::ranges::count(all, kind, &core::Difference::kind) > 0) return;
+    all.push_back({std::move(kind), std::move(text)});
   };
-  return stats.split && stats.split->is_exact && stats.samples.skipped == 0 &&
-         std::ranges::none_of(stats.alerts, has_differed);
+  if (stats.samples.skipped > 0) add("skipped", "the run has skipped batches");
+  // The roles compare positions in the data. They do not see a machine that has trained with other
+  // data or code, or with weights that had drifted.
+  for (const core::Alert& alert : stats.alerts) {
+    const std::uint32_t rank = alert.worker.value;
+    if (rank >= stats.workers.size() || stats.workers[rank].applied.samples == 0) continue;
+    const std::string name = core::name_of(stats, alert.worker);
+    if (alert.kind == core::AlertKind::Difference) {
+      add("machine", cat(name, " has trained with other data, code or versions"));
+    } else if (alert.kind == core::AlertKind::Drift) {
+      add("drift", cat(name, " has trained with weights that had drifted"));
+    }
+  }
+  if (all.empty() && !stats.split->is_exact) {
+    add("steps", "some steps differed from those of the script alone");
+  }
+  return all;
+}
+
+bool is_exact(const core::RunStats& stats) { return differences_of(stats).empty(); }
+
+Json difference_json(const core::Difference& difference) {
+  return {{"kind", difference.kind}, {"text", difference.text}};
 }
 
 }  // namespace
@@ -157,6 +181,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
   out["exact"] = is_exact(stats);
+  out["differences"] = list_of(differences_of(stats), difference_json);
   out["mode"] = split ? Json(to_string(split->mode)) : Json();
   out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
   out["code"] = split && !split->code.empty() ? split->code : config.code.scheme;
@@ -165,6 +190,10 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["samples_owed"] = or_null(samples_owed(stats));
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
   out["train_loss"] = or_null(config.is_script() ? logged_loss : mean_loss);
+  out["repeated_steps"] = split ? Json(split->repeated_steps) : Json();
+  out["stalls"] = split ? list_of(split->stalls, stall_json) : Json();
+  out["lateness"] = split ? list_of(stats.workers, lateness_json) : Json();
+  out["code_advice"] = split ? or_null(split->advice) : Json();
   out["alerts"] = alerts_json(stats);
   return out;
 }
@@ -174,6 +203,16 @@ std::string speedup_text(const Json& training) {
   if (!speedup) return {};
   return cat(field(training, "exact") == true ? "" : "at most ", fixed(*speedup, 2),
              " times as fast as the fastest machine alone");
+}
+
+std::vector<std::string> remark_lines(const Json& training) {
+  if (field(training, "mode").is_null()) return {};
+  std::vector<std::string> lines{stalls_text(training), printable(text(training, "code_advice"))};
+  for (const Json& difference : list(training, "differences")) {
+    lines.push_back(cat("not exact: ", printable(text(difference, "text"))));
+  }
+  std::erase(lines, "");
+  return lines;
 }
 
 std::vector<std::string> alert_lines(const Json& training) {

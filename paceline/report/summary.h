@@ -40,6 +40,8 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
 // Turns these fields into "2.31 times as fast as the fastest machine alone". It begins with "at
 // most" unless the run is exact, and is empty if the speed-up is not known.
 std::string speedup_text(const Json& training);
+// Returns sentences on the stalls in these fields, and on why a run in lockstep is not exact.
+std::vector<std::string> remark_lines(const Json& training);
 // Returns a sentence for each alert in these fields.
 std::vector<std::string> alert_lines(const Json& training);
 

@@ -234,8 +234,29 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
       "machine": "laptop", "text": "other data", "at_seconds": 2.0}])"));
   const std::vector<ReportRun> runs{{summary, {}}};
   EXPECT_THAT(report_text(runs), testing::HasSubstr("! at 2.0 s: other data"));
+  EXPECT_THAT(report_text(runs), testing::HasSubstr("not exact: worker 1 on laptop has trained"));
   EXPECT_THAT(report_text(runs), testing::HasSubstr("box · laptop"));
   EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("loss")));
+}
+
+TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {
+  core::RunStats stats;
+  stats.split = {
+      .stalls = {{.worker = {1}, .at = 2s, .step = 7, .substitutes = {{0}}, .cost = 1s}}};
+  stats.workers = {{.late = {.stood_in = 3}},
+                   {.late = {.stalls = 2, .away = 4s, .cost = 1200ms}},
+                   {.late = {.stalls = 1, .away = 2s, .cost = 100ms}}};
+  const auto training = [&] { return training_json(demo(), stats); };
+  EXPECT_EQ(training()["stalls"], Json::parse(R"([{"rank": 1, "at_seconds": 2, "step": 7,
+      "substitutes": [0], "late_seconds": null, "cost_seconds": 1}])"));
+  EXPECT_THAT(remark_lines(training()),
+              testing::ElementsAre("workers 1 and 2 were late 3 times, for 6.0 s in all; worker 0 "
+                                   "took over, which held up the run for 1.3 s"));
+  stats.split->is_exact = false;
+  EXPECT_EQ(training()["differences"].size(), 1U) << "there is always a reason";
+  stats.split = {.differences = {{"loop_counter", "it\ncounts"}}};
+  EXPECT_EQ(training()["exact"], false);
+  EXPECT_EQ(remark_lines(training()).back(), "not exact: it counts");
 }
 
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {

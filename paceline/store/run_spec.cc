@@ -434,6 +434,7 @@ Status Reader::check_parameter_server() const {
   };
   if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
   if (given.split_batches == SplitBatches::On) return lacks("split batches", "sync.split_batches");
+  if (!given.take_over) return lacks("takeovers", "sync.take_over");
   if (compresses(given)) return lacks("compression", "sync.compression");
   if (config_.code.scheme == "none" || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),

@@ -1,6 +1,8 @@
-// This file shows the end of the page: where the time goes, the events, the results and the configuration.
+// This file shows the end of the page: the stalls, where the time goes, the events, the results and the configuration.
 
 const EVENTS_SHOWN = 200;
+const STALLS_SHOWN = 5;
+const SUBSTITUTES_NAMED = 3;
 const STALENESS_BARS = 40;
 const EVENT_TONES = new Map([["joined", "good"], ["left", "bad"], ["alert", "warn"], ["coordinator", "warn"], ["choice", "accent"]]);
 
@@ -31,15 +33,46 @@ function stalenessCharts(runs) {
   return bars > 1 && [el("h3", "Staleness of the pushes"), el("div.histograms", runs.map((run, i) => all[i].length > 0 && chart(run, all[i])))];
 }
 
+function stallsOf(run, isCompared) {
+  const total = (name) => sum(listOf(run.field("lateness")).map((worker) => worker[name]));
+  const names = (ranks) => ranks.slice(0, SUBSTITUTES_NAMED).map((rank) => run.workerName(rank)).join(", ") + (ranks.length > SUBSTITUTES_NAMED ? " and others" : "");
+  const lasts = (stall) => !isOver(run) && run.byRank.get(stall.rank)?.state === "late" && stall === run.stalls.findLast(({ rank }) => rank === stall.rank);
+  const columns = [
+    ["At", (stall) => clockText(stall.seconds)],
+    ["Step", (stall) => countText(stall.step)],
+    ["Who was late", (stall) => run.workerName(stall.rank)],
+    ["For", (stall) => (lasts(stall) ? "still late" : durationText(stall.late_seconds))],
+    ["Who took over", (stall) => names(listOf(stall.substitutes))],
+    ["Held up the run", (stall) => durationText(stall.cost_seconds)],
+  ];
+  return [
+    isCompared && el("h3", runName(run)),
+    el("p", `The run went on without a late worker ${total("stalls") === 1 ? "once" : plural(total("stalls"), "time")}. `,
+      `Waiting and repeating steps held it up for ${durationText(total("cost_seconds"))}. `,
+      run.field("exact") === true && "The result is the same as without stalls."),
+    el("div.scroll", { tabindex: 0 }, el("table",
+      el("thead", el("tr", columns.map(([name]) => el("th", { scope: "col" }, name)))),
+      el("tbody", run.stalls.slice(-STALLS_SHOWN).reverse().map((stall) => el("tr", columns.map(([, cell]) => el("td", cell(stall)))))))),
+    run.field("code_advice") && el("p.advice", sentence(run.field("code_advice"))),
+  ];
+}
+
+function showStalls({ runs }) {
+  byId("stall-legend").hidden = !runs.some((run) => run.aborts.length || run.timeShares()?.slice(AWAY + 1).some(Boolean));
+  section("stalls", "Stalls", runs.some((run) => run.stalls.length > STALLS_SHOWN) && `The last ${STALLS_SHOWN}`,
+    runs.map((run) => run.stalls.length > 0 && stallsOf(run, runs.length > 1)));
+}
+
 function showTime({ runs }) {
   const advice = (run) => run.status.advice && el("p.advice", sentence(run.status.advice));
   const single = (run, shares) => [
     timeBar(shares),
-    el("div.shares", OCCUPATIONS.map((name, i) => el("div", el("div.label", el(`i.${name}`), name), bigValue(percentText(shares[i]))))),
+    el("div.shares", OCCUPATIONS.map((name, i) => (i < AWAY || shares[i] > 0)
+      && el("div", el("div.label", el(`i.${name}`), OCCUPATION_WORDS[i]), bigValue(percentText(shares[i]))))),
     advice(run),
   ];
   const compared = (run, shares) => el("div.compared",
-    el("div.ends", runName(run), el("span.note", OCCUPATIONS.flatMap((name, i) => (shares[i] > 0 ? `${percentText(shares[i])} ${name}` : [])).join(" · "))),
+    el("div.ends", runName(run), el("span.note", OCCUPATION_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${percentText(shares[i])} ${name}` : [])).join(" · "))),
     timeBar(shares), advice(run));
   const known = runs.filter((run) => run.timeShares());
   section("time", "Where the time goes", null, known.map((run) => (runs.length > 1 ? compared : single)(run, run.timeShares())), stalenessCharts(runs));

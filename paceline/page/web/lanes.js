@@ -4,6 +4,7 @@ const LANES_TOP = 18;
 const AXIS_HEIGHT = 26;
 const STRIP_HEIGHT = 26;
 const THIN_PITCH = 12;  // Least distance of lanes that have names, in pixels.
+const HATCH_PITCH = 6;
 const COLUMN_WIDTH = 4;  // Pixels of a column that replaces spans too thin to see.
 
 // Sets the canvas's size, which clears it, and returns its context.
@@ -80,6 +81,7 @@ class LaneView {
       ctx.fillStyle = track;
       ctx.fillRect(this.left, y, this.width, height);
       this.drawLane(ctx, rank, y, height);
+      this.drawAborts(ctx, rank, y, height);
     });
     this.drawBarriers(ctx);
     this.drawStrip(prepareCanvas(this.strip, all, STRIP_HEIGHT + 4), all);
@@ -194,9 +196,22 @@ class LaneView {
     const [first, last] = [Math.max(this.xAt(spans[0].begin), this.left), Math.min(this.xAt(spans.at(-1).end), this.left + this.width)];
     for (const { occupation, begin, end } of spans) {
       const [x0, x1] = [begin, end].map((seconds) => (clamp(this.xAt(seconds), first, last) - first) / COLUMN_WIDTH);
-      for (let i = Math.floor(x0); i < x1; i++) (columns[i] ??= [0, 0, 0, 0])[occupation] += Math.min(x1, i + 1) - Math.max(x0, i);
+      for (let i = Math.floor(x0); i < x1; i++) (columns[i] ??= OCCUPATIONS.map(() => 0))[occupation] += Math.min(x1, i + 1) - Math.max(x0, i);
     }
     columns.forEach((parts, i) => this.drawColumn(ctx, first + i * COLUMN_WIDTH, Math.min(last, first + (i + 1) * COLUMN_WIDTH), y, height, parts));
+  }
+
+  // Hatches the steps that the run has aborted.
+  drawAborts(ctx, rank, y, height) {
+    for (const { begin, end } of this.run.aborts.filter((step) => step.rank === rank)) {
+      const [x0, x1] = [this.xAt(Math.max(begin, this.from)), this.xAt(Math.min(end, this.to))];
+      if (!(x1 - x0 >= HATCH_PITCH)) continue;
+      ctx.save();
+      ctx.clip(new Path2D(`M${x0} ${y}H${x1}v${height}H${x0}z`));
+      Object.assign(ctx, { strokeStyle: cssValue("card"), lineWidth: 1.5 });
+      for (let x = x0; x < x1 + height; x += HATCH_PITCH) ctx.stroke(new Path2D(`M${x} ${y}l${-height} ${height}`));
+      ctx.restore();
+    }
   }
 
   drawBarriers(ctx) {
@@ -239,7 +254,7 @@ class LaneView {
     const rank = this.rows[Math.floor((y - LANES_TOP + this.gap / 2) / this.pitch)];
     if (rank === undefined) return null;
     const title = (note) => el("div.note", `${run.workerName(rank)}, ${note}`);
-    const rows = (shares) => OCCUPATIONS.map((name, i) => shares[i] > 0 && tooltipRow(this.colours[i], name, percentText(shares[i] / sum(shares))));
+    const rows = (shares) => OCCUPATION_WORDS.map((name, i) => shares[i] > 0 && tooltipRow(this.colours[i], name, percentText(shares[i] / sum(shares))));
     if (x < this.left || x > this.left + this.width) {
       const shares = sharesOf(run.byRank.get(rank)?.seconds);
       return shares && [title("in the whole run"), rows(shares)];
@@ -249,7 +264,9 @@ class LaneView {
     const span = lane[firstIndex(lane, (each) => each.end > seconds)];
     if (span?.begin <= seconds && !this.isDense) {
       const length = span.end - span.begin;
-      return [title(`at ${clockText(span.begin, Math.min(1, length))}`), tooltipRow(this.colours[span.occupation], OCCUPATIONS[span.occupation], durationText(length))];
+      const isAborted = run.aborts.some((step) => step.rank === rank && step.begin <= seconds && seconds < step.end);
+      return [title(`at ${clockText(span.begin, Math.min(1, length))}${isAborted ? ", in an aborted step" : ""}`),
+        tooltipRow(this.colours[span.occupation], OCCUPATION_WORDS[span.occupation], durationText(length))];
     }
     const i = Math.floor(seconds / run.bucketSeconds);
     const bucket = run.buckets[rank]?.[i];

@@ -1,12 +1,13 @@
 // This file shows the table of machines, with a row for each worker.
 
 const ROWS_SHOWN = 8;
+const STATE_NOTES = new Map([["sits_out", "sits out"], ["late", "late"], ["catching_up", "catching up"]]);
 
 function machineCell(run, worker, isLive) {
   const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
   const tone = isAbsent(run, worker) ? "quiet" : hasAlert ? "warn" : isLive && !isOver(run) ? "good" : "quiet";
   const absence = isNumber(worker.heard_seconds) || worker.steps > 0 ? "left" : "not ready yet";
-  const state = isAbsent(run, worker) ? absence : worker.sits_out ? "sits out" : hasAlert && "see the alert";
+  const state = isAbsent(run, worker) ? absence : STATE_NOTES.get(worker.state) ?? (hasAlert && "see the alert");
   const name = run.workerName(worker.rank);
   const notes = [!new RegExp(`(#|^worker )${worker.rank}$`).test(name) && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];
   return [el(`span.state.${tone}`, name), el("div.note", notes.filter(Boolean).join(" · "))];
@@ -30,6 +31,7 @@ function machineColumns(run, isLive) {
       cell: (share) => el("div.with-bar", el("span", percentText(share, run.workers.length > 12 ? 1 : 0)), meter(share / mostShare || 0)) },
     { name: "Waits", kind: "bar", value: (worker) => sharesOf(worker.seconds)?.[WAITING],
       cell: (share, worker) => el("div.with-bar", el("span", percentText(share)), timeBar(sharesOf(worker.seconds))) },
+    run.stalls.length > 0 && { name: "Stalls", value: (worker) => run.field("lateness")?.[worker.rank]?.stalls, cell: countText },
     { name: "Memory", value: (worker) => worker.memory_bytes, cell: (_, worker) => memoryCell(worker) },
     { name: "Sent", value: (worker) => worker.sent_bytes, cell: bytesText },
     { name: "Received", value: (worker) => worker.received_bytes, cell: bytesText },

@@ -1,7 +1,8 @@
 // A Run holds one entry of `runs` (docs/reference/json.md, "The page's data"), and the spans of earlier answers.
 
-const OCCUPATIONS = ["computing", "sending", "waiting", "away"];
+const OCCUPATIONS = ["computing", "sending", "waiting", "away", "late", "catching_up"];
 const [COMPUTING, SENDING, WAITING, AWAY] = [0, 1, 2, 3];
+const OCCUPATION_WORDS = OCCUPATIONS.map((name) => name.replace("_", " "));
 const MOST_SPANS = 100000; // A page that stays open forgets older spans.
 const RUN_COLOURS = 8;
 
@@ -43,6 +44,9 @@ class Run {
     this.events = listOf(data.events);
     this.workers = listOf(this.status.workers);
     this.byRank = new Map(this.workers.map((worker) => [worker.rank, worker]));
+    const offset = data.clock?.offset ?? 0;  // The status counts from the present leader's first step.
+    this.stalls = listOf(this.field("stalls")).map((stall) => ({ ...stall, seconds: offset + stall.at_seconds }));
+    this.aborts = listOf(this.status.aborts).map(listOf).map(([rank, begin, end]) => ({ rank, begin: offset + begin, end: offset + end }));
     this.bucketSeconds = data.timeline?.overview?.bucket_seconds;
     this.buckets = listOf(data.timeline?.overview?.lanes).map(listOf);
     this.addSpans(listOf(data.timeline?.spans));
@@ -97,9 +101,9 @@ const isOver = (run) => Boolean(run.summary) || run.status.phase === "done";
 const isAbsent = (run, worker) => worker.present === false && !isOver(run);
 const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
 
-// Returns a bar that shows the shares of the four occupations.
+// Returns a bar that shows the shares of the occupations.
 function timeBar(shares) {
-  const text = OCCUPATIONS.map((name, i) => `${name} ${percentText(shares[i])}`).join(", ");
+  const text = OCCUPATION_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${name} ${percentText(shares[i])}` : [])).join(", ");
   const parts = OCCUPATIONS.map((name, i) => shares[i] >= 0.002 && el(`i.${name}`, { style: `flex-grow: ${(1000 * shares[i]).toFixed()}` }));
   return el("div.split", { role: "img", "aria-label": text, title: text }, parts);
 }

@@ -64,6 +64,7 @@ function runSummary(run, page) {
     .filter((name) => name && name !== "none").map((name) => el("span.chip", String(name)));
   const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
   const waiting = run.timeShares()?.[WAITING];
+  const differences = run.field("mode") ? listOf(run.field("differences")) : [];
   const isCalm = tone === "good.live" && !listOf(run.status.alerts).some((alert) => alert.active !== false);
   return el("div.card.hero",
     el("div.head", el(`h1.state.${tone}`, state), !reason && chips, el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
@@ -78,7 +79,8 @@ function runSummary(run, page) {
         : figure("Time left", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
       hasEnded || isCurrent ? speedFigure(run) : figure("Speed", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
-    reason && el("p.choice", chips, el("span", sentence(reason))));
+    reason && el("p.choice", chips, el("span", sentence(reason))),
+    differences.length > 0 && el("p.choice", el("span.chip.warn", "Not exact"), differences.map(({ text }) => [sentence(text), " "])));
 }
 
 // Returns the best measure that the runs have in common.

@@ -14,6 +14,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/report/history_fuzz_target.h"
+#include "paceline/report/observer/worker_watch.h"
 #include "paceline/report/prometheus.h"
 #include "paceline/report/tensorboard.h"
 
@@ -30,11 +31,7 @@ Json worker(std::size_t rank, std::array<double, kOccupations> spent, bool is_pr
   return {{"rank", rank},
           {"machine", "box"},
           {"present", is_present},
-          {"seconds",
-           {{"computing", spent[0]},
-            {"sending", spent[1]},
-            {"waiting", spent[2]},
-            {"away", spent[3]}}}};
+          {"seconds", occupations_json(spent)}};
 }
 
 // One worker has computed all the time.
@@ -204,7 +201,7 @@ TEST(HistoryTest, AWeekOfAHundredWorkersTakesAboutOneMegabyte) {
   EXPECT_GT(run["timeline"]["spans"][0][3], run["timeline"]["spans_from"]);
   // Frames that are far apart fill the buckets between them.
   for (const Json& bucket : run["timeline"]["overview"]["lanes"][99])
-    EXPECT_EQ(bucket, Json({60, 15, 25, 0}));
+    EXPECT_EQ(bucket, Json({60, 15, 25, 0, 0, 0}));
 }
 
 TEST(HistoryTest, TimeGoesOnUnderANewLeaderAndAfterAReload) {

@@ -111,7 +111,13 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
     return cat("The workers compute ", part("computing"),
                " of the time, so other settings would gain little.");
   }
-  const double worst = std::max({share("sending"), share("waiting"), share("away")});
+  const double behind = share("late") + share("catching_up");
+  const double worst = std::max({share("sending"), share("waiting"), share("away"), behind});
+  if (behind == worst) {
+    return cat("The workers are late or catch up ", fixed(100 * behind, 0),
+               " % of the time, while the others go on: check what else uses their machines and "
+               "their network.");
+  }
   if (share("waiting") == worst) {
     return cat("The workers wait ", part("waiting"), " of the time",
                advice_on_waiting(status, settings), ".");

@@ -44,6 +44,9 @@ class Lane {
   void begin(Occupation occupation, Time at) {
     timeline_.begin(worker_, occupation, to_seconds(at));
   }
+  void add_abort(Time from, Time to) {
+    timeline_.add_abort({.worker = worker_, .begin = to_seconds(from), .end = to_seconds(to)});
+  }
 
   // Returns a duration that a peer has sent, bounded so that sums cannot overflow.
   static Duration reported(std::uint64_t nanoseconds) {

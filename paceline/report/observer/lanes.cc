@@ -98,4 +98,13 @@ void Lanes::drain_into(Frame& frame, const core::RunStats& stats) {
   for (const double at : drained.barriers) frame.barriers.push_back(in_frame(at));
 }
 
+Json Lanes::aborts_json(const core::RunStats& stats) const {
+  const auto in_frame = [&](double at) { return round_seconds(at - to_seconds(stats.started)); };
+  Json all = Json::array();
+  for (const Span& step : timeline_->aborts()) {
+    all.push_back({step.worker, in_frame(step.begin), in_frame(step.end)});
+  }
+  return all;
+}
+
 }  // namespace paceline::report

@@ -34,6 +34,8 @@ class Lanes {
   void drain_into(Frame& frame, const core::RunStats& stats);
   // Returns the worker's seconds under this coordinator, up to the last drain_into().
   Timeline::Totals totals(std::uint32_t worker) const { return timeline_->totals(worker); }
+  // Returns [rank, begin, end] for the newest aborted steps, in the seconds of frames.
+  Json aborts_json(const core::RunStats& stats) const;
 
  private:
   Lane* find(NodeId node);

@@ -14,6 +14,8 @@ namespace {
 // how long the whole exchange took. With local steps the next round runs over the exchange.
 //
 // In a spread exchange a worker waits from its own Offer to the last one, and sends from then on.
+//
+// A roll call, a replay and a late worker's copy are detours: rounds in which it trains nothing.
 class LockstepLane final : public Lane {
  public:
   using Lane::Lane;
@@ -21,22 +23,30 @@ class LockstepLane final : public Lane {
   void on_sent(Time now, const protocol::Message& message) override {
     if (!is_present()) return;
     if (const auto* assign = std::get_if<protocol::Assign>(&message)) {
-      if (rounds_.empty()) rest(now, Occupation::Computing);
+      if (assign->replays != 0) return begin_detour(now, Occupation::CatchingUp, assign->round);
+      was_late_ = false;
+      if (is_free()) rest(now, Occupation::Computing);
       if (rounds_.size() >= kMaxRounds) rounds_.pop_front();
       const bool is_whole = assign->mode == protocol::Mode::Whole;
       rounds_.push_back(
           {assign->round, assign->mode, is_whole ? assign->parts.size() : assign->steps, now});
       has_trained_ = true;
+    } else if (const auto* call = std::get_if<protocol::RollCall>(&message)) {
+      was_late_ = true;
+      begin_detour(now, Occupation::Late, call->round);
+    } else if (const auto* abandon = std::get_if<protocol::Abandon>(&message)) {
+      take(now, *abandon);
     } else if (const auto* commit = std::get_if<protocol::Commit>(&message)) {
       // Under a code, the others may have the mean before this worker has sent anything.
       if (exchange_ && exchange_->id == commit->exchange) take(now, *commit);
     } else if (const auto* offer = std::get_if<protocol::ReplicaOffer>(&message)) {
-      if (rounds_.empty() && offer->round > 0) rest(now, Occupation::Sending);
+      if (was_late_ && offer->round > 0) begin_detour(now, Occupation::CatchingUp, offer->round);
+      if (is_free() && offer->round > 0) rest(now, Occupation::Sending);
     } else if (std::holds_alternative<protocol::FetchReplica>(message)) {
       if (rounds_.empty() && state_ == Occupation::Waiting) rest(now, Occupation::Sending);
     } else if (std::holds_alternative<protocol::EpochOver>(message)) {
       // The script now runs its own code, such as a validation.
-      if (rounds_.empty() && std::exchange(has_trained_, false)) rest(now, Occupation::Computing);
+      if (is_free() && std::exchange(has_trained_, false)) rest(now, Occupation::Computing);
     }
   }
 
@@ -48,7 +58,10 @@ class LockstepLane final : public Lane {
       note(now, offer->exchange, true);
       if (exchange_ && exchange_->id == offer->exchange) exchange_->is_spread = true;
     } else if (const auto* report = std::get_if<protocol::Report>(&message)) {
-      take(now, *report);
+      if (detour_ && report->released >= *detour_) end_detour(now);
+      if (!detour_) take(now, *report);
+    } else if (std::holds_alternative<protocol::Enroll>(message)) {
+      if (detour_) end_detour(now);
     } else if (std::holds_alternative<protocol::ReplicaOffer>(message)) {
       if (rounds_.empty() && state_ == Occupation::Sending) rest(now, Occupation::Waiting);
     }
@@ -57,6 +70,7 @@ class LockstepLane final : public Lane {
   // Pieces travel during the backward pass, and a small model has only one. So the last step says
   // best when the computation ends.
   void guess(Time now) override {
+    if (detour_) return;
     if (exchange_ && exchange_->is_merge) {
       show_merge(now, exchange_->first);
       return;
@@ -92,6 +106,19 @@ class LockstepLane final : public Lane {
     guess(now);
     exchange_.reset();
     begin(state_ = occupation, since_ = now);
+  }
+
+  bool is_free() const { return rounds_.empty() && !detour_; }
+
+  void begin_detour(Time now, Occupation occupation, std::uint64_t round) {
+    rest(now, occupation);
+    rounds_.clear();
+    detour_ = round;
+  }
+
+  void end_detour(Time now) {
+    rest(now, rounds_.empty() ? Occupation::Waiting : Occupation::Computing);
+    detour_.reset();
   }
 
   // Shows the exchange from `from` to `to`. The worker computes before and after.
@@ -142,6 +169,14 @@ class LockstepLane final : public Lane {
     exchange_->committed = now - spread;
     last_wait_ = waited();
     if (exchange_->is_spread) download_ = spread;
+  }
+
+  void take(Time now, const protocol::Abandon& abandon) {
+    if (detour_ || rounds_.empty() || rounds_.front().number < abandon.round) return;
+    const bool is_committed = exchange_ && exchange_->committed;
+    if (!is_committed && core::lockstep::exchanges_gradients(rounds_.front().mode)) {
+      add_abort(since_, now);
+    }
   }
 
   Duration waited() const {
@@ -201,6 +236,8 @@ class LockstepLane final : public Lane {
     earlier_waits_ = {};
     earlier_exchanges_ = 0;
     has_trained_ = false;
+    detour_.reset();
+    was_late_ = false;
   }
 
   std::deque<Round> rounds_;  // Rounds that the worker has not reported yet.
@@ -210,6 +247,8 @@ class LockstepLane final : public Lane {
   std::int64_t earlier_exchanges_ = 0;   // Number of earlier exchanges in the step.
   Duration earlier_waits_{};             // Time spent waiting in those exchanges.
   bool has_trained_ = false;             // Whether it has had a round in this epoch.
+  std::optional<std::uint64_t> detour_;  // The round whose release ends the detour.
+  bool was_late_ = false;                // It has not trained since a roll call.
   // Durations of the last step and of its exchange.
   Duration step_{};
   Duration upload_{};

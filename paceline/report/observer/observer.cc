@@ -340,13 +340,15 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["workers"] = workers_json(now, stats, batch_samples, hosts);
   add_speed(status, stats, batch_samples);
   status["time"] = time_json(stats);
+  status["aborts"] = lanes_.aborts_json(stats);
   status["advice"] = or_null(advice(status, settings_of(stats)));
   return status;
 }
 
 Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_samples,
                             const std::vector<std::string>& hosts) const {
-  constexpr const char* kStates[] = {"out", "waiting", "computing", "done", "sits_out"};
+  constexpr const char* kStates[] = {"out",      "waiting", "computing",  "done",
+                                     "sits_out", "late",    "catching_up"};
   const double units = stats.split ? real(stats.split->units) : 0;
   // A position of a script is a batch under a policy, and a part of one with split batches.
   const double position_samples = !options_.config.is_script() ? 1
@@ -462,7 +464,10 @@ void Observer::watch_silence(Time now, double seconds, const core::RunStats& sta
   const double model_bytes = sizeof(float) * real(stats.model.parameter_count);
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     WorkerWatch& worker = workers_[rank];
-    if (was_frozen || stats.phase != core::Phase::Training) worker.forgive_silence(to_seconds(now));
+    const WorkerState state = stats.workers[rank].state;
+    const bool is_awaited = stats.phase == core::Phase::Training && state != WorkerState::Late &&
+                            state != WorkerState::CatchingUp;
+    if (was_frozen || !is_awaited) worker.forgive_silence(to_seconds(now));
     if (!worker.is_silent(to_seconds(now), model_bytes)) {
       alerts_.clear("silent", rank);
       continue;
@@ -537,11 +542,11 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
         added[i] += spent_[period].workers[w][i] - spent_[period - 1].workers[w][i];
       }
     }
-    const auto [computed, sent, waited, away] = added;
+    const auto [computed, sent, waited, away, late, caught_up] = added;
     is_steady = is_steady && sent > 0;
     sending += sent;
     computing += computed;
-    all += computed + sent + waited;
+    all += computed + sent + waited + late + caught_up;
   }
   // Now and then the run tries the other workers again.
   const auto cut_off =

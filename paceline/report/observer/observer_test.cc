@@ -7,6 +7,8 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/json.h"
+#include "paceline/report/prometheus.h"
+#include "paceline/report/status_text.h"
 
 namespace paceline::report {
 namespace observer_test {
@@ -233,6 +235,31 @@ TEST_F(ObserverTest, AWorkerIsSilentThenLostThenBack) {
   pass(1s);
   EXPECT_THAT(active(), IsEmpty());
   EXPECT_EQ(status("alerts").size(), 2U);
+}
+
+TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
+  begin_training();
+  say(1, protocol::Assign{.round = 1, .mode = protocol::Mode::Exact});
+  pass(1s);
+  say(1, protocol::Abandon{1});
+  say(1, protocol::RollCall{2});
+  hear(1, protocol::Report{.released = 1});
+  stats_.workers[1].state = State::Late;
+  stats_.workers[1].late.stalls = 1;
+  silent_ = 1;
+  pass(20s);
+  EXPECT_THAT(status_block(frame_.status, "", {.has_color = false}).back(), HasSubstr("  late"));
+  EXPECT_THAT(prometheus_text(frame_.status, 0),
+              HasSubstr(R"(worker_stalls_total{worker="1",machine="box #1"} 1)"));
+  hear(1, protocol::Report{.released = 2});
+  say(1, protocol::Assign{.round = 8, .mode = protocol::Mode::Exact, .replays = 3});
+  say(1, protocol::Assign{.round = 9, .mode = protocol::Mode::Exact});
+  pass(2s);
+  hear(1, protocol::Report{.finished = 8, .released = 8});
+  pass(3s);
+  EXPECT_EQ(worker(1)["seconds"], occupations_json({1 + 3, 0, 0, 0, 20, 2}));
+  EXPECT_EQ(status("aborts"), Json::parse("[[1, 0, 1]]"));
+  EXPECT_THAT(status("alerts"), IsEmpty());
 }
 
 TEST_F(ObserverTest, AMachineThatHasJoinedAgainIsNoLongerAway) {

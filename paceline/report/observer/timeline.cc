@@ -31,6 +31,12 @@ void Timeline::add_barrier(double at) {
   if (barriers_.size() > kMaxFrameSpans) barriers_.pop_front();
 }
 
+void Timeline::add_abort(const Span& step) {
+  constexpr std::size_t kMaxAborts = 256;
+  aborts_.push_back(step);
+  if (aborts_.size() > kMaxAborts) aborts_.pop_front();
+}
+
 void Timeline::drain_into(Frame& frame) {
   for (Lane& lane : lanes_) {
     if (!lane.open) continue;

@@ -20,6 +20,9 @@ class Timeline {
   // drain_into(), counts as that time. The first change of a worker may have any time.
   void begin(std::uint32_t worker, Occupation occupation, double at);
   void add_barrier(double at);
+  // Notes that a worker's step was aborted. Earlier frames may have its spans, so those stay.
+  void add_abort(const Span& step);
+  const std::deque<Span>& aborts() const { return aborts_; }  // The newest ones.
 
   // Moves the spans and barriers into the frame. No change may be later than frame.seconds. If
   // there are too many, it leaves out the oldest. The totals still count them.
@@ -40,6 +43,7 @@ class Timeline {
   std::vector<Lane> lanes_;  // [workers]
   std::deque<Span> spans_;
   std::deque<double> barriers_;
+  std::deque<Span> aborts_;
 };
 
 }  // namespace paceline::report

@@ -12,7 +12,7 @@
 
 namespace paceline::report {
 
-// Returns {"computing": ..., "sending": ..., "waiting": ..., "away": ...}, each times `factor`.
+// Returns the totals by the names of the occupations, each times `factor`.
 Json occupations_json(const Timeline::Totals& totals, double factor = 1);
 
 // A WorkerWatch holds what the observer knows of one worker beyond the coordinator's statistics.

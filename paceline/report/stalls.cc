@@ -1,0 +1,66 @@
+#include "paceline/report/stalls.h"
+
+#include <vector>
+
+#include "paceline/base/text.h"
+
+namespace paceline::report {
+namespace {
+
+// Returns words such as "workers 1 and 2". It only counts the workers of a long list.
+std::string ranks_text(std::vector<std::string> ranks) {
+  constexpr std::size_t kMostNamed = 6;
+  if (ranks.empty()) return "the others";
+  if (ranks.size() > kMostNamed) return cat(ranks.size(), " workers");
+  const std::string last = ranks.back();
+  ranks.pop_back();
+  return ranks.empty() ? cat("worker ", last) : cat("workers ", join(ranks), " and ", last);
+}
+
+}  // namespace
+
+Json stall_json(const core::Stall& stall) {
+  Json substitutes = Json::array();
+  for (const WorkerId worker : stall.substitutes) substitutes.push_back(worker.value);
+  return {{"rank", stall.worker.value},
+          {"at_seconds", to_seconds(stall.at)},
+          {"step", stall.step},
+          {"substitutes", std::move(substitutes)},
+          {"late_seconds", stall.away ? Json(to_seconds(*stall.away)) : Json()},
+          {"cost_seconds", to_seconds(stall.cost)}};
+}
+
+Json lateness_json(const core::WorkerStats& worker) {
+  return {{"stalls", worker.late.stalls},
+          {"late_seconds", to_seconds(worker.late.away)},
+          {"cost_seconds", to_seconds(worker.late.cost)},
+          {"replayed_steps", worker.late.replayed_steps},
+          {"copies", worker.late.copies},
+          {"takeovers", worker.late.stood_in}};
+}
+
+std::string stalls_text(const Json& training) {
+  const Json& workers = list(training, "lateness");
+  const auto total = [&](const char* name) {
+    double sum = 0;
+    for (const Json& worker : workers) sum += number(worker, name).value_or(0);
+    return sum;
+  };
+  const auto ranks_with = [&](const char* name) {
+    std::vector<std::string> ranks;
+    for (std::size_t rank = 0; rank < workers.size(); ++rank) {
+      if (number(workers[rank], name) > 0) ranks.push_back(cat(rank));
+    }
+    return ranks;
+  };
+  const std::vector<std::string> late = ranks_with("stalls");
+  if (late.empty()) return {};
+  const double seconds = total("late_seconds");  // A stall counts here once it is over.
+  return cat(ranks_text(late), late.size() == 1 ? " was late " : " were late ",
+             total("stalls") == 1 ? "once" : cat(fixed(total("stalls"), 0), " times"),
+             seconds > 0 ? cat(", for ", fixed(seconds, 1), " s in all") : "", "; ",
+             ranks_text(ranks_with("takeovers")), " took over, which held up the run for ",
+             fixed(total("cost_seconds"), 1), " s");
+}
+
+}  // namespace paceline::report
