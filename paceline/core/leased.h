@@ -1,7 +1,9 @@
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <map>
+#include <optional>
 #include <utility>
 #include <vector>
 
@@ -56,7 +58,9 @@ class Leased {
                  .successor = Successor::Coordinator}};
   }
 
-  bool is_frozen(Time now) const { return now >= until_; }
+  // The end of a lease includes all time for which the machine was suspended, and `now` omits it.
+  void set_time_slept(Duration total) { slept_ = std::max(slept_.value_or(total), total); }
+  bool is_frozen(Time now) const { return now + slept_.value_or(Duration{}) >= until_; }
   Inner& inner() { return inner_; }
   const Inner& inner() const { return inner_; }
 
@@ -87,6 +91,7 @@ class Leased {
 
   Inner inner_;
   Time until_;
+  std::optional<Duration> slept_;  // It never falls, so only a renewal ends a freeze.
   Backlog backlog_;
   bool has_given_up_ = false;
 };

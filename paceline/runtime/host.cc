@@ -11,6 +11,7 @@
 #include "paceline/core/agent/agent.h"
 #include "paceline/os/events.h"
 #include "paceline/os/output.h"
+#include "paceline/os/sleep.h"
 #include "paceline/runtime/children.h"
 #include "paceline/runtime/commands.h"
 #include "paceline/runtime/fetcher.h"
@@ -27,6 +28,7 @@ namespace {
 namespace agent = core::agent;
 
 constexpr Duration kLookAround = std::chrono::milliseconds(200);
+constexpr Duration kLeastSleep = std::chrono::milliseconds(1);  // Less is noise of the clocks.
 constexpr Duration kLookAtLogs = std::chrono::seconds(10);
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
 
@@ -77,6 +79,10 @@ class Host {
  private:
   Time now() const { return std::chrono::steady_clock::now() - options_.began; }
   std::int64_t epoch() const { return Duration(options_.began.time_since_epoch()).count(); }
+  // The coordinator may wake before the agent, so it gets a lease on a clock that never sleeps.
+  Time with_sleep(Time lease) const {
+    return lease == Time::max() || lease == Time::min() ? lease : lease + slept_;
+  }
   Port& port() const { return *membership_.admission.port; }
   void notice(const std::string& text) const {
     if (options_.on_notice) options_.on_notice(text);
@@ -118,7 +124,8 @@ class Host {
   Progress progress_;
   std::map<std::uint64_t, RequestHandler::OnReply> asked_;
   std::uint64_t requests_ = 0;
-  std::string listed_;  // Content of processes.json.
+  std::string listed_;                 // Content of processes.json.
+  Duration slept_ = os::time_slept();  // As far as the agent knows.
   Time looked_around_{};
   Time signalled_ = -kSameSignal;
   std::optional<agent::Exit> exit_;
@@ -204,6 +211,10 @@ void Host::turn() {
 
 void Host::feed(const agent::Input& input) {
   if (exit_) return;
+  if (const Duration slept = os::time_slept() - slept_; slept > kLeastSleep) {
+    slept_ += slept;
+    agent_.slept(now(), slept);
+  }
   const agent::Outputs outputs = agent_.step(now(), input);
   follow_the_map();  // The files are up to date before anybody gets an answer.
   for (const agent::Output& output : outputs) {
@@ -397,6 +408,7 @@ void Host::carry_out(const agent::Spawn& spawn) {
   }
   if (spawn.node == kCoordinator) {
     job.start = spawn.coordinator;
+    job.start.lease = with_sleep(job.start.lease);
     if (progress_.stats) job.before = *progress_.stats;
     if (!progress_.frame.status.is_null())
       job.frame = report::json_line(report::to_json(progress_.frame));
@@ -407,6 +419,10 @@ void Host::carry_out(const agent::Spawn& spawn) {
 }
 
 void Host::carry_out(const agent::Tell& tell) {
+  if (const auto* lease = std::get_if<core::LeaseRenewed>(&tell.command)) {
+    children_.tell(tell.child, core::LeaseRenewed{with_sleep(lease->until)});
+    return;
+  }
   const auto* main = std::get_if<core::MainChanged>(&tell.command);
   if (main != nullptr && main->is_main && options_.config.is_script()) {
     children_.tell(tell.child, ShowOutput{os::share_output()});

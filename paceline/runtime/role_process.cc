@@ -20,6 +20,7 @@
 #include "paceline/core/ps/worker/cached_model.h"
 #include "paceline/core/ps/worker/evaluator.h"
 #include "paceline/core/ps/worker/worker.h"
+#include "paceline/os/sleep.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/frame_outbox.h"
@@ -109,6 +110,7 @@ struct Reporting {
     if (!observer.on_input(now, input, coordinator.stats())) return {};
     const bool has_trained = coordinator.stats().training;
     const bool was_finishing = coordinator.stats().phase >= core::Phase::Finishing;
+    leased.set_time_slept(os::time_slept());
     core::Outputs outputs = leased.step(now, input);
     for (const core::Output& output : outputs) observer.on_output(now, output);
     const core::RunStats& stats = coordinator.stats();

@@ -64,7 +64,7 @@ class Agent::Impl {
   Time next_tick() const {
     return ending_.has_exited() ? Time::max() : std::min(turn_.wake, consensus_.next_tick());
   }
-  const Consensus& consensus() const { return consensus_; }
+  Consensus& consensus() { return consensus_; }
 
  private:
   // This host leads in one term.
@@ -334,6 +334,7 @@ Agent::~Agent() = default;
 
 Outputs Agent::step(Time now, const Input& input) { return impl_->step(now, input); }
 Time Agent::next_tick() const { return impl_->next_tick(); }
+void Agent::slept(Time now, Duration length) { impl_->consensus().slept(now, length); }
 const ClusterMap& Agent::map() const { return impl_->consensus().committed(); }
 const ClusterMap& Agent::latest_map() const { return impl_->consensus().latest(); }
 std::optional<HostId> Agent::leader(Time now) const { return impl_->consensus().leader(now); }

@@ -56,6 +56,8 @@ class Agent {
 
   Outputs step(Time now, const Input& input);
   Time next_tick() const;  // Each step may change it.
+  // Call it before the next step if the machine was suspended. `now` omits that time.
+  void slept(Time now, Duration length);
 
   const ClusterMap& map() const;                 // The newest committed map.
   const ClusterMap& latest_map() const;          // Its voters count, even before the commit.

@@ -73,6 +73,12 @@ void Consensus::wake(Time now) {
   election_ += gap;
 }
 
+// Only the lease rests on the clocks of other hosts. All other deadlines may ignore the sleep.
+void Consensus::slept(Time now, Duration length) {
+  slept_at_ = now;
+  if (now < lease_ && lease_ != Time::max()) lease_ -= length;
+}
+
 void Consensus::tick(Time now) {
   wake(now);
   if (is_leader()) advance();
@@ -459,7 +465,7 @@ void Consensus::advance() {
   if (heard == Time::max()) {
     lease_ = heard;
     election_ = now_ + options_.lost_after;
-  } else if (heard != Time::min()) {
+  } else if (heard > slept_at_) {
     lease_ = heard + options_.election_timeout * 9 / 10;
     election_ = std::max(election_, heard + options_.lost_after);
   } else if (lease_ == Time::max()) {

@@ -55,6 +55,8 @@ class Consensus {
   void propose(Time now, ClusterMap map);
   // This host stops leading, and is never a candidate again. Its coordinator must have ended.
   void resign(Time now);
+  // The machine has just been suspended for this time, which `now` omits.
+  void slept(Time now, Duration length);
   void set_progress(std::uint64_t samples) { progress_ = samples; }
 
   std::vector<Outgoing> take_messages() { return std::exchange(outgoing_, {}); }
@@ -145,6 +147,7 @@ class Consensus {
   Time election_{};   // Time at which this host calls an election.
   Time heartbeat_{};  // Time of the next heartbeat or Seek.
   Time lease_ = Time::min();
+  Time slept_at_ = Time::min();  // An answer to an earlier Append gives no lease.
   std::uint64_t progress_ = 0;
   bool has_resigned_ = false;
   std::optional<HostId> overrules_;  // A rival that has not stepped down yet.

@@ -173,6 +173,17 @@ TEST(Consensus, AHostThatChangesSidesMakesNoSecondLeader) {
   EXPECT_EQ(hosts.leased(), Ids{0});
 }
 
+TEST(Consensus, ALeaderThatHasSleptNeedsNewAnswersForItsLease) {
+  Hosts hosts(3);
+  hosts.cut({0});
+  hosts[0].slept(hosts.now(), 1h);
+  hosts.run(kOptions.election_timeout / 3);
+  EXPECT_EQ(hosts.leased(), Ids{});
+  hosts.heal();
+  hosts.run(kOptions.election_timeout / 3);
+  EXPECT_EQ(hosts.leased(), Ids{0});
+}
+
 TEST(Consensus, AHostAdoptsTheLatestMapFromOneThatCannotLead) {
   Hosts hosts(3, 1, {2});
   hosts.cut({1});

@@ -29,6 +29,14 @@ TEST(Leased, ACoordinatorWithoutALeaseIsSilentAndLaterBlamesNobody) {
   EXPECT_THAT(leased.inner().stats().failures, IsEmpty());
 }
 
+TEST(Leased, ALeaseRunsOutWhileTheMachineSleeps) {
+  Leased<Coordinator> leased(seconds(1), CoordinatorOptions{}, *sync::make_policy("bsp"));
+  leased.set_time_slept(seconds(60));
+  EXPECT_THAT(leased.step({}, Started{}), IsEmpty());
+  EXPECT_THAT(leased.step({}, LeaseRenewed{seconds(2)}), IsEmpty()) << "sent before the sleep";
+  EXPECT_FALSE(leased.step({}, LeaseRenewed{seconds(62)}).empty());
+}
+
 TEST(Leased, ANewLinkGetsNoAnswerToAMessageOfTheOldOne) {
   Leased<Coordinator> leased(Time{}, CoordinatorOptions{}, *sync::make_policy("bsp"));
   leased.step({}, Started{});
