@@ -109,7 +109,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, local_steps, start, phase, failure,
 namespace paceline::core::agent {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ModelSaved, is_complete)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CannotStart, error)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(WorkerRefused, why)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(WorkerRefused, why, is_for_good)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ScriptEnded, exit_code)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(OutOfMemory, samples)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(CoordinatorStart, term, rolls_back, servers, machines, lease,

@@ -223,8 +223,8 @@ void RunProcess::tell_agent(const core::Input& input) {
     send(Notice{notice->text});
   }
   const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
-  if (expelled != nullptr && expelled->incarnation == 0)
-    send(core::agent::WorkerRefused{expelled->why});
+  if (expelled != nullptr && (expelled->incarnation == 0 || config().is_lockstep()))
+    send(core::agent::WorkerRefused{expelled->why, expelled->incarnation == 0});
 }
 
 core::Stop RunProcess::drive(Driver::StepFunction step) {

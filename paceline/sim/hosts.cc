@@ -100,8 +100,9 @@ void Hosts::took(Pid pid, const core::Input& input) {
     const auto* finish = std::get_if<protocol::Finish>(&received->message);
     if (finish != nullptr) ends_with(finish->exit_code);
     const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
-    if (expelled != nullptr && expelled->incarnation == 0)
-      say(pid, agent::WorkerRefused{expelled->why});
+    if (expelled != nullptr &&
+        (expelled->incarnation == 0 || options_.engine == core::Engine::Lockstep))
+      say(pid, agent::WorkerRefused{expelled->why, expelled->incarnation == 0});
   } else if (const auto* stop = std::get_if<core::StopRequested>(&input)) {
     ends_with(stop->run_exit_code);
   } else if (std::holds_alternative<core::Started>(input)) {

@@ -22,7 +22,7 @@ struct Notes {
   void operator()(const Stop& stop) const { child.stop = stop; }
   void operator()(const Replicated& replicated) const { child.replicated.push_back(replicated); }
   void operator()(const HandsOver&) const { child.hands_over = true; }
-  void operator()(const WorkerRefused& refused) const { child.refusal = refused.why; }
+  void operator()(const WorkerRefused& refused) const { child.refusal = refused; }
   void operator()(const ScriptEnded& ended) const { child.script_end = ended.exit_code; }
   void operator()(const OutOfMemory& lack) const {
     child.out_of_memory = std::max(child.out_of_memory.value_or(0), lack.samples);

@@ -40,7 +40,7 @@ struct Child {
   bool is_main = false;
   bool is_saving = false;  // It has not answered SaveNow yet.
   std::optional<ExitCode> script_end = {};
-  std::optional<std::string> refusal = {};
+  std::optional<WorkerRefused> refusal = {};
   std::optional<std::uint64_t> out_of_memory = {};
 
   bool has_ended_well() const { return ended && ended->exit_code == 0 && ended->signal == 0; }

@@ -36,9 +36,10 @@ struct CannotStart {
   Error error;
 };
 struct HandsOver {};  // Somebody has told this server to leave.
-// The run refuses this worker for good.
+// The run refuses this process of a worker.
 struct WorkerRefused {
   std::string why;
+  bool is_for_good = true;  // Otherwise the run needs a new process.
 };
 // A script makes no more steps. The main worker says so, and stays until the model is saved. The
 // others say so only after an exception.

@@ -13,6 +13,8 @@ using WorkerState = WorkerReport::State;
 // Returns true if somebody has told the process to leave.
 bool has_left(const Child& child) { return child.ended->exit_code == to_int(ExitCode::Terminated); }
 
+bool must_start_anew(const Child& child) { return child.refusal && !child.refusal->is_for_good; }
+
 }  // namespace
 
 void Workers::match(const ClusterMap& map, bool leads, bool may_start) {
@@ -62,9 +64,10 @@ void Workers::listen(Slot& slot, const Child& child) {
   if (child.stop && child.stop->run_exit_code) {
     heard_end_ = {*child.stop->run_exit_code, child.stop->why};
   }
+  if (must_start_anew(child)) return;
   // The first host's screen has the coordinator's warning already.
   if (child.refusal && !std::exchange(slot.is_refused, true) && coordinator == nullptr) {
-    parts_.turn.notify(cat("the run refuses ", to_string(node), ": ", *child.refusal));
+    parts_.turn.notify(cat("the run refuses ", to_string(node), ": ", child.refusal->why));
   }
   if (!is_main_script(child) || !child.script_end || child.out_of_memory || child.refusal) return;
   const bool is_ok = child.script_end == ExitCode::Ok;
@@ -74,7 +77,7 @@ void Workers::listen(Slot& slot, const Child& child) {
 
 // Decides what follows from the end of a process.
 void Workers::bury(const ClusterMap& map, Slot& slot, const Child& child, bool may_start) {
-  const bool is_in_order = child.has_ended_well() || has_left(child);
+  const bool is_in_order = (child.has_ended_well() && !must_start_anew(child)) || has_left(child);
   const std::optional<Time> due =
       is_in_order || !may_start ? std::nullopt : restart_time(slot, child);
   slot.due = due.value_or(Time{});
@@ -100,8 +103,8 @@ void Workers::bury(const ClusterMap& map, Slot& slot, const Child& child, bool m
 bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child& child) {
   RunEnd end{ExitCode::Failed, {}};
   if (child.refusal) {
-    if (map.stage != Stage::New) return false;
-    end.why = cat("the run has refused the script: ", *child.refusal);
+    if (map.stage != Stage::New || must_start_anew(child)) return false;
+    end.why = cat("the run has refused the script: ", child.refusal->why);
   } else if (child.has_ended_well()) {
     end = {ExitCode::Ok, "the script has ended"};
   } else if (slot.report.state == WorkerState::Gone && child.ended->signal == 0 &&
@@ -118,6 +121,7 @@ bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child&
 // A worker that has never trained would fail again, unless somebody has killed it. The main script
 // does not restart after an exception, because the user should see it.
 std::optional<Time> Workers::restart_time(Slot& slot, const Child& child) const {
+  if (must_start_anew(child)) return parts_.turn.now;
   if (child.refusal) return std::nullopt;
   int signal = child.ended->signal;
   if (child.out_of_memory.value_or(0) > 0) {
