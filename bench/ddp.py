@@ -115,7 +115,7 @@ def measure(args: argparse.Namespace, hosts: list[list[str]], case: str) -> dict
     name, *slowness = CASES[case]
     script = [FILE, "--width", args.width, "--compute", args.compute, "--worker", "--steps"]
     prefixes = [[*host, *KEEP_MEMORY, "GLOO_SOCKET_IFNAME=eth0", f"SLOWNESS={each}"] for host, each in zip(hosts, slowness)]
-    exact = ["--local-steps", 1, "--split-batches", "on"]
+    exact = ["--local-steps", 1, "--split-batches", "on", *live.NO_TAKEOVER]
     steps = args.settle + args.steps
     [ours] = live.train([live.Run([*script, steps], [live.Machine(prefixes[0], exact), live.Machine(prefixes[1])])])
     if max(ours["samples"][-args.steps :]) == BATCH:

@@ -88,7 +88,7 @@ def measure(args: argparse.Namespace, hosts: list[list[str]], case: str) -> list
             if any(worker.wait(live.DEADLINE) for worker in workers):
                 sys.exit("gloo has failed.")
         else:
-            first = live.Machine(prefixes[0], ["--min-machines", args.hosts, "--local-steps", 1, *CASES[case][1]])
+            first = live.Machine(prefixes[0], ["--min-machines", args.hosts, "--local-steps", 1, *live.NO_TAKEOVER, *CASES[case][1]])
             live.train([live.Run(script, [first, *map(live.Machine, prefixes[1:])])])
         paths = [pathlib.Path(folder, f"{number}.json") for number in range(args.hosts)]
         results = [json.loads(path.read_text()) if path.exists() else [] for path in paths]
