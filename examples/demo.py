@@ -1,4 +1,4 @@
-"""`make demo` trains this script four times: a small network learns Fashion-MNIST.
+"""`make demo` trains this script five times: a small network learns Fashion-MNIST.
 
     python examples/demo.py
     paceline run -np 4 --step-floor-ms 100,100,100,300 examples/demo.py
@@ -10,7 +10,9 @@ writes the seconds and the accuracies to a JSON file. So the measurements do not
 import argparse
 import copy
 import json
+import os
 import pathlib
+import signal
 import time
 
 import torch
@@ -25,6 +27,7 @@ parser.add_argument("--data", type=pathlib.Path, default="/usr/share/datasets/fa
 parser.add_argument("--epochs", type=int, default=1)
 parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--curve", type=pathlib.Path, default="curve.json")
+parser.add_argument("--faults", action="store_true", help="workers 1 and 3 stall now and then, and worker 2 is killed")
 args = parser.parse_args()
 
 torch.manual_seed(args.seed)
@@ -36,11 +39,22 @@ scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs * 
 
 model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
 
+
+def imitate_faults(seconds):
+    """Workers 1 and 3 stall for 2 of every 6 seconds. Worker 2 is killed after two thirds of the training."""
+    if paceline.rank() in (1, 3) and 0 < seconds % 6 - paceline.rank() < 2:
+        time.sleep(2)
+    if paceline.rank() == 2 and paceline.steps() > args.epochs * len(loader) * 2 / 3:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
 copies = []
 for _ in paceline.epochs(args.epochs):
     for inputs, labels in loader:
         if not copies or time.perf_counter() > copies[-1][0] + 0.2 * args.epochs:
             copies.append((time.perf_counter(), copy.deepcopy(model.state_dict())))
+        if args.faults:
+            imitate_faults(time.perf_counter() - copies[0][0])
         optimizer.zero_grad()
         loss = nn.functional.cross_entropy(model(inputs), labels)
         loss.backward()
