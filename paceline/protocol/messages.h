@@ -651,6 +651,7 @@ struct Assign {
   bool forwards_means = false;  // The worker passes each mean on to the coordinator's journal.
   // The earlier round that this one replays, or 0. Its means and commits follow at once.
   std::uint64_t replays = 0;
+  std::uint32_t replayed_exchanges = 0;
   bool operator==(const Assign&) const = default;
 };
 
