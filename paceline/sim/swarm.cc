@@ -5,6 +5,7 @@
 //   paceline-swarm tests/scenarios/fast --seeds 1-200    runs the scenarios of a file or folder
 //   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep/run.h)
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
+//   paceline-swarm --rough --seeds 1-20000      runs exact steps with stalls, deaths and joins
 //   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
 //   paceline-swarm --saved FILE           runs such a file, or a folder of them
 #include <algorithm>
@@ -29,8 +30,7 @@ struct Arguments {
   std::uint64_t first = 1;
   std::uint64_t last = 100;
   bool verbose = false;
-  bool is_lockstep = false;
-  bool has_hosts = false;
+  std::string kind;  // "--lockstep", "--hosts", "--rough" or empty.
   bool saves = false;
   bool are_files_saved = false;
   std::vector<std::filesystem::path> files;  // Without files, everything is drawn.
@@ -41,14 +41,12 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
   for (std::size_t i = 0; i < words.size(); ++i) {
     if (words[i] == "--verbose") {
       arguments.verbose = true;
-    } else if (words[i] == "--lockstep") {
-      arguments.is_lockstep = true;
+    } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough") {
+      arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
     } else if (words[i] == "--saved") {
       arguments.are_files_saved = true;
-    } else if (words[i] == "--hosts") {
-      arguments.has_hosts = true;
     } else if (words[i] == "--seeds" && i + 1 < words.size()) {
       const auto ends = split(words[++i], '-');
       const auto first = parse_uint(ends.front());
@@ -82,6 +80,8 @@ struct Sum {
   std::uint64_t failed = 0;
   std::uint64_t ended_early = 0;
   std::uint64_t forked = 0;  // The checkers stop when each of two hosts has gone on alone.
+  std::uint64_t stalls = 0;
+  std::uint64_t replayed_steps = 0;
   std::uint64_t events = 0;
 };
 
@@ -96,6 +96,10 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
   }
   sum.events += result.events;
   sum.forked += result.is_forked;
+  for (const core::WorkerStats& worker : result.stats.workers) {
+    sum.stalls += worker.late.stalls;
+    sum.replayed_steps += worker.late.replayed_steps;
+  }
   if (result.exit_code != 0) ++sum.ended_early;
   const std::string description = saved.ps ? describe(*saved.ps) : describe(*saved.lockstep);
   for (const std::string& line : result.log) std::puts(line.c_str());
@@ -111,9 +115,10 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
 }
 
 SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
-  if (arguments.has_hosts && seed % 2 == 0) return {.lockstep = lockstep::draw_hosts(seed)};
-  if (arguments.has_hosts) return {.ps = draw_hosts(seed)};
-  if (arguments.is_lockstep) return {.lockstep = lockstep::draw_setup(seed)};
+  if (arguments.kind == "--hosts" && seed % 2 == 0) return {.lockstep = lockstep::draw_hosts(seed)};
+  if (arguments.kind == "--hosts") return {.ps = draw_hosts(seed)};
+  if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
+  if (arguments.kind == "--lockstep") return {.lockstep = lockstep::draw_setup(seed)};
   return {.ps = draw_scenario(seed)};
 }
 
@@ -131,9 +136,7 @@ Result<SavedRun> read(const std::filesystem::path& path, bool is_saved, std::uin
 // Returns null if a file is not a scenario.
 std::optional<Sum> run_all(const Arguments& arguments) {
   Sum sum;
-  const char* const kind = arguments.has_hosts     ? "--hosts "
-                           : arguments.is_lockstep ? "--lockstep "
-                                                   : "";
+  const std::string kind = arguments.kind.empty() ? "" : arguments.kind + " ";
   for (std::uint64_t seed = arguments.first; seed <= arguments.last; ++seed) {
     if (arguments.files.empty())
       run_one(draw(arguments, seed), cat(kind, "--seed ", seed), arguments, sum);
@@ -160,8 +163,9 @@ int swarm(const Arguments& arguments) {
       (arguments.last - arguments.first + 1) * std::max<std::uint64_t>(arguments.files.size(), 1);
   std::printf("%s\n",
               cat(runs, " runs, ", sum->failed, " failed, ", sum->ended_early,
-                  " ended early for a reason, ", sum->forked, " forked, ", sum->events, " events, ",
-                  fixed(static_cast<double>(sum->events) / took.count() / 1000, 0),
+                  " ended early for a reason, ", sum->forked, " forked, ", sum->stalls,
+                  " stalls taken over, ", sum->replayed_steps, " steps replayed, ", sum->events,
+                  " events, ", fixed(static_cast<double>(sum->events) / took.count() / 1000, 0),
                   " thousand events/s, ", fixed(took.count(), 1), " s")
                   .c_str());
   return sum->failed == 0 ? 0 : 1;
@@ -173,10 +177,10 @@ int swarm(const Arguments& arguments) {
 int main(int argc, char** argv) {
   const auto arguments = paceline::sim::parse({argv + 1, argv + argc});
   if (!arguments) {
-    std::fprintf(
-        stderr,
-        "usage: paceline-swarm [FILE|FOLDER|--lockstep|--hosts] [--seeds FIRST-LAST | --seed "
-        "SEED [--save] | --saved] [--verbose]\n");
+    std::fprintf(stderr,
+                 "usage: paceline-swarm [FILE|FOLDER|--lockstep|--hosts|--rough] [--seeds "
+                 "FIRST-LAST | --seed "
+                 "SEED [--save] | --saved] [--verbose]\n");
     return 2;
   }
   return paceline::sim::swarm(*arguments);

@@ -10,7 +10,7 @@
 namespace paceline::core::lockstep {
 
 Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
-                               const Payload& payload) {
+                               const Payload& payload, Payload* sent) {
   if (piece.floats == 0) return Taken::Broken;
   const std::size_t bytes = Layout::packed_size(piece.floats, piece.compression);
   if (size_of(payload) != (piece.weight > 0 ? bytes : 0)) return Taken::Broken;
@@ -29,6 +29,7 @@ Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
     out_.send(worker_node(each), protocol::Mean{piece.exchange, piece.index, piece.attempt}, mean);
     --senders_[each].kept;
   }
+  if (sent != nullptr) *sent = mean;
   open_.erase(key);
   return Taken::Averaged;
 }

@@ -24,7 +24,9 @@ class Averager {
   Averager(Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
 
   enum class Taken : std::uint8_t { Kept, Averaged, Broken };  // Broken: the piece does not fit.
-  Taken take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
+  // With Averaged, `sent` gets the mean.
+  Taken take(WorkerId worker, const protocol::Piece& piece, const Payload& payload,
+             Payload* sent = nullptr);
   void forget(WorkerId worker);
   std::size_t kept(WorkerId worker) { return senders_[worker].kept; }  // pieces
 

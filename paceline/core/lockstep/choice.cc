@@ -15,12 +15,11 @@ namespace {
 using protocol::Mode;
 using Candidates = std::vector<Candidate>;
 
-constexpr double kInexact = 0.9;         // Discount on the speed-up of an inexact plan.
-constexpr double kNewShares = 1.03;      // Least speed-up for changing the shares.
-constexpr double kNewWorkers = 1.07;     // Least speed-up for changing the mode or the workers.
-constexpr double kFirstGuess = 0.1;      // seconds of a batch, before anybody is measured
-constexpr double kAloneRound = 0.25;     // seconds
-constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
+constexpr double kInexact = 0.9;      // Discount on the speed-up of an inexact plan.
+constexpr double kNewShares = 1.03;   // Least speed-up for changing the shares.
+constexpr double kNewWorkers = 1.07;  // Least speed-up for changing the mode or the workers.
+constexpr double kFirstGuess = 0.1;   // seconds of a batch, before anybody is measured
+constexpr double kAloneRound = 0.25;  // seconds
 constexpr double kLeastCorrection = 0.25;
 constexpr double kFarFaster = 3;
 constexpr std::uint64_t kMaxLocalSteps = 64;
@@ -246,12 +245,28 @@ std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estim
     if (!is_tried) continue;
     const auto workers = std::span(all).first(count);
     if (situation.local_steps <= 1) offer(estimator.split(workers, Mode::Exact, is_fixed));
-    if (situation.local_steps == 1) continue;
+    if (situation.local_steps == 1 || situation.keeps_exact) continue;
     offer(estimator.split(workers, Mode::Local, is_fixed));
     const bool is_indivisible = situation.batch.samples < 2 * situation.batch.least;
     if (!is_fixed || is_indivisible) offer(estimator.whole(workers));
   }
   return plans;
+}
+
+// The code stays while it can do without the late workers.
+std::optional<Plan> with_vacancies(const Situation& situation, std::span<const Candidate> workers,
+                                   Plan plan) {
+  plan.shares.clear();
+  for (std::size_t slot = 0; slot < plan.slots.size(); ++slot) {
+    const WorkerId worker = plan.slots[slot];
+    if (std::ranges::count(workers, worker, &Candidate::id) > 0) {
+      plan.shares[worker] = plan.code.loads[slot] * situation.batch.samples / plan.code.partitions;
+    } else if (!situation.late.contains(worker)) {
+      return std::nullopt;
+    }
+  }
+  const std::size_t vacant = plan.slots.size() - plan.shares.size();
+  return vacant > 0 && vacant <= plan.code.stragglers ? std::optional(plan) : std::nullopt;
 }
 
 // A user who names a code gets all workers that can compute one of its partitions.
@@ -279,6 +294,7 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
   std::ranges::sort(workers, {}, &Candidate::id);
   for (std::size_t slot = 0; slot < workers.size(); ++slot) {
     plan->shares[workers[slot].id] = code.loads[slot] * units / code.partitions;
+    plan->slots.push_back(workers[slot].id);
   }
   plan->code = std::move(code);
   plan->step_seconds = estimator.step_seconds(*plan);
@@ -412,6 +428,7 @@ double exchange_seconds(const Situation& situation, std::span<const Candidate> w
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current) {
   if (!situation.code.empty()) {
+    if (auto same = with_vacancies(situation, candidates, current)) return same;
     auto plan = coded_plan(situation, {candidates.begin(), candidates.end()}, current);
     return plan ? plan : uncoded_plan(situation, candidates, current);
   }

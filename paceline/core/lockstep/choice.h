@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -18,6 +19,8 @@
 // It estimates for each way how much sooner the run would reach the result of the fastest worker
 // alone. docs/explanation/speedup.md has the measurements behind these estimates.
 namespace paceline::core::lockstep {
+
+inline constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
 
 // The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
@@ -38,6 +41,7 @@ struct Candidate {
   bool has_optimizer = false;
   std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
+  double resize_seconds = 0;  // Extra time of its first step on a part of a new size.
 };
 
 struct Plan {
@@ -48,7 +52,8 @@ struct Plan {
   Compression compression = Compression::Float32;
   bool is_trial = false;  // The plan serves to measure new workers.
   double step_seconds = 0;
-  CodeChoice code = {};  // Set if the user names a code. The workers have its slots in order.
+  CodeChoice code = {};              // Set if the user names a code.
+  std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
 
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const;
@@ -79,6 +84,8 @@ struct Situation {
   std::uint64_t seed = 1;  // Seed of the code's coefficients.
   Corrections corrections = {};
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
+  std::set<WorkerId> late = {};        // Workers that are expected back.
+  bool keeps_exact = false;            // Somebody is behind, which is no reason to begin merging.
 
   double bytes(Compression bits) const;  // of an exchange
 };

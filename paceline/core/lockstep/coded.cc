@@ -102,8 +102,12 @@ class CodedEncoder final : public Encoder {
     sketcher_.begin(exchange_.round, first_.to);
     sketch(first_, floats(word_).subspan(passes_ + code_->segment_floats));
     out.send(kCoordinator,
-             protocol::Piece{
-                 .exchange = exchange_, .index = kCodeWord, .weight = 1, .steps = 1, .norm = norm},
+             protocol::Piece{.exchange = exchange_,
+                             .index = kCodeWord,
+                             .weight = 1,
+                             .steps = 1,
+                             .norm = norm,
+                             .is_pinned = is_pinned},
              std::move(word_));
   }
 
@@ -445,7 +449,8 @@ CodeChoice choose_code(std::string_view spec, std::uint32_t workers, std::uint64
       std::vector<std::uint64_t> loads;
       for (std::uint32_t w = 0; w < count; ++w)
         loads.push_back(code->linear->partitions_of(w).size());
-      return {{code->spec(), count, seed}, workers, shape.partitions, loads, reason};
+      return {
+          {code->spec(), count, seed}, workers, shape.partitions, loads, reason, shape.stragglers};
     }
   }
   return {.coding = {"", 1, seed},

@@ -30,6 +30,7 @@ struct CodeChoice {
   std::uint32_t partitions = 1;
   std::vector<std::uint64_t> loads = {1};  // Number of partitions of each slot.
   std::string reason = {};                 // Which code the run has, and why.
+  std::uint32_t stragglers = 0;            // Workers that a step can do without.
 };
 
 // Returns the user's code if it exists for `workers` and has at most `most_partitions` partitions.

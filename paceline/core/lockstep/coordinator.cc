@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/coordinator.h"
 
 #include <algorithm>
+#include <functional>
 #include <utility>
 
 #include <nlohmann/json.hpp>
@@ -57,6 +58,12 @@ std::string last_failure(const RunStats& stats) {
   return cat("; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
 }
 
+template <typename Message>
+bool sends(const Output& output) {
+  const auto* send = std::get_if<Send>(&output);
+  return send != nullptr && std::holds_alternative<Message>(send->message);
+}
+
 bool is_on_purpose(const Stop& stop) {
   return stop.exit_code == ExitCode::Ok || stop.exit_code == ExitCode::Interrupted ||
          stop.exit_code == ExitCode::Terminated;
@@ -68,7 +75,7 @@ Coordinator::Coordinator(Options options, BufferPool& pool)
     : options_(std::move(options)),
       pool_(pool),
       stats_(first_stats(options_.history)),
-      members_({options_.machines, options_.workers}, options_.history.term > 0, options_.timeouts,
+      members_({options_.machines, options_.workers}, options_.history.term, options_.timeouts,
                out_, stats_, pool) {}
 
 Outputs Coordinator::step(Time now, const Input& input) {
@@ -79,11 +86,9 @@ Outputs Coordinator::step(Time now, const Input& input) {
   if (!is_finished_ && !std::holds_alternative<LeaseRenewed>(input)) advance();
   stats_.now = now;
   // A Commit wakes a script, which may take this process's core. So its next round goes first.
-  if (!is_finished_) {
-    std::stable_partition(outputs.begin(), outputs.end(), [](const Output& output) {
-      const auto* send = std::get_if<Send>(&output);
-      return send == nullptr || !std::holds_alternative<protocol::Commit>(send->message);
-    });
+  // An Abandon must not overtake a Commit.
+  if (!is_finished_ && std::ranges::none_of(outputs, sends<protocol::Abandon>)) {
+    std::stable_partition(outputs.begin(), outputs.end(), std::not_fn(sends<protocol::Commit>));
   }
   return outputs;
 }
@@ -159,7 +164,9 @@ void Coordinator::admit_early() {
   if (early_.empty() || is_early(early_.begin()->first)) return;
   for (const auto& [worker, early] : std::exchange(early_, {})) {
     enroll(worker, early.script);
-    if (early.report && members_.find(worker) != nullptr) training_->take(worker, *early.report);
+    if (members_.find(worker) == nullptr) continue;
+    for (const protocol::Finding& finding : early.findings) training_->take(worker, finding);
+    if (early.report) training_->take(worker, *early.report);
   }
 }
 
@@ -167,6 +174,10 @@ void Coordinator::hold_back(WorkerId worker, const protocol::Message& message) {
   if (const auto* script = std::get_if<protocol::Enroll>(&message)) early_[worker] = {*script};
   const auto* report = std::get_if<protocol::Report>(&message);
   if (report != nullptr && early_.contains(worker)) early_[worker].report = *report;
+  const auto* finding = std::get_if<protocol::Finding>(&message);
+  if (finding != nullptr && early_.contains(worker) &&
+      early_[worker].findings.size() < kMaxFindings)
+    early_[worker].findings.push_back(*finding);
 }
 
 void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {

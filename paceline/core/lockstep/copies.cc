@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "paceline/base/text.h"
+
 namespace paceline::core::lockstep {
 namespace {
 
@@ -13,6 +15,17 @@ std::uint64_t trained_by(const std::optional<protocol::Position>& position) {
 }
 
 }  // namespace
+
+std::uint64_t Copies::restore(WorkerId worker) {
+  Presence& presence = *members_.find(worker);
+  presence.health = Health::Sound;
+  presence.told.reset();
+  if (presence.standing != Standing::Current) ++stats_.workers[worker.value].late.copies;
+  deliver(worker, members_.assign_round(worker));
+  out_.log(Level::Info, cat("worker ", worker, " gets the replica of step ",
+                            snapshots_.replica()->position.step));
+  return presence.assigned;
+}
 
 void Copies::deliver(WorkerId worker, std::uint64_t round) {
   members_.find(worker)->delivery =

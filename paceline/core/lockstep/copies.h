@@ -18,11 +18,11 @@ namespace paceline::core::lockstep {
 // a spare to be delivered.
 class Copies {
  public:
-  Copies(Snapshots& snapshots, Members& members, Outbox& out)
-      : snapshots_(snapshots), members_(members), out_(out) {}
+  Copies(Snapshots& snapshots, Members& members, Outbox& out, RunStats& stats)
+      : snapshots_(snapshots), members_(members), out_(out), stats_(stats) {}
 
-  // The worker is to load the snapshot, which counts as this round. With 0 it is a spare.
-  void deliver(WorkerId worker, std::uint64_t round);
+  // The worker is to load the snapshot. Returns the round that this counts as.
+  std::uint64_t restore(WorkerId worker);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
   void take(WorkerId worker, const protocol::Spare& spare);
 
@@ -35,11 +35,13 @@ class Copies {
   void distrust(WorkerId worker);  // Its replica is wrong, and so are the copies of it.
 
  private:
+  void deliver(WorkerId worker, std::uint64_t round);  // With 0 the snapshot is a spare.
   std::optional<WorkerId> find_keeper();
 
   Snapshots& snapshots_;
   Members& members_;
   Outbox& out_;
+  RunStats& stats_;
   std::uint64_t deliveries_ = 0;
   std::optional<Time> due_;        // Earliest time to renew a copy.
   std::optional<Time> began_;      // Start of the last spare's delivery.

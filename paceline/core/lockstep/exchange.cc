@@ -139,12 +139,13 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
   if (packed_ == 0) return;
   head_.weight = weight;
   head_.norm = norm;
+  head_.is_pinned = is_pinned;
   while (packed_ > 0 && layout_.piece(packed_ - 1).begin >= offset) {
     const auto [begin, count] = layout_.piece(--packed_);
     pieces_[packed_] = Layout::pack(vector.subspan(begin, count), head_.compression, pool_);
   }
   if (packed_ == 0 && is_spread(route_)) {
-    out.send(kCoordinator, protocol::Offer{head_.exchange, weight, head_.steps, norm});
+    out.send(kCoordinator, protocol::Offer{head_.exchange, weight, head_.steps, norm, is_pinned});
   }
   send(out);
 }

@@ -10,6 +10,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
+constexpr double kTwoHeartbeats = 1.1;  // seconds
 constexpr Duration kNameSilence = std::chrono::seconds(3);
 constexpr std::size_t kFirstProbe = 32U << 10U;   // bytes
 constexpr std::size_t kLeastProbe = 512U << 10U;  // A link may let a short burst pass at once.
@@ -23,14 +24,19 @@ constexpr std::uint32_t kMaxDoublings = 4;
 
 }  // namespace
 
-Members::Members(Machines machines, bool is_takeover, const Timeouts& timeouts, Outbox& out,
+Members::Members(Machines machines, std::uint64_t term, const Timeouts& timeouts, Outbox& out,
                  RunStats& stats, BufferPool& pool)
-    : machines_(std::move(machines)), timeouts_(timeouts), out_(out), stats_(stats), pool_(pool) {
+    : machines_(std::move(machines)),
+      timeouts_(timeouts),
+      out_(out),
+      stats_(stats),
+      pool_(pool),
+      round_(first_incarnation(term)) {
   resize();
   for (WorkerStats& worker : stats.workers) worker.state = WorkerStats::State::Out;
   for (const WorkerId worker : machines_.present_workers()) {
     Member& member = members_[worker.value];
-    member.is_awaited = is_takeover || !is_remote(worker);
+    member.is_awaited = term > 0 || !is_remote(worker);
     member.is_gone = !member.is_awaited;
   }
   if (!std::ranges::all_of(machines_.all(), &Machine::is_present)) grace_ = {timeouts_.workers};
@@ -70,6 +76,14 @@ std::vector<WorkerId> Members::present() const {
   for (WorkerId id{0}; id.value < size(); ++id.value) {
     if (members_[id.value].presence) found.push_back(id);
   }
+  return found;
+}
+
+std::vector<WorkerId> Members::behind() const {
+  std::vector<WorkerId> found = present();
+  std::erase_if(found, [&](WorkerId id) {
+    return members_[id.value].presence->standing == Standing::Current;
+  });
   return found;
 }
 
@@ -151,12 +165,18 @@ std::vector<WorkerId> Members::silent(double bytes) {
     if (was_frozen) member.heard = now;
     const Duration transfer = from_seconds(member.link ? 2 * member.link->seconds(bytes) : 0);
     const Duration silence = now - member.heard - transfer;
+    if (member.presence->standing == Standing::Late && silence < kLongestStall) continue;
     if (silence > timeouts_.silence) found.push_back(worker);
     if (std::exchange(member.is_named, silence > kNameSilence) || !member.is_named) continue;
     out_.log(Level::Warning, cat("worker ", worker, " has said nothing for ",
                                  fixed(to_seconds(now - member.heard), 0), " s"));
   }
   return found;
+}
+
+bool Members::is_quiet(WorkerId worker, std::size_t bytes) const {
+  return to_seconds(out_.now() - members_[worker.value].heard) >
+         kTwoHeartbeats + 2 * link(worker).seconds(static_cast<double>(bytes));
 }
 
 bool Members::can_train() const {
@@ -306,7 +326,7 @@ bool Members::renew_trials(const Plan& plan, const Situation& situation) {
   bool has_renewed = false;
   for (const WorkerId worker : present()) {
     Member& member = members_[worker.value];
-    if (plan.shares.contains(worker)) {
+    if (plan.shares.contains(worker) || member.presence->standing != Standing::Current) {
       member.out_since.reset();
       if (member.steps > 10 * kStepsOnTrial) member.trials = 0;
       continue;

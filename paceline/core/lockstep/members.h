@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -17,6 +18,29 @@ namespace paceline::core::lockstep {
 // The epoch in EpochOver once the scripts that trained have ended.
 inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
 
+// Time after which a late worker that says nothing counts as lost.
+inline constexpr Duration kLongestStall = std::chrono::minutes(10);
+
+// The state of a worker's weights, from good to bad.
+enum class Health : std::uint8_t {
+  Sound,
+  Drifted,   // They differ from those of the others, whatever their id says.
+  Spoiled,   // They are garbage, or lack a step that they claim.
+  Diverged,  // They are not finite, so they count as no replica.
+};
+
+// The way of a worker that has fallen behind. A worker that joins goes from Current to Follows.
+//
+//   Current -> Late -> (Recalled) -> Back -> (Follows -> (NeedsCopy)) -> Current
+enum class Standing : std::uint8_t {
+  Current,    // It trains, or sits out.
+  Late,       // Nobody waits for it.
+  Recalled,   // The run needs it, and waits for its report.
+  Back,       // The next barrier decides how it catches up.
+  Follows,    // It catches up while the others train.
+  NeedsCopy,  // That has failed.
+};
+
 // The coordinator knows this about a worker on its present link. A broken link clears it.
 struct Presence {
   protocol::Enroll script;
@@ -25,11 +49,11 @@ struct Presence {
   std::optional<protocol::EpochOver> told = {};
   std::optional<Sender> delivery = {};           // A replica is on its way to the worker.
   std::optional<protocol::Position> spare = {};  // Position of the worker's spare (copies.h).
+  std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
   bool is_leaving = false;
-  bool has_drifted = false;  // Its weights differ from those of the others, whatever their id says.
-  bool is_spoiled = false;   // Its weights are garbage.
-  bool has_diverged = false;  // Its weights are not finite, so they count as no replica.
-  bool is_benched = false;    // The run does not trust its gradients now.
+  Health health = Health::Sound;
+  Standing standing = Standing::Current;
+  bool is_benched = false;  // The run does not trust its gradients now.
 
   // The report describes its replica, which does not change until the coordinator says so.
   bool is_idle() const { return report && (report->released >= assigned || report->has_ended); }
@@ -39,9 +63,12 @@ struct Presence {
   }
   // A script that passes an epoch without training it has no replica of the run.
   bool has_replica() const {
-    if (has_diverged || !is_idle() || report->position.epoch != report->epoch) return false;
+    if (health == Health::Diverged || !is_idle() || report->position.epoch != report->epoch)
+      return false;
     return !has_left_loop() || told->run_epoch <= told->epoch || told->run_epoch == kAfterTraining;
   }
+  bool has_sound_replica() const { return has_replica() && health == Health::Sound; }
+  void worsen(Health found) { health = std::max(health, found); }
   bool is_willing() const { return report && !report->has_ended && !is_leaving; }
 };
 
@@ -50,8 +77,8 @@ struct Presence {
 // Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
 class Members {
  public:
-  // After a takeover the workers of all present machines are awaited, otherwise those of this host.
-  Members(Machines machines, bool is_takeover, const Timeouts& timeouts, Outbox& out,
+  // After the first term the workers of all present machines are awaited, otherwise the local ones.
+  Members(Machines machines, std::uint64_t term, const Timeouts& timeouts, Outbox& out,
           RunStats& stats, BufferPool& pool);
   // The caller must remove the workers that are gone, and then call settle().
   Machines::Change update(std::vector<Machine> machines);
@@ -63,6 +90,10 @@ class Members {
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
   Presence* find(WorkerId worker);                    // Null if the worker is not enrolled.
   std::vector<WorkerId> present() const;
+  std::vector<WorkerId> behind() const;  // The workers whose standing is not Current.
+  std::uint64_t last_round() const { return round_; }
+  std::uint64_t next_round() { return ++round_; }
+  std::uint64_t assign_round(WorkerId worker) { return find(worker)->assigned = next_round(); }
 
   // ---- who comes and goes
   void enroll(WorkerId worker, const protocol::Enroll& script);
@@ -74,6 +105,7 @@ class Members {
   // Returns the workers that have said nothing for too long. They may be sending `bytes` bytes.
   // Call it on each tick, because it also advances deserted_since() and await_lost_machine().
   std::vector<WorkerId> silent(double bytes);
+  bool is_quiet(WorkerId worker, std::size_t bytes) const;  // It has missed two heartbeats.
   // The first step waits for these workers, which have not reported yet.
   std::vector<WorkerId> awaited() const;
   bool is_deserted() const;  // Nobody is there, and no process comes back.
@@ -91,6 +123,10 @@ class Members {
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps);
   bool has_link(WorkerId worker) const { return members_[worker.value].link.has_value(); }
+  Link link(WorkerId worker) const { return members_[worker.value].link.value_or(Link{}); }
+  std::optional<sync::StepTime> step_time(WorkerId worker) const {
+    return members_[worker.value].timer.model();
+  }
   // Null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId worker, const sync::Batching& batch) const;
   // Forgets what is known of workers that have sat out for long, so that they get another trial.
@@ -132,6 +168,7 @@ class Members {
   RunStats& stats_;
   BufferPool& pool_;
   std::vector<Member> members_;
+  std::uint64_t round_;  // Number of the newest round.
   std::uint64_t probes_ = 0;
   std::optional<Time> ticked_;
   Time last_present_{};

@@ -9,15 +9,11 @@
 #include "paceline/protocol/validate.h"
 
 namespace paceline::core::lockstep {
-namespace {
 
-constexpr std::size_t kMaxOpenRounds = 4;
-
-}  // namespace
-
-Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& members, Guard& guard,
+Rounds::Rounds(const protocol::Enroll& script, Members& members, Journal& journal, Guard& guard,
                Outbox& out, RunStats& stats, BufferPool& pool)
     : members_(members),
+      journal_(journal),
       guard_(guard),
       out_(out),
       stats_(stats),
@@ -26,13 +22,12 @@ Rounds::Rounds(const protocol::Enroll& script, std::uint64_t after, Members& mem
       layout_(script.tensors),
       units_(script.units),
       least_(script.least),
-      number_(after),
       scales_loss_(script.scales_loss) {}
 
 // ---- assigning ----
 
 void Rounds::begin_at(const protocol::Position& position, std::uint64_t epoch) {
-  epoch_ = epoch;
+  if (std::exchange(epoch_, epoch) != epoch) epoch_start_ = position.step;
   step_ = position.step;
   owed_ = gaps(position.trained, step_ * units_);
 }
@@ -40,29 +35,45 @@ void Rounds::begin_at(const protocol::Position& position, std::uint64_t epoch) {
 // The next exact step follows the first mean. Other workers always have a round in reserve.
 bool Rounds::has_room() const {
   if (open_.empty()) return true;
-  if (open_.size() >= kMaxOpenRounds) return false;
+  if (open_.size() >= kMaxOpenRounds || open_.front().assign.round <= aborted_) return false;
   const protocol::Mode mode = open_.back().assign.mode;
   if (exchanges_gradients(mode)) return open_.back().committed > 0;
   return std::ranges::count(open_, 0U, &Round::committed) < 2;
 }
 
-void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::uint64_t until) {
+// The whole host of a late worker may be frozen.
+std::vector<Machine> Rounds::machines() const {
+  std::vector<Machine> all = aggregators_.usable(members_.machines().all());
+  for (const WorkerId worker : members_.behind()) {
+    if (members_.find(worker)->standing != Standing::Late) continue;
+    for (Machine& machine : all) {
+      if (!machine.is_local && worker.value - machine.first_worker < machine.workers)
+        machine.servers.clear();
+    }
+  }
+  return all;
+}
+
+void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::uint64_t until,
+                    std::optional<WorkerId> witness) {
   const bool is_coded = plan.mode == protocol::Mode::Coded;
   // A doubt lasts until the owed positions are trained, so they cannot wait for the epoch's end.
   const bool is_extra = step_ >= until || ((is_coded || guard_.suspect()) && !owed_.empty());
   const std::uint64_t steps =
       is_extra ? 1 : std::min({plan.steps, until - step_, protocol::kMaxRoundSteps});
-  Round round{.assign = {.round = next_number(),
+  Round round{.assign = {.round = members_.next_round(),
                          .mode = plan.mode,
                          .step = step_,
                          .steps = steps,
                          .is_extra = is_extra,
                          .compression = plan.compression,
-                         .epoch = epoch_}};
+                         .epoch = epoch_},
+              .witness = witness};
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (members_.present().size() > 1) round.assign.limit = guard_.limit();
   round.assign.allows_overflow = !guard_.suspect() && (scales_loss_ || guard_.has_seen_overflow());
-  for (const auto& [worker, share] : plan.shares) round.shares[worker];
+  for (const WorkerId worker : plan.slots) round.shares[worker].state = State::Vacant;
+  for (const auto& [worker, share] : plan.shares) round.shares[worker] = {.began = out_.now()};
   round.assign.route.workers = working(round);
   if (spread) {
     round.assign.slicing = spread->slicing;
@@ -87,6 +98,8 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
   for (const auto& [worker, share] : round.shares) {
     protocol::Assign own = round.assign;
     own.slot = slot++;
+    if (share.state == State::Vacant) continue;
+    own.forwards_means = spread && worker == witness;
     own.parts = share.parts;
     members_.find(worker)->assigned = own.round;
     out_.send(worker_node(worker), std::move(own));
@@ -173,12 +186,16 @@ void Rounds::add_owed(Share& share, std::uint64_t step, std::uint64_t most) {
 // ---- reports ----
 
 void Rounds::take(WorkerId worker, const protocol::Report& report) {
+  // Its script has skipped a step that the others make again.
+  if (aborted_ > 0 && round_of(report.position.weights) == aborted_)
+    members_.find(worker)->worsen(Health::Spoiled);
   for (Round& round : open_) {
     const std::uint64_t number = round.assign.round;
     const auto found = round.shares.find(worker);
-    if (number > report.released || found == round.shares.end()) continue;
+    if (found == round.shares.end() || found->second.state != State::Working) continue;
     Share& share = found->second;
-    if (share.state != State::Working) continue;
+    share.began = out_.now();
+    if (number > report.released) continue;
     if (number > report.finished && report.refused_norm) {
       if (!guard_.suspect()) doubt(worker, round);
       guard_.refused(worker, *report.refused_norm);
@@ -210,7 +227,8 @@ void Rounds::drop(WorkerId worker, std::uint64_t from_round) {
   for (Round& round : open_) {
     const auto share = round.shares.find(worker);
     if (round.assign.round < from_round || share == round.shares.end()) continue;
-    if (share->second.state == State::Working) share->second.state = State::Dropped;
+    State& state = share->second.state;
+    if (state == State::Working || state == State::Late) state = State::Dropped;
     if (round.exchange.reducer) round.exchange.reducer->drop(worker);
   }
   if (from_round == 0) averager_.forget(worker);
@@ -220,7 +238,7 @@ void Rounds::drop(WorkerId worker, std::uint64_t from_round) {
 
 // The worker has ended its step without a mean that the others have. Its position does not say so.
 void Rounds::drop_skipper(WorkerId worker, Round& round) {
-  if (Presence* const presence = members_.find(worker)) presence->has_drifted = true;
+  if (Presence* const presence = members_.find(worker)) presence->worsen(Health::Drifted);
   round.shares[worker].evidence = {};
   drop(worker, round.assign.round + 1);
 }
@@ -228,7 +246,8 @@ void Rounds::drop_skipper(WorkerId worker, Round& round) {
 void Rounds::flush() {
   if (open_.empty() || exchanges_gradients(open_.back().assign.mode)) return;
   for (const auto& [worker, share] : open_.back().shares) {
-    if (share.state == State::Working) out_.send(worker_node(worker), protocol::Flush{number_});
+    if (share.state == State::Working)
+      out_.send(worker_node(worker), protocol::Flush{open_.back().assign.round});
   }
 }
 
@@ -251,6 +270,7 @@ std::vector<Rounds::Closed> Rounds::advance() {
   const auto is_working = [](const auto& each) { return each.second.state == State::Working; };
   while (!open_.empty() && std::ranges::none_of(open_.front().shares, is_working)) {
     closed.push_back(close(open_.front()));
+    record(open_.front());
     open_.pop_front();
   }
   return closed;
@@ -271,6 +291,15 @@ void Rounds::review(const Round& closed) {
     return &round != &closed && !covers.empty() && covers.front().begin < doubted_;
   };
   if (std::ranges::none_of(open_, has_evidence)) guard_.close_doubt();
+}
+
+// A late worker must not wait for an exchange that nobody has made.
+void Rounds::record(Round& round) {
+  const bool is_trained = !round.trained.empty();
+  if (!is_trained || round.committed == 0) tell_all(round, protocol::Abandon{round.assign.round});
+  if (!is_trained) return;
+  if (!round.witness) return journal_.move_to({});
+  journal_.append({std::move(round.assign), std::move(round.recorded)});
 }
 
 Rounds::Closed Rounds::close(const Round& round) {

@@ -11,6 +11,7 @@
 #include "paceline/core/guard.h"
 #include "paceline/core/lockstep/aggregator.h"
 #include "paceline/core/lockstep/drift.h"
+#include "paceline/core/lockstep/elastic_barrier.h"
 #include "paceline/core/lockstep/exchange.h"
 #include "paceline/core/lockstep/members.h"
 #include "paceline/core/lockstep/replica.h"
@@ -25,7 +26,8 @@ namespace paceline::core::lockstep {
 //   (2) a Commit lists each position of its round that the mean lacks;
 //   (3) a worker that misses a mean loses all later rounds, because its replica differs;
 //   (4) no committed mean has a vector that the guard has not seen;
-//   (5) a Commit is for the last attempt, and each worker that gets it has all means by then.
+//   (5) a Commit is for the last attempt, and each worker that gets it has all means by then;
+//   (6) an exact step that loses a worker is aborted, unless its workers have pinned it.
 class Rounds {
  public:
   // What a round has shown.
@@ -38,26 +40,27 @@ class Rounds {
     bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   };
 
-  // The numbers of rounds begin after `after`.
-  Rounds(const protocol::Enroll& script, std::uint64_t after, Members& members, Guard& guard,
+  Rounds(const protocol::Enroll& script, Members& members, Journal& journal, Guard& guard,
          Outbox& out, RunStats& stats, BufferPool& pool);
 
   bool is_empty() const { return open_.empty(); }
-  std::uint64_t next_number() { return ++number_; }
   std::uint64_t next_step() const { return step_; }
 
   // Goes on from this replica, which all workers of the next plan have. No round may be open.
   void begin_at(const protocol::Position& position, std::uint64_t epoch);
   bool has_room() const;  // The workers may get another round now.
   // Assigns the steps before `until`, as far as a round goes. If there are none, it assigns an
-  // extra step for owed positions. Under a code, such steps come first.
-  void assign(const Plan& plan, const std::optional<Spread>& spread, std::uint64_t until);
+  // extra step for owed positions. Under a code, such steps come first. With a `witness`, the round
+  // goes into the journal. That worker passes on the means of aggregators.
+  void assign(const Plan& plan, const std::optional<Spread>& spread, std::uint64_t until,
+              std::optional<WorkerId> witness);
   // Returns the run's machines, with only the aggregators that a new round may use.
-  std::vector<Machine> machines() const { return aggregators_.usable(members_.machines().all()); }
+  std::vector<Machine> machines() const;
 
   // False: the piece does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
   bool take(WorkerId worker, const protocol::Extension& extension, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
   bool take(WorkerId worker, const protocol::Offer& offer);
   void take(WorkerId worker, const protocol::Gathered& gathered);
   void take(WorkerId worker, const protocol::Unreachable& unreachable);
@@ -67,22 +70,33 @@ class Rounds {
   void flush();                // Rounds of several steps are to end now.
   void cancel();               // All workers abandon all rounds.
 
+  // Returns who waits for whom, if the run could go on without the awaited workers.
+  std::optional<Holdup> holdup() const;
+  // Returns the workers that a code has left so far behind that the next step would wait for them.
+  std::optional<Holdup> outrun() const;
+  void excuse(WorkerId worker);  // Nobody waits for it. It keeps the rounds that can do without it.
+
   // Sends the means that are complete, and returns the rounds that all workers have reported.
   std::vector<Closed> advance();
   // Returns the workers that have fallen out of step since the last call.
   std::vector<WorkerId> take_dropouts() { return std::exchange(dropouts_, {}); }
 
  private:
-  enum class State : std::uint8_t { Working, Finished, Dropped };
+  static constexpr std::size_t kMaxOpenRounds = 4;
+
+  // A slot of a code is vacant if its worker was late before the round.
+  enum class State : std::uint8_t { Working, Finished, Dropped, Late, Vacant };
   struct Share {
     std::vector<protocol::Part> parts;
     State state = State::Working;
+    Time began{};  // Earliest start of its work on the open exchange.
     std::uint64_t exchange_nanoseconds = 0;
     DriftCheck::Evidence evidence = {};
   };
   // A worker has a complete vector or code word for the open exchange.
   struct Vector {
     protocol::Offer offer;
+    Duration worked{};
     bool is_screened = false;
     Payload word = {};  // The guard must see a code word before the reducer gets it.
     bool has_gathered = false;
@@ -92,6 +106,7 @@ class Rounds {
     std::unique_ptr<Reducer> reducer = {};  // Null without a code.
     std::uint32_t averaged = 0;             // Means that the coordinator has sent in this attempt.
     std::optional<Time> offered = {};       // Time at which the attempt had all vectors.
+    std::map<std::uint32_t, Payload> means = {};  // For the journal.
   };
   struct Round {
     protocol::Assign assign;  // Without parts.
@@ -101,6 +116,8 @@ class Rounds {
     std::uint32_t committed = 0;  // exchanges
     Exchange exchange = {};       // The next exchange.
     Ranges trained = {};          // Positions that a worker has seen once it finishes the round.
+    std::optional<WorkerId> witness = {};  // Null unless the round goes into the journal.
+    std::vector<Journal::Exchange> recorded = {};
   };
 
   void split_step(Round& round, const Plan& plan, std::uint64_t step);
@@ -113,21 +130,28 @@ class Rounds {
   void drop_skipper(WorkerId worker, Round& round);
   Round* find_open(WorkerId worker, const protocol::ExchangeId& exchange);
   bool take_word(WorkerId worker, Round& round, const protocol::Piece& piece, const Payload& word);
+  bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
   void screen(Round& round);
   void doubt(WorkerId worker, const Round& round);
   void decode(Round& round);
   void settle(Round& round);
+  bool lacks_a_worker(Round& round);
+  bool can_abort(const Round& round) const;
+  void abort(Round& first);
+  std::optional<Holdup> holdup_in_step(const Round& round) const;
+  bool is_main_stalled(const Round& round) const;
   void reroute(Round& round);
   void take_slices_from(const std::function<bool(NodeId)>& is_lost);
   std::uint32_t working(const Round& round) const;
-  void tell_working(const Round& round, const protocol::Message& message,
-                    const Payload& payload = {});
+  void tell_all(const Round& round, const protocol::Message& message, const Payload& payload = {});
   void commit(Round& round, double weight);
   // Closes the guard's doubt once other workers have trained the samples in question.
   void review(const Round& closed);
+  void record(Round& round);
   Closed close(const Round& round);
 
   Members& members_;
+  Journal& journal_;
   Guard& guard_;
   Outbox& out_;
   RunStats& stats_;
@@ -137,10 +161,11 @@ class Rounds {
   std::optional<ScriptCode> code_;  // Changes only while no round is open.
   std::uint64_t units_;
   std::uint64_t least_;
-  std::uint64_t number_;
+  std::uint64_t aborted_ = 0;  // The newest round that was aborted.
   std::uint64_t epoch_ = 0;
-  std::uint64_t step_ = 0;  // First step that no round has yet.
-  Ranges owed_;             // Positions of earlier steps that no round has.
+  std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.
+  std::uint64_t step_ = 0;         // First step that no round has yet.
+  Ranges owed_;                    // Positions of earlier steps that no round has.
   std::deque<Round> open_;
   Averager averager_{out_, pool_};
   Aggregators aggregators_{out_};

@@ -14,10 +14,11 @@ std::uint32_t Rounds::working(const Round& round) const {
       round.shares, [](const auto& each) { return each.second.state == State::Working; }));
 }
 
-void Rounds::tell_working(const Round& round, const protocol::Message& message,
-                          const Payload& payload) {
+void Rounds::tell_all(const Round& round, const protocol::Message& message,
+                      const Payload& payload) {
   for (const auto& [worker, share] : round.shares) {
-    if (share.state == State::Working) out_.send(worker_node(worker), message, payload);
+    if (share.state == State::Working || share.state == State::Late)
+      out_.send(worker_node(worker), message, payload);
   }
 }
 
@@ -42,14 +43,17 @@ bool Rounds::take(WorkerId worker, const protocol::Piece& piece, const Payload& 
   // A new attempt repeats the last piece, and the first copy has served as the offer.
   const bool is_offer =
       piece.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
-  if (is_offer && !take(worker, {piece.exchange, piece.weight, piece.steps, piece.norm}))
+  if (is_offer &&
+      !take(worker, {piece.exchange, piece.weight, piece.steps, piece.norm, piece.is_pinned}))
     return false;
   if (piece.attempt != assign.route.attempt) return true;
   if (piece.workers != assign.route.workers || piece.compression != assign.compression ||
       piece.floats != round->layout.piece(piece.index).count) {
     return false;
   }
-  const Averager::Taken taken = averager_.take(worker, piece, payload);
+  Payload mean;
+  const Averager::Taken taken = averager_.take(worker, piece, payload, &mean);
+  if (mean && round->witness) round->exchange.means[piece.index] = mean;
   if (taken == Averager::Taken::Averaged) ++round->exchange.averaged;
   return taken != Averager::Taken::Broken;
 }
@@ -58,8 +62,26 @@ bool Rounds::take(WorkerId worker, const protocol::Offer& offer) {
   Round* const round = find_open(worker, offer.exchange);
   if (round == nullptr) return true;
   if (offer.exchange.index > round->committed || offer.steps > round->assign.steps) return false;
-  return !round->exchange.reducer &&
-         round->exchange.vectors.try_emplace(worker, Vector{offer}).second;
+  return !round->exchange.reducer && add_vector(worker, *round, offer, nullptr);
+}
+
+bool Rounds::add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word) {
+  const Vector vector{
+      .offer = offer, .worked = out_.now() - round.shares[worker].began, .word = std::move(word)};
+  return round.exchange.vectors.try_emplace(worker, vector).second;
+}
+
+// The witness passes the means on before it says that it has gathered them.
+bool Rounds::take(WorkerId worker, const protocol::Mean& mean, const Payload& payload) {
+  Round* const round = find_open(worker, mean.exchange);
+  if (round == nullptr || round->witness != worker || mean.attempt != round->assign.route.attempt)
+    return true;
+  if (!is_spread(round->assign.route) || mean.index >= round->layout.pieces() ||
+      size_of(payload) != round->layout.bytes(mean.index, round->assign.compression)) {
+    return false;
+  }
+  round->exchange.means[mean.index] = payload;
+  return true;
 }
 
 bool Rounds::take_word(WorkerId worker, Round& round, const protocol::Piece& piece,
@@ -76,8 +98,8 @@ bool Rounds::take_word(WorkerId worker, Round& round, const protocol::Piece& pie
       if (share.state != State::Working) exchange.reducer->drop(each);
     }
   }
-  const protocol::Offer offer{piece.exchange, piece.weight, piece.steps, piece.norm};
-  return exchange.vectors.try_emplace(worker, Vector{.offer = offer, .word = word}).second;
+  return add_vector(worker, round,
+                    {piece.exchange, piece.weight, piece.steps, piece.norm, piece.is_pinned}, word);
 }
 
 bool Rounds::take(WorkerId worker, const protocol::Extension& extension, const Payload& payload) {
@@ -141,9 +163,10 @@ void Rounds::reroute(Round& round) {
   ++round.assign.route.attempt;
   round.assign.route.workers = working(round);
   round.exchange.averaged = 0;
+  round.exchange.means.clear();
   round.exchange.offered.reset();
   for (auto& [worker, vector] : round.exchange.vectors) vector.has_gathered = false;
-  tell_working(round, protocol::Reroute{round.assign.round, round.assign.route});
+  tell_all(round, protocol::Reroute{round.assign.round, round.assign.route});
 }
 
 // ---- from the vectors to the Commit ----
@@ -173,7 +196,7 @@ void Rounds::screen(Round& round) {
     guard_.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = guard_.screen(measure, pushes)) {
     doubt(*outlier, round);
-    members_.find(*outlier)->is_spoiled = measure == Guard::Measure::Change;
+    if (measure == Guard::Measure::Change) members_.find(*outlier)->worsen(Health::Spoiled);
     drop(*outlier, round.assign.round);
   }
   for (const Guard::Push& push : pushes) {
@@ -191,14 +214,21 @@ void Rounds::decode(Round& round) {
   const std::optional<Reducer::Result> result = round.exchange.reducer->advance(means, out_);
   for (const auto& [index, payload] : means) {
     stats_.bytes.pulled += working(round) * size_of(payload);
-    tell_working(round, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
+    tell_all(round, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
+    if (round.witness) round.exchange.means[index] = payload;
   }
-  if (!result) return;
-  if (!result->is_failed) return commit(round, result->weight);
-  round.exchange = {};
+  if (result) result->is_failed ? abort(round) : commit(round, result->weight);
+}
+
+// Under a code only a number travels without the code, and it needs no late worker.
+bool Rounds::lacks_a_worker(Round& round) {
+  bool lacks = false;
   for (const auto& [worker, share] : round.shares) {
-    if (share.state == State::Working) drop(worker, round.assign.round);
+    if (share.state == State::Late && round.assign.mode != protocol::Mode::Coded)
+      drop(worker, round.assign.round);
+    lacks = lacks || share.state == State::Dropped;
   }
+  return lacks;
 }
 
 // A round only loses workers, so their number tells whether the attempt has the right ones.
@@ -208,6 +238,7 @@ void Rounds::settle(Round& round) {
   std::erase_if(exchange.vectors,
                 [&](const auto& each) { return round.shares[each.first].state != State::Working; });
   if (exchange.vectors.empty()) return exchange.offered.reset();
+  if (!merges(round.assign.mode) && lacks_a_worker(round) && can_abort(round)) return abort(round);
   if (route.workers != working(round)) reroute(round);
   if (exchange.vectors.size() < route.workers) return;
   double weight = 0;
@@ -232,7 +263,8 @@ void Rounds::commit(Round& round, double weight) {
   const Duration spread = out_.now() - exchange.offered.value_or(out_.now());
   message.spread_nanoseconds = static_cast<std::uint64_t>(spread.count());
   bool has_skipped = false;
-  for (const auto& [worker, share] : round.shares) {
+  for (auto& [worker, share] : round.shares) {
+    share.began = out_.now();
     if (share.state == State::Finished) {
       drop_skipper(worker, round);
       has_skipped = true;
@@ -249,7 +281,10 @@ void Rounds::commit(Round& round, double weight) {
   }
   if (has_skipped) message.missing.emplace_back();  // Nothing is owed, but the step is not exact.
   stats_.pushes.applied += working(round);
-  tell_working(round, message);
+  tell_all(round, message);
+  if (exchange.means.size() < round.layout.pieces() || round.recorded.size() == journal_.capacity())
+    round.witness.reset();
+  if (round.witness) round.recorded.push_back({exchange.means, message});
 }
 
 }  // namespace paceline::core::lockstep

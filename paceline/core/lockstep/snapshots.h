@@ -41,6 +41,7 @@ class Snapshots {
 
   // Whether the time since the last copy is at least `times` the cost of a new one.
   bool is_cheap(int times = 50) const { return age() >= times * took_; }
+  Duration cost() const { return took_; }
   Duration age() const { return out_.now() - fetched_; }
   bool is_due(std::uint64_t step) const;  // A checkpoint is due.
   void want_checkpoint() { is_wanted_ = true; }

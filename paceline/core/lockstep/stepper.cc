@@ -57,13 +57,14 @@ const protocol::Commit* Stepper::commit_of(const protocol::ExchangeId& exchange)
 bool Stepper::take(const protocol::Assign& assign) {
   if (assign.round <= assigned_ || rounds_.size() >= kMaxQueuedRounds) return false;
   const bool follows_another_mode = !rounds_.empty() && rounds_.back().assign.mode != assign.mode;
-  if (follows_another_mode) return false;
-  if (assign.mode == protocol::Mode::Coded && (!code_ || code_->coding() != assign.coding)) {
+  if (assign.replays > 0 ? !exchanges_gradients(assign.mode) : follows_another_mode) return false;
+  const bool encodes = assign.mode == protocol::Mode::Coded && assign.replays == 0;
+  if (encodes && (!code_ || code_->coding() != assign.coding)) {
     Result<ScriptCode> code = ScriptCode::make(assign.coding, tensors_);
     if (!code || !rounds_.empty()) return false;
     code_ = std::move(*code);
   }
-  if (assign.mode == protocol::Mode::Coded && !code_->fits(assign)) return false;
+  if (encodes && !code_->fits(assign)) return false;
   std::optional<Layout> layout = layout_.sliced(assign.slicing);
   if (!layout) return false;
   assigned_ = assign.round;
@@ -110,19 +111,21 @@ void Stepper::abandon(std::uint64_t from_round) {
 
 // ---- from the owners of pieces ----
 
-// Under a code, the coordinator may have the mean before this worker has sent anything.
+// Under a code or in a replay, the coordinator may have the mean before this worker has sent
+// anything.
 bool Stepper::take(NodeId owner, const protocol::Mean& mean, const Payload& payload) {
   const Round* const round = find(mean.exchange.round);
   if (round == nullptr) return true;
   const protocol::Assign& assign = round->assign;
   const bool is_awaited = round->encoder && round->encoder->awaits(mean);
-  const bool is_decoded = assign.mode == protocol::Mode::Coded && owner == kCoordinator;
-  if (!is_awaited && !is_decoded) return true;
+  const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replays > 0;
+  if (!is_awaited && !(is_unasked && owner == kCoordinator)) return true;
   if (mean.index >= round->layout.pieces() || owner != owner_of(assign.route, mean.index) ||
       size_of(payload) != round->layout.bytes(mean.index, assign.compression)) {
     return false;
   }
   inbound_[mean.exchange].means[mean.index] = payload;
+  if (assign.forwards_means && owner != kCoordinator) out_.send(kCoordinator, mean, payload);
   if (is_awaited) round->encoder->note(mean, out_);
   return true;
 }
@@ -183,6 +186,7 @@ Action Stepper::begin_step(std::uint64_t until) {
   if (position_.step >= until && !assign.is_extra) return Action::Return;
   turn_ = {.step = position_.step, .mode = assign.mode, .is_extra = assign.is_extra};
   turn_.is_screened = assign.limit.has_value();
+  turn_.is_replay = assign.replays > 0;
   auto part = std::ranges::lower_bound(assign.parts, turn_.step, {}, &protocol::Part::step);
   for (; part != assign.parts.end() && part->step == turn_.step; ++part) {
     turn_.parts.push_back(part->range);
@@ -330,8 +334,20 @@ void Stepper::cut() {
 void Stepper::withdraw_step() {
   if (!step_) return;
   if (!step_->encoder && step_->exchanges == 0) return step_.reset();
+  abort_step();
+}
+
+void Stepper::pin_step() {
+  if (step_) step_->is_pinned = true;
+}
+
+// A pinned step may have changed the replica. So it counts, and its samples are owed.
+void Stepper::abort_step() {
+  if (!step_) return;
   step_->is_void = true;
-  end_step({});
+  if (step_->is_pinned) return end_step({});
+  ended_ = out_.now();
+  abandon(std::exchange(step_, std::nullopt)->assign.round);
 }
 
 bool Stepper::has_unmerged_steps() const {
@@ -340,7 +356,7 @@ bool Stepper::has_unmerged_steps() const {
 
 void Stepper::restore(const protocol::Position& position, std::uint64_t number) {
   position_ = position;
-  assigned_ = std::max(assigned_, number);
+  release(number);
 }
 
 protocol::Report Stepper::report() const {
@@ -362,12 +378,13 @@ std::shared_ptr<Encoder> Stepper::make_encoder(bool is_coded) {
 }
 
 void Stepper::ready(std::size_t offset, double weight) {
-  if (!step_ || !exchanges_gradients(turn_.mode)) return;
+  if (!step_ || !exchanges_gradients(turn_.mode) || turn_.is_replay) return;
   const bool is_only_weight = turn_.mode == protocol::Mode::Coded && offset == vector_.size();
   const bool is_coded = turn_.mode == protocol::Mode::Coded && !is_only_weight;
   if (is_coded && step_->passes >= turn_.parts.size()) step_->is_void = true;
   if (!has_outcome()) {
     if (!step_->encoder) step_->encoder = make_encoder(is_coded);
+    step_->encoder->is_pinned = step_->is_pinned;
     if (!is_only_weight) measure(offset, weight);
     step_->encoder->ready(vector_, is_only_weight ? 0 : offset, weight, out_);
   } else if (is_coded) {
@@ -391,7 +408,7 @@ void Stepper::measure(std::size_t offset, double weight) {
 }
 
 // In an exact step the coordinator has judged the gradients. It now compares what has become of
-// them.
+// them. A worker that makes the step by itself has only the limit.
 bool Stepper::may_apply(double norm) {
   Round* const round = step_ ? find(step_->assign.round) : nullptr;
   if (!step_ || step_->is_void) return false;
@@ -399,11 +416,11 @@ bool Stepper::may_apply(double norm) {
     step_->is_void = !exchanges_gradients(turn_.mode) && !(norm <= step_->assign.limit.value_or(0));
     return !step_->is_void;
   }
-  if (!exchanges_gradients(turn_.mode)) {
+  if (!exchanges_gradients(turn_.mode) || round->assign.route.workers == 1) {
     norm = overflows_(norm, round->assign.allows_overflow);
     const double limit = round->assign.limit.value_or(0);
     const double share = static_cast<double>(count_of(turn_.parts)) / static_cast<double>(units_);
-    step_->is_void = limit > 0 && !(norm * std::min(share, 1.0) <= limit);
+    step_->is_void = limit > 0 && !(norm * (turn_.is_replay ? 1 : std::min(share, 1.0)) <= limit);
   }
   if (step_->is_void) refusal_ = {round->assign.round, norm};
   if (!step_->is_void) round->norm = larger(round->norm, norm);
@@ -412,6 +429,7 @@ bool Stepper::may_apply(double norm) {
 
 bool Stepper::has_outcome() const {
   if (!step_ || step_->is_void) return true;
+  if (turn_.is_replay && step_->exchanges >= step_->assign.replayed_exchanges) return true;
   const std::uint64_t round = step_->assign.round;
   return commit_of({round, step_->exchanges}) != nullptr || rounds_.empty() ||
          rounds_.front().assign.round != round;
@@ -468,6 +486,7 @@ void Stepper::end_step(std::vector<float> sample) {
   const bool is_shared = exchanges_gradients(turn_.mode);
   // Under a code the others may have a mean that this script has skipped.
   const bool is_void = step.is_void || step.encoder != nullptr ||
+                       step.exchanges < step.assign.replayed_exchanges ||
                        (is_shared && commit_of({number, step.exchanges}) != nullptr);
   ended_ = out_.now();
   after_exchange_ = step.exchanges > 0 ? out_.now() - step.pass_began : Duration{};
@@ -477,7 +496,8 @@ void Stepper::end_step(std::vector<float> sample) {
     for (const protocol::Range& part : turn_.parts) add(position_.trained, part);
   } else if (!is_void) {
     note_trained(step.assign, step.missing);
-    position_.weights = position_.optimizer = common_id(number, step.exchanges);
+    position_.weights = position_.optimizer =
+        common_id(turn_.is_replay ? step.assign.replays : number, step.exchanges);
   }
   position_.is_exact &=
       !is_void && (is_shared ? step.missing.empty() && step.assign.covers == window

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <deque>
 #include <map>
@@ -37,13 +38,14 @@ struct Turn {
   bool is_extra = false;     // It trains owed positions. Neither the step nor a schedule moves on.
   Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
   bool is_screened = false;  // The script calls may_apply().
+  bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
 };
 
 // The outcome of an exchange of gradients.
 enum class Outcome : std::uint8_t {
   Wait,
   Mean,  // gradient() has the weighted mean, and weight() the sum of the weights.
-  Void,  // There is no mean. The script ends the step without an update.
+  Void,  // There is no mean. The script makes no update, and aborts the step unless it is pinned.
 };
 
 constexpr bool merges(protocol::Mode mode) {
@@ -57,6 +59,7 @@ constexpr bool exchanges_gradients(protocol::Mode mode) {
 constexpr std::uint64_t common_id(std::uint64_t round, std::uint32_t means) {
   return (round << 8U) | (means & 0xFFU);
 }
+constexpr std::uint64_t round_of(std::uint64_t common_id) { return common_id >> 8U; }
 
 // A GradScaler lets gradients overflow on purpose, but only a few times in a row.
 class OverflowFilter {
@@ -74,7 +77,8 @@ class OverflowFilter {
 // Invariants:
 //   (1) between two steps the script's state is a replica, and position() describes it;
 //   (2) a step uses the mean of an exchange whole or not at all;
-//   (3) one merge travels at most, while the script trains the next round.
+//   (3) one merge travels at most, while the script trains the next round;
+//   (4) an aborted step leaves the position as it was.
 class Stepper {
  public:
   Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool);
@@ -106,6 +110,7 @@ class Stepper {
   void withdraw_step();
   bool has_unmerged_steps() const;
   void restore(const protocol::Position& position, std::uint64_t number);
+  void release(std::uint64_t round) { assigned_ = std::max(assigned_, round); }
   void set_epoch(std::uint64_t epoch) { position_.epoch = epoch; }
 
   // ---- in a step
@@ -115,6 +120,8 @@ class Stepper {
   Outcome await_mean();
   Time floor(Duration of_a_batch) const;
   void end_step(std::vector<float> sample);
+  void pin_step();
+  void abort_step();
 
   bool is_in_step() const { return step_.has_value(); }
   bool has_rounds() const { return !rounds_.empty(); }
@@ -161,6 +168,7 @@ class Stepper {
     Duration waited{};
     Ranges missing = {};
     bool is_void = false;
+    bool is_pinned = false;
   };
   enum class Copy : std::uint8_t { Base, Change, Rebase, Merged };
 

@@ -20,6 +20,11 @@ constexpr double kGrossDrift = 1e-2;     // Drift above which the run repairs at
 constexpr double kLeastStepsLeft = 200;
 constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 % of the time.
 
+// The plan exchanges its gradients only for the journal.
+bool is_lone_exchange(const Plan& plan) {
+  return plan.mode == protocol::Mode::Exact && plan.shares.size() == 1;
+}
+
 Situation situation_of(const Options& options, const protocol::Enroll& script) {
   const Layout layout(script.tensors);
   return {.batch = {script.units, std::min(script.least, script.units), script.grain},
@@ -53,12 +58,13 @@ Training::Training(const Options& options, const protocol::Enroll& script,
                    std::optional<Replica> first, Members& members, Outbox& out, RunStats& stats,
                    BufferPool& pool)
     : script_(script),
+      takes_over_(options.takes_over),
       members_(members),
       out_(out),
       stats_(stats),
       situation_(situation_of(options, script)),
       guard_(out, stats),
-      rounds_(script, first_incarnation(options.history.term), members, guard_, out, stats, pool),
+      rounds_(script, members, journal_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), out, stats, pool) {
   stats_.split->units = script.units;
   stats_.split->samples = script.samples;
@@ -74,6 +80,10 @@ bool Training::take(WorkerId worker, const protocol::Piece& piece, const Payload
 
 bool Training::take(WorkerId worker, const protocol::Extension& extension, const Payload& payload) {
   return rounds_.take(worker, extension, payload);
+}
+
+bool Training::take(WorkerId worker, const protocol::Mean& mean, const Payload& payload) {
+  return rounds_.take(worker, mean, payload);
 }
 
 bool Training::take(WorkerId worker, const protocol::Offer& offer, const Payload&) {
@@ -93,6 +103,7 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 void Training::take(WorkerId worker, const protocol::Report& report) {
   Presence& presence = *members_.find(worker);
   presence.report = report;
+  barrier_.reported(worker);
   const bool is_in_plan = plan_.shares.contains(worker);
   wants_barrier_ = wants_barrier_ || report.has_ended || presence.is_leaving;
   if (report.has_ended && !ended_after_) ended_after_ = 0;
@@ -133,6 +144,12 @@ void Training::tick() {
 }
 
 void Training::advance() {
+  do {
+    advance_once();
+  } while (excuse_late_workers());
+}
+
+void Training::advance_once() {
   for (const Rounds::Closed& closed : rounds_.advance()) learn(closed);
   obey_guard();
   for (const WorkerId worker : rounds_.take_dropouts()) {
@@ -140,6 +157,7 @@ void Training::advance() {
     stats_.workers[worker.value].share = 0;
   }
   if (stop_mode_ || has_main_ended()) return;
+  catch_up_.advance();
   if (is_settled()) hold_barrier();
   if (!rounds_.is_empty()) continue_rounds();
   checkpoint_if_due();
@@ -155,6 +173,7 @@ bool Training::has_main_ended() {
 
 void Training::continue_rounds() {
   tell_those_behind();
+  wants_barrier_ = wants_barrier_ || is_anybody_due();
   while (!wants_barrier_ && rounds_.has_room() && rounds_.next_step() < until_) {
     if (plan_.is_trial || out_.now() - chosen_at_ >= kChooseEvery) {
       const std::vector<Candidate> all = candidates(nullptr);
@@ -163,10 +182,10 @@ void Training::continue_rounds() {
         return each.has_weights && !each.last_per_sample;
       };
       if (plan_.is_trial && std::ranges::any_of(all, is_unseen)) return;
-      std::optional<Plan> plan = choose(situation_, all, plan_);
+      std::optional<Plan> plan = next_plan(all);
       if (plan && plan->continues(plan_)) {
         adopt(std::move(*plan), all);
-      } else if (!plan || plan->is_trial || plan_.is_trial ||
+      } else if (!plan || plan->is_trial || plan_.is_trial || is_lone_exchange(plan_) ||
                  out_.now() - chosen_at_ >= kPatience) {
         wants_barrier_ = true;
         return;
@@ -176,12 +195,34 @@ void Training::continue_rounds() {
   }
 }
 
+// A worker that comes back counts as a part of the current plan, so it need not prove a clear gain.
+std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
+  situation_.late = barrier_.late();
+  situation_.keeps_exact =
+      !merges(plan_.mode) && situation_.local_steps == 0 && !members_.behind().empty();
+  Plan current = plan_;
+  for (const Candidate& each : candidates) {
+    if (merges(current.mode) || !situation_.late.contains(each.id)) continue;
+    current.shares.try_emplace(each.id, script_.units + 1);
+    if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
+  }
+  std::optional<Plan> plan = choose(situation_, candidates, current);
+  if (plan && plan->mode == protocol::Mode::Alone && catch_up_.needs_means()) {
+    plan->mode = protocol::Mode::Exact;
+    plan->steps = 1;
+  }
+  return plan;
+}
+
 // Aggregators have no state, so each round may have other ones.
 void Training::assign() {
-  if (!members_.machines().has_other_hosts()) return rounds_.assign(plan_, std::nullopt, until_);
+  std::optional<WorkerId> witness;
+  if (exchanges_gradients(plan_.mode) && catch_up_.needs_means()) witness = copies_.nearest(plan_);
+  if (!members_.machines().has_other_hosts())
+    return rounds_.assign(plan_, std::nullopt, until_, witness);
   std::vector<Candidate> workers = candidates(nullptr);
   std::erase_if(workers, [](const Candidate& each) { return !each.has_weights; });
-  rounds_.assign(plan_, spread(situation_, workers, plan_.compression), until_);
+  rounds_.assign(plan_, spread(situation_, workers, plan_.compression), until_, witness);
 }
 
 // Without a lead, rounds are open. Then just the workers of the plan have the run's replica.
@@ -210,7 +251,8 @@ std::vector<Candidate> Training::candidates(const Lead* lead) {
     }
     // A worker that is one epoch behind may never catch up, unless a barrier waits for it.
     const bool is_near = presence.report->epoch >= epoch_ - (lead != nullptr && epoch_ > 0 ? 1 : 0);
-    if (candidate->has_weights || (presence.is_idle() && is_near)) {
+    if (candidate->has_weights ||
+        (presence.is_idle() && is_near && presence.standing != Standing::Follows)) {
       found.push_back(*candidate);
     }
   }
@@ -236,7 +278,7 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   const bool is_news = !plan_.continues(explained_) ||
                        plan_.compression != explained_.compression ||
                        candidates.size() > explained_among_;
-  if (guard_.suspect()) return;  // This plan lasts only for a few steps.
+  if (guard_.suspect() || !members_.behind().empty()) return;  // This plan will not last.
   if (plan_.is_trial || !is_measured || !(is_news || plan_.shares != explained_.shares)) return;
   explained_ = plan_;
   explained_among_ = std::max(explained_among_, candidates.size());
@@ -269,10 +311,11 @@ void Training::learn(const Rounds::Closed& closed) {
 // the other workers that train.
 void Training::discard_replica(WorkerId worker, const Error& why) {
   out_.log(Level::Info, cat("the weights of worker ", worker, " are not finite"));
-  members_.find(worker)->has_diverged = wants_barrier_ = true;
+  members_.find(worker)->worsen(Health::Diverged);
+  wants_barrier_ = true;
   const bool is_another_left = std::ranges::any_of(members_.present(), [&](WorkerId other) {
     const Presence& presence = *members_.find(other);
-    if (plan_.shares.contains(other)) return !presence.has_diverged;
+    if (plan_.shares.contains(other)) return presence.health != Health::Diverged;
     return presence.has_replica() && presence.report->position.step >= stats_.version;
   });
   if (is_another_left || divergence_) return;
@@ -282,7 +325,7 @@ void Training::discard_replica(WorkerId worker, const Error& why) {
   if (members_.size() > 1 && script_.least < script_.units) {
     *divergence_ += ". If its loss is undefined on a part of a batch, add --split-batches off";
   }
-  stats_.split->is_exact = false;
+  findings_.add({"divergence", "the weights are not finite"});
   wind_down(StopMode::Cancel);
 }
 
@@ -293,14 +336,16 @@ void Training::repair(const DriftCheck::Verdict& verdict) {
     guard_.convict(*verdict.spoiled, AlertKind::Drift,
                    "has spoiled its own weights after an exchange. It gets a copy from a healthy "
                    "worker, and no garbage has reached the others");
-    if (Presence* const presence = members_.find(*verdict.spoiled)) presence->is_spoiled = true;
+    if (Presence* const presence = members_.find(*verdict.spoiled))
+      presence->worsen(Health::Spoiled);
     rounds_.drop(*verdict.spoiled);
   }
   for (const auto& [worker, drift] : verdict.drift) {
     Presence* const presence = members_.find(worker);
     if (presence == nullptr || drift < (snapshots_.is_cheap() ? kRoundingDrift : kGrossDrift))
       continue;
-    presence->has_drifted = wants_barrier_ = true;
+    presence->worsen(Health::Drifted);
+    wants_barrier_ = true;
     copies_.distrust(worker);
     const std::string text =
         cat("the weights of ", name_of(stats_, worker), " differ from the others by ",
@@ -323,7 +368,7 @@ void Training::obey_guard() {
     Presence& presence = *members_.find(worker);
     const bool is_banned = guard_.is_banned(worker);
     presence.is_benched = is_banned || guard_.suspect() == worker;
-    if (presence.is_spoiled && presence.is_benched) copies_.distrust(worker);
+    if (presence.health == Health::Spoiled && presence.is_benched) copies_.distrust(worker);
     if (!is_banned || worker == members_.main()) continue;
     expel(worker, FailureCause::Outlier, "its gradients were garbage again and again");
   }
@@ -342,7 +387,7 @@ void Training::note_progress(const protocol::Position& position) {
     counts.again.worker += counts.applied - std::min(counts.applied, batches);
   counts.applied = batches;
   stats_.version = position.step;
-  stats_.split->is_exact = position.is_exact && !divergence_;
+  findings_.judge(position, stats_.split->mode);
   // While a merge travels, a replica lacks samples that are not owed.
   if (rounds_.is_empty() || !merges(plan_.mode)) {
     stats_.split->owed = count_of(gaps(position.trained, position.step * script_.units));
@@ -363,10 +408,14 @@ void Training::checkpoint_if_due() {
 
 // A worker that has dropped out of the plan may still have the best replica.
 bool Training::is_settled() {
-  return rounds_.is_empty() && std::ranges::all_of(members_.present(), [&](WorkerId worker) {
-           const Presence& presence = *members_.find(worker);
-           return presence.assigned == 0 || presence.is_idle();
-         });
+  awaited_.clear();
+  if (!rounds_.is_empty()) return false;
+  for (const WorkerId worker : members_.present()) {
+    const Presence& presence = *members_.find(worker);
+    if (presence.standing == Standing::Late || presence.standing == Standing::Follows) continue;
+    if (presence.assigned > 0 && !presence.is_idle()) awaited_.insert(worker);
+  }
+  return awaited_.empty();
 }
 
 // Of two replicas that have seen as much, the one that has made no void step is better. One on
@@ -378,9 +427,9 @@ std::optional<Training::Lead> Training::find_lead() {
     const Presence& presence = *members_.find(worker);
     if (!presence.has_replica()) continue;
     const protocol::Position& position = presence.report->position;
-    const std::tuple merit(presence.is_spoiled ? 0 : 1 + count_of(position.trained),
-                           presence.report->is_sound && !presence.has_drifted, ~position.step,
-                           plan_.shares.contains(worker), position.epoch,
+    const std::tuple merit(presence.health == Health::Spoiled ? 0 : 1 + count_of(position.trained),
+                           presence.report->is_sound && presence.health == Health::Sound,
+                           ~position.step, plan_.shares.contains(worker), position.epoch,
                            !members_.is_remote(worker));
     if (lead && merit <= best) continue;
     lead = {position, worker};
@@ -400,7 +449,7 @@ bool Training::recovers_spare(const std::optional<Lead>& lead) {
 
 bool Training::holds(WorkerId worker, const protocol::Position& position, bool with_optimizer) {
   const Presence& presence = *members_.find(worker);
-  if (!presence.has_replica() || presence.has_drifted || presence.is_spoiled) return false;
+  if (!presence.has_sound_replica()) return false;
   const protocol::Position& own = presence.report->position;
   return own.weights == position.weights && own.step == position.step &&
          own.trained == position.trained &&
@@ -409,12 +458,13 @@ bool Training::holds(WorkerId worker, const protocol::Position& position, bool w
 
 void Training::hold_barrier() {
   const std::optional<Lead> lead = find_lead();
-  if (recovers_spare(lead)) return;
+  if (recalls_for(lead) || recovers_spare(lead)) return;
   if (!lead) return expel_those_without_replica();
   if (Presence* const best = lead->worker ? members_.find(*lead->worker) : nullptr) {
-    best->has_drifted = best->is_spoiled = false;  // Nothing better is left.
+    best->health = Health::Sound;  // Nothing better is left.
   }
   note_progress(lead->position);
+  journal_.move_to(id_of(lead->position));
   std::optional<std::pair<std::uint64_t, std::uint64_t>> loop;
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
@@ -430,8 +480,9 @@ void Training::hold_barrier() {
   if (lead->worker && members_.find(*lead->worker) == nullptr) return hold_barrier();
   std::tie(epoch_, until_) = loop.value_or(std::pair(lead->position.epoch, 0));
   until_ = std::min(until_, protocol::kMaxSteps);
-  if (!loop) return revive(*lead);
   const bool is_over = lead->position.step >= until_ && stats_.split->owed == 0;
+  if (awaits_main(*lead, !loop || is_over || is_complete_)) return;
+  if (!loop) return revive(*lead);
   is_over || is_complete_ ? end_epoch(*lead) : begin_rounds(*lead);
 }
 
@@ -487,8 +538,11 @@ void Training::revive(const Lead& lead) {
     if (!presence.is_willing() || !presence.is_idle() || presence.report->epoch < epoch_) continue;
     if (!has_copy_of(lead)) return;
     plan_ = {.shares = {{worker, script_.units}}, .is_trial = true};
-    return restore(worker);
+    members_.find(worker)->standing = Standing::Current;
+    copies_.restore(worker);
+    return;
   }
+  recall_all();
 }
 
 // The main script validates and saves after each epoch, so it gets the replica even if it sits out.
@@ -499,7 +553,7 @@ void Training::end_epoch(const Lead& lead) {
   if (main != nullptr && main->is_willing() && main->is_idle() && main->report->epoch == epoch_ &&
       !holds(members_.main(), lead.position, false)) {
     if (!has_copy_of(lead)) return;
-    restore(members_.main());
+    copies_.restore(members_.main());
     tell(members_.main(), {epoch_, until_, run_epoch});
   }
   for (const WorkerId worker : members_.present()) {
@@ -518,24 +572,21 @@ void Training::end_epoch(const Lead& lead) {
 
 void Training::begin_rounds(const Lead& lead) {
   tell_those_behind();
+  if (awaits_followers(lead)) return;
   const std::vector<Candidate> all = candidates(&lead);
-  std::optional<Plan> plan = choose(situation_, all, plan_);
-  if (!plan) return;
+  std::optional<Plan> plan = next_plan(all);
+  if (!plan) recall_all();
+  if (!plan || !are_in_epoch(*plan, lead)) return;
+  if (sends_to_follow(*plan, lead)) return begin_rounds(lead);
   std::vector<WorkerId> lacking;
   for (const auto& [worker, share] : plan->shares) {
-    if (holds(worker, lead.position, !merges(plan->mode))) continue;
-    // A script that is still in the epoch before must first do what follows its loop.
-    const protocol::Report& report = *members_.find(worker)->report;
-    if (report.epoch < epoch_) {
-      const bool has_weights = holds(worker, lead.position, false);
-      return tell(worker, {report.epoch, report.until, has_weights ? report.epoch : epoch_});
-    }
-    lacking.push_back(worker);
+    if (!holds(worker, lead.position, !merges(plan->mode))) lacking.push_back(worker);
   }
   if (!lacking.empty() && !has_copy_of(lead)) return;
   adopt(std::move(*plan), all);
-  for (const WorkerId worker : lacking) restore(worker);
-  if (!lacking.empty()) return;
+  for (const WorkerId worker : lacking) copies_.restore(worker);
+  if (!is_settled()) return;
+  for (const Candidate& each : all) members_.find(each.id)->standing = Standing::Current;
   if (!std::exchange(stats_.training, true)) {
     stats_.phase = Phase::Training;
     if (stats_.started == Time{}) stats_.started = stats_.last_applied = out_.now();
@@ -546,22 +597,26 @@ void Training::begin_rounds(const Lead& lead) {
   assign();
 }
 
+// A script that is still in the epoch before must first do what follows its loop. Only with merges
+// can the others begin meanwhile.
+bool Training::are_in_epoch(const Plan& plan, const Lead& lead) {
+  for (const auto& [worker, share] : plan.shares) {
+    const protocol::Report& report = *members_.find(worker)->report;
+    const bool has_weights = holds(worker, lead.position, false);
+    if (report.epoch >= epoch_ || (has_weights && merges(plan.mode))) continue;
+    tell(worker, {report.epoch, report.until, has_weights ? report.epoch : epoch_});
+    awaited_.insert(worker);
+  }
+  return awaited_.empty();
+}
+
 // False: the coordinator must first fetch the replica.
 bool Training::has_copy_of(const Lead& lead) {
   if (!lead.worker || (snapshots_.replica() && snapshots_.replica()->position == lead.position))
     return true;
   snapshots_.fetch(*lead.worker);
+  awaited_ = {*lead.worker};
   return false;
-}
-
-void Training::restore(WorkerId worker) {
-  Presence& presence = *members_.find(worker);
-  presence.assigned = rounds_.next_number();
-  presence.has_drifted = presence.is_spoiled = presence.has_diverged = false;
-  presence.told.reset();
-  copies_.deliver(worker, presence.assigned);
-  out_.log(Level::Info, cat("worker ", worker, " gets the replica of step ",
-                            snapshots_.replica()->position.step));
 }
 
 void Training::tell(WorkerId worker, protocol::EpochOver over) {
@@ -576,6 +631,8 @@ void Training::tell_those_behind() {
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     if (plan_.shares.contains(worker) || !presence.is_willing() || !presence.is_idle()) continue;
+    if (presence.standing == Standing::Follows)
+      continue;  // Its replay leads it through the epochs.
     const protocol::Report& report = *presence.report;
     if (report.epoch < epoch_) tell(worker, {report.epoch, report.until, epoch_});
   }
@@ -588,7 +645,7 @@ bool Training::secure() {
   if (!is_settled() && (stop_mode_ < StopMode::Cancel || snapshots_.is_fetching())) return false;
   guard_.abandon_doubt();
   const std::optional<Lead> lead = find_lead();
-  if (recovers_spare(lead)) return false;
+  if (recalls_for(lead) || recovers_spare(lead)) return false;
   if (lead && !snapshots_.covers(lead->position)) {
     snapshots_.fetch(*lead->worker);
     return false;

@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "paceline/core/lockstep/copies.h"
+#include "paceline/core/lockstep/findings.h"
 #include "paceline/core/lockstep/rounds.h"
 
 namespace paceline::core::lockstep {
@@ -50,7 +51,8 @@ class Speedometer {
 //                         -> copy the replica to the workers that lack it -> assign again
 //
 // Each step of the barrier may have to wait. It then begins anew with the next input, from the
-// reports of the workers, so it has no state of its own.
+// reports of the workers, so it has no state of its own. Neither a round nor the barrier waits long
+// for a worker that the others can do without (ADR 20).
 //
 // Invariant: all workers of the plan have the same replica when they begin a round after a barrier.
 class Training {
@@ -63,6 +65,7 @@ class Training {
   // These return false if the message does not fit, so that its sender is broken.
   bool take(WorkerId worker, const protocol::Piece& piece, const Payload& payload);
   bool take(WorkerId worker, const protocol::Extension& extension, const Payload& payload);
+  bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
   bool take(WorkerId worker, const protocol::ReplicaOffer& offer, const Payload&);
   bool take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void take(WorkerId worker, const protocol::ChunksTaken& taken) { copies_.take(worker, taken); }
@@ -72,6 +75,7 @@ class Training {
   void take(WorkerId worker, const protocol::Unreachable& news) { rounds_.take(worker, news); }
   void take(WorkerId worker, const protocol::Report& report);
   void take(WorkerId worker, const protocol::Goodbye& goodbye);
+  void take(WorkerId, const protocol::Finding& finding) { findings_.take(finding); }
   void lost(WorkerId worker);  // The members have removed it.
 
   void advance();  // Call it after each input, once the first workers are there.
@@ -105,6 +109,7 @@ class Training {
   bool holds(WorkerId worker, const protocol::Position& position, bool with_optimizer);
   std::vector<Candidate> candidates(const Lead* lead);
   bool has_main_ended();
+  void advance_once();
   bool is_settled();
   void hold_barrier();
   void expel_those_without_replica();
@@ -113,10 +118,11 @@ class Training {
   void revive(const Lead& lead);
   void end_epoch(const Lead& lead);
   void begin_rounds(const Lead& lead);
+  std::optional<Plan> next_plan(std::span<const Candidate> candidates);
+  bool are_in_epoch(const Plan& plan, const Lead& lead);
   void continue_rounds();
   void assign();
   bool has_copy_of(const Lead& lead);
-  void restore(WorkerId worker);
   void tell(WorkerId worker, protocol::EpochOver over);
   void tell_those_behind();
   void adopt(Plan plan, std::span<const Candidate> candidates);
@@ -127,23 +133,39 @@ class Training {
   void note_progress(const protocol::Position& position);
   void checkpoint_if_due();
 
+  // ---- training_late.cc
+  bool excuse_late_workers();
+  std::optional<Holdup> holdup_at_barrier();
+  bool recalls_for(const std::optional<Lead>& lead);
+  bool recall_all();
+  bool awaits_main(const Lead& lead, bool is_over);
+  bool awaits_followers(const Lead& lead);
+  bool sends_to_follow(const Plan& plan, const Lead& lead);
+  bool is_anybody_due();
+
   const protocol::Enroll script_;
+  const bool takes_over_;
   Members& members_;
   Outbox& out_;
   RunStats& stats_;
   Situation situation_;
+  Plan plan_;
   Guard guard_;
+  Findings findings_{out_, *stats_.split};
+  Journal journal_{situation_.float32_bytes};
   Rounds rounds_;
   Snapshots snapshots_;
-  Copies copies_{snapshots_, members_, out_};
+  Copies copies_{snapshots_, members_, out_, stats_};
+  CatchUp catch_up_{situation_, plan_, journal_, snapshots_, copies_, members_, out_, stats_};
+  ElasticBarrier barrier_{situation_, plan_, catch_up_, members_, out_, stats_};
   Speedometer speedometer_;
 
-  Plan plan_;
   Plan explained_;                   // The plan that the user was told of.
   std::size_t explained_among_ = 0;  // Most workers among which a plan was explained.
   Time chosen_at_{};
-  std::uint64_t epoch_ = 0;  // Epoch of the scripts that train.
-  std::uint64_t until_ = 0;  // First step after that epoch.
+  std::uint64_t epoch_ = 0;     // Epoch of the scripts that train.
+  std::uint64_t until_ = 0;     // First step after that epoch.
+  std::set<WorkerId> awaited_;  // The workers at which the last pass through the barrier stopped.
   bool wants_barrier_ = false;
   std::optional<StopMode> stop_mode_;  // Set when the run winds down.
   bool is_complete_ = false;

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/findings.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -35,6 +36,7 @@ void Worker::on(const PeerUp& up) {
   if (up.node != kCoordinator) return stepper_.link_up(up.node);
   is_linked_ = true;
   out_.send(kCoordinator, options_.script);
+  for (const protocol::Finding& finding : findings_) out_.send(kCoordinator, finding);
   courier_.link_up();
   if (leaving_) out_.send(kCoordinator, protocol::Goodbye{});
 }
@@ -189,10 +191,12 @@ Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
   out_.begin(now, outputs_);
   loop_ = {epoch, until};
   if (!is_behind_) stepper_.set_epoch(epoch);
+  const bool is_over = over_ && over_->epoch == epoch && over_->until == until;
+  if (!is_over && !courier_.has_delivery()) stepper_.release(roll_call_);
   report();
   const bool is_flushed = stepper_.has_rounds() && stepper_.report().released < flushed_;
   if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
-  if (over_ && over_->epoch == epoch && over_->until == until) {
+  if (is_over) {
     return answer(over_->run_epoch > epoch ? Action::Behind : Action::Return);
   }
   if (is_behind_) stepper_.abandon(0);  // A round may have crossed the report that says so.
@@ -272,6 +276,19 @@ void Worker::end_step(Time now, std::vector<float> sample) {
   out_.begin(now, outputs_);
   stepper_.end_step(std::move(sample));
   report();
+}
+
+void Worker::abort_step(Time now) {
+  out_.begin(now, outputs_);
+  stepper_.abort_step();
+  report();
+}
+
+void Worker::add_finding(Time now, protocol::Finding finding) {
+  out_.begin(now, outputs_);
+  if (findings_.size() >= kMaxFindings || std::ranges::count(findings_, finding) > 0) return;
+  if (is_linked_) out_.send(kCoordinator, finding);
+  findings_.push_back(std::move(finding));
 }
 
 }  // namespace paceline::core::lockstep

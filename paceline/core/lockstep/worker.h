@@ -65,6 +65,11 @@ class Worker {
   Time floor() const { return stepper_.floor(options_.step_floor); }
   // `sample` has the same few weights on all workers, or is empty.
   void end_step(Time now, std::vector<float> sample = {});
+  // The script can no longer undo the step. It calls this before an update at the latest.
+  void pin_step() { stepper_.pin_step(); }
+  // The script has undone the step, after Void or a refusal. The run assigns the step again.
+  void abort_step(Time now);
+  void add_finding(Time now, protocol::Finding finding);  // at any time
 
   std::span<float> gradient() { return stepper_.gradient(); }  // The header comes first (Layout).
   std::span<float> model() { return stepper_.model(); }
@@ -105,6 +110,7 @@ class Worker {
   void take(const protocol::Extend& question, const Payload&) { stepper_.take(question); }
   void take(const protocol::Abandon& abandon, const Payload&) { stepper_.abandon(abandon.round); }
   void take(const protocol::Flush& flush, const Payload&) { flushed_ = flush.round; }
+  void take(const protocol::RollCall& call, const Payload&) { roll_call_ = call.round; }
   void take(const protocol::EpochOver& over, const Payload&) { over_ = over; }
   void take(const protocol::FetchReplica& fetch, const Payload&) { courier_.take(fetch); }
   void take(const protocol::ReplicaOffer& offer, const Payload&);
@@ -139,6 +145,8 @@ class Worker {
   std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.
   Action doing_ = Action::Wait;               // The action that awaits the script's done().
   std::uint64_t flushed_ = 0;                 // Last round that the coordinator wants to end.
+  std::uint64_t roll_call_ = 0;
+  std::vector<protocol::Finding> findings_;
   std::optional<protocol::EpochOver> over_;
   bool is_behind_ = false;  // The script passes epochs, and its position stays where it was.
   bool saves_ = false;

@@ -26,6 +26,7 @@ class SetupDrawer {
     draw_gradients();
     draw_pauses();
     draw_agents();
+    if (one_in(4)) draw_stalls(setup_);
     return std::move(setup_);
   }
 
@@ -47,6 +48,15 @@ class SetupDrawer {
       cluster.speeds.push_back({.step = own, .jitter = 0.2 * rng_.unit(), .fixed = up_to(own / 2)});
     }
     return std::move(setup_);
+  }
+
+  Setup draw_rough() {
+    Setup setup = setup_.cluster.seed % 4 == 0 ? draw_with_hosts() : draw();
+    if (setup.run.code.empty()) setup.run.local_steps = 1;
+    setup.program.exchanges = 1;
+    setup.program.skips_alone = false;
+    draw_stalls(setup);
+    return setup;
   }
 
  private:
@@ -221,6 +231,13 @@ class SetupDrawer {
     program.hang = {worker, rng_.below(program.steps), one_in(4), !one_in(4)};
   }
 
+  void draw_stalls(Setup& setup) {
+    for (Speed& speed : setup.cluster.speeds) {
+      speed.stalls.every = from_seconds(to_seconds(length_) * scale(0.05, 1));
+      speed.stalls.length = from_seconds(std::min(to_seconds(length_) * scale(0.03, 1), 20.0));
+    }
+  }
+
   // Some runs start no process again. Such a run ends when it loses its coordinator.
   void draw_agents() {
     Scenario& cluster = setup_.cluster;
@@ -246,6 +263,8 @@ class SetupDrawer {
 Setup draw_setup(std::uint64_t seed) { return SetupDrawer(seed).draw(); }
 
 Setup draw_hosts(std::uint64_t seed) { return SetupDrawer(seed).draw_with_hosts(); }
+
+Setup draw_rough(std::uint64_t seed) { return SetupDrawer(seed).draw_rough(); }
 
 std::string describe(const Setup& setup) {
   const Program& program = setup.program;

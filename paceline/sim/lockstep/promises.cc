@@ -23,6 +23,7 @@ bool Promises::loses_nobody() const {
 
 std::string Promises::see(const protocol::Assign& assign) {
   judge_.see(assign);
+  has_merges_ = has_merges_ || core::lockstep::merges(assign.mode);
   has_whole_batches_ = has_whole_batches_ || assign.mode == protocol::Mode::Whole;
   const std::uint64_t units = setup_.program.units;
   core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
@@ -31,8 +32,15 @@ std::string Promises::see(const protocol::Assign& assign) {
   return cat("promise 4: round ", assign.round, " leaves out a part of its batches");
 }
 
-void Promises::see_step(const protocol::Position& position) {
+// A second exchange follows an update, and a skipped step is over before the others know of it.
+bool Promises::must_be_exact() const {
+  return !has_merges_ && setup_.program.exchanges == 1 && !setup_.program.skips_alone;
+}
+
+std::string Promises::see_step(const protocol::Position& position) {
   most_trained_ = std::max(most_trained_, core::lockstep::count_of(position.trained));
+  if (position.is_exact || !must_be_exact()) return {};
+  return cat("promise 10: a replica is not exact at step ", position.step);
 }
 
 // After a fault the run may go back and train an epoch again.
@@ -71,6 +79,12 @@ std::string Promises::check_end(const Outcome& outcome) const {
                         (alert.kind == core::AlertKind::Drift && !program.skips_alone);
     if (blames && !is_guilty) return cat("promise 7: a false alarm: ", alert.text);
   }
+  if (outcome.saved && must_be_exact() && !program.garbage && !outcome.stats.split->is_exact)
+    return "promise 10: the run does not call itself exact";
+  const bool only_stalls =
+      !has_faults() && !may_drop_pushes() && !program.fails && !program.skips_alone;
+  if (only_stalls && !(outcome.stats.failures.empty() && outcome.stats.alerts.empty()))
+    return "promise 11: a run without faults has a failure or an alert";
   const bool loses_nothing = loses_nobody() && !may_drop_pushes();
   if (loses_nothing && trained < most_trained_ && !program.skips_alone) {
     return cat("promise 6: the run saves ", trained, " of ", most_trained_, " trained positions");

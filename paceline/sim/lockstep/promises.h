@@ -18,7 +18,7 @@ class Promises {
 
   Judge& judge() { return judge_; }
   std::string see(const protocol::Assign& assign);
-  void see_step(const protocol::Position& position);
+  std::string see_step(const protocol::Position& position);
   std::string see_epoch(std::uint64_t epoch, const Model& model);
   // Fills in the checkpoint's position. `id` stands for the id that a checkpoint does not keep.
   std::string see_save(const core::Save& save, std::uint64_t id, protocol::Position& position);
@@ -33,12 +33,14 @@ class Promises {
  private:
   bool has_faults() const;
   bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }
+  bool must_be_exact() const;
   bool loses_nobody() const;
 
   const Setup& setup_;
   Judge judge_;
   std::uint64_t most_trained_ = 0;
   std::map<std::uint64_t, std::vector<float>> returns_;  // By epoch.
+  bool has_merges_ = false;
   bool has_whole_batches_ = false;
   bool has_hung_ = false;
   bool has_failed_ = false;

@@ -306,7 +306,7 @@ class Run final : Driver, Script::Listener {
     if (has_trained) outcome_.steps_ended.emplace_back(topology_.site_of(running_), progressed_);
     first_step_ = std::min(first_step_, began);
     outcome_.seconds = to_seconds(progressed_ - first_step_);
-    promises_->see_step(position);
+    fail(promises_->see_step(position));
   }
 
   void restored(const protocol::Position& before, const protocol::Position& now) override {

@@ -81,6 +81,8 @@ struct Outcome : SimResult {
 
 Setup draw_setup(std::uint64_t seed);
 Setup draw_hosts(std::uint64_t seed);  // The run is small, and the faults hit whole hosts.
+// One of the two above, with exact steps that can be repeated, and with stalls on all workers.
+Setup draw_rough(std::uint64_t seed);
 std::string describe(const Setup& setup);
 
 // The run stops at the first broken promise. These are the promises:
@@ -92,7 +94,9 @@ std::string describe(const Setup& setup);
 //   (6) a complete run saves every step, and a stopped one saves all that was trained;
 //   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
 //   (8) the run restarts a script that hangs, and suspects no other one;
-//   (9) no exact step is lost while a healthy script has it.
+//   (9) no exact step is lost while a healthy script has it;
+//  (10) only a merge, or a step that cannot be repeated, makes a replica inexact;
+//  (11) a worker that only stalls causes no failure and no alert.
 // The HostChecker adds the promises about leaders.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 

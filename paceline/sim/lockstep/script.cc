@@ -183,12 +183,14 @@ bool Script::begin_step() {
     if (turn.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
     check(cat("promise 4: a part has only ", part.count, " positions"));
   }
-  listener_.note(cat(turn.is_extra ? "extra step " : "step ", turn.step, ":", parts));
+  listener_.note(cat(turn.is_replay ? "replays " : "", turn.is_extra ? "extra step " : "step ",
+                     turn.step, ":", parts));
   if (turn.mode != protocol::Mode::Coded && count_of(turn.parts) > capacity_of(setup_, id_)) {
     check(cat("promise 4: a step has ", count_of(turn.parts), " positions"));
   }
   began_ = now_;
   ++steps_;
+  is_void_ = false;
   exchanges_ = 0;
   passes_ = 0;
   const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
@@ -223,7 +225,8 @@ bool Script::begin_pass() {
   learner_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
                     worker_.model());
   spoil(false);
-  const double part = static_cast<double>(count_of(parts)) / static_cast<double>(program_.units);
+  const std::uint64_t size = worker_.turn().is_replay ? program_.least : count_of(parts);
+  const double part = static_cast<double>(size) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
   return go(&Script::send_half, half_);
 }
@@ -253,7 +256,8 @@ bool Script::end_pass() {
 bool Script::await_mean() {
   const core::lockstep::Outcome outcome = worker_.await_mean(now_);
   if (outcome == core::lockstep::Outcome::Wait) return false;
-  if (outcome == core::lockstep::Outcome::Mean) update(worker_.weight());
+  is_void_ = outcome == core::lockstep::Outcome::Void;
+  if (!is_void_) update(worker_.weight());
   return go(&Script::end_exchange);
 }
 
@@ -268,7 +272,9 @@ void Script::spoil(bool is_after_exchange) {
 void Script::update(double weight) {
   spoil(true);
   const bool is_screened = worker_.turn().is_screened;
-  if (is_screened && !worker_.may_apply(std::sqrt(sum_of_squares(worker_.model())))) return;
+  is_void_ = is_screened && !worker_.may_apply(std::sqrt(sum_of_squares(worker_.model())));
+  if (is_void_) return;
+  worker_.pin_step();
   learner_.update(model_, worker_.model(), weight, worker_.turn().step);
 }
 
@@ -278,7 +284,11 @@ bool Script::end_exchange() {
 }
 
 bool Script::end_step() {
-  worker_.end_step(now_, {model_.weights().begin(), model_.weights().end()});
+  if (is_void_) {
+    worker_.abort_step(now_);
+  } else {
+    worker_.end_step(now_, {model_.weights().begin(), model_.weights().end()});
+  }
   const protocol::Position& position = worker_.position();
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   // After a skipped step only the coordinator knows whether the others have skipped it too.

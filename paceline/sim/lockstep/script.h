@@ -99,6 +99,7 @@ class Script {
   std::uint64_t steps_ = 0;
   std::uint32_t exchanges_ = 0;
   std::size_t passes_ = 0;  // Under a code an exchange has several.
+  bool is_void_ = false;
   bool has_ended_ = false;
   bool has_failed_ = false;
 };

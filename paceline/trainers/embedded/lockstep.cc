@@ -145,6 +145,12 @@ class SharedWorker {
     });
   }
 
+  void abort_step() PACELINE_EXCLUDES(mutex_) {
+    const MutexLock lock(mutex_);
+    ready_from_ = kNothingReady;
+    use_locked([](Worker& worker, Time now) { worker.abort_step(now); });
+  }
+
   // The copy of the model may go to a disk, so the loop must not wait for it.
   void done(const Payload& state) PACELINE_EXCLUDES(mutex_) {
     std::span<const float> values;
@@ -280,6 +286,7 @@ std::string turn_json(const Worker& worker) {
               {"mode", report::to_string(turn.mode)},
               {"is_extra", turn.is_extra},
               {"is_screened", turn.is_screened},
+              {"is_replay", turn.is_replay},
               {"parts", std::move(parts)},
               {"next_step", worker.position().step},
               {"run_epoch", worker.run_epoch()},
@@ -356,6 +363,19 @@ void paceline_lockstep_ready(std::size_t offset, double weight) {
 void paceline_lockstep_end_step(const float* sample, std::size_t count) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   shared->end_step({sample, count});
+}
+
+void paceline_lockstep_abort_step() { shared->abort_step(); }
+
+void paceline_lockstep_pin_step() {
+  shared->use([](Worker& worker, Time) { worker.pin_step(); });
+}
+
+void paceline_lockstep_finding(int effect, const char* kind, const char* text) {
+  using paceline::protocol::Finding;
+  shared->use([&](Worker& worker, Time now) {
+    worker.add_finding(now, {static_cast<Finding::Effect>(effect), kind, text});
+  });
 }
 
 int paceline_lockstep_may_apply(double norm) {

@@ -1,0 +1,51 @@
+#include "paceline/core/lockstep/findings.h"
+
+#include <algorithm>
+
+#include "paceline/core/lockstep/stepper.h"
+
+namespace paceline::core::lockstep {
+namespace {
+
+// The position shows these two kinds. So they end if the run goes back to an exact replica.
+constexpr const char* kMerged = "local_steps";
+constexpr const char* kIncomplete = "incomplete_step";
+
+}  // namespace
+
+void Findings::take(const protocol::Finding& finding) {
+  using enum protocol::Finding::Effect;
+  if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
+  if (finding.effect == Difference) add({finding.kind, finding.text});
+  if (finding.effect == Waits) {
+    waits_ = finding.text;
+  } else {
+    out_.log(Level::Warning, finding.text);
+  }
+}
+
+bool Findings::allow_taking_over() {
+  if (waits_ && !waits_->empty()) out_.log(Level::Warning, std::exchange(*waits_, {}));
+  return !waits_;
+}
+
+void Findings::add(Difference difference) {
+  stats_.is_exact = false;
+  if (std::ranges::count(stats_.differences, difference.kind, &Difference::kind) > 0) return;
+  stats_.differences.push_back(std::move(difference));
+}
+
+void Findings::judge(const protocol::Position& position, protocol::Mode mode) {
+  if (position.is_exact) {
+    std::erase_if(stats_.differences, [](const Difference& each) {
+      return each.kind == kMerged || each.kind == kIncomplete;
+    });
+  } else if (merges(mode)) {
+    add({kMerged, "the workers have made steps of their own, and merged their models"});
+  } else if (stats_.differences.empty()) {
+    add({kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
+  }
+  stats_.is_exact = stats_.differences.empty();
+}
+
+}  // namespace paceline::core::lockstep
