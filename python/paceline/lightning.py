@@ -90,6 +90,12 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         loss = self._fit.scale(closure_loss) if self._fit else closure_loss
         return cast("torch.Tensor", super().backward(loss, optimizer, *args, **kwargs))
 
+    def optimizer_step(self, *args: Any, **kwargs: Any) -> Any:
+        result = super().optimizer_step(*args, **kwargs)
+        if self._fit:
+            self._fit.after_optimizer_step()
+        return result
+
     def on_validation_start(self) -> None:
         if self._fit and self.lightning_module:
             self._earlier = dict(self.lightning_module.trainer.callback_metrics)
@@ -160,6 +166,11 @@ class _Fit:
         self._session.weigh(sum(work.shares))
         return loss * work.factor(number)
 
+    def after_optimizer_step(self) -> None:
+        """Lightning is about to count the call. A callback must not take an aborted step for a new one, and save its model."""
+        if self._pass and self._pass[2].is_aborted:
+            self._loop.set_steps(self._trainer.global_step - 1, self._session.progress.step)
+
     def log_loss(self, loss: torch.Tensor, optimizer: Optimizer) -> None:
         """Lightning has divided the loss of a micro-batch by the accumulation."""
         if self._is_automatic:
@@ -191,7 +202,8 @@ class _Fit:
             if not is_cut:
                 session.end_turn()
             # The last step ends after this loop, when the model has the steps of all workers.
-            if work.turn.counts and not is_cut and not feeder.is_last(work.turn) and end < trainer.num_training_batches:
+            is_made = work.turn.counts and session.progress.step > work.turn.step
+            if is_made and not is_cut and not feeder.is_last(work.turn) and end < trainer.num_training_batches:
                 if not loop.wants_to_stop:
                     self._end_step(end, is_last=False)
                 is_cut = loop.wants_to_stop

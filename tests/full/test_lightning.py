@@ -200,7 +200,7 @@ def test_lightning_gives_the_weights_of_one_machine_under_a_gradient_code(fit_in
     from fake_run import Partitions
 
     alone = fit(Module(), **ACCUMULATES)
-    coded = fit_in(Partitions([(0, 3), (3, 6), (6, 12)]).session(), Module(), **ACCUMULATES)
+    coded = fit_in(Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session(), Module(), **ACCUMULATES)
     assert distance(coded.state_dict(), alone.state_dict()) < 1e-5 and coded.validations == alone.validations
 
 

@@ -102,7 +102,7 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
     assert {each.name for each in tmp_path.glob("worker*/*")} == {"checkpoint-5", "checkpoint-10", "checkpoint-12"}
     assert not list(tmp_path.glob("worker[12]/*")) and not column(others[0].state.log_history, "eval_loss")
 
-    coded = train(make("coded"), Partitions([(0, 3), (3, 6), (6, 12)]).session())
+    coded = train(make("coded"), Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session())
     assert distance(coded.model.state_dict(), alone.model.state_dict()) < 1e-5
     for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss"):
         assert column(coded.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name

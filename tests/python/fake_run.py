@@ -16,10 +16,13 @@ from paceline._step.setup import Setup
 
 
 class FakeRun:
-    """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share."""
+    """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
 
-    def __init__(self, shares, void=()):
-        self.shares, self.void = shares, void
+    `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
+    """
+
+    def __init__(self, shares, aborts=(), replays=()):
+        self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings = {}
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
@@ -82,7 +85,7 @@ class FakeBackend:
         self.sent, self.unsent = self.vector.clone(), len(self.vector)
         self.flat = replica.model.view(self.vector[header:])
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
-        self.is_in, self.exchanges = self.rank == 0, 0
+        self.is_in, self.exchanges, self.tries, self.is_pinned, self.is_void = self.rank == 0, 0, 0, False, False
 
     def next(self, epoch, until):
         run = self.run
@@ -97,12 +100,16 @@ class FakeBackend:
             return Pause(Reason.RESTORED, self.step)
         if self.step >= until:
             return self.flush()
-        if self.rank == 0 and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
+        if self.rank == 0 and not self.tries and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
             run.snapshots[self.step] = epoch, self.replica.snapshot(self.flat, self.step), self.flat.vector.clone()
         return self.assignment(self.step, self.step)
 
     def assignment(self, step, like):
-        shares = self.run.shares(like)
+        shares = list(self.run.shares(like))[:: -1 if self.tries else 1]
+        if (late := self.run.replays.get(like)) == self.rank:
+            return Assignment(step, "exact", [], exchange=self, is_replay=True)
+        if late is not None:
+            shares[late - 1], shares[late] = shares[late - 1] + shares[late], 0
         begin = sum(shares[: self.rank])
         return Assignment(step, "exact", [Part(step, begin, begin + shares[self.rank])], exchange=self)
 
@@ -113,7 +120,16 @@ class FakeBackend:
         return False
 
     def end_step(self, sample):
-        self.step, self.exchanges = self.step + 1, 0
+        assert self.is_pinned or not self.is_void
+        self.step, self.exchanges, self.tries, self.is_pinned, self.is_void = self.step + 1, 0, 0, False, False
+
+    def abort_step(self):
+        assert self.is_void and not self.is_pinned
+        self.run.repeated.add(self.step)
+        self.tries, self.is_void = self.tries + 1, False
+
+    def pin_step(self):
+        self.is_pinned = True
 
     def report(self, effect, kind, text):
         self.run.findings.setdefault((effect, kind), text)
@@ -132,7 +148,8 @@ class FakeBackend:
         vectors = self.run.vectors[self.step, self.exchanges]
         self.run.wait(lambda: len(vectors) == len(self.run.shares(self.step)))
         self.exchanges += 1
-        if self.step in self.run.void:
+        self.is_void = self.run.aborts.get(self.step) == self.exchanges - 1
+        if self.is_void:
             return None
         total = sum(weight for weight, _ in vectors.values())
         self.vector[:] = sum(weight / total * vector for _, (weight, vector) in sorted(vectors.items()) if weight)
@@ -179,7 +196,8 @@ class Partitions:
 
     replicates = True
 
-    def __init__(self, bounds, overtaken=()):
+    def __init__(self, bounds, overtaken=(), aborts=()):
+        self.aborts = set(aborts)
         self.bounds, self.overtaken, self.step, self.sent = bounds, overtaken, 0, {}
 
     def session(self, rank=0):
@@ -209,6 +227,8 @@ class Partitions:
     def await_mean(self):
         if self.number is not None:
             return self.number
+        if self.step in self.aborts:
+            return None
         sent = [each for each in self.sent.get(self.step, []) if each[0]]
         total = sum(weight for weight, _ in sent)
         self.vector[:] = sum(weight / total * vector for weight, vector in sent)
@@ -216,6 +236,16 @@ class Partitions:
 
     def end_step(self, sample):
         self.step += 1
+
+    def abort_step(self):
+        self.aborts.remove(self.step)
+        del self.sent[self.step]
+
+    def pin_step(self):
+        pass
+
+    def takes_update(self, optimizer):
+        return False
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)

@@ -6,7 +6,7 @@ import pytest
 import torch
 from fake_run import Partitions
 from paceline.errors import InvalidArgument
-from paceline._adapters.loops import LoaderLoop, OwnDataLoop
+from paceline._adapters.loops import HiddenLoop, LoaderLoop, OwnDataLoop
 from torch.utils.data import DataLoader
 
 
@@ -40,7 +40,7 @@ def test_partitions_of_uneven_windows_give_the_steps_of_one_process(reduction):
                     optimizer.zero_grad()
         return model.weight, scheduler.last_epoch, scaler.get_scale()
 
-    torch.testing.assert_close(train(Partitions([(0, 2), (2, 2), (2, 7)])), train(None))
+    torch.testing.assert_close(train(Partitions([(0, 2), (2, 2), (2, 7)], aborts=[0, 3, 4])), train(None))
 
 
 class Augmented(torch.utils.data.Dataset):
@@ -83,6 +83,20 @@ def test_two_workers_send_the_same_vector_for_a_partition(data):
     torch.testing.assert_close(*gradients)
     assert not torch.equal(gradients[0][0], gradients[0][1])
     assert [weight for weight, _ in second[2]] == [8 / 24, 0], "a late worker makes one dummy pass instead of two partitions"
+
+
+def test_the_processes_of_a_hidden_loader_augment_a_partition_alike():
+    def train(rank):
+        torch.manual_seed(0)
+        run, model, loader = Partitions([(0, 8), (8, 48)]), torch.nn.Linear(4, 1), DataLoader(Augmented(), 48, num_workers=1)
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+        HiddenLoop(prepared(run, model, optimizer, rank=rank), loader)
+        for batch in loader:
+            model(batch).mean().backward()
+            optimizer.step()
+        return run.sent
+
+    torch.testing.assert_close(train(0), train(1))
 
 
 def test_a_scaler_skips_one_step_of_a_script_with_its_own_data():

@@ -3,6 +3,7 @@
 import copy
 import dataclasses
 import itertools
+import operator
 import pickle
 import random
 
@@ -72,6 +73,7 @@ class Script:
     uses_epochs: bool = False
     reseeds: bool = False
     steps_after_loop: bool = False
+    is_at_end: object = operator.eq
     has_own_parts: bool = False  # It has its own batch sampler, and a parameter outside the model.
 
     def make_model(self):
@@ -106,7 +108,7 @@ class Script:
                     optimizer.step(lambda: optimizer.zero_grad() or self.backward(session, model, *batch))
                 else:
                     self.backward(session, model, *batch)
-                    if (number + 1) % self.accumulation and (self.steps_after_loop or number + 1 < len(loader)):
+                    if (number + 1) % self.accumulation and (self.steps_after_loop or not self.is_at_end(number + 1, len(loader))):
                         continue
                     nn.utils.clip_grad_norm_(model[1:].parameters(), self.clips_to)
                     optimizer.step()
@@ -287,7 +289,7 @@ def test_a_script_with_its_own_data_keeps_its_schedule_and_scale(splits):
         return [biases[step - 1] - biases[step] for step in range(2, 7) if step - 1 in biases], scaler.get_scale()
 
     parts = ([4, 4], [4, 2, 2]) if splits else ([1, 0], [0, 0, 1])
-    for changes, scale in FakeRun(lambda step: parts[step >= 3], void=[1]).train(script, 3):
+    for changes, scale in FakeRun(lambda step: parts[step >= 3], aborts={1: 0}).train(script, 3):
         assert changes == pytest.approx([0, 0.1 / 3, 0.1 / 4, 0.1 / 5, 0.1 / 6][-len(changes) :], abs=1e-6)
         assert scale == 8
 

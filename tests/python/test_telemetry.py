@@ -61,10 +61,11 @@ def test_a_value_after_the_loop_weighs_the_samples_of_the_epoch():
     assert heard.means("validation") == pytest.approx({6: 3, 12: 3})
 
 
-def test_a_void_step_gives_no_value():
+def test_aborted_and_replayed_passes_give_no_value():
     heard = Heard()
-    FakeRun(lambda _: [3, 5], void=[2]).train(lambda session: script(session, heard, epochs=1), 2)
-    assert list(heard.means("after")) == [1, 2, 4, 5, 6]
+    FakeRun(lambda _: [3, 5], aborts={2: 0}, replays={2: 1}).train(lambda session: script(session, heard), 2)
+    assert heard.means("after") == expected() and [weight for _, weight in heard.values["before"][3]] == [8]
+    assert heard.means("rank")[6] == pytest.approx(23 / 45)
 
 
 def test_the_partitions_of_a_code_belong_to_one_step():

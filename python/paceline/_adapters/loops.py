@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import operator
 import threading
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
@@ -13,7 +14,9 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat
+from paceline._adapters.batch_count import BatchCount
 from paceline._base import watchdog
+from paceline._base.backend import Effect
 from paceline._base.process import logger
 from paceline._data import stream
 from paceline._data.division import Division, Pass
@@ -22,8 +25,6 @@ from paceline._data.reader import are_equal
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
-
-_MAX_DUMMIES = 256  # The other workers wait while a worker that has joined counts up to them.
 
 
 class EpochLoop:
@@ -66,6 +67,8 @@ class EpochLoop:
             if not session.cursor.awaited or epoch != session.cursor.epoch:
                 session.begin_epoch(epoch)
             self._first_turn = session.next_turn(or_dummy=True)
+        elif session.step:
+            session.step.keep_changes()
         return self._first_turn
 
     def _is_looking(self) -> bool:
@@ -81,6 +84,8 @@ class LoaderLoop(EpochLoop):
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
         session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation)
         self._accumulation = accumulation
+        self._count = BatchCount(accumulation)
+        self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
         if (
             run := session.setup.run_batching
         ) and not session.setup.stream:  # Scripts compute schedules and the end of an epoch from the length.
@@ -123,10 +128,11 @@ class LoaderLoop(EpochLoop):
             for turn in self._turns():
                 for each in turn.passes:
                     batch = session.read(each)
-                    session.begin_pass(each)
+                    step = session.begin_pass(each)
                     yield batch
                     if self._loop is not loop:
                         return
+                    self._count.add(step.has_stepped)
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a turn that is half trained stays open.
             is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
@@ -138,26 +144,20 @@ class LoaderLoop(EpochLoop):
             raise
 
     def _turns(self) -> Iterator[Turn]:
-        count, turn = 0, self._begin()
+        session, turn, has_one_backward = self._session, self._begin(), True
+        self._count.begin_epoch()
         while turn:
-            if missed := self._missed_batches(turn, count):
-                turn = self._session.dummy_turn(min(missed, self._accumulation))
+            if dummies := self._count.dummies_before(turn, session.progress, self._stream_length or session.setup.epoch_batches):
+                turn = session.dummy_turn(min(dummies, self._accumulation))
+            elif session.step and self._count.steps_too_often(turn):
+                if session.setup.can_cut and has_one_backward and self._accumulation > 1:
+                    turn = session.step.hold_until_last_pass()
+                else:
+                    text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
+                    session.backend.report(Effect.DIFFERENCE, "batch_count", text)
             yield turn
-            count, turn = count + len(turn.passes), self._session.next_turn()
-
-    def _missed_batches(self, turn: Turn, count: int) -> int:
-        """A script may count batches to accumulate their gradients. Returns how many dummies put its count right before this turn."""
-        progress, accumulation = self._session.progress, self._accumulation
-        window = progress.period * accumulation
-        if turn.assignment is None or turn.assignment.mode in ("whole", "coded"):
-            return 0
-        if turn.assignment.is_extra:  # The script must step after its last batch.
-            return -(count + len(turn.passes)) % (window or accumulation)
-        missed = turn.index * accumulation - count
-        if not window:
-            return max(0, min(missed, progress.open_steps * accumulation))
-        # A script finds the end of a short last window by comparing its count with len(loader).
-        return missed if self._session.setup.epoch_batches % window and 0 < missed <= _MAX_DUMMIES else missed % window
+            has_one_backward = session.gradients.backward_passes == len(turn.passes)
+            turn = session.next_turn()
 
 
 class HiddenLoop(EpochLoop):
@@ -217,6 +217,8 @@ class HiddenLoop(EpochLoop):
         session = self._session
         turn = self._begin()
         while turn:
+            if session.step and not session.progress.period:  # The script may count batches to accumulate, and no dummy fixes that count.
+                session.step.pin()
             while self._given and not are_equal(self._given[0], turn.passes[0].indices):
                 session.begin_pass(session.dummy_turn().passes[0])
                 yield turn.passes[0]
@@ -263,8 +265,7 @@ class OwnDataLoop:
         division = session.setup.division
         if run := session.setup.run_batching:
             whole = max(1, whole * run.samples // session.setup.own_batching.samples)
-        parts = session.turn.assignment.parts if session.turn.assignment else []
-        size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in parts)
+        size = sum(division.boundary(each.end, whole) - division.boundary(each.begin, whole) for each in session.turn.parts)
         return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
 
     def _seed_draw(self) -> None:

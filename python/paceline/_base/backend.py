@@ -61,30 +61,17 @@ class Exchange(Protocol):
         """Waits until the vector holds the weighted mean. Returns the sum of the weights, or None if the step is void."""
 
 
-class Partition(NamedTuple):
-    """Under a gradient code, an assignment is one of the partitions that this worker computes in a step."""
-
-    seed: int  # Common seed of all workers that compute this partition.
-    is_last: bool  # Only the last partition updates the model.
-    run: Exchange | None  # The run's own exchange, which adds up a number without the code. Only the first partition has it.
-
-
 @dataclasses.dataclass(frozen=True)
 class Assignment:
-    """The worker trains these parts in one optimizer step. Steps count from the run's start."""
+    """The worker trains these parts in one optimizer step. Under a code each part is a partition. Steps count from the run's start."""
 
     step: int
     mode: Mode
     parts: Sequence[Part]
     is_extra: bool = False  # Whether it trains samples that a lost worker has left. The step count stays.
     exchange: Exchange | None = None  # None unless the step averages gradients.
-    partition: Partition | None = None
+    is_replay: bool = False  # Whether the others have made the step already. It has no parts then, and gets their means.
     screen: Callable[[float], object] | None = None  # Check of a gradient's norm. It says whether the script may apply the gradient.
-
-    @property
-    def is_partial(self) -> bool:
-        """Whether more partitions of the same step follow."""
-        return self.partition is not None and not self.partition.is_last
 
 
 class Reason(enum.Enum):
@@ -130,6 +117,12 @@ class Backend(Protocol):
 
     def end_step(self, sample: Sequence[float]) -> None:
         """The script has trained the assignment. `sample` is empty, or shows whether replicas drift apart."""
+
+    def abort_step(self) -> None:
+        """Ends a void step that is not pinned. The replica is as it was before, and the run assigns the step again."""
+
+    def pin_step(self) -> None:
+        """The open step, which has an exchange, can no longer abort. All workers pin before the same exchange."""
 
     def report(self, effect: Effect, kind: str, text: str) -> None:
         """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""

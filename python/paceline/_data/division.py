@@ -6,8 +6,10 @@ import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from torch.utils.data import get_worker_info
+
 from paceline._base.backend import Assignment, Part
-from paceline._data.generators import mix_seed
+from paceline._data.generators import Generators, mix_seed
 
 
 class SeededBatch(list[Any]):
@@ -16,6 +18,16 @@ class SeededBatch(list[Any]):
     def __init__(self, indices: Iterable[Any], seed: int) -> None:
         super().__init__(indices)
         self.seed = seed
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _arrive, (list(self), self.seed)
+
+
+def _arrive(indices: list[Any], seed: int) -> SeededBatch:
+    """A loader's process unpickles each batch just before it reads it. So this also seeds a loader that the script has made."""
+    if process := get_worker_info():
+        Generators(process.dataset).seed(seed)
+    return SeededBatch(indices, seed)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -86,14 +98,16 @@ class Division:
         group = (2 * position * groups + self.units) // (2 * self.units)
         return samples if group >= groups else group * self.least
 
-    def passes(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
-        """Returns at least one pass. `window` gives the batches of a step, and `dummy` is any batch."""
-        passes = self._divide(assignment, window, dummy)
-        if assignment.partition is None:
-            return passes
+    def shrink(self, batch: Any) -> Any:
+        """Returns a small dummy. Many scripts fail on a single sample, for example after `squeeze()`."""
+        return batch[: max(2, self.least)] if self.batch_size else batch
+
+    def partition(self, part: Part, seed: int, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+        """Returns the passes of a code's partition. All workers that compute it have the same `seed`."""
+        passes = self.passes(Assignment(part.step, "coded", [part]), window, dummy)
         if self.keeps_passes:
-            passes = self._as_one_gradient(passes, len(window(assignment.parts[0].step)))
-        seeds = [mix_seed(assignment.partition.seed, number) for number in range(len(passes))]
+            passes = self._as_one_gradient(passes, len(window(part.step)))
+        seeds = [mix_seed(seed, number) for number in range(len(passes))]
         return [dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed) for one, seed in zip(passes, seeds)]
 
     def _as_one_gradient(self, slices: list[Pass], batches: int) -> list[Pass]:
@@ -108,9 +122,9 @@ class Division:
             for number, each in enumerate(slices, 1)
         ]
 
-    def _divide(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
-        if self.batch_size:
-            dummy = dummy[: self.least]
+    def passes(self, assignment: Assignment, window: Callable[[int], Sequence[Any]], dummy: Any) -> list[Pass]:
+        """Returns at least one pass. `window` gives the batches of a step, and `dummy` is any batch."""
+        dummy = self.shrink(dummy)
         if self.keeps_passes and self.batch_size:
             return self._slices(assignment, window, dummy)
         pieces = [piece for part in assignment.parts for piece in self._pieces(part, window(part.step))]

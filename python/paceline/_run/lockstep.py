@@ -33,6 +33,9 @@ _SIGNATURES: Signatures = {
     "state": (c_void_p, []),
     "ready": (None, [c_size_t, c_double]),
     "end_step": (None, [POINTER(c_float), c_size_t]),
+    "abort_step": (None, []),
+    "pin_step": (None, []),
+    "finding": (None, [c_int, c_char_p, c_char_p]),
     "may_apply": (c_int, [c_double]),
     "has_outcome": (c_int, []),
     "await_mean": (c_int, [POINTER(c_double)]),
@@ -89,7 +92,7 @@ class LockstepBackend:
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
         exchange = self if turn["mode"] in ("exact", "coded") else None
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
-        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, screen=screen)
+        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, turn["is_replay"], screen)
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         own = [each for each in after.parts if each.step == after.step]
@@ -101,6 +104,12 @@ class LockstepBackend:
 
     def end_step(self, sample: Sequence[float]) -> None:
         self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
+
+    def abort_step(self) -> None:
+        self._library.paceline_lockstep_abort_step()
+
+    def pin_step(self) -> None:
+        self._library.paceline_lockstep_pin_step()
 
     def report(self, effect: Effect, kind: str, text: str) -> None:
         self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode())

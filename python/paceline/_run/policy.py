@@ -175,6 +175,12 @@ class PolicyBackend:
             self._owes_end = True  # If an exception has ended the turn, the batch must go back to the run.
         self._is_pushed = False
 
+    def abort_step(self) -> None:
+        raise AssertionError("only a step with an exchange can abort")
+
+    def pin_step(self) -> None:
+        """No step can abort."""
+
     def report(self, effect: Effect, kind: str, text: str) -> None:
         """A run with a policy repeats no step, and does not claim to be exact."""
 

@@ -33,6 +33,12 @@ class Progress:
     open_steps: int = 0  # Steps that have accumulated gradients since the last update.
     period: int = 0  # Steps between two updates, or 0 before the first update.
     is_aligned: bool = True  # Whether the script's last update came at the end of a step's last pass.
+    foreign_seeds: int = 0  # `Seeds.foreign_seeds` of the latest epoch that has a step.
+
+    @property
+    def carries_gradients(self) -> bool:
+        """Whether the script accumulates gradients across the run's steps."""
+        return self.period > 1 or not self.is_aligned
 
     def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
         """This worker has made the step."""

@@ -33,6 +33,8 @@ class Schedule:
         self._missed = 0  # Steps of other workers that the scheduler has not made.
         self._interval = ""  # One of "step", "epoch" and "other", once the script has shown it.
         self._follows_dummy = False
+        self._in_step = 0  # Calls that the open step has made or used up.
+        self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
         _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
@@ -44,6 +46,13 @@ class Schedule:
         """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
         self._updates += counts
         self._follows_dummy = not counts and not self._updates
+
+    def begin_pass(self) -> None:
+        """The loop's body begins, so the next call belongs to no earlier update."""
+        self._follows_dummy = False
+
+    def end_step(self, is_aborted: bool) -> None:
+        self._ahead, self._in_step = self._ahead + self._in_step if is_aborted else 0, 0
 
     def skip_steps(self, count: int) -> None:
         """Other workers have made these steps. If it is not clear yet that the scheduler follows steps, its next call catches up."""
@@ -65,11 +74,12 @@ class Schedule:
             self.skip_steps(count)
 
     def state_dict(self) -> dict[str, Any]:
-        return {"counts": [self._calls, self._updates, self._missed], "interval": self._interval, "state": self._own_state()}
+        counts = [self._calls, self._updates, self._missed, self._ahead]
+        return {"counts": counts, "interval": self._interval, "state": self._own_state()}
 
     def load_state_dict(self, received: dict[str, Any]) -> None:
         """Goes on from another worker's scheduler. Load the optimizer afterwards, because this may change its learning rate."""
-        calls, self._updates, self._missed = map(int, received["counts"])
+        calls, self._updates, self._missed, self._ahead = map(int, received["counts"])
         own, name = self._own_state(), type(self.scheduler).__name__
         # Other packages' schedulers may keep state outside `state_dict()`.
         schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
@@ -91,6 +101,10 @@ class Schedule:
         self._is_repeatable &= not args and not kwargs
         follows_dummy, self._follows_dummy = self._follows_dummy, False
         if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
+            return None
+        self._in_step += self._is_in_step()
+        if self._ahead and self._is_in_step():
+            self._ahead -= 1
             return None
         if not self._is_in_step():
             self._interval = "epoch"

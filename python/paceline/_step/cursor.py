@@ -7,18 +7,19 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Pause, Reason
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Part, Pause, Reason
 from paceline._data.division import Pass
-from paceline._data.generators import seed_apart
+from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
 from paceline._step.setup import Setup
+from paceline._step.shuffle import SeedVote
 
 
 @dataclasses.dataclass(frozen=True)
 class Turn:
-    """This worker's work in one optimizer step.
+    """This worker's passes up to one call of the optimizer. A step has one turn, or under a code one for each partition.
 
     Attributes
     ----------
@@ -38,16 +39,25 @@ class Turn:
     passes: list[Pass]
     assignment: Assignment | None
     is_void: bool = False  # Whether an exchange has failed before the first pass.
+    is_repeatable: bool = False  # Whether the step can abort until its first update.
+    partition: int = 0
+    is_partial: bool = False  # Whether more turns of the same step follow.
 
     @property
     def counts(self) -> bool:
-        """Whether it moves the step count and the schedulers. Dummy and extra turns and a code's earlier partitions do not."""
-        return self.assignment is not None and not self.assignment.is_extra and not self.assignment.is_partial
+        """Whether its commit moves the step count and the schedulers. Dummy and extra turns and a code's earlier partitions do not."""
+        return self.assignment is not None and not self.assignment.is_extra and not self.is_partial
 
     @property
     def weight(self) -> float:
         """Samples of all passes, in batches of the script."""
         return sum(each.weight for each in self.passes)
+
+    @property
+    def parts(self) -> Sequence[Part]:
+        if self.assignment is None or not self.weight:
+            return []
+        return [self.assignment.parts[self.partition]] if self.assignment.mode == "coded" else self.assignment.parts
 
     def scale(self, one: Pass) -> float:
         """Returns the factor for a pass's mean loss with which the accumulated gradient is the mean over this turn."""
@@ -70,6 +80,7 @@ class Cursor:
         self.has_had_turn = False  # in this epoch
         self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
         self._is_attached = False
+        self._vote = SeedVote()
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
@@ -109,14 +120,27 @@ class Cursor:
         return self.awaited is not None
 
     def next_turn(self) -> Turn | None:
+        """Returns the first turn of the next step."""
+        if self._setup.order and not self.has_had_turn:
+            self._vote.begin_epoch(self._setup.order.count_foreign_seeds(), self._setup.settings.is_main_now and not self.is_behind)
         while assignment := self._ask(may_read=True):
-            if not self._is_past_stream(assignment):
-                return self._turn(assignment)
+            if not self._is_past_stream(assignment) and (turn := self._turn(assignment)):
+                return turn
         return None
+
+    def partition(self, turn: Turn, number: int) -> Turn:
+        """Returns a turn of the same coded step. Once the step has its outcome, one dummy replaces the partitions that are left."""
+        assignment = turn.assignment
+        assert assignment and assignment.exchange
+        left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
+        passes = self._partition_passes(left[0] if left else Part(assignment.step, 0, 0))
+        return dataclasses.replace(turn, passes=passes, partition=number, is_partial=len(left) > 1)
 
     def dummy_turn(self, passes: int) -> Turn:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter
         batch = order.any_batch(self.progress.epoch) if order else None
+        if batch is not None and passes and not self._setup.settings.policy:  # The others wait for these dummies.
+            batch = division.shrink(batch)
         if batch is not None and cutter.limit and division.batch_size:
             batch = batch[: cutter.limit]
         passes = passes or ((cutter.window or division.accumulation) if division.keeps_passes else 1)
@@ -127,7 +151,11 @@ class Cursor:
         own = itertools.islice(itertools.dropwhile(lambda each: each is not one, turn.passes), 1, None)
         later = self._backend.upcoming(turn.assignment) if turn.assignment else iter(())
         steps = itertools.takewhile(lambda each: each.step < self._until(), later)
-        return itertools.chain(own, itertools.chain.from_iterable(map(self._passes, steps)))
+        if turn.assignment is None or turn.assignment.mode != "coded":
+            return itertools.chain(own, itertools.chain.from_iterable(map(self._passes, steps)))
+        left = turn.assignment.parts[turn.partition + 1 :] if turn.is_partial else []
+        parts = itertools.chain(left, (part for each in steps for part in each.parts or [Part(each.step, 0, 0)]))
+        return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_passes, parts)))
 
     def _ask(self, may_read: bool) -> Assignment | None:
         """Waits for the next assignment. Returns None at the end of the epoch."""
@@ -199,38 +227,40 @@ class Cursor:
         stream.advance(steps)
         return steps
 
-    def _turn(self, assignment: Assignment) -> Turn:
+    def _turn(self, assignment: Assignment) -> Turn | None:
+        """Returns None if the step aborts before the script has seen it."""
         progress, order = self.progress, self._setup.order
         self._replica.model.check_frozen()
         step = progress.run_start + assignment.step
         self._replica.skip_to(step)
+        # A script with its own data cannot draw them again, and one without an optimizer changes its weights out of sight.
+        is_repeatable = bool(assignment.exchange and order and self._replica.optimizers) and not progress.carries_gradients
+        if assignment.exchange and not is_repeatable:
+            self._backend.pin_step()
         is_void = order is not None and step == progress.epoch_start and not self._agree_on_order(order, assignment)
-        turn = Turn(step, progress.epoch, step - progress.epoch_start, self._passes(assignment), assignment, is_void)
+        if is_void and is_repeatable:
+            self._backend.abort_step()
+            return None
+        turn = Turn(step, progress.epoch, step - progress.epoch_start, [], assignment, is_void, is_repeatable)
+        turn = self.partition(turn, 0) if assignment.mode == "coded" else dataclasses.replace(turn, passes=self._passes(assignment))
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
             self._setup.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
         self.has_had_turn = True
         return turn
 
     def _agree_on_order(self, order: Order | Stream, assignment: Assignment) -> bool:
-        """Tells all workers how many seeds the main one has drawn for other loaders. Returns False if the step is void."""
-        exchange = assignment.partition.run if assignment.partition else assignment.exchange
-        if assignment.partition and not exchange:  # The first partition has done it.
-            return True
-        count = order.count_foreign_seeds()
+        """Returns False if the step is void."""
         if assignment.step == 0 or assignment.is_extra or order.run_seed is not None:
             return True
-        if assignment.mode == "alone":
-            order.foreign_seeds = count
-        elif exchange and assignment.mode in ("exact", "coded"):
-            # The number travels as the weight of an exchange. With a weight of 0, no vector travels.
-            weight = count if self._setup.settings.is_main_now else 0
-            if weight:
-                exchange.vector.zero_()  # The run would take what is left there for a gradient.
-            exchange.ready(len(exchange.vector) if assignment.partition else 0, weight)
-            total = exchange.await_mean()
-            order.foreign_seeds = round(total or 0)
-            return total is not None
-        return True
+        count = self._vote.agree(assignment, self.progress.foreign_seeds)
+        order.foreign_seeds = count or 0
+        return count is not None
+
+    def _partition_passes(self, part: Part) -> list[Pass]:
+        setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
+        if setup.order:
+            return setup.division.partition(part, seed, self._window, setup.order.any_batch(self.progress.epoch))
+        return [Pass(None, (part.end - part.begin) / setup.division.units, seed=seed)]
 
     def _passes(self, assignment: Assignment) -> list[Pass]:
         division, cutter = self._setup.division, self._setup.cutter
@@ -238,7 +268,7 @@ class Cursor:
             passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
             return cutter.cut(passes, division.accumulation, division.least) if cutter.limit and self._setup.can_cut else passes
         weight = sum(each.end - each.begin for each in assignment.parts) / division.units
-        return [Pass(None, weight, seed=assignment.partition.seed if assignment.partition else None)]
+        return [Pass(None, weight)]
 
     def _window(self, run_step: int) -> Sequence[Any]:
         assert self._setup.order

@@ -30,7 +30,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline._base import environment, process, watchdog
-from paceline._base.backend import ENDLESS, Backend, Enrollment
+from paceline._base.backend import ENDLESS, Backend, Effect, Enrollment
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Pass
@@ -41,7 +41,6 @@ from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
-from paceline._step.coded import CodedBackend
 from paceline._step.cursor import Cursor, Turn
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import is_out_of_memory, report_out_of_memory
@@ -81,7 +80,8 @@ class Session:
         self._joined: tuple[Backend, Replica, GradientAverager] | None = None
         self._on_update: Callable[[Optimizer, bool], bool] | None = None
         self._guarded: list[Optimizer] = []
-        self._postponed: Turn | None = None  # Turn that has given way to a dummy.
+        self._paused: Step | None = None  # Step that is between two turns, or has given way to a dummy.
+        self._has_committed = True  # Whether the last turn has moved the replica.
         self._untrained: Step | None = None  # Step that the script has left before its backward pass, perhaps by an exception.
 
     @staticmethod
@@ -199,9 +199,11 @@ class Session:
         """
         self._join()
         self.end_turn()
-        if turn := self._postponed or self.cursor.next_turn():
-            self._postponed = None
-            return self._open(turn)
+        if step := self._paused:
+            self._paused = None
+            return self._open(step)
+        if turn := self.cursor.next_turn():
+            return self._open(Step(turn, self.setup, *self._join()))
         if or_dummy and not self.cursor.has_had_turn:
             return self.dummy_turn()
         if self.setup.reader:
@@ -217,10 +219,9 @@ class Session:
         """
         self._join()
         if self.step and self.step.turn.assignment and not self.step.has_trained:
-            self.step.abort()
-            self._postponed, self.step = self.step.turn, None
+            self._pause(self.step, self.step.turn)
         self.end_turn()
-        return self._open(self.cursor.dummy_turn(passes))
+        return self._open(Step(self.cursor.dummy_turn(passes), self.setup, *self._join()))
 
     def read(self, one: Pass) -> Any:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
@@ -230,7 +231,7 @@ class Session:
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
         """Returns the passes that will probably follow a pass of the open turn, to the end of the epoch."""
-        turn = self._postponed if self._postponed and one.updates else self.turn
+        turn = self._paused.turn if self._paused and one.updates else self.turn
         assert turn
         return self.cursor.passes_after(turn, one)
 
@@ -250,17 +251,27 @@ class Session:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
         if step := self.step:
             self.step = None
-            step.commit(self.recorder)
+            step.end_turn(self.recorder)
+            self._has_committed = step.may_commit
+            if step.turn.is_partial:
+                self._pause(step, self.cursor.partition(step.turn, step.turn.partition + 1))
 
     def leave_epoch(self) -> None:
         """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
-        if self._postponed:
+        if self._paused:
             self.next_turn()
-        self._untrained = None if self.has_trained else self.step
-        if self._untrained and self._untrained.turn.counts and self.backend.replicates:
-            self._untrained.abort()  # `Backend.flush` withdraws the step.
-            self.step = None
+        step = self.step
+        self._untrained = None if self.has_trained else step
+        if step and self._untrained and (step.turn.counts or step.turn.is_partial) and self.backend.replicates:
+            self._pause(step, step.turn)
         self.end_turn()
+        self._paused = None  # `Backend.flush` withdraws the step.
+        if step and step.is_aborted:
+            self.backend.report(
+                Effect.DIFFERENCE,
+                "left_loop",
+                "the script has left its loop in a step that the run had to repeat. End the loop by paceline.steps(), not by its own count",
+            )
         self.cursor.leave_epoch()
 
     def finish(self, has_failed: bool = False) -> None:
@@ -355,24 +366,35 @@ class Session:
         if setup.order and not backend.replicates:
             setup.order.run_seed = self.settings.seed
         is_coded = bool(self.settings.code)
-        if is_coded and backend.replicates:
-            backend = CodedBackend(backend, replica, self.settings.seed)
+        for scaler in components.scalers:
+            updates.guard_scaler(scaler, self._may_update_scale)
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
         self.cursor.attach(setup, backend, replica)
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         return self._joined
 
-    def _open(self, turn: Turn) -> Turn:
-        self.step = Step(turn, self.setup, *self._join())
+    def _open(self, step: Step) -> Turn:
+        self.step = step
+        step.begin_turn()
         saving.show(*self.moment)
-        return turn
+        return step.turn
+
+    def _pause(self, step: Step, following: Turn) -> None:
+        step.pause(following)
+        self._paused, self.step = step, None
+
+    def _may_update_scale(self) -> bool:
+        if self.step and self.has_trained:
+            self.step.count_scaler_update()
+            return self.step.may_commit
+        return self._has_committed  # The optimizer has ended the turn that the call belongs to.
 
     def _holds_schedulers(self) -> bool:
         if self.step is None:
             return self.cursor.epoch < self.progress.epoch  # The replica has passed the end of this epoch.
         if self.setup.order is None and self.step.turn.assignment:  # The optimizer has ended the turn that the call belongs to.
             return False
-        return not self.step.turn.counts or not self.step.allows_update
+        return not self.step.counts
 
 
 @functools.cache

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
 import sys
+from collections.abc import Callable
 
 from torch.optim import Optimizer
 
-from paceline._base.backend import Backend
+from paceline._base.backend import Backend, Effect
 from paceline._data.division import Pass
 from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
+from paceline._state.savepoint import Savepoint
 from paceline._step import telemetry, updates
+from paceline._step.coded import CodedExchange
 from paceline._step.cursor import Turn
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
@@ -18,21 +22,48 @@ from paceline._step.setup import Setup
 from paceline.errors import InvalidArgument
 
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.
+_SETTLED_AFTER = 8  # Updates after which skipped steps mean accumulation, and not a GradScaler that looks for its scale.
 
 
 class Step:
-    """Runs the passes of a turn, and decides whether the optimizers may update. It ends with `commit` or `abort`, and is never reused."""
+    """Runs a list of passes, turn by turn, and then commits or aborts. Only a commit moves the replica.
+
+    The optimizers, schedulers and scalers are held in each pass that cannot commit: a dummy, a piece or a partition before the last
+    one, and the rest of a step whose exchange has failed. A `Savepoint` undoes what such passes change by themselves.
+    The first update pins the step. A pinned step commits even if it is void, and the run trains its samples later.
+    """
 
     def __init__(self, turn: Turn, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager) -> None:
         self.turn = turn
-        self.has_updated = False  # Whether the script has called an optimizer.
+        self.has_updated = False  # Whether the script has called an optimizer in this turn.
+        self.has_stepped = False  # Whether it has called an optimizer or a scaler in this pass, even in vain.
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._pass: Pass | None = None
         self._held_updates = 0  # Optimizer calls in passes that must not update.
-        exchange = turn.assignment.exchange if turn.assignment else None
-        self._has_gradient = turn.weight > 0 or exchange is not None
-        gradients.begin(exchange, turn.is_void, turn.assignment.screen if turn.assignment and self._has_gradient else None)
-        self._undo = None if self._has_gradient else replica.model.set_aside()
+        self._is_pinned = not turn.is_repeatable
+        self._was_void: bool | None = None  # Outcome of a step that has ended.
+        self._exchange = turn.assignment.exchange if turn.assignment else None
+        self._has_gradient = turn.weight > 0 or self._exchange is not None
+        self._roll_back: Callable[[], None] = lambda: None
+        self._code: CodedExchange | None = None
+        if self._exchange and turn.assignment and turn.assignment.mode == "coded":
+            savepoint = Savepoint(replica.model)
+            self._code, self._roll_back = CodedExchange(self._exchange, replica.model, savepoint), savepoint.roll_back
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the run repeats this step. That is known from the failed exchange on."""
+        return not self._is_pinned and (self._gradients.is_void if self._was_void is None else self._was_void)
+
+    @property
+    def may_commit(self) -> bool:
+        """Whether the present pass may move the replica."""
+        return self.turn.assignment is not None and self.allows_update and not self.turn.is_partial and not self.is_aborted
+
+    @property
+    def counts(self) -> bool:
+        """Whether the present pass moves the step count and the schedulers."""
+        return self.turn.counts and self.may_commit
 
     @property
     def has_trained(self) -> bool:
@@ -48,8 +79,39 @@ class Step:
         """Whether the script has less than a whole batch now."""
         return self._pass is not None and self._pass.updates and self._pass.weight < 1 and self._setup.division.batch_size > 0
 
+    def begin_turn(self) -> None:
+        turn = self.turn
+        self.has_updated, self._pass = False, None
+        screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
+        self._gradients.begin(self._code or self._exchange, turn.is_void, screen)
+        if self._code:
+            self._code.begin_turn(turn)
+        elif not self._has_gradient:
+            self._roll_back = self._replica.model.set_aside()
+        self.keep_changes()
+
+    def keep_changes(self) -> None:
+        """An abort goes back to this moment. A script may look at its first batch, and set things up, before it trains."""
+        if not self._is_pinned and not self._code:
+            self._roll_back = Savepoint(self._replica.model).roll_back
+
+    def pin(self) -> None:
+        """The step can no longer abort. All workers must pin before the same exchange."""
+        if not self._is_pinned:
+            self._is_pinned = True
+            self._backend.pin_step()
+
+    def hold_until_last_pass(self) -> Turn:
+        """Treats the turn's batches as pieces, so that the script may step and zero its gradients after each one."""
+        passes = [dataclasses.replace(each, updates=each is self.turn.passes[-1], ends_batch=True) for each in self.turn.passes]
+        self.turn = dataclasses.replace(self.turn, passes=passes)
+        return self.turn
+
     def begin_pass(self, one: Pass) -> None:
         self._pass, gradients = one, self._gradients
+        self.has_stepped = False
+        for schedule in self._replica.schedules if self._setup.order else ():
+            schedule.begin_pass()
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)
         if one.ends_batch is not None:
             self._begin_piece(one)
@@ -77,13 +139,17 @@ class Step:
         if self.turn.assignment is None:
             return False
         gradients = self._gradients
-        self._replica.progress.is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
         if gradients.is_pending or not gradients.backward_passes:  # A script may set its gradients by hand.
             gradients.average()
+        if not self.may_commit:
+            return False
+        self._replica.progress.is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
         if not self._has_gradient or gradients.is_void or self._backend.takes_update(optimizer):
             return False
         if not self._replica.scales_loss:  # A GradScaler may have unscaled only some gradients so far.
             gradients.screen(is_scaled=False)
+        if not gradients.is_void:
+            self.pin()
         return not gradients.is_void
 
     def rate_factor(self, optimizer: Optimizer) -> float:
@@ -94,7 +160,8 @@ class Step:
         return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self._setup.division.units))
 
     def count_update(self, was_allowed: bool) -> None:
-        progress, counts = self._replica.progress, was_allowed and self.turn.counts
+        progress, counts = self._replica.progress, was_allowed and self.counts
+        self.has_stepped = True
         self._held_updates += not was_allowed
         if not (counts and self.has_updated):
             progress.updates += counts
@@ -103,32 +170,30 @@ class Step:
         progress.calls += counts
         self.has_updated |= was_allowed or self.turn.assignment is None
 
-    def commit(self, recorder: telemetry.Recorder) -> None:
-        """Moves the position past the step, and tells the run. A void step commits too: the run trains its samples later."""
-        turn, setup, replica, gradients = self.turn, self._setup, self._replica, self._gradients
+    def count_scaler_update(self) -> None:
+        self.has_stepped = True  # After an overflow the scaler does not call the optimizer.
+
+    def end_turn(self, recorder: telemetry.Recorder) -> None:
+        """Completes the turn's exchange. After the last turn the step commits or aborts."""
+        turn, gradients = self.turn, self._gradients
         if gradients.is_pending:
             gradients.average()
-        if self._undo:
-            self._undo()
-        self._pass = None
-        if turn.assignment and turn.counts:
-            is_closed = self.has_updated or turn.assignment.mode == "coded"  # No gradient outlasts a coded step.
-            replica.progress.count_step(turn.step, is_closed, gradients.backward_passes > 0, setup.epoch_steps)
-            if setup.order and gradients.is_void and turn.index == 0:
-                setup.order.foreign_seeds = 0  # Some workers may not have heard the number.
-        recorder.end_turn(turn, self.has_updated, gradients.is_void)
-        if turn.assignment:
-            replica.mark_trained()
-            replica.model.keep_pace_with_device()
-            is_sampled = turn.assignment.exchange is not None and turn.index % _SAMPLE_EVERY == 0
-            self._backend.end_step(replica.drift_sample(with_order=turn.index == 0) if is_sampled else [])
+        is_void = gradients.is_void or (self._code is not None and not self._code.end_turn(self.has_updated))
+        self._pass, self._was_void = None, None if turn.is_partial else is_void
+        if not self.may_commit or not self._has_gradient:
+            self._roll_back()
+        if self.counts:
+            self._move_position(is_void)
+        recorder.end_turn(self, is_void)
+        if turn.assignment and not turn.is_partial:
+            self._tell_run()
         gradients.begin(None)
 
-    def abort(self) -> None:
-        """Gives up a step that the script has not trained. The position stays, so a new step can run the same turn."""
-        assert not self.has_trained
-        if self._undo:
-            self._undo()
+    def pause(self, following: Turn) -> None:
+        """Gives way to a dummy, or to the end of the loop. `begin_turn` goes on with `following`."""
+        if following is self.turn and (self._code or not self._has_gradient):
+            self._roll_back()
+        self.turn = following
         self._gradients.begin(None)
 
     def samples_at_once(self) -> int:
@@ -139,6 +204,29 @@ class Step:
             return max(len(each.indices) for each in self.turn.passes)
         samples = round(self.turn.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
+
+    def _move_position(self, is_void: bool) -> None:
+        progress, order = self._replica.progress, self._setup.order
+        is_closed = self.has_updated or self._code is not None  # No gradient outlasts a coded step.
+        progress.count_step(self.turn.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
+        if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
+            text = "the script accumulates gradients, so no step can be repeated. Give gradient_accumulation_steps to paceline.prepare()"
+            self._backend.report(Effect.WAITS, "accumulation", text)
+        if order and self.turn.index == 0:  # In a void step, some workers may not have heard the number.
+            progress.foreign_seeds = order.foreign_seeds = 0 if is_void else order.foreign_seeds
+
+    def _tell_run(self) -> None:
+        replica, index = self._replica, self.turn.index
+        for schedule in replica.schedules:
+            schedule.end_step(self.is_aborted)
+        replica.mark_trained()
+        replica.model.keep_pace_with_device()
+        if self.is_aborted:
+            if self._setup.order and index == 0:  # The repeat agrees on the number again.
+                self._setup.order.foreign_seeds = 0
+            return self._backend.abort_step()
+        is_sampled = self._exchange is not None and index % _SAMPLE_EVERY == 0
+        self._backend.end_step(replica.drift_sample(with_order=index == 0) if is_sampled else [])
 
     def _begin_piece(self, one: Pass) -> None:
         setup, replica = self._setup, self._replica

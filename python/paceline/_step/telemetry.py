@@ -24,8 +24,8 @@ from paceline.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paceline._data.division import Pass
-    from paceline._step.cursor import Turn
     from paceline._step.session import Session
+    from paceline._step.step import Step
 
 _SIGNATURES: Signatures = {
     "add": (None, [c_char_p, c_uint64, c_double, c_double]),
@@ -111,7 +111,7 @@ class Recorder:
         self._sender: Sender | None = None
         self._process = os.getpid()  # A loader's forked processes must not send.
         self._weight = _Weight()
-        self._samples = 0.0  # Samples that this worker has trained.
+        self._samples = self._committed_samples = 0.0  # Samples that this worker has trained.
         self._logged_outside: dict[bytes, tuple[float, float]] = {}  # For each name, `_samples` at its last value, and its weight.
         self._open: list[tuple[bytes, float | torch.Tensor, _Weight]] = []  # Values whose step is not made yet.
         self._ready: list[tuple[bytes, int, float | torch.Tensor, float]] = []
@@ -141,7 +141,7 @@ class Recorder:
             if self._before:
                 self._hold(values, *self._before)
                 self._send(waits=False)
-        elif session.turn.assignment:
+        elif session.turn.assignment and not session.turn.assignment.is_replay:
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
     def samples_of(self, one: Pass) -> float:
@@ -158,15 +158,21 @@ class Recorder:
         if self._weight.samples:
             self._weight.samples = tokens
 
-    def end_turn(self, turn: Turn, has_updated: bool, is_void: bool) -> None:
+    def end_turn(self, step: Step, is_void: bool) -> None:
         """The session has counted the turn, and has not told the run yet."""
-        session, self._before = self._session, None
+        session, turn, self._before = self._session, step.turn, None
         if turn.assignment is None:
             return
         if is_void:  # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
             self._open = [each for each in self._open if not math.isfinite(each[1])]
-        is_made = not turn.assignment.is_partial and (has_updated or is_void)
-        if not is_void:
+            self._samples = self._committed_samples
+        if not turn.is_partial:
+            self._committed_samples = self._samples
+        if step.is_aborted:
+            self._open = []
+            return
+        is_made = not turn.is_partial and (step.has_updated or is_void)
+        if not is_void and not turn.assignment.is_replay:
             self._before = self._weight, session.progress.updates if is_made else None
         if is_made:
             self._close(session.progress.updates)
@@ -247,7 +253,7 @@ class Recorder:
             return self._scheduled_steps(), 0
         if progress.epoch >= self._last_epoch:
             return self._scheduled_steps(), steps // period
-        is_uncounted = session.step is not None and session.step.turn.counts and session.step.has_updated
+        is_uncounted = session.step is not None and session.step.counts and session.step.has_updated
         left = progress.epoch_start + (self._last_epoch - progress.epoch) * steps - progress.step - is_uncounted
         return progress.updates + max(0, -(-left // period)), steps // period
 

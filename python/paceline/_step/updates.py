@@ -62,6 +62,19 @@ def warn_of_step_outside_loop() -> None:
     )
 
 
+def guard_scaler(scaler: torch.amp.GradScaler, may_update: Callable[[], bool]) -> None:
+    """Wraps the `update` of a GradScaler. An update that is left out still forgets what the scaler has unscaled."""
+    inner = type(scaler).update
+
+    def update(own: torch.amp.GradScaler, *args: Any, **kwargs: Any) -> None:
+        before = None if may_update() else own.state_dict()
+        inner(own, *args, **kwargs)
+        if before:
+            own.load_state_dict(before)
+
+    _compat.override(scaler, "update", update)
+
+
 def guard(optimizer: Optimizer, listener: UpdateListener) -> None:
     """Wraps the `step` of any optimizer. A step that is left out still runs its closure once.
 

@@ -1,0 +1,29 @@
+"""Undoes what forward and backward passes change by themselves. Optimizers, schedulers and scalers need no copy: a step holds them."""
+
+from __future__ import annotations
+
+import torch
+
+from paceline import _compat
+from paceline._data.generators import Generators
+from paceline._state.tensors import FlatModel
+
+
+class Savepoint:
+    """Keeps the buffers and the global generators. It copies no gradients, so the step must not add to those of earlier steps."""
+
+    def __init__(self, model: FlatModel) -> None:
+        self._model = model
+        self.buffers = {name: each.clone() for name, each in model.all_buffers().items()}
+        self._generators = Generators().states()
+        self._had_gradient = [each.grad is not None for each in model.parameters]
+
+    @torch.no_grad()
+    def roll_back(self) -> None:
+        _compat.copy_all(list(self._model.all_buffers().values()), list(self.buffers.values()))
+        self.restore_generators()
+        for each, had_gradient in zip(self._model.parameters, self._had_gradient):  # An optimizer skips None, but not zeros.
+            each.grad = each.grad.zero_() if had_gradient and each.grad is not None else None
+
+    def restore_generators(self) -> None:
+        Generators().load(self._generators)
