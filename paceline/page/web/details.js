@@ -37,8 +37,9 @@ function stallsOf(run, isCompared) {
   const total = (name) => sum(listOf(run.field("lateness")).map((worker) => worker[name]));
   const names = (ranks) => ranks.slice(0, SUBSTITUTES_NAMED).map((rank) => run.workerName(rank)).join(", ") + (ranks.length > SUBSTITUTES_NAMED ? " and others" : "");
   const lasts = (stall) => !isOver(run) && run.byRank.get(stall.rank)?.state === "late" && stall === run.stalls.findLast(({ rank }) => rank === stall.rank);
+  const reveal = (stall) => laneWindow.reveal(run, stall.seconds, Math.max(stall.late_seconds ?? run.end - stall.seconds, 4 * stall.cost_seconds));
   const columns = [
-    ["At", (stall) => clockText(stall.seconds)],
+    ["At", (stall) => el("button", { title: `Show ${durationText(stall.late_seconds ?? run.end - stall.seconds)} from step ${stall.step} in the lanes`, onclick: () => reveal(stall) }, clockText(stall.seconds))],
     ["Step", (stall) => countText(stall.step)],
     ["Who was late", (stall) => run.workerName(stall.rank)],
     ["For", (stall) => (lasts(stall) ? "still late" : durationText(stall.late_seconds))],

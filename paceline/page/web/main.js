@@ -6,7 +6,8 @@ const ANSWER_SHOWN_MS = 6000;
 
 // `trouble` says why the page gets no data, and `answer` what became of the reader's last request.
 const page = { live: true, runs: [], actions: [], problems: [], trouble: null, answer: null };
-const parts = [new Curves(), new Lanes(), new Machines()];
+const laneWindow = new Lanes();
+const parts = [new Curves(), laneWindow, new Machines()];
 
 function render() {
   for (const action of ["save", "stop"]) byId(action).hidden = !page.live || Boolean(page.trouble) || !page.actions.includes(action);

@@ -87,6 +87,13 @@ class Lanes {
     this.drawSoon();
   }
 
+  // Brings these seconds of a run into view, with a margin.
+  reveal(run, from, length) {
+    const offset = this.views[this.runs.indexOf(run)]?.offset ?? 0;
+    this.moveTo(from - offset - length / 4, 1.5 * length);
+    byId("lanes").scrollIntoView({ block: "nearest" });
+  }
+
   // Multiplies the window's width. The place `anchor`, from 0 to 1, stays where it is.
   zoom(factor, anchor) {
     const before = this.to - this.from;
