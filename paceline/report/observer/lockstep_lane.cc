@@ -32,10 +32,12 @@ class LockstepLane final : public Lane {
           {assign->round, assign->mode, is_whole ? assign->parts.size() : assign->steps, now});
       has_trained_ = true;
     } else if (const auto* call = std::get_if<protocol::RollCall>(&message)) {
+      // The Abandon of an exact step follows its roll call. A coded step may still commit.
+      if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Exact) abort_step(now);
       was_late_ = true;
       begin_detour(now, Occupation::Late, call->round);
     } else if (const auto* abandon = std::get_if<protocol::Abandon>(&message)) {
-      take(now, *abandon);
+      if (!rounds_.empty() && rounds_.front().number >= abandon->round) abort_step(now);
     } else if (const auto* commit = std::get_if<protocol::Commit>(&message)) {
       // Under a code, the others may have the mean before this worker has sent anything.
       if (exchange_ && exchange_->id == commit->exchange) take(now, *commit);
@@ -171,8 +173,7 @@ class LockstepLane final : public Lane {
     if (exchange_->is_spread) download_ = spread;
   }
 
-  void take(Time now, const protocol::Abandon& abandon) {
-    if (detour_ || rounds_.empty() || rounds_.front().number < abandon.round) return;
+  void abort_step(Time now) {
     const bool is_committed = exchange_ && exchange_->committed;
     if (!is_committed && core::lockstep::exchanges_gradients(rounds_.front().mode)) {
       add_abort(since_, now);

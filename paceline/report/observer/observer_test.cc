@@ -240,9 +240,10 @@ TEST_F(ObserverTest, AWorkerIsSilentThenLostThenBack) {
 TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   begin_training();
   say(1, protocol::Assign{.round = 1, .mode = protocol::Mode::Exact});
+  say(0, protocol::Assign{.round = 1, .mode = protocol::Mode::Exact});
   pass(1s);
-  say(1, protocol::Abandon{1});
   say(1, protocol::RollCall{2});
+  for (const std::uint32_t rank : {0U, 1U}) say(rank, protocol::Abandon{1});
   hear(1, protocol::Report{.released = 1});
   stats_.workers[1].state = State::Late;
   stats_.workers[1].late.stalls = 1;
@@ -258,7 +259,7 @@ TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   hear(1, protocol::Report{.finished = 8, .released = 8});
   pass(3s);
   EXPECT_EQ(worker(1)["seconds"], occupations_json({1 + 3, 0, 0, 0, 20, 2}));
-  EXPECT_EQ(status("aborts"), Json::parse("[[1, 0, 1]]"));
+  EXPECT_EQ(status("aborts"), Json::parse("[[1, 0, 1], [0, 0, 1]]"));
   EXPECT_THAT(status("alerts"), IsEmpty());
 }
 
