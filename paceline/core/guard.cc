@@ -18,6 +18,7 @@ constexpr double kReproduced = 10;
 // Lower bound for the usual norm of each measure. A run that begins with a trained model has seen
 // only tiny gradients, and the first changes of a warm-up are nearly 0.
 constexpr double kLeastUsual[] = {1, 1e-3};
+constexpr double kLargest = std::numeric_limits<float>::max();
 constexpr std::uint32_t kStrikes = 3;
 constexpr Version kForgiveAfter = 10'000;
 
@@ -84,14 +85,18 @@ void Guard::learn(Measure measure, std::span<const Push> pushes) {
 
 double Guard::limit() const {
   if (doubt_) return 0;
-  constexpr double kLargest = std::numeric_limits<float>::max();
   return has_history(Measure::Gradient) ? std::min(kAboveOne * usual(Measure::Gradient), kLargest)
                                         : kLargest;
 }
 
+double Guard::limit_for(double assigned, double own) {
+  return assigned == kLargest && own > 0 ? kAboveOne * std::max(own, kLeastUsual[0]) : assigned;
+}
+
 void Guard::refused(WorkerId worker, double norm) {
   if (!doubt_) {
-    doubt_ = {worker, Measure::Gradient, norm, usual(Measure::Gradient)};
+    const double least = std::isfinite(norm) ? kLeastUsual[0] : 0;
+    doubt_ = {worker, Measure::Gradient, norm, std::max(usual(Measure::Gradient), least)};
   } else {
     learn(Measure::Gradient, std::array{Push{worker, norm}});
   }

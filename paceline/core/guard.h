@@ -40,6 +40,9 @@ class Guard {
   bool has_history(Measure measure) const { return usual(measure) > 0; }
   // Returns the largest norm of a gradient that a worker may apply by itself, or 0 during a doubt.
   double limit() const;
+  // Returns the limit for a worker whose largest norm so far is `own`. The limit that it has got
+  // may be older than the run's first gradient.
+  static double limit_for(double assigned, double own);
   // The worker has left out a gradient beyond the limit. This opens a doubt, unless one is open.
   void refused(WorkerId worker, double norm);
   // Healthy workers have had gradients that were not finite.

@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "paceline/base/finite.h"
+#include "paceline/core/guard.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -413,17 +414,19 @@ bool Stepper::may_apply(double norm) {
   Round* const round = step_ ? find(step_->assign.round) : nullptr;
   if (!step_ || step_->is_void) return false;
   if (round == nullptr) {  // The round is abandoned, but the replica may still be the best one.
-    step_->is_void = !exchanges_gradients(turn_.mode) && !(norm <= step_->assign.limit.value_or(0));
+    step_->is_void = !exchanges_gradients(turn_.mode) &&
+                     !(norm <= Guard::limit_for(step_->assign.limit.value_or(0), largest_norm_));
     return !step_->is_void;
   }
   if (!exchanges_gradients(turn_.mode) || round->assign.route.workers == 1) {
     norm = overflows_(norm, round->assign.allows_overflow);
-    const double limit = round->assign.limit.value_or(0);
+    const double limit = Guard::limit_for(round->assign.limit.value_or(0), largest_norm_);
     const double share = static_cast<double>(count_of(turn_.parts)) / static_cast<double>(units_);
     step_->is_void = limit > 0 && !(norm * (turn_.is_replay ? 1 : std::min(share, 1.0)) <= limit);
   }
   if (step_->is_void) refusal_ = {round->assign.round, norm};
   if (!step_->is_void) round->norm = larger(round->norm, norm);
+  if (!step_->is_void && std::isfinite(norm)) largest_norm_ = std::max(largest_norm_, norm);
   return !step_->is_void;
 }
 

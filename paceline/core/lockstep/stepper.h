@@ -206,6 +206,7 @@ class Stepper {
   Turn turn_;
   double weight_ = 0;
   OverflowFilter overflows_;
+  double largest_norm_ = 0;  // Of the gradients that the script has applied.
   std::optional<std::pair<std::uint64_t, double>> refusal_;  // The round and the norm.
   Time ended_{};                                             // End of the last step.
   Duration after_exchange_{};  // Time from that step's last mean to its end.
