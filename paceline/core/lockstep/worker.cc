@@ -11,6 +11,8 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr Duration kHeartbeat = std::chrono::milliseconds(500);
+// Time in which a new coordinator takes over. A worker that leaves may have the only replica.
+constexpr Duration kTakeover = std::chrono::seconds(8);
 constexpr Duration kLeaveDeadline = std::chrono::seconds(60);
 
 }  // namespace
@@ -45,7 +47,7 @@ void Worker::on(const PeerDown& down) {
   if (down.node != kCoordinator) return stepper_.link_down(down.node);
   out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
   std::erase_if(outputs_, [](const Output& each) { return std::holds_alternative<Send>(each); });
-  is_linked_ = false;
+  if (std::exchange(is_linked_, false)) waits_until_ = out_.now() + kTakeover;
   stepper_.abandon(0);
   reported_.reset();
   courier_.link_down();
@@ -67,7 +69,8 @@ void Worker::on(const TimerFired& fired) {
   out_.emit(SetTimer{TimerId::Tick, now + kHeartbeat});
   if (is_linked_) out_.send(kCoordinator, protocol::Ping{});
   stepper_.tick();
-  if (leaving_ && (now - leaving_->since > kLeaveDeadline || (!is_linked_ && !saves_))) {
+  const bool is_cut_off = !is_linked_ && !saves_ && now >= waits_until_;
+  if (leaving_ && (now - leaving_->since > kLeaveDeadline || is_cut_off)) {
     return stop(leaving_->request.exit_code, leaving_->request.why);
   }
 }

@@ -141,6 +141,7 @@ class Worker {
   Courier courier_{options_.script, out_, pool_};
 
   bool is_linked_ = false;
+  Time waits_until_{};  // End of the wait for a new coordinator, if the worker leaves.
   std::optional<protocol::Report> reported_;  // Null on a new link.
   std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.
   Action doing_ = Action::Wait;               // The action that awaits the script's done().
