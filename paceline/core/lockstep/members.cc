@@ -182,7 +182,7 @@ bool Members::is_quiet(WorkerId worker, std::size_t bytes) const {
 bool Members::can_train() const {
   return covers_a_batch() || std::ranges::any_of(members_, [](const Member& member) {
            return member.presence && !member.presence->is_benched &&
-                  member.presence->script.has_passes;
+                  !member.presence->has_ended() && member.presence->script.has_passes;
          });
 }
 
@@ -191,6 +191,7 @@ bool Members::covers_a_batch() const {
   std::vector<sync::Capability> workers;
   for (const Member& member : members_) {
     if (!member.presence || member.presence->is_benched || member.presence->is_leaving) continue;
+    if (member.presence->has_ended()) continue;
     const protocol::Enroll& script = member.presence->script;
     if (script.capacity >= script.units) return true;
     batch = {script.units, script.least};

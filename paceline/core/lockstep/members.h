@@ -69,6 +69,7 @@ struct Presence {
   }
   bool has_sound_replica() const { return has_replica() && health == Health::Sound; }
   void worsen(Health found) { health = std::max(health, found); }
+  bool has_ended() const { return report && report->has_ended; }
   bool is_willing() const { return report && !report->has_ended && !is_leaving; }
 };
 

@@ -117,6 +117,10 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   wants_barrier_ = wants_barrier_ || report.epoch > epoch_;
   if (count_of(report.position.trained) / script_.units > stats_.samples.applied) {
     note_progress(report.position);
+    const auto has_ended = [&](WorkerId id) {
+      return id != members_.main() && members_.find(id)->has_ended();
+    };
+    wants_barrier_ = wants_barrier_ || std::ranges::any_of(members_.present(), has_ended);
   }
 }
 
@@ -459,7 +463,7 @@ bool Training::holds(WorkerId worker, const protocol::Position& position, bool w
 void Training::hold_barrier() {
   const std::optional<Lead> lead = find_lead();
   if (recalls_for(lead) || recovers_spare(lead)) return;
-  if (!lead) return expel_those_without_replica();
+  if (!lead) return restart_those_without_replica();
   if (Presence* const best = lead->worker ? members_.find(*lead->worker) : nullptr) {
     best->health = Health::Sound;  // Nothing better is left.
   }
@@ -487,14 +491,18 @@ void Training::hold_barrier() {
 }
 
 // No replica is left, and these scripts cannot go back to their first epoch.
-void Training::expel_those_without_replica() {
+void Training::restart_those_without_replica() {
   const std::vector<WorkerId> present = members_.present();
   if (!std::ranges::all_of(present, [&](WorkerId id) { return members_.find(id)->is_idle(); }))
     return;
   if (present.empty() || members_.await_lost_machine()) return;
+  const std::string why =
+      "all workers that trained were lost before the first checkpoint, so the scripts start again";
+  out_.log(Level::Warning, why);
   for (const WorkerId worker : present) {
-    expel(worker, FailureCause::Error,
-          "it sat out, and all workers that trained were lost before the first checkpoint");
+    out_.send(worker_node(worker), protocol::Expelled{.incarnation = 1, .why = why});
+    members_.remove(worker, failure_of(worker_node(worker), FailureCause::Error, why));
+    lost(worker);
   }
 }
 
@@ -502,6 +510,19 @@ void Training::expel(WorkerId worker, FailureCause cause, const std::string& why
   out_.send(worker_node(worker), protocol::Expelled{0, why});
   members_.remove(worker, failure_of(worker_node(worker), cause, why));
   lost(worker);
+}
+
+// The coordinator's copy dies with the coordinator. So the scripts that have ended with the last
+// model stay until it is saved. Another machine stays only if nobody else does.
+bool Training::keeps_the_result(WorkerId worker, const Lead& lead) {
+  const auto has_it = [&](WorkerId id) {
+    const Presence& presence = *members_.find(id);
+    return id != members_.main() && presence.has_ended() && presence.report->is_sound &&
+           !presence.is_leaving && presence.has_sound_replica() && lead.position.step > 0 &&
+           count_of(presence.report->position.trained) >= count_of(lead.position.trained);
+  };
+  return has_it(worker) &&
+         (!members_.is_remote(worker) || std::ranges::count_if(members_.present(), has_it) == 1);
 }
 
 // Lets workers go whose script has ended or was told to leave. False: one of them has the only
@@ -520,6 +541,7 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
       if (has_holders) continue;
       return false;
     }
+    if (keeps_the_result(worker, lead)) continue;
     out_.send(worker_node(worker), protocol::Goodbye{});
     members_.remove(worker, std::nullopt);
     plan_.shares.erase(worker);
@@ -571,6 +593,12 @@ void Training::end_epoch(const Lead& lead) {
 }
 
 void Training::begin_rounds(const Lead& lead) {
+  // After a takeover there is no plan. A script that has trained its epoch must not pass it.
+  for (const WorkerId worker : members_.present()) {
+    if (!plan_.shares.empty() || !holds(worker, lead.position, false)) continue;
+    const protocol::Report& report = *members_.find(worker)->report;
+    if (report.epoch < epoch_) tell(worker, {report.epoch, report.until, report.epoch});
+  }
   tell_those_behind();
   if (awaits_followers(lead)) return;
   const std::vector<Candidate> all = candidates(&lead);

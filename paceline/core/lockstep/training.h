@@ -112,8 +112,9 @@ class Training {
   void advance_once();
   bool is_settled();
   void hold_barrier();
-  void expel_those_without_replica();
+  void restart_those_without_replica();
   void expel(WorkerId worker, FailureCause cause, const std::string& why);
+  bool keeps_the_result(WorkerId worker, const Lead& lead);
   bool release_departing(const Lead& lead, bool has_holders);
   void revive(const Lead& lead);
   void end_epoch(const Lead& lead);

@@ -167,11 +167,15 @@ class SharedWorker {
   // the end before the agent does.
   Action finish(bool is_sound, bool has_failed) PACELINE_EXCLUDES(mutex_) {
     const auto ask = [&](Worker& worker, Time now) { return worker.finish(now, is_sound); };
-    if (std::exchange(has_finished_, true)) return await(Action::Over, ask);
     Action action = Action::Over;
-    use([&](Worker& worker, Time now) { action = ask(worker, now); });
+    if (std::exchange(has_finished_, true)) {
+      action = await(Action::Over, ask);
+    } else {
+      use([&](Worker& worker, Time now) { action = ask(worker, now); });
+    }
+    // The script may become the main one while it waits here.
     if ((runtime::is_main_script() == true || has_failed) &&
-        !runtime::Watchdog::instance().is_restarting()) {
+        !runtime::Watchdog::instance().is_restarting() && !std::exchange(has_told_agent_, true)) {
       process_.send(core::agent::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
     }
     return action;
@@ -246,7 +250,8 @@ class SharedWorker {
 
   const runtime::EmbeddedWorker embedded_;
   runtime::RunProcess process_;
-  bool has_finished_ = false;  // Used only by the script's thread.
+  bool has_finished_ = false;    // Used only by the script's thread.
+  bool has_told_agent_ = false;  // The same.
   Mutex mutex_;
   Condition changed_;
   std::optional<Worker> worker_ PACELINE_GUARDED_BY(mutex_);
