@@ -13,7 +13,6 @@ namespace paceline::sim {
 // of the drawing code. It has either `ps` or `lockstep`.
 struct SavedRun {
   std::string about = {};
-  std::string failure = {};  // Start of the expected failure. Empty if the run keeps all promises.
   std::optional<Scenario> ps = {};
   std::optional<lockstep::Setup> lockstep = {};
 };

@@ -11,19 +11,13 @@ namespace saved_test {
 
 using ::testing::HasSubstr;
 
-TEST(SavedRuns, EndAsTheirFilesSay) {
+TEST(SavedRuns, KeepEveryPromise) {
   for (const auto& entry : std::filesystem::directory_iterator(PACELINE_SCENARIOS "/saved")) {
     SCOPED_TRACE("paceline-swarm --saved " + entry.path().string() + " --verbose");
     std::ifstream file(entry.path());
     const auto saved = parse_saved_run(std::string{std::istreambuf_iterator<char>(file), {}});
     ASSERT_TRUE(saved) << to_string(saved.error());
-    const std::string failure = run(*saved).failure;
-    if (saved->failure.empty()) {
-      EXPECT_EQ(failure, "");
-    } else {
-      EXPECT_THAT(failure, ::testing::StartsWith(saved->failure))
-          << "If you have fixed this bug, delete the file's \"failure\".";
-    }
+    EXPECT_EQ(run(*saved).failure, "");
   }
 }
 

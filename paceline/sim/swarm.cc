@@ -87,13 +87,12 @@ struct Sum {
 
 // `how` holds the arguments that repeat this run.
 void run_one(SavedRun saved, const std::string& how, const Arguments& arguments, Sum& sum) {
-  const SimResult result = run(saved, {.keep_log = arguments.verbose});
   if (arguments.saves) {
     if (saved.about.empty()) saved.about = cat("It was drawn by ", how, ".");
-    saved.failure = result.failure.substr(0, result.failure.rfind(" (at "));
     std::puts(to_text(saved).c_str());
     return;
   }
+  const SimResult result = run(saved, {.keep_log = arguments.verbose});
   sum.events += result.events;
   sum.forked += result.is_forked;
   for (const core::WorkerStats& worker : result.stats.workers) {

@@ -96,10 +96,9 @@ std::string Promises::check_end(const Outcome& outcome) const {
       program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
   if (exit_code != ExitCode::Ok) {
     const std::string& why = outcome.why;
-    const bool has_no_copy =
-        !setup_.cluster.host_faults.empty() &&
-        (why.ends_with("lost before the first checkpoint") ||
-         (why.ends_with("lost before they gave it") && trained < most_trained_));
+    // To train those steps again, the run would have to repeat a main script that is over.
+    const bool has_no_copy = (is_result_killed_ || !setup_.cluster.host_faults.empty()) &&
+                             why.ends_with("lost before they gave it") && trained < most_trained_;
     const bool may_fail =
         may_fail_ || has_no_copy || (ends_early && has_whole_batches_ && !loses_nothing);
     return may_fail ? "" : cat("promise 5: the run fails: ", outcome.why);

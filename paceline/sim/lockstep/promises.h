@@ -27,6 +27,8 @@ class Promises {
   bool may_hang() { return !std::exchange(has_hung_, true); }
   bool has_hung() const { return has_hung_; }
   void allow_failure() { may_fail_ = true; }
+  // The main script has ended, and faults have killed all scripts that had the last model.
+  void see_result_killed() { is_result_killed_ = true; }
   void see_exception() { has_failed_ = true; }
   std::string check_end(const Outcome& outcome) const;
 
@@ -44,6 +46,7 @@ class Promises {
   bool has_whole_batches_ = false;
   bool has_hung_ = false;
   bool has_failed_ = false;
+  bool is_result_killed_ = false;
   bool may_fail_;
 };
 

@@ -93,6 +93,7 @@ class Run final : Driver, Script::Listener {
     outcome_.saved = saved_[end.site];
     if (promises_ == nullptr) return std::nullopt;
     if (hosts_.checker().may_end_early()) promises_->allow_failure();
+    if (is_result_killed()) promises_->see_result_killed();
     fail(promises_->check_end(outcome_));
     if (end.how.exit_code != ExitCode::Interrupted || !resumes_) return std::nullopt;
     return resumed(hosts_.disk(end.site).best());
@@ -106,6 +107,7 @@ class Run final : Driver, Script::Listener {
     std::unique_ptr<Script> script = {};
     bool has_thrown = false;
     bool is_interrupted = false;
+    bool is_killed = false;  // by a fault
     std::optional<Time> wakes = {};
   };
 
@@ -120,6 +122,19 @@ class Run final : Driver, Script::Listener {
     if (world_.now() - std::max(progressed_, calm_from_) > limit)
       fail("promise 5: the run is stuck");
     if (outcome_.events > kEndless) fail("promise 5: the run does not end");
+  }
+
+  bool is_result_killed() const {
+    std::uint64_t killed = 0;
+    std::uint64_t spared = 0;
+    bool has_main_ended = false;
+    for (const Process& each : processes_) {
+      if (!each.script) continue;
+      has_main_ended |= each.is_main && each.script->has_ended();
+      std::uint64_t& most = each.is_killed ? killed : spared;
+      most = std::max(most, count_of(each.script->worker().position().trained));
+    }
+    return has_main_ended && killed > spared;
   }
 
   // The faults that are still to come hit the next run.
@@ -194,6 +209,7 @@ class Run final : Driver, Script::Listener {
       resumes_ = fault.restart_after.has_value();
       return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
     }
+    processes_[pid].is_killed |= fault.kind == Fault::Kind::Kill;
     hit(pid, fault, {.exit_code = ExitCode::Terminated, .why = "SIGTERM", .drains = true});
   }
 

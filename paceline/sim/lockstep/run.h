@@ -90,7 +90,8 @@ std::string describe(const Setup& setup);
 //   (2) replicas with the same id have the same weights, and so have those that end an epoch;
 //   (3) an exact replica has the weights of the script alone;
 //   (4) the parts cover each batch, fit the workers' capacities, and are not below the least one;
-//   (5) the run ends, and it fails only if Scenario::may_fail;
+//   (5) the run ends, and it fails only if Scenario::may_fail, or if the last model is lost with
+//       all its holders when the main script has ended;
 //   (6) a complete run saves every step, and a stopped one saves all that was trained;
 //   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
 //   (8) the run restarts a script that hangs, and suspects no other one;
