@@ -48,8 +48,8 @@ PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, s
                 quorum, code, checkpoints)
 PACELINE_STRUCT(core::lockstep::Options, workers, seed, local_steps, must_split, takes_over,
                 compression, code, timeouts, quorum, checkpoints)
-PACELINE_STRUCT(core::agent::Options, backups, min_machines, both_go_on, restarts, election_timeout,
-                lost_after, minority_timeout, server_timeout, join_timeout)
+PACELINE_STRUCT(core::agent::Options, backups, min_machines, both_go_on, trusts_all, restarts,
+                election_timeout, lost_after, minority_timeout, server_timeout, join_timeout)
 PACELINE_STRUCT(Exponential, mean, min)
 PACELINE_STRUCT(SlowPhase, factor, from, until)
 PACELINE_STRUCT(Straggler, probability, factor)

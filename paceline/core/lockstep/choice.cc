@@ -42,6 +42,12 @@ double learning_speedup(const Plan& plan, double speedup) {
   return std::min(speedup, 0.95 + 0.25 * (speedup - 1)) / (1 + real(steps - kMinWholeSteps) / 35);
 }
 
+bool includes_trusted(const Plan& plan, std::span<const Candidate> workers) {
+  return std::ranges::any_of(workers, [&](const Candidate& each) {
+    return each.is_trusted && plan.shares.contains(each.id);
+  });
+}
+
 // Estimates plans. It takes a worker that is not measured yet to be as fast as the fastest one.
 class Estimator {
  public:
@@ -51,7 +57,8 @@ class Estimator {
         alone_(seconds_alone(situation, candidates).value_or(kFirstGuess)),
         all_(candidates.begin(), candidates.end()) {
     std::ranges::sort(all_, {}, [&](const Candidate& each) {
-      return std::tuple(each.link.seconds_per_byte, time_of(each).of(units_), each.id);
+      return std::tuple(!each.is_trusted, each.link.seconds_per_byte, time_of(each).of(units_),
+                        each.id);
     });
   }
 
@@ -117,7 +124,7 @@ class Estimator {
   std::optional<Plan> one_worker() const {
     std::optional<std::pair<double, Plan>> best;
     for (const Candidate& worker : all_) {
-      if (worker.capacity < units_) continue;
+      if (worker.capacity < units_ || !worker.is_trusted) continue;
       Plan plan{.mode = Mode::Alone, .shares = {{worker.id, units_}}};
       const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
       // An unknown step may be long, and a machine that joins waits for the open rounds.
@@ -141,6 +148,7 @@ class Estimator {
     for (const Candidate& each : workers) {
       const double least = time_of(each).of(situation_.batch.least);
       if (keeps_all && least <= 1.1 * shares->seconds + 0.02) include(plan, each.id);
+      if (each.is_trusted && !includes_trusted(plan, workers)) include(plan, each.id);
     }
     if (plan.shares.size() < 2) return std::nullopt;
     if (mode == Mode::Local) set_round(plan, compute(plan), 2);
@@ -236,7 +244,7 @@ std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estim
   const bool is_fixed = is_forced(situation);
   std::vector<Plan> plans;
   const auto offer = [&](std::optional<Plan> plan) {
-    if (plan) plans.push_back(std::move(*plan));
+    if (plan && includes_trusted(*plan, all)) plans.push_back(std::move(*plan));
   };
   for (std::size_t count = is_fixed ? all.size() : 2; count <= all.size(); ++count) {
     // Each estimate looks at all its workers, so a large run tries only some of the large counts.
@@ -274,7 +282,7 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
                                const Plan& current) {
   const std::uint64_t units = situation.batch.samples;
   std::ranges::sort(workers, {}, [&](const Candidate& each) {
-    return std::pair(!current.shares.contains(each.id), each.id);
+    return std::tuple(!each.is_trusted, !current.shares.contains(each.id), each.id);
   });
   CodeChoice code = current.code;
   const auto is_too_small = [&](const Candidate& each) {
@@ -428,9 +436,11 @@ double exchange_seconds(const Situation& situation, std::span<const Candidate> w
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current) {
   if (!situation.code.empty()) {
-    if (auto same = with_vacancies(situation, candidates, current)) return same;
-    auto plan = coded_plan(situation, {candidates.begin(), candidates.end()}, current);
-    return plan ? plan : uncoded_plan(situation, candidates, current);
+    auto plan = with_vacancies(situation, candidates, current);
+    if (!plan) plan = coded_plan(situation, {candidates.begin(), candidates.end()}, current);
+    return plan && includes_trusted(*plan, candidates)
+               ? plan
+               : uncoded_plan(situation, candidates, current);
   }
   const Estimator estimator(situation, candidates);
   const auto has_newcomer = [&](const Plan& plan) {

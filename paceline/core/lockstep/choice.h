@@ -37,6 +37,7 @@ struct Candidate {
   std::uint64_t capacity = 1;
   Link link = {};
   bool is_remote = false;
+  bool is_trusted = true;    // Each plan needs one such worker, whose replica is the run's.
   bool has_weights = false;  // It has the run's weights, and needs no copy.
   bool has_optimizer = false;
   std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.

@@ -153,6 +153,7 @@ void Coordinator::watch(WorkerId worker, const protocol::Activity& activity) {
 // The script of this host defines the run, so workers of other hosts wait for it.
 bool Coordinator::is_early(WorkerId worker) const {
   if (script_ || !members_.is_remote(worker)) return false;
+  if (!members_.is_trusted(worker)) return true;
   if (options_.history.term > 0 && out_.now() - began_ >= kRegather) return false;
   const auto is_local = [&](WorkerId id) { return !members_.is_remote(id); };
   const Machines& machines = members_.machines();
@@ -287,7 +288,7 @@ void Coordinator::end_if_stalled() {
   const Duration stalled = out_.now() - members_.deserted_since();
   if (stalled <= options_.timeouts.workers) return;
   if (training_->is_complete()) return end({ExitCode::Ok, "the scripts have ended"});
-  const std::vector<WorkerId> left = members_.present();
+  const std::vector<WorkerId> left = members_.trusted();
   const bool are_benched =
       std::ranges::all_of(left, [&](WorkerId id) { return members_.find(id)->is_benched; });
   const std::string problem =
@@ -338,7 +339,7 @@ bool Coordinator::has_regathered() {
            presence.report->position.step >= std::max<Version>(stats_.version, 1);
   };
   return awaited.empty() || (!ending_ && std::ranges::none_of(awaited, is_running) &&
-                             std::ranges::any_of(present, is_recent));
+                             std::ranges::any_of(members_.trusted(), is_recent));
 }
 
 // After another coordinator the workers are running already, so the wait is short.

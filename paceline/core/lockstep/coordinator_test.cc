@@ -14,8 +14,9 @@ class TakeoverTest : public ::testing::Test {
             {.first_worker = 1, .workers = 1, .id = 1},
             {.first_worker = 2, .workers = 1, .is_local = true, .id = 2}};
   }
-  void take_over(bool is_first_present) {
+  void take_over(bool is_first_present, bool trusts_all = true) {
     Options options{.machines = machines(is_first_present), .history = {.term = 1}};
+    for (Machine& each : options.machines) each.is_trusted = trusts_all || each.is_local;
     coordinator_.emplace(std::move(options), pool_);
     step(Started{});
   }
@@ -125,6 +126,39 @@ TEST_F(TakeoverTest, DoesNotTellAWorkerThatLeavesThatTheRunIsOver) {
   first_step_or_end();
   EXPECT_EQ(coordinator_->stats().workers[2].state, WorkerStats::State::Out);
   EXPECT_EQ(finished_, 0);
+}
+
+TEST_F(TakeoverTest, TakesNoReplicaFromAWorkerThatItDoesNotTrust) {
+  const protocol::Position same{.step = 5, .trained = {{0, 20}}};
+  const protocol::Position better{.step = 50, .trained = {{0, 200}}};
+  for (const protocol::Message& lie : std::vector<protocol::Message>{
+           protocol::Report{.position = better, .until = 100},
+           protocol::Report{.position = same, .until = 100, .has_ended = true},
+           protocol::Spare{better}}) {
+    for (const bool trusts_all : {true, false}) {
+      fetched_.reset();
+      take_over(false, trusts_all);
+      enroll(2);
+      enroll(1);
+      step(from(worker_node({1}), lie));
+      step(PeerDown{worker_node({2})});
+      step(StopRequested{});
+      for (int i = 0; i < 30; ++i, now_ += milliseconds(250)) {
+        step(TimerFired{TimerId::Tick});
+      }
+      step(from(worker_node({1}), protocol::Report{.released = ~0ULL, .position = better}));
+      EXPECT_EQ(fetched_ == worker_node({1}), trusts_all);
+      EXPECT_TRUE(trusts_all || coordinator_->stats().version == 5);
+    }
+  }
+}
+
+TEST(DriftCheck, UntrustedWorkersCannotOutvoteATrustedOne) {
+  const DriftCheck::Evidence lie{.norm = 1e-6, .sample = {7}, .is_trusted = false};
+  const auto verdict =
+      DriftCheck().compare({{{0}, {.norm = 1, .sample = {1}}}, {{1}, lie}, {{2}, lie}});
+  EXPECT_FALSE(verdict.spoiled);
+  EXPECT_EQ(verdict.drift.size(), 2U);
 }
 
 TEST(Members, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {

@@ -55,7 +55,7 @@ WorkerId Copies::nearest(const Plan& plan) const {
 
 // Returns null if no worker of another host can keep a spare.
 std::optional<WorkerId> Copies::find_keeper() {
-  for (const WorkerId worker : members_.present()) {
+  for (const WorkerId worker : members_.trusted()) {
     const Presence& presence = *members_.find(worker);
     const bool is_fit = presence.is_willing() && presence.is_idle() && !presence.is_benched;
     if (is_fit && members_.is_remote(worker) && members_.has_link(worker)) return worker;
@@ -66,15 +66,18 @@ std::optional<WorkerId> Copies::find_keeper() {
 void Copies::renew(const Plan& plan) {
   if (!due_) due_ = out_.now() + kLeastCopyInterval;
   if (out_.now() < *due_ || plan.shares.empty()) return;
-  const WorkerId source = plan.shares.begin()->first;
+  const WorkerId source = nearest(plan);
+  std::size_t holders = 0;
   for (const auto& [worker, share] : plan.shares) {
+    if (!members_.is_trusted(worker)) continue;
     if (!members_.share_a_host(worker, source)) return;
+    ++holders;
   }
   const bool is_remote = members_.is_remote(source);
   const std::optional<WorkerId> keeper = is_remote ? std::nullopt : find_keeper();
   if (keeper && members_.find(*keeper)->delivery) return;
   const bool is_cheap = keeper || is_remote ? snapshots_.is_cheap(kIntervalOverSpare)
-                                            : plan.shares.size() == 1 && snapshots_.is_cheap();
+                                            : holders == 1 && snapshots_.is_cheap();
   if (is_cheap && snapshots_.age() >= kLeastCopyInterval) return snapshots_.fetch(source);
   const std::optional<Replica>& copy = snapshots_.replica();
   if (keeper && copy && trained_by(copy->position) > trained_by(members_.find(*keeper)->spare)) {
@@ -88,7 +91,7 @@ bool Copies::recover(std::uint64_t trained) {
   if (asked_ && snapshots_.is_fetching()) return true;
   if (Presence* const asked = asked_ ? members_.find(*asked_) : nullptr) asked->spare.reset();
   asked_.reset();
-  for (const WorkerId worker : members_.present()) {
+  for (const WorkerId worker : members_.trusted()) {
     const std::uint64_t own = trained_by(members_.find(worker)->spare);
     if (own <= trained) continue;
     trained = own;

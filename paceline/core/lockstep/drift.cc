@@ -24,15 +24,18 @@ double relative_distance(const std::vector<float>& sample, const std::vector<flo
   return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
 }
 
-// Returns the worker whose value is above `least` and far above all others, if there are others.
-std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least) {
-  for (const auto& one : values) {
-    const auto is_far_below = [&](const auto& other) {
-      return other.first == one.first || one.second > kFarMore * other.second;
-    };
-    if (values.size() > 1 && one.second > least && std::ranges::all_of(values, is_far_below)) {
-      return one.first;
+// Returns the worker whose value is above `least` and far above those of all other trusted workers,
+// if there are any.
+std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least,
+                                  const std::map<WorkerId, DriftCheck::Evidence>& workers) {
+  for (const auto& [worker, value] : values) {
+    bool is_far = false;
+    for (const auto& [other, usual] : values) {
+      if (other == worker || !workers.at(other).is_trusted) continue;
+      is_far = value > std::max(least, kFarMore * usual);
+      if (!is_far) break;
     }
+    if (is_far) return worker;
   }
   return std::nullopt;
 }
@@ -46,18 +49,20 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
     if (evidence.norm != 0) norms[worker] = std::isnan(evidence.norm) ? HUGE_VAL : evidence.norm;
     if (!evidence.sample.empty()) moves[worker] = relative_distance(evidence.sample, agreed_);
   }
-  Verdict verdict{.spoiled = far_above(norms, 0)};
-  if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove);
+  Verdict verdict{.spoiled = far_above(norms, 0, workers)};
+  if (!verdict.spoiled) verdict.spoiled = far_above(moves, kFarMove, workers);
   if (verdict.spoiled) moves.erase(*verdict.spoiled);
 
   // The reference is the sample that most others are close to. In a tie the lowest rank wins.
   const std::vector<float>* reference = nullptr;
   std::size_t most = 0;
   for (const auto& each : moves) {
+    if (!workers.at(each.first).is_trusted) continue;
     const std::vector<float>& sample = workers.at(each.first).sample;
     const auto close =
         static_cast<std::size_t>(std::ranges::count_if(moves, [&](const auto& other) {
-          return relative_distance(sample, workers.at(other.first).sample) < 1e-3;
+          return workers.at(other.first).is_trusted &&
+                 relative_distance(sample, workers.at(other.first).sample) < 1e-3;
         }));
     if (close <= most) continue;
     reference = &sample;

@@ -36,7 +36,7 @@ Members::Members(Machines machines, std::uint64_t term, const Timeouts& timeouts
   for (WorkerStats& worker : stats.workers) worker.state = WorkerStats::State::Out;
   for (const WorkerId worker : machines_.present_workers()) {
     Member& member = members_[worker.value];
-    member.is_awaited = term > 0 || !is_remote(worker);
+    member.is_awaited = (term > 0 && is_trusted(worker)) || !is_remote(worker);
     member.is_gone = !member.is_awaited;
   }
   if (!std::ranges::all_of(machines_.all(), &Machine::is_present)) grace_ = {timeouts_.workers};
@@ -76,6 +76,17 @@ std::vector<WorkerId> Members::present() const {
   for (WorkerId id{0}; id.value < size(); ++id.value) {
     if (members_[id.value].presence) found.push_back(id);
   }
+  return found;
+}
+
+bool Members::is_trusted(WorkerId worker) const {
+  const Machine* const machine = machines_.of(worker);
+  return machine != nullptr && machine->is_trusted;
+}
+
+std::vector<WorkerId> Members::trusted() const {
+  std::vector<WorkerId> found = present();
+  std::erase_if(found, [&](WorkerId id) { return !is_trusted(id); });
   return found;
 }
 
@@ -180,6 +191,11 @@ bool Members::is_quiet(WorkerId worker, std::size_t bytes) const {
 }
 
 bool Members::can_train() const {
+  const auto is_out = [&](WorkerId id) {
+    const Presence& presence = *members_[id.value].presence;
+    return presence.is_benched || presence.has_ended();
+  };
+  if (std::ranges::all_of(trusted(), is_out)) return false;
   return covers_a_batch() || std::ranges::any_of(members_, [](const Member& member) {
            return member.presence && !member.presence->is_benched &&
                   !member.presence->has_ended() && member.presence->script.has_passes;
@@ -210,7 +226,11 @@ std::vector<WorkerId> Members::awaited() const {
 }
 
 bool Members::is_deserted() const {
-  return std::ranges::all_of(members_, [](const Member& m) { return m.is_gone && !m.presence; });
+  for (WorkerId id{0}; id.value < size(); ++id.value) {
+    if (is_trusted(id) && (!members_[id.value].is_gone || members_[id.value].presence))
+      return false;
+  }
+  return true;
 }
 
 bool Members::await_lost_machine() {
@@ -307,6 +327,7 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
                       .link = *member.link,
                       .is_remote = is_remote(worker),
                       .largest_part = member.largest_part};
+  candidate.is_trusted = is_trusted(worker);
   // Several passes run the script's loop more often than alone, so they are the last resort.
   if (member.presence->script.has_passes && !covers_a_batch()) candidate.capacity = batch.samples;
   if (member.steps > 0 && member.units > 0) {

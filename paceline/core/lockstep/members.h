@@ -87,11 +87,14 @@ class Members {
   const Machines& machines() const { return machines_; }
   std::uint32_t size() const { return static_cast<std::uint32_t>(members_.size()); }
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
+  // Otherwise the run takes only its gradients: no replica, no position and no end of a loop.
+  bool is_trusted(WorkerId worker) const;
   bool share_a_host(WorkerId a, WorkerId b) const { return machines_.share_a_host(a, b); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
   Presence* find(WorkerId worker);                    // Null if the worker is not enrolled.
   std::vector<WorkerId> present() const;
-  std::vector<WorkerId> behind() const;  // The workers whose standing is not Current.
+  std::vector<WorkerId> trusted() const;  // Those of present() that are trusted.
+  std::vector<WorkerId> behind() const;   // The workers whose standing is not Current.
   std::uint64_t last_round() const { return round_; }
   std::uint64_t next_round() { return ++round_; }
   std::uint64_t assign_round(WorkerId worker) { return find(worker)->assigned = next_round(); }
@@ -109,7 +112,7 @@ class Members {
   bool is_quiet(WorkerId worker, std::size_t bytes) const;  // It has missed two heartbeats.
   // The first step waits for these workers, which have not reported yet.
   std::vector<WorkerId> awaited() const;
-  bool is_deserted() const;  // Nobody is there, and no process comes back.
+  bool is_deserted() const;  // No trusted worker is there, and none comes back.
   bool can_train() const;    // The workers that are not benched can compute a batch together.
   // Call it when the run cannot go on. A lost machine may still be running, with the model. So this
   // returns true for Timeouts::workers after this coordinator has learned of a loss.

@@ -205,7 +205,7 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
     if (round.exchange.reducer) round.exchange.reducer->drop(worker);
     if (number < report.finished) continue;
     share.exchange_nanoseconds = report.exchange_nanoseconds;
-    share.evidence = {report.norm, report.sample};
+    share.evidence = {report.norm, report.sample, members_.is_trusted(worker)};
     round.trained = report.position.trained;
     if (exchanges_gradients(round.assign.mode) &&
         report.position.weights != common_id(number, round.committed)) {

@@ -83,7 +83,7 @@ bool Training::take(WorkerId worker, const protocol::Extension& extension, const
 }
 
 bool Training::take(WorkerId worker, const protocol::Mean& mean, const Payload& payload) {
-  return rounds_.take(worker, mean, payload);
+  return members_.is_trusted(worker) && rounds_.take(worker, mean, payload);
 }
 
 bool Training::take(WorkerId worker, const protocol::Offer& offer, const Payload&) {
@@ -91,7 +91,7 @@ bool Training::take(WorkerId worker, const protocol::Offer& offer, const Payload
 }
 
 bool Training::take(WorkerId worker, const protocol::ReplicaOffer& offer, const Payload&) {
-  return snapshots_.take(worker, offer);
+  return members_.is_trusted(worker) && snapshots_.take(worker, offer);
 }
 
 bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload) {
@@ -106,14 +106,15 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   barrier_.reported(worker);
   const bool is_in_plan = plan_.shares.contains(worker);
   wants_barrier_ = wants_barrier_ || report.has_ended || presence.is_leaving;
-  if (report.has_ended && !ended_after_) ended_after_ = 0;
-  if (report.has_ended && report.is_sound) {
+  const bool is_trusted = members_.is_trusted(worker);
+  if (is_trusted && report.has_ended && !ended_after_) ended_after_ = 0;
+  if (is_trusted && report.has_ended && report.is_sound) {
     ended_after_ = std::max(*ended_after_, count_of(report.position.trained));
     if (worker == members_.main() && exchanges_gradients(plan_.mode)) rounds_.cancel();
   }
   rounds_.take(worker, report);
   if (report.has_ended) rounds_.drop(worker);
-  if (!is_in_plan || rounds_.is_empty()) return;
+  if (!is_trusted || !is_in_plan || rounds_.is_empty()) return;
   wants_barrier_ = wants_barrier_ || report.epoch > epoch_;
   if (count_of(report.position.trained) / script_.units > stats_.samples.applied) {
     note_progress(report.position);
@@ -159,6 +160,10 @@ void Training::advance_once() {
   for (const WorkerId worker : rounds_.take_dropouts()) {
     wants_barrier_ = plan_.shares.erase(worker) > 0 || wants_barrier_;
     stats_.workers[worker.value].share = 0;
+  }
+  if (!plan_.shares.empty() && !has_trusted(plan_.shares)) {
+    rounds_.cancel();
+    plan_.shares.clear();
   }
   if (stop_mode_ || has_main_ended()) return;
   catch_up_.advance();
@@ -317,7 +322,7 @@ void Training::discard_replica(WorkerId worker, const Error& why) {
   out_.log(Level::Info, cat("the weights of worker ", worker, " are not finite"));
   members_.find(worker)->worsen(Health::Diverged);
   wants_barrier_ = true;
-  const bool is_another_left = std::ranges::any_of(members_.present(), [&](WorkerId other) {
+  const bool is_another_left = std::ranges::any_of(members_.trusted(), [&](WorkerId other) {
     const Presence& presence = *members_.find(other);
     if (plan_.shares.contains(other)) return presence.health != Health::Diverged;
     return presence.has_replica() && presence.report->position.step >= stats_.version;
@@ -427,7 +432,7 @@ bool Training::is_settled() {
 std::optional<Training::Lead> Training::find_lead() {
   std::optional<Lead> lead;
   std::tuple<std::uint64_t, bool, std::uint64_t, bool, std::uint64_t, bool> best;
-  for (const WorkerId worker : members_.present()) {
+  for (const WorkerId worker : members_.trusted()) {
     const Presence& presence = *members_.find(worker);
     if (!presence.has_replica()) continue;
     const protocol::Position& position = presence.report->position;
@@ -470,7 +475,7 @@ void Training::hold_barrier() {
   note_progress(lead->position);
   journal_.move_to(id_of(lead->position));
   std::optional<std::pair<std::uint64_t, std::uint64_t>> loop;
-  for (const WorkerId worker : members_.present()) {
+  for (const WorkerId worker : members_.trusted()) {
     const Presence& presence = *members_.find(worker);
     if (!presence.is_willing() || !holds(worker, lead->position, false)) continue;
     const std::pair own(presence.report->epoch, presence.report->until);
@@ -492,7 +497,7 @@ void Training::hold_barrier() {
 
 // No replica is left, and these scripts cannot go back to their first epoch.
 void Training::restart_those_without_replica() {
-  const std::vector<WorkerId> present = members_.present();
+  const std::vector<WorkerId> present = members_.trusted();
   if (!std::ranges::all_of(present, [&](WorkerId id) { return members_.find(id)->is_idle(); }))
     return;
   if (present.empty() || members_.await_lost_machine()) return;
@@ -517,8 +522,9 @@ void Training::expel(WorkerId worker, FailureCause cause, const std::string& why
 bool Training::keeps_the_result(WorkerId worker, const Lead& lead) {
   const auto has_it = [&](WorkerId id) {
     const Presence& presence = *members_.find(id);
-    return id != members_.main() && presence.has_ended() && presence.report->is_sound &&
-           !presence.is_leaving && presence.has_sound_replica() && lead.position.step > 0 &&
+    return id != members_.main() && members_.is_trusted(id) && presence.has_ended() &&
+           presence.report->is_sound && !presence.is_leaving && presence.has_sound_replica() &&
+           lead.position.step > 0 &&
            count_of(presence.report->position.trained) >= count_of(lead.position.trained);
   };
   return has_it(worker) &&
@@ -535,7 +541,8 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
     const bool has_ended = presence.report->has_ended;
     const bool is_late = is_complete_ && worker != members_.main();
     if (!presence.is_leaving && !is_late && (!has_ended || worker == members_.main())) continue;
-    const bool may_be_last = holds(worker, lead.position, false) && (!has_holders || has_ended);
+    const bool may_be_last = members_.is_trusted(worker) && holds(worker, lead.position, false) &&
+                             (!has_holders || has_ended);
     if (may_be_last && !snapshots_.covers(lead.position)) {
       if (!snapshots_.is_fetching()) snapshots_.fetch(worker);
       if (has_holders) continue;
@@ -555,7 +562,7 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
 void Training::revive(const Lead& lead) {
   plan_.shares.clear();
   tell_those_behind();
-  for (const WorkerId worker : members_.present()) {
+  for (const WorkerId worker : members_.trusted()) {
     const Presence& presence = *members_.find(worker);
     if (!presence.is_willing() || !presence.is_idle() || presence.report->epoch < epoch_) continue;
     if (!has_copy_of(lead)) return;
@@ -581,6 +588,7 @@ void Training::end_epoch(const Lead& lead) {
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     if (!presence.is_willing() || !holds(worker, lead.position, false)) continue;
+    if (presence.report->epoch > epoch_) continue;  // It is ahead of all trusted workers.
     const bool is_waiting = presence.told != protocol::EpochOver{epoch_, until_, run_epoch};
     if (is_waiting && lead.worker && snapshots_.is_cheap() && !snapshots_.is_fetching() &&
         !snapshots_.covers(lead.position)) {

@@ -54,7 +54,8 @@ class Speedometer {
 // reports of the workers, so it has no state of its own. Neither a round nor the barrier waits long
 // for a worker that the others can do without (ADR 20).
 //
-// Invariant: all workers of the plan have the same replica when they begin a round after a barrier.
+// Invariants: (1) all workers of the plan have the same replica when they begin a round after a
+// barrier; (2) one of them is trusted, and each copy comes from a trusted worker.
 class Training {
  public:
   // `first` is the replica of a checkpoint. All references must outlive the object.
@@ -108,6 +109,10 @@ class Training {
   bool recovers_spare(const std::optional<Lead>& lead);
   bool holds(WorkerId worker, const protocol::Position& position, bool with_optimizer);
   std::vector<Candidate> candidates(const Lead* lead);
+  bool has_trusted(const auto& by_worker) const {
+    return std::ranges::any_of(by_worker,
+                               [&](const auto& each) { return members_.is_trusted(each.first); });
+  }
   bool has_main_ended();
   void advance_once();
   bool is_settled();

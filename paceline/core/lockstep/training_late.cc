@@ -14,7 +14,7 @@ bool Training::excuse_late_workers() {
     holdup = rounds_.is_empty() ? holdup_at_barrier() : rounds_.holdup();
     if (!barrier_.is_overdue(holdup)) return false;
   }
-  if (!findings_.allow_taking_over()) return false;
+  if (!has_trusted(holdup->ready) || !findings_.allow_taking_over()) return false;
   barrier_.excuse(*holdup);
   for (const WorkerId worker : holdup->awaited) {
     rounds_.excuse(worker);

@@ -27,6 +27,9 @@ class SetupDrawer {
     draw_pauses();
     draw_agents();
     if (one_in(4)) draw_stalls(setup_);
+    // Only a second trusted worker could check a spike.
+    setup_.cluster.agent.trusts_all =
+        !one_in(4) || setup_.program.spike_every > 0 || setup_.program.garbage;
     return std::move(setup_);
   }
 
@@ -280,6 +283,7 @@ std::string describe(const Setup& setup) {
              setup.capacities.empty() ? "" : ", capacities", ", ",
              setup.cluster.faults.size() + setup.cluster.cuts.size(), " faults",
              describe_hosts(setup.cluster), program.hang ? ", a script hangs" : "",
+             setup.cluster.agent.trusts_all ? "" : ", trusts the owner",
              program.fails ? ", a script fails" : "",
              program.garbage ? cat(", garbage on worker ", program.garbage->worker,
                                    program.garbage->is_after_exchange ? " after the exchange" : "")

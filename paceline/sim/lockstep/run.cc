@@ -124,12 +124,16 @@ class Run final : Driver, Script::Listener {
     if (outcome_.events > kEndless) fail("promise 5: the run does not end");
   }
 
+  bool is_trusted(const Process& script) const {
+    return scenario_.agent.trusts_all || script.node.index < setup_.run.workers;
+  }
+
   bool is_result_killed() const {
     std::uint64_t killed = 0;
     std::uint64_t spared = 0;
     bool has_main_ended = false;
     for (const Process& each : processes_) {
-      if (!each.script) continue;
+      if (!each.script || !is_trusted(each)) continue;
       has_main_ended |= each.is_main && each.script->has_ended();
       std::uint64_t& most = each.is_killed ? killed : spared;
       most = std::max(most, count_of(each.script->worker().position().trained));
@@ -322,7 +326,7 @@ class Run final : Driver, Script::Listener {
     if (has_trained) outcome_.steps_ended.emplace_back(topology_.site_of(running_), progressed_);
     first_step_ = std::min(first_step_, began);
     outcome_.seconds = to_seconds(progressed_ - first_step_);
-    fail(promises_->see_step(position));
+    if (is_trusted(processes_[running_])) fail(promises_->see_step(position));
   }
 
   void restored(const protocol::Position& before, const protocol::Position& now) override {
@@ -333,6 +337,7 @@ class Run final : Driver, Script::Listener {
                             processes_[running_].paused_until == Time{} && scenario_.cuts.empty();
     const bool is_sound = !program.garbage && program.spike_every == 0 && !program.skips_alone;
     if (!is_healthy || !is_sound || checker.is_forked() || !before.is_exact) return;
+    if (!is_trusted(processes_[running_])) return;
     if (count_of(now.trained) >= count_of(before.trained)) return;
     fail(cat("promise 9: a healthy script goes back from step ", before.step, " to ", now.step));
   }

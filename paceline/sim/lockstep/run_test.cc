@@ -88,6 +88,21 @@ TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
   EXPECT_GT(outcome.steps[1], 300U);
 }
 
+TEST(Lockstep, ASlowOwnerThatTrustsNobodyGetsHelpAndSurvivesARestart) {
+  lockstep::Setup setup = with_slowdowns({40, 1, 1});
+  setup.run.workers = 1;
+  setup.run.local_steps = 1;
+  setup.cluster.hosts.resize(3);
+  setup.cluster.agent.trusts_all = false;
+  setup.cluster.faults = {{.node = worker_node({0}), .at = seconds(70)}};
+  const Outcome outcome = run(setup);
+  EXPECT_EQ(outcome.failure, "");
+  EXPECT_EQ(outcome.stats.failures.size(), 1U);
+  EXPECT_GE(outcome.steps[0], 300U);
+  EXPECT_LT(outcome.steps[0], 320U);
+  EXPECT_GT(outcome.steps[1], 280U);
+}
+
 // Promise 7 says that no garbage is saved. This test says who is named and removed.
 TEST(Lockstep, NamesAWorkerThatComputesGarbageAndRemovesItIfItGoesOn) {
   for (const std::uint64_t local_steps : {1U, 4U}) {
