@@ -190,7 +190,7 @@ def test_lightning_shares_a_stream_and_resumes_in_it(fit_in, tmp_path):
         saves = ModelCheckpoint(tmp_path, "{step}", every_n_train_steps=1, save_top_k=-1, enable_version_counter=False)
         return fit_in(session, Module(), DataLoader(Stream(), 4), checkpoint, callbacks=[saves], **ACCUMULATES)
 
-    workers = FakeRun(lambda step: [7, 5] if step < 6 else [1, 9, 2]).train(script, 3)
+    workers = FakeRun(lambda step: [7, 5] if step < 6 else [1, 9, 2], aborts={0: 0, 5: 0}, replays={2: 0}).train(script, 3)
     assert workers[0].validations == alone.validations
     workers += FakeRun(lambda _: [12]).train(lambda session: script(session, tmp_path / "step=6.ckpt"), 1)
     assert max(distance(each.state_dict(), alone.state_dict()) for each in workers) < 1e-5

@@ -67,10 +67,12 @@ class Stateful:
         if session:
             session.add(model, *optimizers, scheduler, scaler)
             LoaderLoop(session, loader, 1)
-        for _ in range(2):
+        for epoch in range(2):
             for number, batch in enumerate(loader):
                 self.place == 0 and scheduler.step()
-                scaler.scale(model[1](model[0](model[2](batch[:, None]))).square().mean()).backward()
+                overflows = (session.progress.step if session else 4 * epoch + number) == 6
+                loss = model[1](model[0](model[2](batch[:, None]))).square().mean()
+                scaler.scale(loss * (torch.inf if overflows else 1)).backward()
                 self.place == 1 and scheduler.step()
                 for each in optimizers:
                     scaler.step(each)
@@ -86,7 +88,7 @@ class Stateful:
 @pytest.mark.filterwarnings("ignore:.*lr_scheduler.step")
 @pytest.mark.parametrize("place", range(3))
 def test_only_a_commit_moves_the_state(place):
-    assert_as_alone(Stateful(place), FakeRun(lambda _: [5, 3], {0: 0, 2: 0, 3: 0, 4: 1, 7: 0}, replays={2: 1, 4: 1, 5: 0}))
+    assert_as_alone(Stateful(place), FakeRun(lambda _: [5, 3], {0: 0, 2: 0, 3: 0, 4: 1, 6: 0, 7: 0}, replays={2: 1, 4: 1, 5: 0}))
 
 
 def test_an_abort_restores_the_generators():

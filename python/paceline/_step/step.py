@@ -22,7 +22,7 @@ from paceline._step.setup import Setup
 from paceline.errors import InvalidArgument
 
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.
-_SETTLED_AFTER = 8  # Updates after which skipped steps mean accumulation, and not a GradScaler that looks for its scale.
+_SETTLED_AFTER = 8  # Updates after which steps without an update mean accumulation, and not bad gradients.
 
 
 class Step:
@@ -208,6 +208,7 @@ class Step:
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order
         is_closed = self.has_updated or self._code is not None  # No gradient outlasts a coded step.
+        is_closed |= self.has_stepped and self._backend.replicates  # A scaler has dropped the gradients.
         progress.count_step(self.turn.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
         if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
             text = "the script accumulates gradients, so no step can be repeated. Give gradient_accumulation_steps to paceline.prepare()"
