@@ -16,9 +16,8 @@ from ctypes import POINTER, c_char_p, c_float, c_int, c_size_t, c_uint64, c_void
 import torch
 
 from paceline._base import process
-from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Partition, Pause, Reason
+from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
-from paceline._data.generators import mix_seed
 from paceline._run import saving
 from paceline._run.server_optimizer import ServerOptimizer
 from paceline._state.replica import Replica
@@ -246,8 +245,7 @@ class PolicyBackend:
             progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
 
     def _whole(self, position: int) -> Assignment:
-        partition = Partition(mix_seed(self._settings.seed, position), is_last=True, run=None) if self._settings.code else None
-        return Assignment(position, "whole", [Part(position, 0, self._enrollment.units)], partition=partition)
+        return Assignment(position, "whole", [Part(position, 0, self._enrollment.units)])
 
     def _await_position(self, until: int, has_gradient: bool = False) -> int:
         answer = self._ask(lambda: self._library.paceline_policy_next(until, self._position), has_gradient)

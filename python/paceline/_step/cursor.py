@@ -263,6 +263,8 @@ class Cursor:
         return [Pass(None, (part.end - part.begin) / setup.division.units, seed=seed)]
 
     def _passes(self, assignment: Assignment) -> list[Pass]:
+        if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, a whole window is one partition.
+            return self._partition_passes(assignment.parts[0])
         division, cutter = self._setup.division, self._setup.cutter
         if self._setup.order:
             passes = division.passes(assignment, self._window, self._setup.order.any_batch(self.progress.epoch))
