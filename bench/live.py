@@ -21,7 +21,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 PACELINE = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve() / "paceline"
 ENVIRONMENT = os.environ | {"PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"}
 DEADLINE = 1800  # Limit of every wait, in seconds.
-NO_TAKEOVER = ["--set", "sync.take_over=false"]  # For scripts that time each iteration of their loop as a step of all workers.
+NO_TAKEOVER = ["--set", "sync.take_over=false"]  # For scripts that count or time the iterations of their loop.
 
 
 def call(*words: object) -> None:

@@ -24,7 +24,7 @@ import numpy
 _FOLDER = live.ROOT / "build/two-architectures"
 _PYTHON = _FOLDER / "aarch64"
 _RUNS = {
-    "exact": ["--split-batches", "on", "--local-steps", 1],
+    "exact": ["--split-batches", "on", "--local-steps", 1, *live.NO_TAKEOVER],
     "local": ["--split-batches", "on", "--local-steps", 4, "--set", "sync.compression=int8"],
 }
 # The kernel starts each aarch64 program under QEMU, but only in this user namespace.

@@ -57,6 +57,8 @@ servers = 2
 QUICK = {"program": BIN / "quick_worker"}
 ENDLESS = {**QUICK, "cluster__step_floor_ms": "[20, 20, 20]", "train__samples": 8_000_000}
 HELD = {**QUICK, "cluster__step_floor_ms": "[20, 20, 20]", "hold": 65}  # A worker has about 80 steps.
+# Options of `run`. On a busy machine any worker may be late, and some tests need each worker in each step.
+NO_TAKEOVER = ["--set", "sync.take_over=false"]
 
 _started = []
 

@@ -101,12 +101,15 @@ class Hosts:
     def pids(self, i):
         return [int(each) for each in _ip("netns", "pids", self.names[i]).split()]
 
+    def send_signal(self, i, number):
+        for pid in self.pids(i):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
     def kill(self, i):
         """Kills all processes of host i. The machine itself stays, and refuses connections."""
-        while pids := self.pids(i):  # An agent may start a process meanwhile.
-            for pid in pids:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+        while self.pids(i):  # An agent may start a process meanwhile.
+            self.send_signal(i, signal.SIGKILL)
 
     def power_off(self, i):
         """Host i goes silent, and its processes end. `plug(i, "up")` switches it on again."""

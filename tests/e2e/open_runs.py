@@ -20,6 +20,7 @@ loader = torch.utils.data.DataLoader(data, batch_size=8, shuffle=True)
 model = torch.nn.Sequential(torch.nn.Linear(8, 16), torch.nn.ReLU(), torch.nn.Linear(16, 2))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
 model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+session = paceline.Session.current()
 
 (folder / f"pid-{paceline.rank()}-{os.getpid()}").touch()
 with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
@@ -28,7 +29,8 @@ with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
             optimizer.zero_grad()
             torch.nn.functional.cross_entropy(model(inputs), labels).backward()
             optimizer.step()
-            print(epoch, *indices.tolist(), file=seen)
+            if session.turn.weight and not session.step.is_aborted:
+                print(epoch, *indices.tolist(), file=seen)
             if (fault := folder / f"fails-{paceline.rank()}").exists():
                 fault.unlink()
                 raise MemoryError("no room for this batch")

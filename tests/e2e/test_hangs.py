@@ -4,7 +4,7 @@ import json
 
 import pytest
 import safetensors.torch
-from conftest import processes_of, run_script
+from conftest import NO_TAKEOVER, processes_of, run_script
 
 # Each sample has a weight of its own, which counts how often the sample was trained. One process hangs, where no signal reaches it.
 SCRIPT = """
@@ -42,7 +42,7 @@ ALONE = ["-np", 1]
     "options, hung_rank, loader_processes",
     [
         pytest.param(ALONE, 0, 1, id="alone"),
-        pytest.param(["-np", 2, "--split-batches", "on", "--local-steps", 1], 1, 0, id="exact", marks=pytest.mark.full),
+        pytest.param(["-np", 2, "--split-batches", "on", "--local-steps", 1, *NO_TAKEOVER], 1, 0, id="exact", marks=pytest.mark.full),
         pytest.param(["-np", 1, "--sync", "bsp"], 0, 0, id="servers", marks=pytest.mark.full),
     ],
 )
@@ -56,6 +56,7 @@ def test_a_hung_worker_is_named_and_restarted_and_each_sample_counts_once(tmp_pa
     assert "in collate_that_hangs" in (run / f"logs/worker-{hung_rank}.log").read_text()
     summary = json.loads((run / "summary.json").read_text())
     assert [(each["rank"], each["cause"]) for each in summary["failures"]] == [(hung_rank, "hang")]
+    assert summary["policy"] or summary["exact"]
     assert options != ALONE or "gets the replica of step 6\n" in (run / "logs/coordinator-0.log").read_text()
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]
     assert counts.flatten().tolist() == [3] * 80

@@ -4,7 +4,7 @@ import json
 
 import pytest
 import safetensors.torch
-from conftest import run_script
+from conftest import NO_TAKEOVER, run_script
 
 # Each sample has a weight of its own, which counts how often the sample was trained.
 SCRIPT = '''
@@ -38,11 +38,11 @@ for epoch in paceline.epochs(epochs):
 def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     run = tmp_path / "runs/latest"
-    options = ["-np", 2, "--split-batches", "on", "--local-steps", 1]
+    options = ["-np", 2, "--split-batches", "on", "--local-steps", 1, *NO_TAKEOVER]
     stopped = run_script("train.py", 10**6, "faults", options=options, cwd=tmp_path)
     assert stopped.returncode == 130, stopped.stderr
     first = json.loads((run / "summary.json").read_text())
-    assert [failure["role"] for failure in first["failures"]] == ["coordinator"]
+    assert [failure["role"] for failure in first["failures"]] == ["coordinator"] and first["exact"]
     assert (first["servers"], first["policy"], first["mode"]) == (0, None, "exact") and min(first["share"]) > 0
     assert "times as fast as the fastest machine alone" in stopped.stderr.splitlines()[-1]
 
@@ -76,7 +76,7 @@ for epoch in paceline.epochs(int(sys.argv[1])):
 @pytest.mark.parametrize("workers, epochs", [(2, 10**6), (1, 1)], ids=["while training", "in the last step"])
 def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, epochs):
     (tmp_path / "train.py").write_text(DIVERGES)
-    options = ["-np", workers, "--split-batches", "on", "--local-steps", 1, "--set", "run.checkpoint_every_samples=1"]
+    options = ["-np", workers, "--split-batches", "on", "--local-steps", 1, "--set", "run.checkpoint_every_samples=1", *NO_TAKEOVER]
     done = run_script("train.py", epochs, options=options, cwd=tmp_path)
     assert done.returncode == 4 and "training has diverged: 'weight' is NaN" in done.stderr, done.stderr
     assert not json.loads((tmp_path / "runs/latest/summary.json").read_text())["exact"]
@@ -117,7 +117,7 @@ if paceline.is_main():
 @pytest.mark.parametrize("local_steps, first_alert", [(1, "drift"), (4, "outlier")])
 def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, local_steps, first_alert):
     (tmp_path / "train.py").write_text(GARBAGE)
-    result = run_script("train.py", options=["-np", 2, "--split-batches", "on", "--local-steps", local_steps], cwd=tmp_path)
+    result = run_script("train.py", options=["-np", 2, "--split-batches", "on", "--local-steps", local_steps, *NO_TAKEOVER], cwd=tmp_path)
     assert result.returncode == 0, result.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert [(alert["kind"], alert["rank"]) for alert in summary["alerts"]] == [(first_alert, 0)] + 3 * [("outlier", 1)]

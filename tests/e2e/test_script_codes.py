@@ -4,6 +4,7 @@ import runpy
 
 import pytest
 import torch
+from conftest import NO_TAKEOVER
 from test_split_batches import run
 
 SCRIPT = '''
@@ -43,7 +44,7 @@ if paceline.is_main():
     pytest.param("lowrank(grouped:s=1,d=2),rank=auto", marks=pytest.mark.full),
 ])
 def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path, code):
-    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0")
+    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", *NO_TAKEOVER)
     alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()
     shared, own = (torch.cat([each[name].flatten() for name in alone]) for each in (weights, alone))
     error = ((shared - own).norm() / own.norm()).item()

@@ -117,7 +117,7 @@ def test_no_sample_is_lost_when_a_worker_dies_and_joins_again(tmp_path):
     printed, summary, weights = run(tmp_path, COUNTING, "-n", 2, "--local-steps", 1, "--step-floor-ms", 60)
     epochs, steps = map(int, printed)
     assert weights["weight"].unique().tolist() == [epochs] and steps == 9 * epochs
-    assert [each["rank"] for each in summary["failures"]] == [1]
+    assert [each["rank"] for each in summary["failures"]] == [1] and summary["exact"]
 
 
 @pytest.mark.full

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import pathlib
+import signal
 
 import accelerate
 import paceline
@@ -48,7 +49,7 @@ def column(history, name):
     return [each[name] for each in history if name in each]
 
 
-def fake_run(shares):
+def fake_run(shares, **faults):
     """Accelerate has one flag for all threads that says whether the optimizer may step. Here each thread keeps its own."""
     from fake_run import FakeRun
 
@@ -58,7 +59,7 @@ def fake_run(shares):
             super().wait(is_ready)
             accelerate.state.GradientState().sync_gradients = own
 
-    return Run(shares)
+    return Run(shares, **faults)
 
 
 def train(trainer, session, heard=None, **options):
@@ -74,7 +75,7 @@ def train(trainer, session, heard=None, **options):
 
 @pytest.mark.parametrize("takes_count, order", [(True, "group_by_length"), (False, "random")])
 def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_count, order):
-    """The shares cut micro-batches, the last window is short, and a worker joins in the second epoch."""
+    """The shares cut micro-batches, the last window is short, a worker joins in the second epoch, and workers are late."""
     from fake_run import Heard, Partitions
 
     def make(folder):
@@ -84,7 +85,8 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
 
     alone = make("alone")
     alone.train()
-    run = fake_run(lambda step: [8, 4] if step < 2 else [7, 5] if step < 6 else [1, 9, 2])
+    faults = dict(aborts={0: 0, 3: 0, 4: 1, 5: 0, 8: 0, 11: 0}, replays={1: 0, 2: 1, 8: 1, 9: 0, 10: 0})
+    run = fake_run(lambda step: [8, 4] if step < 2 else [7, 5] if step < 6 else [1, 9, 2], **faults)
     heard = Heard()
     main, *others = run.train(lambda session: train(make(f"worker{session.settings.rank}"), session, heard), 3)
     losses, rates = (list(heard.means(name).values()) for name in ("loss", "learning_rate"))
@@ -100,6 +102,9 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
     for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss", "train_loss"):
         assert column(main.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
     assert {each.name for each in tmp_path.glob("worker*/*")} == {"checkpoint-5", "checkpoint-10", "checkpoint-12"}
+    for name in ("checkpoint-5", "checkpoint-10"):
+        saved = (safetensors.torch.load_file(tmp_path / each / name / "adapter_model.safetensors") for each in ("worker0", "alone"))
+        assert distance(*saved) < 1e-5
     assert not list(tmp_path.glob("worker[12]/*")) and not column(others[0].state.log_history, "eval_loss")
 
     coded = train(make("coded"), Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session())
@@ -207,6 +212,56 @@ def test_three_unequal_workers_end_with_the_weights_of_one_trainer(tmp_path):
     assert distance(safetensors.torch.load_file(tmp_path / "adapter_model.safetensors"), alone.model.state_dict()) < 3e-6
     history = json.loads((tmp_path / "out/checkpoint-150/trainer_state.json").read_text())["log_history"]
     assert column(history, "loss") == pytest.approx(column(alone.state.log_history, "loss"), rel=1e-4)
+
+
+ENDLESS = LIVE | dict(learning_rate=5e-4, lr_scheduler_type="constant", max_steps=10**6)
+UNTIL_ENOUGH = f"""
+import os, sys, paceline, transformers
+sys.path.append({str(pathlib.Path(__file__).parent)!r})
+from test_trainer import ENDLESS, make_trainer
+
+class Stop(transformers.TrainerCallback):
+    def on_step_end(self, args, state, control, **_):
+        control.should_training_stop |= paceline.is_main() and os.path.exists("../enough")
+
+open("started", "x")  # A second start fails.
+trainer = paceline.prepare(make_trainer("out", callbacks=[Stop()], **ENDLESS))
+trainer.train()
+trainer.save_model("..")
+trainer.state.save_to_json("../state.json")
+"""
+
+
+@pytest.mark.parametrize("hosts", [4], indirect=True)
+def test_a_frozen_host_a_killed_host_and_a_lost_leader_leave_the_weights_of_one_trainer(hosts, tmp_path):
+    from open_runs import OpenRun
+
+    options = ["--min-machines", 4, "--local-steps", 1, "--split-batches", "on"]
+    run = OpenRun(hosts, tmp_path, *options, script=UNTIL_ENOUGH, floor=600)
+    for i in (1, 2, 3):
+        run.admit(i)
+    run.wait_for_steps(0, range(4))
+
+    hosts.send_signal(1, signal.SIGSTOP)
+    run.wait_for("the loss of host 1", lambda: run.machines(0)[1]["presence"] == "lost")
+    run.wait_for_steps(0, [0, 2, 3], 5)
+    assert not [each for each in run.status(0)["alerts"] if each["rank"] == 1]
+    hosts.send_signal(1, signal.SIGCONT)
+    run.wait_for_steps(0, range(4), 5)
+
+    hosts.kill(2)
+    run.wait_for("three voters", lambda: [each["id"] for each in run.machines(0) if each["votes"]] == [0, 1, 3])
+    run.wait_for_steps(0, [0, 1, 3], 5)
+    hosts.power_off(0)
+    leader = run.wait_for("another leader", lambda: run.leader(1))
+    run.wait_for_steps(leader, [1, 3], 5)
+    (tmp_path / "enough").touch()
+    assert run.exit_codes(1, 3) == [0, 0]
+
+    assert json.loads((run.run_folder(leader) / "summary.json").read_text())["exact"]
+    alone = make_trainer(tmp_path / "alone", **ENDLESS | dict(max_steps=json.loads((tmp_path / "state.json").read_text())["global_step"]))
+    alone.train()
+    assert distance(safetensors.torch.load_file(tmp_path / "adapter_model.safetensors"), alone.model.state_dict()) < 1e-5
 
 
 if __name__ == "__main__":
