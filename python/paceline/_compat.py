@@ -207,6 +207,11 @@ class LightningLoop:
             each.total.ready = each.total.completed = global_step
         self._loop._batches_that_stepped = loggers_step
 
+    def discount_step(self) -> None:
+        """Call it inside an optimizer's step. Lightning then neither counts nor logs that step."""
+        self.set_steps(self._loop.global_step - 1, self._loop._batches_that_stepped)
+        self._accumulates = True
+
     def train(self, batch: Any, zeroes: bool, accumulates: bool) -> bool:
         """Runs the hooks and the training step of one batch. Returns False if the script wants to skip the rest of the epoch."""
         self._zeroes, self._accumulates = zeroes, accumulates

@@ -167,9 +167,9 @@ class _Fit:
         return loss * work.factor(number)
 
     def after_optimizer_step(self) -> None:
-        """Lightning is about to count the call. A callback must not take an aborted step for a new one, and save its model."""
-        if self._pass and self._pass[2].is_aborted:
-            self._loop.set_steps(self._trainer.global_step - 1, self._session.progress.step)
+        """Callbacks and loggers must not take a dummy, a code's partition or an aborted step for a new step."""
+        if self._pass and not self._pass[2].counts:
+            self._loop.discount_step()
 
     def log_loss(self, loss: torch.Tensor, optimizer: Optimizer) -> None:
         """Lightning has divided the loss of a micro-batch by the accumulation."""
@@ -231,7 +231,7 @@ class _Fit:
             index = end - 1 if one.exchanges else min(first + number, end - 1)
             is_last = one.exchanges and work.turn.counts and end == (self.feeder.length or self._trainer.num_training_batches)
             self._loop.set_batches(index, self._epoch_start + index, is_last)
-            self._set_steps(0 if work.turn.counts or not self._is_automatic else -1)
+            self._set_steps()
             step = self._session.begin_pass(one)
             if one.exchanges and self._is_automatic:
                 step.require_exchange()  # The others wait for this worker even if training_step returns None.
@@ -258,7 +258,7 @@ class _Fit:
             return self._seen if self._session.setup.stream else feeder.length
         return min((progress.step - progress.epoch_start) * feeder.accumulation, feeder.length)
 
-    def _set_steps(self, shift: int = 0, loggers_shift: int = 0) -> None:
+    def _set_steps(self, loggers_shift: int = 0) -> None:
         progress = self._session.progress
         global_step = progress.step if self._is_automatic else progress.calls
-        self._loop.set_steps(max(0, global_step + shift), max(0, progress.step + shift + loggers_shift))
+        self._loop.set_steps(global_step, max(0, progress.step + loggers_shift))

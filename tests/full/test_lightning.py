@@ -10,6 +10,7 @@ import pytest
 import torch
 from lightning.pytorch import LightningModule, Trainer
 from lightning.pytorch.callbacks import ModelCheckpoint
+from lightning.pytorch.loggers.logger import DummyLogger
 from paceline._base import environment
 from paceline.errors import InvalidArgument
 from torch.optim import lr_scheduler
@@ -133,11 +134,11 @@ def test_lightning_with_a_smaller_batch_makes_the_steps_of_the_first(fit_in, mon
     ],
 )
 def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kind, options, shares):
-    """The shares cut batches, the last window is short, and a worker joins in the second epoch."""
+    """The shares cut batches, the last window is short, a worker joins in the second epoch, and workers are late."""
     from fake_run import FakeRun
 
     alone = fit(kind(), **options)
-    run = FakeRun(lambda step: shares[0 if step < 2 else 1 if step < 6 else 2])
+    run = FakeRun(lambda step: shares[0 if step < 2 else 1 if step < 6 else 2], aborts={1: 0, 3: 0, 10: 0}, replays={2: 0, 7: 1})
     main, other, joiner = run.train(lambda session: fit_in(session, kind(), **options), 3)
     for each in (main, other, joiner):
         assert distance(each.state_dict(), alone.state_dict()) < 1e-5
@@ -196,12 +197,33 @@ def test_lightning_shares_a_stream_and_resumes_in_it(fit_in, tmp_path):
     assert max(distance(each.state_dict(), alone.state_dict()) for each in workers) < 1e-5
 
 
-def test_lightning_gives_the_weights_of_one_machine_under_a_gradient_code(fit_in):
-    from fake_run import Partitions
+@pytest.mark.parametrize("is_coded", [False, True])
+def test_lightning_saves_and_logs_each_step_once_although_steps_abort(fit_in, tmp_path, is_coded):
+    from fake_run import FakeRun, Partitions
 
-    alone = fit(Module(), **ACCUMULATES)
-    coded = fit_in(Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session(), Module(), **ACCUMULATES)
-    assert distance(coded.state_dict(), alone.state_dict()) < 1e-5 and coded.validations == alone.validations
+    class Logging(Module):
+        def on_train_batch_start(self, *_):
+            self.log("own", 1.0)
+
+    def options(name):
+        logger, steps = DummyLogger(), logged.setdefault(name, [])
+        logger.log_metrics = lambda metrics, step: steps.append(step)
+        saves = ModelCheckpoint(tmp_path / name, "{step}", every_n_train_steps=1, save_top_k=-1)
+        return ACCUMULATES | dict(callbacks=[saves], logger=logger, log_every_n_steps=1)
+
+    def script(session):
+        return fit_in(session, Logging(), **options(f"worker{session.settings.rank}"))
+
+    logged = {}
+    alone = fit(Logging(), **options("alone"))
+    if is_coded:
+        main = script(Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session())
+    else:
+        main, _ = FakeRun(lambda _: [7, 5], aborts={0: 0, 3: 0, 4: 1, 11: 0}, replays={5: 0, 6: 0, 7: 0}).train(script, 2)
+    assert (main.steps, main.validations) == (alone.steps, alone.validations)
+    for own, expected in zip(*(sorted(tmp_path.glob(f"{name}/*.ckpt")) for name in ("worker0", "alone")), strict=True):
+        assert distance(torch.load(own)["state_dict"], torch.load(expected)["state_dict"]) < 1e-5
+    assert logged["worker0"] == logged["alone"] == list(range(12))
 
 
 def test_lightning_resumes_in_the_middle_of_an_epoch(fit_in, tmp_path):
