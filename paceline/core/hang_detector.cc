@@ -34,12 +34,12 @@ std::optional<Failure> HangDetector::take(WorkerId worker, const protocol::Activ
   const bool is_loading = activity.kind == Kind::Loading;
   const Verdict verdict =
       is_loading ? judge_load(worker, lasted, idle, activity.longest_load_nanoseconds == 0)
-                 : judge_own_code(lasted, idle);
+                 : judge_own_code(worker, lasted, idle);
   if (verdict == Verdict::Healthy) return std::nullopt;
 
-  const std::string what =
-      is_loading ? cat("its loader has given no batch for ", seconds_text(reported))
-                 : cat("its script has kept the others waiting for ", seconds_text(reported));
+  const std::string what = is_loading
+                               ? cat("its loader has given no batch for ", seconds_text(reported))
+                               : cat("its script has made no step for ", seconds_text(reported));
   const std::string stack = cat("Its Python stack goes to logs/worker-", worker,
                                 ".log in the run's folder on its machine");
   if (verdict == Verdict::Slow) {
@@ -79,15 +79,18 @@ HangDetector::Verdict HangDetector::judge_load(WorkerId worker, Duration lasted,
 }
 
 // A worker that sits out waits anyway, also while the main script does what follows its training.
-HangDetector::Verdict HangDetector::judge_own_code(Duration lasted, Duration idle) const {
+HangDetector::Verdict HangDetector::judge_own_code(WorkerId worker, Duration lasted,
+                                                   Duration idle) const {
   const Duration limit = kPatienceForScript * patience_;
-  if (lasted <= limit || out_.now() - stats_.last_applied <= limit) return Verdict::Healthy;
-  const bool blocks_others = std::ranges::any_of(watched_, [&](const auto& each) {
+  if (lasted <= limit || stats_.phase != Phase::Training) return Verdict::Healthy;
+  const bool others_wait = std::ranges::any_of(watched_, [&](const auto& each) {
     const WorkerStats::State state = stats_.workers[each.first.value].state;
     return each.second.is_waiting && state != WorkerStats::State::Out &&
            state != WorkerStats::State::SitsOut;
   });
-  if (!blocks_others || stats_.phase != Phase::Training) return Verdict::Healthy;
+  const bool blocks_others = others_wait && out_.now() - stats_.last_applied > limit;
+  const bool is_late = stats_.workers[worker.value].state == WorkerStats::State::Late;
+  if (!blocks_others && !is_late) return Verdict::Healthy;
   if (idle > limit) return Verdict::Hung;
   return idle < limit / 2 ? Verdict::Slow : Verdict::Healthy;
 }

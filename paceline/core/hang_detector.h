@@ -14,7 +14,7 @@ namespace paceline::core {
 //                                                  idle             busy
 //   a load                                         1, restart       10, restart
 //   the first load of a process                    10, restart      20, warning
-//   the script's own code, while others wait       20, restart      20, warning
+//   the script's own code, if the run misses it    20, restart      20, warning
 //
 // A load may always take ten times as long as the run's slowest one, or as long as twenty steps.
 //
@@ -41,7 +41,7 @@ class HangDetector {
   enum class Verdict : std::uint8_t { Healthy, Slow, Hung };
 
   Verdict judge_load(WorkerId worker, Duration lasted, Duration idle, bool is_first) const;
-  Verdict judge_own_code(Duration lasted, Duration idle) const;
+  Verdict judge_own_code(WorkerId worker, Duration lasted, Duration idle) const;
 
   Duration patience_;
   Outbox& out_;

@@ -18,6 +18,7 @@ struct Pause {
   WorkerStats::State other = WorkerStats::State::Computing;
   Duration step{};
   std::int64_t frozen_for = 0;  // Seconds without a heartbeat at the start.
+  bool is_late = false;         // Worker 0 trains on.
 };
 
 // Returns the seconds until the restart and until the warning. With 0 none comes within an hour.
@@ -27,6 +28,7 @@ std::pair<std::int64_t, std::int64_t> verdicts(const Pause& pause) {
   stats.workers.resize(2);
   stats.workers[0].state = pause.other;
   stats.workers[1].compute = pause.step;
+  if (pause.is_late) stats.workers[1].state = WorkerStats::State::Late;
   Outbox out;
   HangDetector detector(seconds(30), out, stats);
   std::pair<std::int64_t, std::int64_t> found;
@@ -35,6 +37,7 @@ std::pair<std::int64_t, std::int64_t> verdicts(const Pause& pause) {
     Outputs outputs;
     out.begin(seconds(second), outputs);
     const auto lasted = static_cast<std::uint64_t>(Duration(seconds(second)).count());
+    if (pause.is_late) stats.last_applied = seconds(second);
     detector.take({0}, {});
     const auto failure =
         detector.take({1}, {pause.kind, lasted, pause.is_idle ? lasted : 0,
@@ -60,6 +63,7 @@ TEST(HangDetector, HasMorePatienceForAllThatMayBeWork) {
   EXPECT_EQ(verdicts({.kind = Kind::Computing}), Seconds(601, 0));
   EXPECT_EQ(verdicts({.kind = Kind::Computing, .is_idle = false}), Seconds(0, 601));
   EXPECT_EQ(verdicts({.kind = Kind::Computing, .other = WorkerStats::State::SitsOut}), Seconds());
+  EXPECT_EQ(verdicts({.kind = Kind::Computing, .is_late = true}), Seconds(601, 0));
   EXPECT_EQ(verdicts({.kind = Kind::Waiting}), Seconds());
 }
 

@@ -478,6 +478,7 @@ void Coordinator::finish(const Stop& stop) {
   stats_.phase = Phase::Done;
   stats_.failure = is_on_purpose(stop) ? "" : stop.why;
   for (WorkerId worker{0}; worker.value < members_.size(); ++worker.value) {
+    members_.give_up(worker);
     out_.send(worker_node(worker), protocol::Finish{stop.exit_code, stop.why});
   }
   out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Error,

@@ -187,4 +187,24 @@ TEST(Members, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
   EXPECT_EQ(last_probe().to, worker_node({3}));
 }
 
+TEST(Members, CountTheBrokenLinkOfALateWorkerOnlyIfItsProcessDoesNotComeBack) {
+  const Timeouts timeouts;
+  Outputs outputs;
+  Outbox out;
+  RunStats stats;
+  HeapPool pool;
+  Members members(Machines({}, 2), 0, timeouts, out, stats, pool);
+  out.begin(Time{}, outputs);
+  for (const std::uint64_t process : {1U, 1U, 2U}) {
+    members.enroll({1}, {.process_id = process});
+    members.find({1})->standing = Standing::Late;
+    members.remove({1}, Failure{.node = worker_node({1}), .cause = FailureCause::Connection});
+    members.silent(0);
+    EXPECT_EQ(stats.failures.size(), process - 1);
+  }
+  out.begin(kLongestStall, outputs);
+  members.silent(0);
+  EXPECT_EQ(stats.failures.size(), 2U);
+}
+
 }  // namespace paceline::core::lockstep::coordinator_test

@@ -60,6 +60,7 @@ void Members::settle(const Machines::Change& change) {
     members_[worker.value].is_gone = true;
   }
   for (const WorkerId worker : change.fresh) {
+    give_up(worker);
     members_[worker.value] = {};
     stats_.workers[worker.value].limit = 0;
   }
@@ -102,6 +103,8 @@ std::vector<WorkerId> Members::behind() const {
 
 void Members::enroll(WorkerId worker, const protocol::Enroll& script) {
   Member& member = members_[worker.value];
+  if (member.absence && member.absence->process_id == script.process_id) member.absence.reset();
+  give_up(worker);
   member.presence = Presence{script};
   member.is_gone = false;
   stats_.workers[worker.value].state = WorkerStats::State::Waiting;
@@ -115,6 +118,10 @@ void Members::remove(WorkerId worker, std::optional<Failure> failure) {
   if (!member.presence) return;
   const std::optional<protocol::Report>& report = member.presence->report;
   const bool stays_until_end = report && report->has_ended && report->is_sound;
+  if (member.presence->standing == Standing::Late && failure &&
+      failure->cause == FailureCause::Connection) {
+    member.absence = {*failure, member.presence->script.process_id};
+  }
   member.presence.reset();
   member.probing.reset();
   member.probe_by.reset();
@@ -127,7 +134,12 @@ void Members::remove(WorkerId worker, std::optional<Failure> failure) {
     stats.state = WorkerStats::State::Out;
   }
   stats.share = 0;
-  if (failure) note(std::move(*failure));
+  if (failure && !member.absence) note(std::move(*failure));
+}
+
+void Members::give_up(WorkerId worker) {
+  if (auto absence = std::exchange(members_[worker.value].absence, std::nullopt))
+    note(std::move(absence->failure));
 }
 
 // The agent tells the user of processes that end, but it does not see those of other hosts.
@@ -142,6 +154,7 @@ void Members::note(Failure failure) {
 
 // A broken link and the death behind it are one failure.
 void Members::died(const ProcessDied& died) {
+  give_up({died.node.index});
   Member& member = members_[died.node.index];
   member.is_gone = !died.returns;
   member.is_awaited = member.is_awaited && died.returns;
@@ -170,6 +183,9 @@ std::vector<WorkerId> Members::silent(double bytes) {
   // A main script that cannot train may still validate and save, long after the others have ended.
   const bool is_main_busy = find(main()) != nullptr && find(main())->has_left_loop();
   if (was_frozen || can_train() || is_main_busy) last_present_ = now;
+  for (WorkerId id{0}; id.value < size(); ++id.value) {
+    if (now - members_[id.value].heard >= kLongestStall) give_up(id);
+  }
   std::vector<WorkerId> found;
   for (const WorkerId worker : present()) {
     Member& member = members_[worker.value];

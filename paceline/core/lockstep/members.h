@@ -104,6 +104,7 @@ class Members {
   void heard(WorkerId worker) { members_[worker.value].heard = out_.now(); }
   // `failure` is null if the worker leaves in order.
   void remove(WorkerId worker, std::optional<Failure> failure);
+  void give_up(WorkerId worker);  // Notes the failure of a late worker that has lost its link.
   void died(const ProcessDied& died);
   void note(Failure failure);  // remove() and died() call this themselves.
   // Returns the workers that have said nothing for too long. They may be sending `bytes` bytes.
@@ -144,8 +145,14 @@ class Members {
     Time sent{};
     double round_trip = 0;
   };
+  // A long stall of a machine breaks its links. That is no failure if the same process comes back.
+  struct Absence {
+    Failure failure;
+    std::uint64_t process_id = 0;
+  };
   struct Member {
     std::optional<Presence> presence;
+    std::optional<Absence> absence;
     bool is_awaited = false;
     bool is_gone = true;  // No process will take the slot.
     Time heard{};

@@ -44,8 +44,11 @@ bool Rounds::has_room() const {
 // The whole host of a late worker may be frozen.
 std::vector<Machine> Rounds::machines() const {
   std::vector<Machine> all = aggregators_.usable(members_.machines().all());
-  for (const WorkerId worker : members_.behind()) {
-    if (members_.find(worker)->standing != Standing::Late) continue;
+  for (const WorkerId worker : members_.present()) {
+    // A worker without a share is never late, but its aggregator freezes with its host.
+    const bool is_frozen = stats_.workers[worker.value].share == 0 &&
+                           members_.is_quiet(worker, layout_.size() * sizeof(float));
+    if (!is_frozen && members_.find(worker)->standing != Standing::Late) continue;
     for (Machine& machine : all) {
       if (!machine.is_local && worker.value - machine.first_worker < machine.workers)
         machine.servers.clear();
