@@ -150,6 +150,14 @@ def find_instances(*kinds: type) -> list[Any]:
     return [each for each in objects if type(each) in wanted] if wanted else []
 
 
+def find_tensors(shape: torch.Size) -> list[torch.Tensor]:
+    """Returns the dense tensors of this shape that have data of their own, and are no result of a forward pass."""
+    kinds = {torch.Tensor, torch.nn.Parameter}
+    found = (each for each in gc.get_objects() if type(each) in kinds)
+    dense = (each for each in found if each.layout == torch.strided and not (each.is_nested or each.is_meta))
+    return [each for each in dense if each.shape == shape and torch._C._has_storage(each) and each._base is None and each.grad_fn is None]
+
+
 class LightningLoop:
     """Steers the training loops of a Lightning `Trainer`, which have no public interface. tests/full/test_lightning.py covers it."""
 

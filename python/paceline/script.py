@@ -29,7 +29,8 @@ from torch.utils.data import DataLoader, Dataset
 
 from paceline._adapters import trackers
 from paceline._adapters.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
-from paceline._base import environment
+from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
+from paceline._base import bytecode, environment
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
 from paceline._data.stream import is_reading, is_stream
@@ -51,7 +52,9 @@ __all__ = [
     "metrics",
     "prepare",
     "rank",
+    "register_average",
     "save",
+    "should_step",
     "size",
     "status",
     "steps",
@@ -66,6 +69,7 @@ class _Script:
     """What this module remembers between calls."""
 
     loop: EpochLoop | OwnDataLoop | None = None
+    window: BatchWindow | BackwardWindow | None = None  # Counter of micro-batches, unless a run shares the loader.
     size: int = 0
     size_time: float = float("-inf")
     steps_alone: int = 0
@@ -110,7 +114,55 @@ def steps() -> int:
 
     With whole batches, and after this worker has joined or sat out, it jumps over numbers. So compare with `>=` and not with `==`.
     """
-    return current().progress.updates if in_run() else _script.steps_alone
+    if not in_run():
+        return _script.steps_alone
+    if (session := current()).has_joined:
+        caller = sys._getframe(1)
+        session.counters.on_steps(bytecode.keeps_or_compares(caller.f_code, caller.f_lasti))
+    return session.progress.updates
+
+
+def should_step() -> bool:
+    """Says whether this iteration ends an optimizer step. Ask after `backward()`, in place of `(i + 1) % n == 0`.
+
+    Without a run it is true after every `gradient_accumulation_steps` batches, and after the last batch of an epoch.
+    In a run it is false in iterations that do not count, so it also suits other work that you do once for each step.
+
+    If `prepare` finds this call in your script, each worker's loop gets only its own micro-batches. Divide your loss as you do alone.
+
+    Examples
+    --------
+    >>> model, loader = torch.nn.Linear(4, 1), torch.utils.data.DataLoader(torch.randn(5, 4))
+    >>> model, loader = prepare(model, loader, gradient_accumulation_steps=2)
+    >>> [should_step() for batch in loader]
+    [False, True, False, True, True]
+    """
+    return (_script.window is None or _script.window.is_complete()) and (not in_run() or current().should_step())
+
+
+def register_average(average: Any) -> None:
+    """Gives your averaged weights (EMA) to each worker that joins, restarts or catches up. Without a run it does nothing.
+
+    Call it before the first batch. Update the average on all workers, under `if paceline.should_step():`.
+
+    Parameters
+    ----------
+    average
+        An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`, or a dictionary or list of tensors.
+
+    Raises
+    ------
+    InvalidArgument
+        The object is of another kind, or training has begun.
+
+    Examples
+    --------
+    >>> register_average(torch.optim.swa_utils.AveragedModel(torch.nn.Linear(4, 1)))
+    """
+    if not isinstance(average, (dict, list)) and not (hasattr(average, "state_dict") and hasattr(average, "load_state_dict")):
+        raise InvalidArgument(f"paceline.register_average() cannot use a {type(average).__name__}", "give the module or the tensors inside")
+    if in_run():
+        current().add_average(average)
 
 
 def status() -> dict[str, Any]:
@@ -231,9 +283,12 @@ def weight(count: float | torch.Tensor) -> None:
     if in_run() and (step := current().step):
         if not 0 <= (count := float(count)) < float("inf"):
             raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
-        step.weigh(count)
         current().recorder.weigh(count)
-        step.defer_exchange(0)
+        if isinstance(_script.loop, MicroBatchLoop):
+            _script.loop.check_weight()
+        else:
+            step.weigh(count)
+            step.defer_exchange(0)
 
 
 def save(obj: object, path: str | os.PathLike[str]) -> None:
@@ -281,6 +336,7 @@ def prepare(
         The default is that of `paceline run`.
     gradient_accumulation_steps
         The batches between two optimizer steps of your loop. Then gradients travel once for each step, and not for each batch.
+        See also `should_step`.
     loss_reduction
         Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see `weight`.
     after_refresh
@@ -332,18 +388,41 @@ def prepare(
         for each in objects:
             if isinstance(optimizer := getattr(each, "optimizer", each), torch.optim.Optimizer):
                 _count_steps_of(optimizer)
+    _script.window = _count_micro_batches(objects, accumulation)
     return objects[0] if len(objects) == 1 else objects
+
+
+def _loaders_in(objects: tuple[Any, ...]) -> list[Any]:
+    return [each for each in objects if isinstance(each, DataLoader) or isinstance(getattr(each, "loader", None), DataLoader)]
+
+
+def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
+    if accumulation == 1 or isinstance(_script.loop, LoaderLoop):
+        return None
+    if loaders := _loaders_in(objects):
+        return BatchWindow(loaders[0], accumulation)
+    return BackwardWindow((each for model in objects if isinstance(model, torch.nn.Module) for each in model.parameters()), accumulation)
+
+
+def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
+    """The run must know how to divide a step before the loop begins. Slices of each batch are right for every loop."""
+    session, frame = current(), sys._getframe()
+    if accumulation > 1 and not (session.settings.policy or session.setup.is_indivisible) and bytecode.mentions(frame, "should_step"):
+        weighs_tokens = bytecode.mentions(frame, "weight")  # Such a loop gets slices or whole micro-batches, whichever is finer.
+        if not weighs_tokens or accumulation >= (getattr(loader, "batch_size", None) or 1):
+            return MicroBatchLoop(session, loader, accumulation, weighs_tokens)
+    return LoaderLoop(session, loader, accumulation)
 
 
 def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     session = current()
-    loaders = [each for each in objects if isinstance(each, DataLoader) or isinstance(getattr(each, "loader", None), DataLoader)]
+    loaders = _loaders_in(objects)
     session.add(*(each for each in objects if all(each is not loader for loader in loaders)))
     fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
     if not session.components.models:
         raise InvalidArgument("paceline.prepare() got no model", fix)
     if loaders and (can_share(loaders[0]) or is_stream(getattr(loaders[0], "loader", None))):
-        _script.loop = LoaderLoop(session, loaders[0], accumulation)
+        _script.loop = _share_loader(loaders[0], accumulation)
     elif loaders and can_share(inner := getattr(loaders[0], "loader", None)):
         _script.loop = HiddenLoop(session, cast("DataLoader[Any]", inner))
     elif not session.components.optimizers:

@@ -131,6 +131,9 @@ class FakeBackend:
     def pin_step(self):
         self.is_pinned = True
 
+    def finish(self, is_sound, has_failed):
+        pass
+
     def report(self, effect, kind, text):
         self.run.findings.setdefault((effect, kind), text)
 
@@ -186,6 +189,9 @@ class SparseBackend:
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
 
+    def report(self, effect, kind, text):
+        pass
+
 
 def sparse_session(steps, extra_before=None):
     return Session(Settings(), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
@@ -199,6 +205,7 @@ class Partitions:
     def __init__(self, bounds, overtaken=(), aborts=()):
         self.aborts = set(aborts)
         self.bounds, self.overtaken, self.step, self.sent = bounds, overtaken, 0, {}
+        self.findings = {}
 
     def session(self, rank=0):
         return Session(Settings(rank=rank, code="frc:s=1"), self.connect)
@@ -249,6 +256,9 @@ class Partitions:
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
+
+    def report(self, effect, kind, text):
+        self.findings.setdefault((effect, kind), text)
 
 
 class Heard:

@@ -13,6 +13,12 @@ from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader
 
 
+def test_views_and_results_are_not_found_as_tensors():
+    own = torch.ones(3, 41, requires_grad=True)
+    _others = own * 2, torch.ones(123).view(3, 41), own.detach().to("meta"), own.detach().to_sparse()
+    assert list(map(id, _compat.find_tensors(own.shape))) == [id(own)]
+
+
 def test_copies_count_as_writes():
     targets = [torch.zeros(2), torch.zeros(3, dtype=torch.bfloat16)]
     _compat.copy_all(targets, [torch.ones(2), torch.ones(3)])

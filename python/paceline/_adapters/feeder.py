@@ -111,7 +111,7 @@ class Feeder:
         if self.is_shared:
             if (turn := session.next_turn(or_dummy=True)) is None:
                 return None
-            window = self.accumulation if _is_added(turn) else min(self.accumulation, self.length - turn.index * self.accumulation)
+            window = turn.window(session.setup)
             return Work(turn, turn.passes, [session.read(each) for each in turn.passes], window, [each.weight for each in turn.passes])
         batches = list(itertools.islice(watchdog.watched(own_data), self.accumulation))
         if not batches or not (turn := session.next_turn(or_dummy=True)):

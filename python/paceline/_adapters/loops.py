@@ -24,6 +24,7 @@ from paceline._data.generators import mix_seed, seed_all
 from paceline._data.reader import are_equal
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
+from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
 
@@ -37,6 +38,7 @@ class EpochLoop:
         self._next_epoch: int | None = None
         self._skipped = 0  # Epochs that `enter` has left out since the last loop.
         self._error: BaseException | None = None  # Error for the next loop to raise.
+        session.configure(has_own_loop=True)
 
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
@@ -79,10 +81,10 @@ class EpochLoop:
 class LoaderLoop(EpochLoop):
     """Follows `for batch in loader`. A turn ends when the script asks for the batch after it, or leaves the loop."""
 
-    def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
+    def __init__(self, session: Session, loader: Any, accumulation: int, keeps_passes: bool = True) -> None:
         super().__init__(session)
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
-        session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation)
+        session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation, keeps_passes)
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
         self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
@@ -128,11 +130,11 @@ class LoaderLoop(EpochLoop):
             for turn in self._turns():
                 for each in turn.passes:
                     batch = session.read(each)
-                    step = session.begin_pass(each)
+                    step = self._begin_pass(each)
                     yield batch
                     if self._loop is not loop:
                         return
-                    self._count.add(step.has_stepped)
+                    self._end_pass(step)
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a turn that is half trained stays open.
             is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
@@ -142,6 +144,12 @@ class LoaderLoop(EpochLoop):
                 except BaseException as error:  # Python would ignore it here.
                     self._error = error
             raise
+
+    def _begin_pass(self, one: Pass) -> Step:
+        return self._session.begin_pass(one)
+
+    def _end_pass(self, step: Step) -> None:
+        self._count.add(step.has_stepped)
 
     def _turns(self) -> Iterator[Turn]:
         session, turn, has_one_backward = self._session, self._begin(), True
@@ -247,7 +255,7 @@ class OwnDataLoop:
         self._session = session
         self._is_stale = False  # Whether the gradient belongs to a model that the run has replaced.
         self._draws = 0  # Batches drawn in this turn.
-        session.configure(division=Division(accumulation=accumulation))
+        session.configure(division=Division(accumulation=accumulation), has_own_loop=True)
         session.watch_updates(self._on_update)
 
     def batch_size(self, whole: int) -> int:

@@ -25,6 +25,7 @@ class Components:
     optimizers: list[Optimizer] = dataclasses.field(default_factory=list)
     schedulers: list[Scheduler] = dataclasses.field(default_factory=list)
     scalers: list[torch.amp.GradScaler] = dataclasses.field(default_factory=list)
+    averages: list[Any] = dataclasses.field(default_factory=list)
 
     def add(self, obj: Any) -> None:
         """Adds one object, without the wrappers of other packages. Raises InvalidArgument if it is of no known kind."""

@@ -14,6 +14,7 @@ from paceline import _compat
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state import state
+from paceline._state.averages import Averages
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._state.weight_copies import WeightCopies
@@ -60,6 +61,7 @@ class Replica:
     order: Order | Stream | None
     progress: Progress
     after_refresh: Callable[[], object] | None = None
+    registered_averages: list[Any] = dataclasses.field(default_factory=list)
     _is_spoiled: bool = False  # Whether garbage has gone through the optimizers. They begin afresh with the next merged model.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
@@ -69,6 +71,7 @@ class Replica:
 
     def __post_init__(self) -> None:
         self._copies = WeightCopies(self.optimizers)
+        self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
 
     def read_model(self, flat: FlatView) -> None:
         """Copies the model out for a merge."""
@@ -109,6 +112,7 @@ class Replica:
                 "scalers": [each.state_dict() for each in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
                 "tensors": self.model.inexact_tensors(),
+                "averages": self.averages.state_dict(),
                 "copies": self._copies.state_dict(),
                 "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
             },
@@ -175,6 +179,7 @@ class Replica:
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
+        self.averages.load_state_dict(received["averages"])
         self._copies.load_state_dict(received["copies"])
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))

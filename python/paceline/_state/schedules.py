@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import warnings
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -22,12 +23,19 @@ class Schedule:
     """Wraps the `step` of a scheduler, which stays the same object.
 
     `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over batches.
+    The script's calls run inside `around`, which learns whether a call has arguments.
     """
 
-    def __init__(self, scheduler: Scheduler, is_held: Callable[[], bool], is_in_step: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        is_held: Callable[[], bool],
+        is_in_step: Callable[[], bool],
+        around: Callable[[bool], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+    ) -> None:
         self.scheduler: Any = scheduler
         self._step = type(scheduler).step
-        self._is_held, self._is_in_step = is_held, is_in_step
+        self._is_held, self._is_in_step, self._around = is_held, is_in_step, around
         self._calls = 0
         self._updates = 0  # This worker's optimizer steps since the last call.
         self._missed = 0  # Steps of other workers that the scheduler has not made.
@@ -112,8 +120,9 @@ class Schedule:
             self._interval = "step" if self._updates == 1 and self._interval in ("", "step") else "other"
         self._updates = 0
         self._calls += 1
-        result = self._step(self.scheduler, *args, **kwargs)
-        self.skip_steps(0)
+        with self._around(bool(args or kwargs)):
+            result = self._step(self.scheduler, *args, **kwargs)
+            self.skip_steps(0)
         return result
 
     def _repeat(self, count: int) -> None:

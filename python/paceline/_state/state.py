@@ -212,7 +212,11 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
             layouts[kind] = _state_after_a_step(optimizer, group, parameter)
         _check(number, values, layouts[kind], parameter if group.get("fused") else None)
         kept_types += [(parameter, key, values[key], each.dtype) for key, each in layouts[kind].items() if values and torch.is_tensor(each)]
+    groups = optimizer.param_groups
     optimizer.load_state_dict(received)
+    for group, loaded_group in zip(groups, optimizer.param_groups):  # The script may have kept a group, to set its learning rate.
+        group.update(loaded_group)
+    optimizer.param_groups = groups
     for parameter, key, value, dtype in kept_types:  # load_state_dict() rounds all state to the parameter's type.
         if (loaded := optimizer.state[parameter][key]).dtype != dtype:
             optimizer.state[parameter][key] = value.to(loaded.device, dtype)

@@ -89,6 +89,10 @@ class WeightCopies:
         for copy, parameter in self._copies():
             copy.copy_(parameter.reshape(copy.shape))
 
+    def tensors(self) -> list[torch.Tensor]:
+        """Returns all tensors of the optimizers that could be copies."""
+        return [tensor for pairs in self._candidates().values() for tensor, _ in pairs]
+
     def _parameters(self) -> list[torch.Tensor]:
         return [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"]]
 

@@ -59,6 +59,11 @@ class Turn:
             return []
         return [self.assignment.parts[self.partition]] if self.assignment.mode == "coded" else self.assignment.parts
 
+    def window(self, setup: Setup) -> int:
+        """Returns the number of batches that the script has in this step alone. A dummy or an extra turn stands for a whole window."""
+        count = setup.division.accumulation
+        return count if self.assignment is None or self.assignment.is_extra else min(count, setup.epoch_batches - self.index * count)
+
     def scale(self, one: Pass) -> float:
         """Returns the factor for a pass's mean loss with which the accumulated gradient is the mean over this turn."""
         return one.weight / self.weight if self.weight else 1.0

@@ -19,6 +19,7 @@ An adapter that owns its loop does this:
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import sys
@@ -41,6 +42,7 @@ from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
+from paceline._step.counters import CounterWatch
 from paceline._step.cursor import Cursor, Turn
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import is_out_of_memory, report_out_of_memory
@@ -68,6 +70,8 @@ class Session:
     These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
     An adapter may read the fields of the session and its parts, but changes them only through methods.
     """
+
+    counters: CounterWatch  # It exists once the session has joined.
 
     def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
         self.settings = settings
@@ -103,6 +107,12 @@ class Session:
         for each in objects:
             self.components.add(each)
         self._guard_optimizers()
+
+    def add_average(self, average: object) -> None:
+        """Makes averaged weights a part of the replica."""
+        if self.has_joined:
+            raise InvalidArgument("paceline.register_average() was called after the first batch", "call it before the training loop")
+        self.components.averages.append(average)
 
     def configure(self, **options: Any) -> None:
         """Sets fields of the setup, such as `loss_reduction` or `last_step`."""
@@ -208,6 +218,7 @@ class Session:
             return self.dummy_turn()
         if self.setup.reader:
             self.setup.reader.end_epoch()
+        self.counters.end_loop(is_early=False)
         self.recorder.flush()
         saving.show(*self.moment)
         return None
@@ -238,6 +249,7 @@ class Session:
     def begin_pass(self, one: Pass) -> Step:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
         assert self.step
+        self.counters.end_pass(self.step)
         self.recorder.begin_pass(one)
         self.step.begin_pass(one)
         return self.step
@@ -247,11 +259,19 @@ class Session:
         if self.step:
             self.step.weigh(weight)
 
+    def should_step(self) -> bool:
+        """Says whether this pass ends a window, and its update counts. After a turn it answers for that turn."""
+        if self.has_joined:
+            self.counters.on_should_step()
+        return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self._has_committed
+
     def end_turn(self) -> None:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
         if step := self.step:
             self.step = None
+            self.counters.end_pass(step)
             step.end_turn(self.recorder)
+            self.counters.end_turn(step)
             self._has_committed = step.may_commit
             if step.turn.is_partial:
                 self._pause(step, self.cursor.partition(step.turn, step.turn.partition + 1))
@@ -272,6 +292,8 @@ class Session:
                 "left_loop",
                 "the script has left its loop in a step that the run had to repeat. End the loop by paceline.steps(), not by its own count",
             )
+        if step and self.cursor.is_in_epoch:
+            self.counters.end_loop(is_early=True)
         self.cursor.leave_epoch()
 
     def finish(self, has_failed: bool = False) -> None:
@@ -281,6 +303,7 @@ class Session:
         backend, replica, _ = self._joined
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
         self.recorder.finish()
+        is_early = self.step is not None and self.cursor.is_in_epoch
         self.cursor.stop()
         step, error = self.step or self._untrained, getattr(sys, "last_value", None)
         if has_failed and error and is_out_of_memory(error):
@@ -300,6 +323,8 @@ class Session:
         if self.step and self.step.has_updated and not has_failed:  # The script calls next() on its loader by itself.
             self.end_turn()
         self.step = None
+        if not has_failed:
+            self.counters.finish(is_early)
         backend.finish(not has_failed and replica.is_as_trained(), has_failed)
 
     # ---- the optimizers call these (updates.UpdateListener) ----
@@ -307,6 +332,8 @@ class Session:
     def before_update(self, optimizer: Optimizer) -> bool:
         if self._on_update and not self._on_update(optimizer, False):
             return False
+        if self.step:
+            self.counters.before_update()
         return self.step is None or self.step.allows_update
 
     def may_update(self, optimizer: Optimizer) -> bool:
@@ -322,6 +349,7 @@ class Session:
         progress = self.progress
         if self.step:
             self.step.count_update(was_allowed)
+            self.counters.after_update()
         elif progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
             if optimizer is self.components.optimizers[-1]:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
@@ -351,8 +379,19 @@ class Session:
         self._guard_optimizers()
         model = FlatModel(components.models, components.optimizers)
         setup = self.setup = self.setup.with_model(model, components.optimizers)
-        schedules = [Schedule(each, self._holds_schedulers, lambda: self.turn is not None) for each in components.schedulers]
-        replica = Replica(model, components.optimizers, schedules, components.scalers, setup.order, self.progress, setup.after_refresh)
+        schedules = [
+            Schedule(each, self._holds_schedulers, lambda: self.turn is not None, self._scheduling) for each in components.schedulers
+        ]
+        replica = Replica(
+            model,
+            components.optimizers,
+            schedules,
+            components.scalers,
+            setup.order,
+            self.progress,
+            setup.after_refresh,
+            components.averages,
+        )
         if setup.order:
             setup.order.begin(self.progress.epoch)
             if setup.stream and "data" not in profile["accepted"]:
@@ -369,6 +408,8 @@ class Session:
         for scaler in components.scalers:
             updates.guard_scaler(scaler, self._may_update_scale)
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
+        scales |= setup.has_own_loop and not setup.division.keeps_passes
+        self.counters = CounterWatch(setup, backend, replica)
         self.cursor.attach(setup, backend, replica)
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         return self._joined
@@ -376,6 +417,7 @@ class Session:
     def _open(self, step: Step) -> Turn:
         self.step = step
         step.begin_turn()
+        self.counters.begin_turn(step)
         saving.show(*self.moment)
         return step.turn
 
@@ -388,6 +430,9 @@ class Session:
             self.step.count_scaler_update()
             return self.step.may_commit
         return self._has_committed  # The optimizer has ended the turn that the call belongs to.
+
+    def _scheduling(self, has_arguments: bool) -> contextlib.AbstractContextManager[None]:
+        return self.counters.scheduling(has_arguments)
 
     def _holds_schedulers(self) -> bool:
         if self.step is None:

@@ -37,6 +37,8 @@ class Setup:
     after_refresh: Callable[[], object] | None = None
     last_step: int = 0  # First step after the script's training, or 0 if the script does not say.
     optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
+    has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
+    keeps_batches_whole: bool = False  # Whether a part consists of whole micro-batches.
     loader: DataLoader[Any] | None = None
     order: Order | Stream | None = None
     reader: Reader | Stream | None = None
@@ -113,7 +115,8 @@ class Setup:
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
         """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
         whole = max(1, self.division.batch_size)
-        division = dataclasses.replace(self.division, least=whole if self.is_indivisible else min(model.least_part(), whole))
+        is_whole = self.is_indivisible or self.keeps_batches_whole
+        division = dataclasses.replace(self.division, least=whole if is_whole else min(model.least_part(), whole))
         is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
         can_cut = is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code and not self.is_indivisible
         last_step = self.run_batching.last_step if self.run_batching and self.last_step else self.last_step

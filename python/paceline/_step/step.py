@@ -75,6 +75,11 @@ class Step:
         return self._pass is None or self._pass.updates
 
     @property
+    def ends_window(self) -> bool:
+        """Whether the present pass is the turn's last. Without a shared loader an adapter makes its own passes."""
+        return self._pass is None or (self._pass is self.turn.passes[-1] if self._setup.order else self._pass.exchanges)
+
+    @property
     def is_in_part(self) -> bool:
         """Whether the script has less than a whole batch now."""
         return self._pass is not None and self._pass.updates and self._pass.weight < 1 and self._setup.division.batch_size > 0
@@ -125,6 +130,18 @@ class Step:
     def weigh(self, weight: float) -> None:
         if self._pass and self._setup.loss_reduction == "mean":
             self._gradients.weight = float(weight) if self._pass.weight else 0.0
+
+    def accumulate(self, factor: float) -> None:
+        """Multiplies the gradient of this pass. Workers have different numbers of passes, so they exchange only after the last one."""
+        self._gradients.factor *= factor
+        self._gradients.weight = self.turn.weight
+        self.defer_exchange(0 if self.ends_window else sys.maxsize)
+
+    def should_step(self) -> bool:
+        """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
+        if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
+            self.count_update(self.allows_update)
+        return self.ends_window and self.may_commit
 
     def defer_exchange(self, backward_passes: int) -> None:
         """Lets the next `backward_passes` only accumulate their gradients."""

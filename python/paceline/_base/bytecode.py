@@ -1,0 +1,53 @@
+"""Reads from a script's code how it uses Paceline's functions."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import itertools
+import traceback
+from collections.abc import Iterator, Mapping
+from types import CodeType, FrameType, FunctionType, ModuleType
+
+_STORES = ("STORE_FAST", "STORE_NAME", "STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR")
+
+
+def mentions(frame: FrameType, name: str) -> bool:
+    """Says whether `paceline.<name>` stands in the code of the frame and its callers, or in the functions that they can see.
+
+    The script may never run that line, and a line further away goes unnoticed. The caller must be safe against both.
+    """
+    for each, _ in traceback.walk_stack(frame):
+        functions = (function for value in list(each.f_globals.values()) for function in _functions_in(value))
+        if _mentions(each.f_code, each.f_globals, name) or any(_mentions(one.__code__, one.__globals__, name) for one in functions):
+            return True
+    return False
+
+
+@functools.lru_cache(maxsize=256)
+def keeps_or_compares(code: CodeType, offset: int) -> bool:
+    """Says whether the result of the call at `offset` goes into a variable, or its line compares with a limit. Logging does neither."""
+    lines = {place: line for begin, end, line in code.co_lines() for place in range(begin, end, 2)}
+    later = (each for each in dis.get_instructions(code) if each.offset > offset)
+    rest = list(itertools.takewhile(lambda each: lines.get(each.offset) == lines.get(offset), later))
+    is_kept = any(each.opname.startswith(_STORES) for each in rest[:3])  # `step = steps() + 1` counts too.
+    return is_kept or any(each.opname == "COMPARE_OP" and each.argval[0] in "<>" for each in rest)
+
+
+def _functions_in(value: object, depth: int = 2) -> Iterator[FunctionType]:
+    """It asks only for types, because a lazy object runs code when somebody reads its attributes."""
+    if type(value) is FunctionType:
+        yield value
+    elif depth and (issubclass(type(value), type) or (type(value) is ModuleType and "paceline" in vars(value))):
+        for each in list(vars(value).values()):
+            yield from _functions_in(each, depth - 1)
+
+
+def _mentions(code: CodeType, names: Mapping[str, object], name: str) -> bool:
+    if name in code.co_names and not str(names.get("__name__")).startswith("paceline."):
+        if getattr(names.get(name), "__module__", None) == "paceline.script":
+            return True
+        for owner, attribute in itertools.pairwise(each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"):
+            if attribute.argval == name and "paceline" in (owner.argval, getattr(names.get(owner.argval), "__name__", None)):
+                return True
+    return any(_mentions(each, names, name) for each in code.co_consts if isinstance(each, CodeType))

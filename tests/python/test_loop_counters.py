@@ -1,0 +1,196 @@
+"""A loop gets other iterations in a run than alone. It must reach the same result, or the run must say why not."""
+
+import copy
+import dataclasses
+import threading
+
+import pytest
+import torch
+from fake_run import FakeRun, Partitions
+from paceline import _compat
+from paceline import script as api
+from paceline._base import bytecode
+from paceline._base.backend import Effect
+from torch import nn
+from torch.optim import lr_scheduler, swa_utils
+from torch.utils.data import DataLoader, IterableDataset
+
+import paceline
+
+
+class Process(threading.local, api._Script):
+    session = None
+
+
+@pytest.fixture(autouse=True)
+def each_thread_is_a_process(monkeypatch):
+    def find_own(shape, find=_compat.find_tensors):
+        return [each for each in find(shape) if any(each is own for own in api._script.heap())]
+
+    monkeypatch.setattr(_compat, "find_tensors", find_own)
+    monkeypatch.setattr(api, "_script", Process())
+    monkeypatch.setattr(api, "current", lambda: api._script.session)
+    monkeypatch.setattr(api, "in_run", lambda: api._script.session is not None)
+
+
+class Rows(IterableDataset):
+    def __init__(self, rows):
+        self.rows = rows
+
+    def __iter__(self):
+        return iter(self.rows)
+
+
+@dataclasses.dataclass
+class Script:
+    """Trains 53 samples for two epochs, so the last batch and the last window are short. `habits` names what else it does."""
+
+    habits: str = ""
+    batch_size: int = 8
+    window: int = 1
+
+    def __call__(self, session):
+        vars(api._script).update(session=session, loop=None)
+        torch.manual_seed(0)
+        has, rows = self.habits.split().__contains__, torch.randn(53, 4)
+        loader = DataLoader(Rows(rows) if has("stream") else rows, self.batch_size, shuffle=not has("stream"))
+        model = nn.Sequential(nn.Linear(4, 9), nn.Tanh(), nn.Linear(9, 1))
+        optimizer = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
+        scheduler, group = lr_scheduler.ExponentialLR(optimizer, 0.9), optimizer.param_groups[0]
+        reduction = "sum" if has("sum") else "mean"
+        paceline.prepare(model, optimizer, loader, scheduler, gradient_accumulation_steps=self.window, loss_reduction=reduction)
+        average, shadow, count = swa_utils.AveragedModel(model), copy.deepcopy(model.state_dict()), 0
+        api._script.heap = lambda: [*model.parameters(), *average.parameters(), *shadow.values()]
+        if has("registered"):
+            paceline.register_average(average)
+            paceline.register_average(shadow)
+        for epoch in range(2):
+            for index, batch in enumerate(loader):
+                count += 1
+                if has("by_count") or has("by_epoch") or has("by_steps"):
+                    group["weight_decay"] = 0.01 * (count if has("by_count") else epoch if has("by_epoch") else paceline.steps())
+                if has("logs_first"):
+                    str(paceline.steps())
+                    group["weight_decay"] = 0.01 * count
+                if has("clears") and index % 3 == 1:
+                    optimizer.zero_grad()
+                errors = (model(batch) - batch[:, :1].sin()).square()
+                if has("tokens"):
+                    errors = errors.repeat_interleave(1 + (batch[:, 0] > 0))
+                    paceline.weight(len(errors))
+                (getattr(errors, reduction)() / self.window).backward()
+                if (index + 1) % self.window == 0 or index + 1 == len(loader) if has("counts") else paceline.should_step():
+                    if has("sets_late"):
+                        group["weight_decay"] = 0.01 * paceline.steps()
+                    optimizer.step()
+                    optimizer.zero_grad()
+                    scheduler.step()
+                    if has("average"):
+                        average.update_parameters(model)
+                    if has("shadow") or has("best"):
+                        shadow.update({name: each.lerp(shadow[name], 0.9 * has("shadow")) for name, each in model.state_dict().items()})
+                if has("decays"):
+                    model[2].bias.data *= 0.9
+                str(paceline.steps())  # Logging must not hide a counter.
+                if (has("ends_by_count") and count >= 12) or (has("ends_by_steps") and paceline.steps() >= 12):
+                    break
+        if session and not session.settings.code:
+            session.finish()
+        return model.state_dict(), average.state_dict(), shadow if has("shadow") else {}
+
+
+def kinds(run, effect):
+    return {kind for each, kind in run.findings if each is effect}
+
+
+def assert_as_alone(results, script):
+    torch.testing.assert_close(results, [script(None)] * len(results), rtol=1e-4, atol=1e-6)
+
+
+def mention(monkeypatch, *names):
+    monkeypatch.setattr(bytecode, "mentions", lambda _, name: name in names)
+
+
+@pytest.mark.parametrize("habits", ["sets_late", "sum", "tokens", "stream", "registered average by_steps"])
+def test_workers_share_the_micro_batches_of_a_loop_that_asks(monkeypatch, habits):
+    if habits != "tokens":
+        mention(monkeypatch, "should_step")
+    script = Script(habits, batch_size=2, window=4)
+    parts = [2, 4, 2] if habits == "tokens" else [1, 4, 3]
+    run = FakeRun(lambda step: [6, 2] if step < 9 else parts, aborts={2: 0, 6: 0}, replays={4: 1})
+    assert_as_alone(run.train(script, 3), script)
+    assert run.repeated == {2, 6} and list(run.findings) == [(Effect.NOTE, "counters")]
+
+
+@pytest.mark.parametrize("names", [["should_step"], []])
+def test_a_loop_that_asks_trains_under_a_code_and_with_little_memory(monkeypatch, names):
+    mention(monkeypatch, *names)
+    script, units = Script("registered average", batch_size=4, window=3), 12 if names else 4
+    code = Partitions([(0, 3), (3, units)])
+    run = FakeRun(lambda step: [1, units - 1], aborts={2: 0, 4: 0})
+    run.publish_batching(monkeypatch, limit=2)
+    assert_as_alone([*run.train(script, 2), script(code.session())], script)
+    assert_as_alone([script(None)], dataclasses.replace(script, habits="counts average"))
+    assert not kinds(run, Effect.DIFFERENCE) | kinds(code, Effect.DIFFERENCE)
+
+
+@pytest.mark.parametrize("habits", ["counts", "clears"])
+def test_a_loop_that_only_seems_to_ask_is_refused(habits):
+    with pytest.raises(paceline.InvalidArgument, match="contains paceline.should_step"):
+        FakeRun(lambda step: [2, 2]).train(Script(habits, batch_size=1, window=4), 2)
+
+
+def test_a_loop_that_counts_single_samples_hears_of_should_step(monkeypatch):
+    mention(monkeypatch)
+    run = FakeRun(lambda step: [1])
+    run.train(Script("counts", batch_size=1, window=4), 1)
+    assert list(run.findings) == [(Effect.NOTE, "should_step")]
+
+
+def test_a_variable_is_no_call_of_paceline():
+    for text, expected in {"should_step = other.should_step": False, "def train(): pl.should_step()": True}.items():
+        assert bytecode._mentions(compile(text, "", "exec"), {"pl": paceline}, "should_step") == expected
+
+
+def test_a_loop_without_a_loader_steps_after_its_backward_passes():
+    model = paceline.prepare(nn.Linear(1, 1), gradient_accumulation_steps=2)
+    assert [model(torch.ones(1)).backward() or paceline.should_step() for _ in range(4)] == [False, True] * 2
+
+
+EVENTS = {
+    "nothing": lambda: FakeRun(lambda step: [5, 3]),
+    "repeat": lambda: FakeRun(lambda step: [5, 3], aborts={1: 0, 9: 0}),
+    "join": lambda: FakeRun(lambda step: [8] if step < 3 else [5, 3]),
+}
+
+
+@pytest.mark.parametrize(
+    ("habits", "kind", "harmful"),
+    [
+        ("counts by_epoch best", None, ""),
+        ("counts by_steps ends_by_steps", None, ""),
+        ("registered average shadow", None, ""),
+        ("counts by_count", "own_schedule", "repeat join"),
+        ("counts average", "averaged_weights", "repeat join"),
+        ("counts shadow", "averaged_weights", "repeat join"),
+        ("counts registered average", "averaged_weights", "repeat"),
+        ("average", "averaged_weights", "join"),
+    ],
+)
+def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, kind, harmful):
+    for event, make_run in EVENTS.items():
+        run = make_run()
+        results = run.train(Script(habits), 2)
+        assert kinds(run, Effect.WAITS) == {kind} - {None}, event
+        assert kinds(run, Effect.DIFFERENCE) == ({kind} if event in harmful else set()), event
+        assert kinds(run, Effect.NOTE) == (set() if event == "nothing" else {"counters"})
+        if event not in harmful:
+            assert_as_alone(results, Script(habits))
+
+
+@pytest.mark.parametrize(("habit", "kind"), [("ends_by_count", "left_loop"), ("logs_first", "own_schedule"), ("decays", "own_update")])
+def test_a_run_admits_what_shows_only_after_a_repeat(habit, kind):
+    for event, expected in ("nothing", set()), ("repeat", {kind}):
+        run = EVENTS[event]()
+        run.train(Script(f"counts {habit}"), 2)
+        assert kinds(run, Effect.DIFFERENCE) == expected
