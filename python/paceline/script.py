@@ -409,7 +409,7 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     session, frame = current(), sys._getframe()
     if accumulation > 1 and not (session.settings.policy or session.setup.is_indivisible) and bytecode.mentions(frame, "should_step"):
         weighs_tokens = bytecode.mentions(frame, "weight")  # Such a loop gets slices or whole micro-batches, whichever is finer.
-        if not weighs_tokens or accumulation >= (getattr(loader, "batch_size", None) or 1):
+        if not weighs_tokens or session.settings.code or accumulation >= (getattr(loader, "batch_size", None) or 1):
             return MicroBatchLoop(session, loader, accumulation, weighs_tokens)
     return LoaderLoop(session, loader, accumulation)
 

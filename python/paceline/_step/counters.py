@@ -205,11 +205,11 @@ class CounterWatch:
         shifts = [each for each in Shift if each in self._shifts]
         for each in (*self._dependencies, *filter(implied.get, implied)):
             if each.shifts - {Shift.MICRO_BATCHES}:
-                self._say(Effect.WAITS, each.kind, f"{each.what}. {each.fix}")
+                self._say(Effect.WAITS, each.kind, f"the run waits for late workers, because {each.what}. {each.fix}")
             if causes := [shift.value for shift in shifts if shift in each.shifts]:
                 self._say(Effect.DIFFERENCE, each.kind, f"{causes[0]}, and {each.what}. {each.fix}")
         if shifts and setup.has_own_loop:
-            text = f"the loop's own counters have shifted, because {shifts[0].value}. paceline.steps() and the schedulers are right"
+            text = f"the loop's own counters have shifted, because {shifts[0].value}. Use paceline.steps() for limits and intervals"
             self._say(Effect.NOTE, "counters", text)
         self._advise_should_step()
 

@@ -337,6 +337,8 @@ class Session:
         return self.step is None or self.step.allows_update
 
     def may_update(self, optimizer: Optimizer) -> bool:
+        if self.step:  # A closure may have changed the settings.
+            self.counters.before_update()
         return self.step is None or self.step.may_update(optimizer)
 
     def rate_factor(self, optimizer: Optimizer) -> float:
