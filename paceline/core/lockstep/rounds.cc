@@ -197,7 +197,6 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
     const auto found = round.shares.find(worker);
     if (found == round.shares.end() || found->second.state != State::Working) continue;
     Share& share = found->second;
-    share.began = out_.now();
     if (number > report.released) continue;
     if (number > report.finished && report.refused_norm) {
       if (!guard_.suspect()) doubt(worker, round);

@@ -63,6 +63,7 @@ class Rounds {
   bool take(WorkerId worker, const protocol::Mean& mean, const Payload& payload);
   bool take(WorkerId worker, const protocol::Offer& offer);
   void take(WorkerId worker, const protocol::Gathered& gathered);
+  void take(WorkerId worker, const protocol::RollCall& call);  // Its script begins the round.
   void take(WorkerId worker, const protocol::Unreachable& unreachable);
   void take(WorkerId worker, const protocol::Report& report);
   void tick();                 // Takes the slices from aggregators that are gone or stuck.
@@ -89,6 +90,7 @@ class Rounds {
   struct Share {
     std::vector<protocol::Part> parts;
     State state = State::Working;
+    bool has_begun = false;
     Time began{};  // Earliest start of its work on the open exchange.
     std::uint64_t exchange_nanoseconds = 0;
     DriftCheck::Evidence evidence = {};

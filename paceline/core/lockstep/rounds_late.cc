@@ -6,6 +6,13 @@
 // This file has the part of Rounds that says who is late, and goes on without them.
 namespace paceline::core::lockstep {
 
+void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
+  if (Round* const round = find_open(worker, {call.round})) {
+    round->shares[worker].has_begun = true;
+    round->shares[worker].began = out_.now();
+  }
+}
+
 std::optional<Holdup> Rounds::holdup() const {
   if (open_.empty() || !exchanges_gradients(open_.front().assign.mode)) return std::nullopt;
   for (const Round& round : open_) {
@@ -49,7 +56,7 @@ std::optional<Holdup> Rounds::holdup_in_step(const Round& round) const {
 bool Rounds::is_main_stalled(const Round& round) const {
   const protocol::Assign& assign = round.assign;
   return assign.mode == protocol::Mode::Exact && assign.step > epoch_start_ &&
-         members_.find(members_.main())->report->position.step == assign.step;
+         (round.shares.at(members_.main()).has_begun || members_.is_quiet(members_.main(), 0));
 }
 
 std::optional<Holdup> Rounds::outrun() const {

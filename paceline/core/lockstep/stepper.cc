@@ -198,6 +198,7 @@ Action Stepper::begin_step(std::uint64_t until) {
   if (exchanges_gradients(assign.mode)) {
     step_->assign = assign;
     step_->layout = round->layout;
+    if (assign.route.workers > 1) out_.send(kCoordinator, protocol::RollCall{assign.round});
     // A worker that waits for a core is busy, not idle.
     step_->began = std::max(ended_, round->assigned);
   }
@@ -409,7 +410,7 @@ void Stepper::measure(std::size_t offset, double weight) {
 }
 
 // In an exact step the coordinator has judged the gradients. It now compares what has become of
-// them. A worker that makes the step by itself has only the limit.
+// them. Only the limit protects a worker that may make the step before or without the others.
 bool Stepper::may_apply(double norm) {
   Round* const round = step_ ? find(step_->assign.round) : nullptr;
   if (!step_ || step_->is_void) return false;
@@ -418,7 +419,7 @@ bool Stepper::may_apply(double norm) {
                      !(norm <= Guard::limit_for(step_->assign.limit.value_or(0), largest_norm_));
     return !step_->is_void;
   }
-  if (!exchanges_gradients(turn_.mode) || round->assign.route.workers == 1) {
+  if (turn_.mode != protocol::Mode::Exact || round->assign.route.workers == 1) {
     norm = overflows_(norm, round->assign.allows_overflow);
     const double limit = Guard::limit_for(round->assign.limit.value_or(0), largest_norm_);
     const double share = static_cast<double>(count_of(turn_.parts)) / static_cast<double>(units_);

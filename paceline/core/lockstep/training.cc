@@ -110,6 +110,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   if (is_trusted && report.has_ended && !ended_after_) ended_after_ = 0;
   if (is_trusted && report.has_ended && report.is_sound) {
     ended_after_ = std::max(*ended_after_, count_of(report.position.trained));
+    if (worker == members_.main()) note_early_end(presence);
     if (worker == members_.main() && exchanges_gradients(plan_.mode)) rounds_.cancel();
   }
   rounds_.take(worker, report);

@@ -73,6 +73,7 @@ class Training {
   void take(WorkerId worker, const protocol::Spare& spare) { copies_.take(worker, spare); }
   bool take(WorkerId worker, const protocol::Offer& offer, const Payload&);
   void take(WorkerId worker, const protocol::Gathered& gathered) { rounds_.take(worker, gathered); }
+  void take(WorkerId worker, const protocol::RollCall& call) { rounds_.take(worker, call); }
   void take(WorkerId worker, const protocol::Unreachable& news) { rounds_.take(worker, news); }
   void take(WorkerId worker, const protocol::Report& report);
   void take(WorkerId worker, const protocol::Goodbye& goodbye);
@@ -147,6 +148,7 @@ class Training {
   bool awaits_main(const Lead& lead, bool is_over);
   bool awaits_followers(const Lead& lead);
   bool sends_to_follow(const Plan& plan, const Lead& lead);
+  void note_early_end(const Presence& main);
   bool is_anybody_due();
 
   const protocol::Enroll script_;

@@ -1,5 +1,6 @@
 #include <algorithm>
 
+#include "paceline/base/text.h"
 #include "paceline/core/lockstep/stepper.h"
 #include "paceline/core/lockstep/training.h"
 
@@ -65,6 +66,15 @@ bool Training::awaits_main(const Lead& lead, bool is_over) {
   if (!is_over && main->report->epoch >= epoch_ && !catch_up_.is_out_of_room(id)) return false;
   if (main->standing == Standing::Late) barrier_.recall(id);
   return true;
+}
+
+void Training::note_early_end(const Presence& main) {
+  const std::uint64_t step = main.report->position.step;
+  if (main.standing != Standing::Follows || step >= stats_.version) return;
+  findings_.take({protocol::Finding::Effect::Difference, "early_end",
+                  cat("the main script has ended at step ", step,
+                      " while it was catching up. Its own files have the weights of that step, and "
+                      "the run's checkpoint has later ones")});
 }
 
 bool Training::awaits_followers(const Lead& lead) {

@@ -48,7 +48,7 @@ TEST(CodedLockstep, BuildsTheCodeAnewWhenWorkersComeAndGo) {
   EXPECT_TRUE(back.saved->is_exact);
   EXPECT_THAT(back.stats.split->reason, ::testing::StartsWith("4 workers"));
   const Outcome too_many = run_four({kill(2, 500), kill(3, 500)});
-  EXPECT_FALSE(too_many.saved->is_exact);
+  EXPECT_TRUE(too_many.saved->is_exact);
   EXPECT_THAT(too_many.saved->trained, ::testing::ElementsAre(protocol::Range{0, 20 * 32}));
 }
 

@@ -135,7 +135,7 @@ TEST(Lockstep, ALossSpikeOnOneWorkerBlamesNobody) {
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     EXPECT_TRUE(outcome.stats.alerts.empty());
-    EXPECT_EQ(outcome.stats.split->is_exact, spike < 1e6F);
+    EXPECT_TRUE(outcome.stats.split->is_exact);
   }
 }
 

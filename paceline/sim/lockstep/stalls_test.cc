@@ -1,0 +1,151 @@
+#include <gmock/gmock.h>
+
+#include "paceline/sim/lockstep/run.h"
+
+namespace paceline::sim::lockstep {
+namespace stalls_test {
+
+using std::chrono::milliseconds;
+using std::chrono::seconds;
+
+// Equal workers make 240 exact steps in two epochs. A batch takes 240 ms alone.
+lockstep::Setup equal(std::uint32_t workers) {
+  lockstep::Setup setup{
+      .run = {.workers = workers, .local_steps = 1},
+      .program = {.units = 24, .steps = 240, .epoch_steps = 120, .counts = false}};
+  setup.cluster.speeds.assign(workers, {.step = milliseconds(240)});
+  return setup;
+}
+
+lockstep::Setup frozen(lockstep::Setup setup, std::uint32_t worker, Duration length,
+                       Time at = milliseconds(4010)) {
+  setup.cluster.faults.push_back(
+      {.kind = Fault::Kind::Pause, .node = worker_node({worker}), .at = at, .length = length});
+  return setup;
+}
+
+// Each worker has its own host, and a vector has 400 kB.
+lockstep::Setup on_hosts(std::uint32_t workers, std::uint64_t bytes_per_second) {
+  lockstep::Setup setup = equal(workers);
+  setup.run.workers = 1;
+  setup.program.padding = 100'000;
+  setup.program.steps = 120;
+  setup.cluster.hosts.assign(workers, {.link = LinkOptions{milliseconds(1), bytes_per_second}});
+  return setup;
+}
+
+Outcome run_exactly(const lockstep::Setup& setup) {
+  Outcome outcome = run(setup);
+  EXPECT_EQ(outcome.failure, "");
+  EXPECT_TRUE(outcome.stats.split->is_exact);
+  EXPECT_TRUE(outcome.stats.alerts.empty());
+  EXPECT_TRUE(outcome.stats.failures.empty());
+  return outcome;
+}
+
+double longest_step_on_first_host(const Outcome& outcome, Time after) {
+  Duration longest{};
+  for (const auto& [site, at] : outcome.steps_ended) {
+    if (site == 0 && at > after) longest = std::max(longest, at - std::exchange(after, at));
+  }
+  return to_seconds(longest);
+}
+
+TEST(Stalls, KeepEveryPromise) {
+  std::size_t stalls = 0;
+  for (std::uint64_t seed = 1; seed <= 50; ++seed) {
+    const Outcome outcome = run(draw_rough(seed));
+    EXPECT_EQ(outcome.failure, "") << "again: paceline-swarm --rough --verbose --seed " << seed;
+    if (outcome.stats.split) stalls += outcome.stats.split->stalls.size();
+  }
+  EXPECT_GT(stalls, 20U);
+}
+
+TEST(Stalls, AFrozenWorkerCostsOnlyItsOwnWork) {
+  const double calm = run_exactly(equal(3)).seconds;
+  const Outcome outcome = run_exactly(frozen(equal(3), 1, seconds(18)));
+  EXPECT_LT(outcome.seconds, calm + 18.0 / 3 + 0.4);
+  ASSERT_EQ(outcome.stats.split->stalls.size(), 1U);
+  const core::Stall& stall = outcome.stats.split->stalls[0];
+  EXPECT_EQ(stall.worker, WorkerId{1});
+  EXPECT_THAT(stall.substitutes, ::testing::ElementsAre(WorkerId{0}, WorkerId{2}));
+  EXPECT_NEAR(to_seconds(stall.away.value()), 18, 0.2);
+  EXPECT_EQ(outcome.stats.workers[1].late.copies, 1U);
+  EXPECT_EQ(outcome.shares[1], 8U);
+}
+
+TEST(Stalls, ALateMainWorkerStillMakesEveryStep) {
+  for (const std::uint32_t workers : {2U, 3U}) {
+    for (const int length : {3, 14}) {
+      const Outcome outcome = run_exactly(frozen(equal(workers), 0, seconds(length)));
+      EXPECT_EQ(outcome.steps[0], 240U + 1);  // One step is aborted.
+      EXPECT_GT(outcome.stats.workers[0].late.replayed_steps, 10U);
+    }
+  }
+}
+
+TEST(Stalls, AStepThatIsLongForEverybodyIsNone) {
+  lockstep::Setup setup = equal(3);
+  for (std::size_t w = 0; w < 3; ++w) {
+    setup.cluster.speeds[w].slow = {{w == 1 ? 150.0 : 100.0, seconds(4), seconds(5)}};
+  }
+  EXPECT_TRUE(run_exactly(setup).stats.split->stalls.empty());
+}
+
+TEST(Stalls, AWorkerThatHasBecomeSlowGetsASmallerPart) {
+  lockstep::Setup setup = equal(3);
+  setup.cluster.speeds[1].slow = {{5, seconds(4), seconds(1000)}};
+  const Outcome outcome = run_exactly(setup);
+  EXPECT_LE(outcome.stats.split->stalls.size(), 2U);
+  EXPECT_EQ(outcome.shares[1], 2U);
+}
+
+TEST(Stalls, ASlowLinkMakesTheRunWaitLonger) {
+  const auto stalls = [](std::uint64_t bytes_per_second) {
+    const lockstep::Setup setup =
+        frozen(on_hosts(2, bytes_per_second), 1, milliseconds(900), seconds(10));
+    return run_exactly(setup).stats.split->stalls.size();
+  };
+  EXPECT_EQ(stalls(1'000'000'000), 1U);
+  EXPECT_EQ(stalls(1'000'000), 0U);
+}
+
+// One worker exchanges only for the journal, and four have aggregators.
+TEST(Stalls, AMachineJoinsWhileTheOthersTrain) {
+  for (const std::uint32_t workers : {2U, 5U}) {
+    lockstep::Setup setup = on_hosts(workers, 50'000'000);
+    setup.cluster.hosts.back() = {
+        .joins = seconds(5),
+        .link = LinkOptions{milliseconds(1), workers == 2 ? 5'000'000U : 15'000'000U}};
+    const Outcome outcome = run_exactly(setup);
+    EXPECT_GT(outcome.stats.workers.back().late.replayed_steps, 0U);
+    EXPECT_EQ(outcome.stats.workers.back().late.copies, 1U);
+    EXPECT_GT(outcome.shares.back(), 0U);
+  }
+}
+
+TEST(Stalls, AFrozenHostHoldsUpNobodyWithItsAggregator) {
+  for (const int offset : {0, 15, 30, 45, 60, 75}) {
+    lockstep::Setup setup = on_hosts(4, 25'000'000);
+    setup.cluster.host_faults = {
+        {HostFault::Kind::Pause, 2, milliseconds(5000 + offset), seconds(4)}};
+    EXPECT_LT(longest_step_on_first_host(run_exactly(setup), seconds(4)), 2) << offset;
+  }
+}
+
+TEST(Stalls, ACodeLosesNoTimeUnlessTooManyAreLate) {
+  lockstep::Setup setup = equal(4);
+  setup.run.local_steps = 0;
+  setup.run.code = "frc:s=1";
+  const double calm = run_exactly(setup).seconds;
+  const Outcome one = run_exactly(frozen(setup, 1, seconds(20)));
+  EXPECT_LT(one.seconds, calm + 0.05);
+  EXPECT_EQ(one.stats.split->repeated_steps, 0U);
+  EXPECT_GT(one.shares[1], 0U);
+  const Outcome group = run_exactly(frozen(frozen(setup, 2, seconds(10)), 3, seconds(10)));
+  EXPECT_LT(group.seconds, calm + 10.0 / 2 + 0.5);
+  EXPECT_EQ(group.stats.split->repeated_steps, 1U);
+}
+
+}  // namespace stalls_test
+}  // namespace paceline::sim::lockstep
