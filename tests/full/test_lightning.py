@@ -9,7 +9,7 @@ import paceline.lightning
 import pytest
 import torch
 from lightning.pytorch import LightningModule, Trainer
-from lightning.pytorch.callbacks import ModelCheckpoint
+from lightning.pytorch.callbacks import ModelCheckpoint, WeightAveraging
 from lightning.pytorch.loggers.logger import DummyLogger
 from paceline._base import environment
 from paceline.errors import InvalidArgument
@@ -108,6 +108,15 @@ def fit_in(monkeypatch, tmp_path):
 def distance(first, second):
     first, second = (torch.cat([tensor.flatten() for tensor in each.values()]) for each in (first, second))
     return float((first - second).norm() / second.norm())
+
+
+def test_a_run_notices_a_callback_that_averages_weights(fit_in):
+    from fake_run import FakeRun
+
+    for callbacks, effects in ([], []), ([WeightAveraging()], ["WAITS", "DIFFERENCE"]):
+        run = FakeRun(lambda _: [4], aborts={5: 0})
+        run.train(lambda session: fit_in(session, Module(), max_epochs=1, callbacks=callbacks), 1)
+        assert [effect.name for effect, _ in run.findings] == effects
 
 
 @pytest.mark.parametrize("accumulation", [1, 3])

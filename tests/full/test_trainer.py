@@ -118,6 +118,23 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
         assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
 
 
+@pytest.mark.parametrize("is_registered", [False, True])
+def test_a_run_waits_for_a_callbacks_average_unless_it_is_registered(tmp_path, is_registered):
+    def script(session):
+        trainer, callback = make_trainer(tmp_path, eval_strategy="no", save_strategy="no"), transformers.TrainerCallback()
+        average = torch.optim.swa_utils.AveragedModel(trainer.model)
+        callback.on_step_end = lambda *_, model, **__: average.update_parameters(model)
+        trainer.add_callback(callback)
+        if is_registered:
+            session.add_average(average)
+        train(trainer, session)
+        assert average.n_averaged == 12
+
+    run = fake_run(lambda _: [12], aborts={5: 0})
+    run.train(script, 1)
+    assert {kind for _, kind in run.findings} == (set() if is_registered else {"averaged_weights"})
+
+
 class Stream(torch.utils.data.IterableDataset):
     def __init__(self, rows):
         self.rows = rows
