@@ -242,7 +242,7 @@ class Stop(transformers.TrainerCallback):
         control.should_training_stop |= paceline.is_main() and os.path.exists("../enough")
 
 open("started", "x")  # A second start fails.
-trainer = paceline.prepare(make_trainer("out", callbacks=[Stop()], **ENDLESS))
+trainer = paceline.prepare(make_trainer("saved", callbacks=[Stop()], **ENDLESS))
 trainer.train()
 trainer.save_model("..")
 trainer.state.save_to_json("../state.json")
