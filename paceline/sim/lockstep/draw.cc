@@ -236,8 +236,9 @@ class SetupDrawer {
 
   void draw_stalls(Setup& setup) {
     for (Speed& speed : setup.cluster.speeds) {
-      speed.stalls.every = from_seconds(to_seconds(length_) * scale(0.05, 1));
-      speed.stalls.length = from_seconds(std::min(to_seconds(length_) * scale(0.03, 1), 20.0));
+      // Stalls at most triple a usual step, so that it stays below the checker's limit.
+      const double every = to_seconds(length_) * scale(0.05, 1);
+      speed.stalls = {from_seconds(every), from_seconds(std::min(every * scale(0.2, 2), 20.0))};
     }
   }
 

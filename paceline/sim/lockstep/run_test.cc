@@ -143,6 +143,7 @@ TEST(Lockstep, RestartsAWorkerThatHangsAndTrainsNothingTwice) {
   for (const auto& [workers, hung] : {std::pair(1U, 0U), {3U, 0U}, {3U, 1U}}) {
     lockstep::Setup setup = with_slowdowns(std::vector<double>(workers, 1));
     setup.program.hang = {.worker = hung, .step = 37};
+    setup.program.steps = setup.program.epoch_steps = 900;  // The others train on meanwhile.
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     ASSERT_EQ(outcome.stats.alerts.size(), 1U);
@@ -150,9 +151,9 @@ TEST(Lockstep, RestartsAWorkerThatHangsAndTrainsNothingTwice) {
     ASSERT_EQ(outcome.stats.failures.size(), 1U);
     EXPECT_EQ(outcome.stats.failures[0].cause, core::FailureCause::Hang);
     EXPECT_EQ(outcome.stats.samples.again.worker, 0U);
-    EXPECT_LT(outcome.seconds, 300 * kBatch + 33);
+    EXPECT_LT(outcome.seconds, 900 * kBatch / workers + 35.0 / workers + 3);
     EXPECT_GT(outcome.steps[hung], 200U);
-    EXPECT_LE(outcome.steps[hung], 301U);
+    EXPECT_LE(outcome.steps[hung], 901U);
   }
 }
 

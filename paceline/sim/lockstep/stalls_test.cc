@@ -113,15 +113,21 @@ TEST(Stalls, ASlowLinkMakesTheRunWaitLonger) {
 // One worker exchanges only for the journal, and four have aggregators.
 TEST(Stalls, AMachineJoinsWhileTheOthersTrain) {
   for (const std::uint32_t workers : {2U, 5U}) {
-    lockstep::Setup setup = on_hosts(workers, 50'000'000);
+    lockstep::Setup setup = on_hosts(workers, 25'000'000);
     setup.cluster.hosts.back() = {
         .joins = seconds(5),
-        .link = LinkOptions{milliseconds(1), workers == 2 ? 5'000'000U : 15'000'000U}};
+        .link = LinkOptions{milliseconds(1), workers == 2 ? 5'000'000U : 8'000'000U}};
     const Outcome outcome = run_exactly(setup);
     EXPECT_GT(outcome.stats.workers.back().late.replayed_steps, 0U);
     EXPECT_EQ(outcome.stats.workers.back().late.copies, 1U);
     EXPECT_GT(outcome.shares.back(), 0U);
   }
+}
+
+TEST(Stalls, TheJournalHasTheMeansOfAggregators) {
+  const Outcome outcome = run_exactly(frozen(on_hosts(5, 25'000'000), 0, seconds(3)));
+  EXPECT_GT(outcome.stats.workers[0].late.replayed_steps, 10U);
+  EXPECT_EQ(outcome.stats.workers[0].late.copies, 0U);
 }
 
 TEST(Stalls, AFrozenHostHoldsUpNobodyWithItsAggregator) {
