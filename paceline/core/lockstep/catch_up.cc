@@ -11,6 +11,7 @@ namespace {
 
 constexpr std::size_t kReplayWindow = 3;  // Most rounds on their way to a follower.
 constexpr double kFixedCopySeconds = 0.01;
+constexpr double kShortPause = 0.03;    // Seconds that are not worth a second barrier.
 constexpr double kSlowestReplay = 0.8;  // relative to a step of the run
 // A follower that hardly gains gets near all the same: by one step for every four that it replays.
 constexpr std::size_t kReplaysForAStep = 4;
@@ -97,7 +98,7 @@ bool CatchUp::begin(WorkerId worker) {
   const std::optional<std::size_t> steps =
       presence.has_sound_replica() ? journal_.lag(own) : std::nullopt;
   const bool replays = steps && prefers_replay(worker, *steps);
-  const bool is_copy_short = copy_seconds(worker) < plan_.step_seconds / 2 + price(worker);
+  const bool is_copy_short = copy_seconds(worker) < kShortPause + price(worker);
   if (!replays && (is_copy_short || !can_outrun(worker))) return false;
   followers_[worker] = {replays ? std::optional(own) : std::nullopt};
   presence.standing = Standing::Follows;

@@ -114,9 +114,9 @@ TEST(Stalls, ASlowLinkMakesTheRunWaitLonger) {
 TEST(Stalls, AMachineJoinsWhileTheOthersTrain) {
   for (const std::uint32_t workers : {2U, 5U}) {
     lockstep::Setup setup = on_hosts(workers, 25'000'000);
-    setup.cluster.hosts.back() = {
-        .joins = seconds(5),
-        .link = LinkOptions{milliseconds(1), workers == 2 ? 5'000'000U : 8'000'000U}};
+    setup.cluster.speeds.assign(workers, {.step = milliseconds(240) * workers});
+    setup.cluster.hosts.back() = {.joins = seconds(5),
+                                  .link = LinkOptions{milliseconds(1), 5'000'000}};
     const Outcome outcome = run_exactly(setup);
     EXPECT_GT(outcome.stats.workers.back().late.replayed_steps, 0U);
     EXPECT_EQ(outcome.stats.workers.back().late.copies, 1U);
