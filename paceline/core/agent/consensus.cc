@@ -533,18 +533,21 @@ std::optional<ClusterMap> Consensus::next_voters() const {
   return strict;
 }
 
-// Returns true if the latest map waits for a second voter that is lost.
+// Returns true if the latest map waits for a new voter that is lost.
 bool Consensus::must_undo() const {
-  const auto lacks_voter_for = [&](Duration time) {
-    return find_peer(
-        [&](const Host& host) { return host.votes && silence(now_, host.id) >= time; });
-  };
   if (committed_.stamp.term != term_) return false;
   // The second of two hosts was asked to give up going on alone.
-  if (!committed_.needs_majority)
-    return latest_.needs_majority && lacks_voter_for(options_.lost_after);
-  // The only voter has given it a vote. That voter is in every quorum of both maps.
-  return count_voters(committed_) == 1 && lacks_voter_for(options_.election_timeout);
+  if (!committed_.needs_majority) {
+    return latest_.needs_majority && find_peer([&](const Host& host) {
+             return host.votes && silence(now_, host.id) >= options_.lost_after;
+           });
+  }
+  // The maps differ by one voter, so each quorum of one meets each quorum of the other.
+  return find_peer([&](const Host& host) {
+           const Host* const before = committed_.find(host.id);
+           return host.votes && before != nullptr && !before->votes &&
+                  silence(now_, host.id) >= options_.election_timeout;
+         }) != nullptr;
 }
 
 // A voter goes only if most of the others answer. So a lost one may have to go before a leaving
