@@ -15,7 +15,8 @@ namespace paceline::sim {
 // This checks promise 11, with no code of the agent:
 //   (1) all hosts that commit a version of the map commit the same one, and none goes back;
 //   (2) once a coordinator has committed training, no earlier one does;
-//   (3) a script starts again only after a fault has killed it, and keeps its rank.
+//   (3) a script starts again only after a fault has killed it or the last replica, and keeps its
+//   rank.
 // Under the rule for two hosts a run may fork. It then has two histories, and nothing is checked.
 // A method that returns text returns the broken promise, or nothing.
 class HostChecker {

@@ -8,7 +8,7 @@ namespace paceline::sim::lockstep {
 
 Promises::Promises(const Setup& setup)
     : setup_(setup),
-      judge_(setup.program, may_drop_pushes() || has_faults()),
+      judge_(setup.program, may_drop_pushes() || has_faults() || !setup.cluster.agent.trusts_all),
       may_fail_(setup.cluster.may_fail) {}
 
 bool Promises::has_faults() const { return !setup_.cluster.faults.empty() || !loses_nobody(); }
@@ -97,8 +97,10 @@ std::string Promises::check_end(const Outcome& outcome) const {
   if (exit_code != ExitCode::Ok) {
     const std::string& why = outcome.why;
     // To train those steps again, the run would have to repeat a main script that is over.
-    const bool has_no_copy = (is_result_killed_ || !setup_.cluster.host_faults.empty()) &&
-                             why.ends_with("lost before they gave it") && trained < most_trained_;
+    const std::uint64_t lost = setup_.cluster.host_faults.empty()
+                                   ? killed_result_
+                                   : std::max(killed_result_, most_trained_);
+    const bool has_no_copy = why.ends_with("lost before they gave it") && trained < lost;
     const bool may_fail =
         may_fail_ || has_no_copy || (ends_early && has_whole_batches_ && !loses_nothing);
     return may_fail ? "" : cat("promise 5: the run fails: ", outcome.why);

@@ -28,7 +28,8 @@ class Promises {
   bool has_hung() const { return has_hung_; }
   void allow_failure() { may_fail_ = true; }
   // The main script has ended, and faults have killed all scripts that had the last model.
-  void see_result_killed() { is_result_killed_ = true; }
+  void see_result_killed(std::uint64_t trained) { killed_result_ = trained; }
+  std::uint64_t most_trained() const { return most_trained_; }
   void see_exception() { has_failed_ = true; }
   std::string check_end(const Outcome& outcome) const;
 
@@ -46,7 +47,7 @@ class Promises {
   bool has_whole_batches_ = false;
   bool has_hung_ = false;
   bool has_failed_ = false;
-  bool is_result_killed_ = false;
+  std::uint64_t killed_result_ = 0;
   bool may_fail_;
 };
 

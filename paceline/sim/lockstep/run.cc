@@ -93,7 +93,7 @@ class Run final : Driver, Script::Listener {
     outcome_.saved = saved_[end.site];
     if (promises_ == nullptr) return std::nullopt;
     if (hosts_.checker().may_end_early()) promises_->allow_failure();
-    if (is_result_killed()) promises_->see_result_killed();
+    promises_->see_result_killed(killed_result());
     fail(promises_->check_end(outcome_));
     if (end.how.exit_code != ExitCode::Interrupted || !resumes_) return std::nullopt;
     return resumed(hosts_.disk(end.site).best());
@@ -128,7 +128,8 @@ class Run final : Driver, Script::Listener {
     return scenario_.agent.trusts_all || script.node.index < setup_.run.workers;
   }
 
-  bool is_result_killed() const {
+  // Returns the positions of a last model that only killed scripts had, or 0.
+  std::uint64_t killed_result() const {
     std::uint64_t killed = 0;
     std::uint64_t spared = 0;
     bool has_main_ended = false;
@@ -138,7 +139,7 @@ class Run final : Driver, Script::Listener {
       std::uint64_t& most = each.is_killed ? killed : spared;
       most = std::max(most, count_of(each.script->worker().position().trained));
     }
-    return has_main_ended && killed > spared;
+    return has_main_ended && killed > spared ? killed : 0;
   }
 
   // The faults that are still to come hit the next run.
@@ -255,6 +256,12 @@ class Run final : Driver, Script::Listener {
     if (const auto* received = std::get_if<core::Received>(&input)) {
       const auto* order = std::get_if<protocol::Interrupt>(&received->message);
       if (order != nullptr) interrupt(pid, *order);
+      // The HostChecker allows a restart after an exception. It must not cost the best replica.
+      const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
+      if (promises_ && expelled != nullptr && expelled->incarnation > 0) {
+        process.has_thrown |=
+            count_of(process.script->worker().position().trained) < promises_->most_trained();
+      }
     }
     core::lockstep::Worker& worker = process.script->worker();
     carry_out(pid, worker.step(world_.now(), input));
