@@ -19,6 +19,7 @@ _COMPARED = 32  # Values of a tensor that stand for it.
 _FEWEST = 8  # Values in a tensor. A smaller one is too often close to the weights by chance.
 _FIRST_SEARCHES, _SEARCH_EVERY = (3, 32, 256), 2048  # turns
 _SEARCH_SHARE = 0.01  # Share of the time that further searches may take.
+_ROUNDING = 1e-6
 _WATCHED = 4  # Tensors of each registered average.
 
 
@@ -40,7 +41,7 @@ class Averages:
         self._found: list[weakref.ref[torch.Tensor]] = []
         self._seen: list[object] = []
         self._has_moved = False
-        self._turns, self._rests_until = 0, 0.0
+        self._turns, self._searched_turns, self._rests_until = 0, 0, 0.0
 
     @property
     def has_unregistered(self) -> bool:
@@ -64,16 +65,19 @@ class Averages:
             self.search()
 
     def search(self, only_if_cheap: bool = False) -> None:
+        """A model that the script makes after its training is no average, nor is one that differs only by rounding."""
         begin = time.monotonic()
-        if self._found or (only_if_cheap and begin < self._rests_until):
+        if self._found or self._turns == self._searched_turns or (only_if_cheap and begin < self._rests_until):
             return
+        self._searched_turns = self._turns
         self.note_weights()
         history, self._history = torch.stack([each.cpu() for each in self._history]), []
         known, self._known = self._known | set(map(tuple, history.tolist())), {tuple(history[-1].tolist())}
         for tensor in self._candidates():
             values = _sample(tensor).cpu()
             self._known.add(key := tuple(values.tolist()))
-            if key not in known and any((values - each).norm() < each.norm() / 2 for each in (self._start, history[-1])):
+            is_copy = key in known or (values - history[-1]).norm() < _ROUNDING * values.norm()
+            if not is_copy and any((values - each).norm() < each.norm() / 2 for each in (self._start, history[-1])):
                 self._found.append(weakref.ref(tensor))
         if only_if_cheap:
             self._rests_until = begin + (time.monotonic() - begin) / _SEARCH_SHARE
