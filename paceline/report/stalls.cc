@@ -1,5 +1,6 @@
 #include "paceline/report/stalls.h"
 
+#include <algorithm>
 #include <vector>
 
 #include "paceline/base/text.h"
@@ -55,12 +56,14 @@ std::string stalls_text(const Json& training) {
   };
   const std::vector<std::string> late = ranks_with("stalls");
   if (late.empty()) return {};
+  const std::vector<std::string> substitutes = ranks_with("takeovers");
+  const bool take_turns = std::ranges::find_first_of(late, substitutes) != late.end();
   const double seconds = total("late_seconds");  // A stall counts here once it is over.
   return cat(ranks_text(late), late.size() == 1 ? " was late " : " were late ",
              total("stalls") == 1 ? "once" : cat(fixed(total("stalls"), 0), " times"),
              seconds > 0 ? cat(", for ", fixed(seconds, 1), " s in all") : "", "; ",
-             ranks_text(ranks_with("takeovers")), " took over, which held up the run for ",
-             fixed(total("cost_seconds"), 1), " s");
+             take_turns ? "the others" : ranks_text(substitutes),
+             " took over, which held up the run for ", fixed(total("cost_seconds"), 1), " s");
 }
 
 }  // namespace paceline::report

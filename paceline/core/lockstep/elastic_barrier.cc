@@ -116,6 +116,7 @@ void ElasticBarrier::excuse(const Holdup& holdup) {
   stall.cost = (now - since + from_seconds(longest_work(holdup))) / std::ssize(holdup.awaited);
   for (const auto& [worker, worked] : holdup.ready) {
     stats_.workers[worker.value].late.stood_in += holdup.awaited.size();
+    stats_.workers[worker.value].waited += now - since;
     if (stall.substitutes.size() < kMaxSubstitutes) stall.substitutes.push_back(worker);
   }
   std::vector<Stall>& stalls = stats_.split->stalls;
@@ -129,6 +130,7 @@ void ElasticBarrier::excuse(const Holdup& holdup) {
     out_.log(Level::Info, cat("worker ", worker, " is late at step ", stall.step,
                               ", and the others go on without it"));
     stats.state = WorkerStats::State::Late;
+    stats.share = 0;
     ++stats.late.stalls;
     stats.late.cost += stall.cost;
     stall.worker = worker;

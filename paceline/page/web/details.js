@@ -48,8 +48,8 @@ function stallsOf(run, isCompared) {
   ];
   return [
     isCompared && el("h3", runName(run)),
-    el("p", `The run went on without a late worker ${total("stalls") === 1 ? "once" : plural(total("stalls"), "time")}. `,
-      `Waiting and repeating steps held it up for ${durationText(total("cost_seconds"))}. `,
+    el("p", `A worker was late ${total("stalls") === 1 ? "once" : plural(total("stalls"), "time")}, and the others went on without it. `,
+      `Waiting and repeating steps held up the run for ${durationText(total("cost_seconds"))}. `,
       run.field("exact") === true && "The result is the same as without stalls."),
     el("div.scroll", { tabindex: 0 }, el("table",
       el("thead", el("tr", columns.map(([name]) => el("th", { scope: "col" }, name)))),

@@ -1,16 +1,16 @@
 // This file shows the table of machines, with a row for each worker.
 
 const ROWS_SHOWN = 8;
-const STATE_NOTES = new Map([["sits_out", "sits out"], ["late", "late"], ["catching_up", "catching up"]]);
 
 function machineCell(run, worker, isLive) {
   const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
   const tone = isAbsent(run, worker) ? "quiet" : hasAlert ? "warn" : isLive && !isOver(run) ? "good" : "quiet";
   const absence = isNumber(worker.heard_seconds) || worker.steps > 0 ? "left" : "not ready yet";
-  const state = isAbsent(run, worker) ? absence : STATE_NOTES.get(worker.state) ?? (hasAlert && "see the alert");
+  const state = isAbsent(run, worker) ? absence : worker.sits_out ? "sits out" : hasAlert && "see the alert";
+  const stall = isLive && !isOver(run) && isBehind(worker) && el("span.note", worker.state.replace("_", " "));
   const name = run.workerName(worker.rank);
   const notes = [!new RegExp(`(#|^worker )${worker.rank}$`).test(name) && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];
-  return [el(`span.state.${tone}`, name), el("div.note", notes.filter(Boolean).join(" · "))];
+  return [el(`span.state.${tone}`, name), stall, el("div.note", notes.filter(Boolean).join(" · "))];
 }
 
 function memoryCell({ memory_bytes: used, memory_total_bytes: total }) {

@@ -99,6 +99,7 @@ class Run {
 
 const isOver = (run) => Boolean(run.summary) || run.status.phase === "done";
 const isAbsent = (run, worker) => worker.present === false && !isOver(run);
+const isBehind = (worker) => ["late", "catching_up"].includes(worker.state);
 const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
 
 // Returns a bar that shows the shares of the occupations.

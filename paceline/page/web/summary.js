@@ -60,7 +60,10 @@ function runSummary(run, page) {
   const speedup = run.field("speedup");
   const seconds = run.summary?.seconds ?? run.seconds;
   const reason = run.field("reason");
-  const chips = [run.field("policy") ?? (reason && MODE_NAMES.get(run.field("mode"))), run.field("code")]
+  // The reason describes the lasting plan, and the mode may differ from it during a stall.
+  const behind = run.workers.filter(isBehind).length;
+  const mode = behind > 0 ? !hasEnded && `${plural(behind, "worker")} behind` : MODE_NAMES.get(run.field("mode"));
+  const chips = [run.field("policy") ?? (reason && mode), run.field("code")]
     .filter((name) => name && name !== "none").map((name) => el("span.chip", String(name)));
   const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
   const waiting = run.timeShares()?.[WAITING];

@@ -23,13 +23,12 @@ constexpr std::array<EventKind, 7> kEventKinds = {{{"joined", 250},
                                                    {"ended", 10}}};
 constexpr std::size_t kEventTextBytes = 512;
 
-// The measurements in a reason change all the time. That is no new choice.
+// The measurements in a reason change all the time. That is no new choice, and neither is another
+// mode while a worker is late.
 std::string choice_key(const Json& status) {
   std::string reason = text(status, "reason");
   std::erase_if(reason, [](char c) { return (c >= '0' && c <= '9') || c == '.'; });
-  if (reason.empty()) return {};
-  return cat(text(status, "mode"), ' ', text(status, "code"), ' ', text(status, "policy"), ' ',
-             reason);
+  return reason;
 }
 
 std::string alert_key(const Json& alert) {

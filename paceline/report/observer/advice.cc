@@ -113,10 +113,10 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
   }
   const double behind = share("late") + share("catching_up");
   const double worst = std::max({share("sending"), share("waiting"), share("away"), behind});
-  if (behind == worst) {
-    return cat("The workers are late or catch up ", fixed(100 * behind, 0),
-               " % of the time, while the others go on: check what else uses their machines and "
-               "their network.");
+  // A stall also makes the others wait, until they take over.
+  if (behind == worst || (share("waiting") == worst && behind > worst / 3)) {
+    return cat("Late workers lose ", fixed(100 * behind, 0),
+               " % of all workers' time: check what else uses their machines and their network.");
   }
   if (share("waiting") == worst) {
     return cat("The workers wait ", part("waiting"), " of the time",

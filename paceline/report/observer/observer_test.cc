@@ -423,6 +423,8 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   EXPECT_THAT(advice(status, {.local_steps = 5}), HasSubstr("--local-steps 10"));
   status["code"] = "cyclic:s=1";
   EXPECT_THAT(advice(status, {}), testing::Not(HasSubstr("local-steps")));
+  status["time"] = {{"computing", 0.5}, {"waiting", 0.3}, {"late", 0.2}};
+  EXPECT_THAT(advice(status, {}), HasSubstr("Late workers lose 20 %"));
   status["time"] = {{"computing", 0.9}, {"sending", 0.1}};
   EXPECT_THAT(advice(status, {}), HasSubstr("gain little"));
 }
