@@ -67,7 +67,7 @@ TEST(FrameTest, SurvivesItsJsonWithValuesThatAreNotFinite) {
   for (const auto& [path, value] :
        std::vector<std::pair<std::string, Json>>{{"/seconds", 1e300},
                                                  {"/status", 1},
-                                                 {"/spans/0/1", 4},
+                                                 {"/spans/0/1", kOccupations},
                                                  {"/spans/0/0", -1},
                                                  {"/spans/0/3", 0},
                                                  {"/points/0/3", "x"},

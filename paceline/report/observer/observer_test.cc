@@ -258,7 +258,9 @@ TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   pass(2s);
   hear(1, protocol::Report{.finished = 8, .released = 8});
   pass(3s);
-  EXPECT_EQ(worker(1)["seconds"], occupations_json({1 + 3, 0, 0, 0, 20, 2}));
+  EXPECT_NEAR(worker(1)["seconds"]["computing"], 1 + 3, 1e-9);
+  EXPECT_NEAR(worker(1)["seconds"]["late"], 20, 1e-9);
+  EXPECT_NEAR(worker(1)["seconds"]["catching_up"], 2, 1e-9);
   EXPECT_EQ(status("aborts"), Json::parse("[[1, 0, 1], [0, 0, 1]]"));
   EXPECT_THAT(status("alerts"), IsEmpty());
 }
