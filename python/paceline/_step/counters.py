@@ -113,6 +113,8 @@ class CounterWatch:
     # ---- the session ----
 
     def begin_turn(self, step: Step) -> None:
+        # After an abort, a late worker may get another worker's replica.
+        self._is_repeat &= step.turn.step == self._next_step and _are_equal(self._settings, self._read_settings())
         self._step, self._settings, self._weights = step, self._read_settings(), self._replica.model.sample(2)
         self._is_settled = False
         self._knows_steps = self._kept_steps == self._replica.progress.updates
