@@ -97,7 +97,10 @@ double ElasticBarrier::patience(const Holdup& holdup) const {
   }
   const std::optional<sync::Shares> shares = sync::divide(situation_.batch, substitutes);
   if (!shares) return HUGE_VAL;
-  if (holdup.is_in_step) price += stretch * plan_.step_seconds;
+  // The repeat may stall too, as often as the steps so far.
+  const double attempts = 1 + static_cast<double>(stats_.split->repeated_steps) /
+                                  static_cast<double>(stats_.version + kStepsToMeasure);
+  if (holdup.is_in_step) price += attempts * stretch * plan_.step_seconds;
   double due = 0;
   for (const WorkerId worker : holdup.awaited) {
     due = std::max(due, expected(worker, holdup, stretch));

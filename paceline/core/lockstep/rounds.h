@@ -73,7 +73,8 @@ class Rounds {
 
   // Returns who waits for whom, if the run could go on without the awaited workers.
   std::optional<Holdup> holdup() const;
-  // Returns the workers that a code has left so far behind that the next step would wait for them.
+  // Returns the workers that a code has left so far behind that the next step or barrier would wait
+  // for them.
   std::optional<Holdup> outrun() const;
   void excuse(WorkerId worker);  // Nobody waits for it. It keeps the rounds that can do without it.
 

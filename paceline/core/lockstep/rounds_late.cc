@@ -60,8 +60,8 @@ bool Rounds::is_main_stalled(const Round& round) const {
 }
 
 std::optional<Holdup> Rounds::outrun() const {
-  if (open_.size() < kMaxOpenRounds || open_.front().assign.mode != protocol::Mode::Coded)
-    return std::nullopt;
+  if (open_.size() < 2 || open_.front().assign.mode != protocol::Mode::Coded) return std::nullopt;
+  if (open_.size() < kMaxOpenRounds && open_.back().trained.empty()) return std::nullopt;
   Holdup holdup;
   for (const auto& [worker, share] : open_.front().shares) {
     if (share.state == State::Working && worker != members_.main()) holdup.awaited.insert(worker);

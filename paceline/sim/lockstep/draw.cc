@@ -236,7 +236,8 @@ class SetupDrawer {
 
   void draw_stalls(Setup& setup) {
     for (Speed& speed : setup.cluster.speeds) {
-      // Stalls at most triple a usual step, so that it stays below the checker's limit.
+      // Stalls triple a step on average at most. It must stay below the limits for a hang.
+      if (!speed.slow.empty() || StepClock(speed, rng_).next({}) > seconds(4)) continue;
       const double every = to_seconds(length_) * scale(0.05, 1);
       speed.stalls = {from_seconds(every), from_seconds(std::min(every * scale(0.2, 2), 20.0))};
     }
