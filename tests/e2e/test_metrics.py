@@ -4,7 +4,7 @@ import json
 import runpy
 
 import pytest
-from conftest import run_script
+from conftest import NO_TAKEOVER, run_script
 
 SCRIPT = """
 import time
@@ -27,7 +27,8 @@ for epoch in paceline.epochs(2):
         paceline.log({"loss": loss})
         losses.append(loss.item())
 if paceline.is_main():
-    while paceline.size() > 1:  # The run ends with this script, and the other worker may still be in its last step.
+    # The run ends with this script. Under a policy the other worker may still be in its last step.
+    while paceline.size() > 1 and paceline.Session.current().settings.policy:
         time.sleep(0.05)
     paceline.log({"test_loss": 0.25})
 """
@@ -36,7 +37,10 @@ if paceline.is_main():
 # Under a policy the steps see other models than alone. So the model stays as it is there, and each batch has its own loss.
 @pytest.mark.parametrize(
     "options, rate",
-    [pytest.param(["--split-batches", "on"], 0.02, id="lockstep"), pytest.param(["--sync", "bsp"], 0, id="policy", marks=pytest.mark.full)],
+    [
+        pytest.param(["--split-batches", "on", *NO_TAKEOVER], 0.02, id="lockstep"),
+        pytest.param(["--sync", "bsp"], 0, id="policy", marks=pytest.mark.full),
+    ],
 )
 def test_the_loss_of_a_run_is_that_of_the_script_alone(tmp_path, options, rate):
     (tmp_path / "train.py").write_text(SCRIPT.replace("RATE", str(rate)))
