@@ -25,6 +25,7 @@ def assert_as_alone(script, run):
     for own in run.train(script, 2):
         torch.testing.assert_close(own, alone, rtol=1e-4, atol=1e-5)
     assert run.repeated == set(run.aborts)
+    assert not {"kept_gradients", "guessed_order"} & {kind for _, kind in run.findings}
 
 
 @pytest.mark.parametrize("name", sorted((SCRIPTS | MORE).keys() - {"break"}))
@@ -109,3 +110,25 @@ def test_a_loop_that_ends_in_an_aborted_step_is_not_exact():
     run = FakeRun(lambda _: [5, 3], {2: 0})
     assert [each[2] for each in run.train(Stateful(stops_at=2), 2)] == [5, 5]
     assert (Effect.DIFFERENCE, "left_loop") in run.findings
+
+
+def findings_with(before_backward, aborts):
+    def script(session):
+        model, loader = nn.Linear(1, 1), DataLoader(torch.ones(32, 1), 8)
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        session.add(model, optimizer)
+        LoaderLoop(session, loader, 1)
+        for batch in loader:
+            before_backward(model)
+            model(batch).mean().backward()
+            optimizer.step()
+
+    run = FakeRun(lambda _: [5, 3], aborts)
+    run.train(script, 2)
+    return {effect for effect, _ in run.findings} - {Effect.NOTE}
+
+
+def test_an_abort_that_drops_kept_gradients_is_not_exact():
+    assert findings_with(lambda model: None, {}) == {Effect.WAITS}
+    assert findings_with(lambda model: None, {1: 0}) == {Effect.WAITS, Effect.DIFFERENCE}
+    assert not findings_with(lambda model: model.zero_grad(set_to_none=False), {1: 0})

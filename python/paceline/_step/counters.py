@@ -45,6 +45,12 @@ _SCHEDULER = Dependency(
     frozenset({Shift.MICRO_BATCHES}),
 )
 _WEIGHTS = Dependency("own_update", "the script changes its weights by itself", "Do that under `if paceline.should_step():`")
+_GRADIENTS = Dependency(
+    "kept_gradients",
+    "the script keeps its gradients after optimizer.step()",
+    "Call optimizer.zero_grad() in each step",
+    frozenset({Shift.REPEAT, Shift.SKIP}),
+)
 _LENGTH = Dependency("left_loop", "the script seems to end its loop by its own counter", "End it when `paceline.steps() >= limit`")
 _AVERAGE_OF_PASSES = Dependency(
     "averaged_weights",
@@ -128,6 +134,8 @@ class CounterWatch:
                 self._dependencies.add(_AVERAGE_OF_PASSES)
             elif not (self._has_asked and step.may_commit):
                 self._dependencies.add(_AVERAGE_OF_UPDATES)
+        if step.ends_window and step.needs_earlier_gradients:
+            self._dependencies.add(_GRADIENTS)
         self._has_asked = False
 
     def end_turn(self, step: Step) -> None:

@@ -77,11 +77,20 @@ class GradientAverager:
             parameter.register_post_accumulate_grad_hook(functools.partial(self._on_gradient, index))
             if scales:
                 parameter.register_hook(lambda gradient: gradient * self.factor)
+        self._was_kept: dict[int, bool] = {}  # Whether each backward pass since `begin` has found a gradient in this parameter.
+        for index in {0, len(model.parameters) - 1}:
+            model.parameters[index].register_hook(functools.partial(self._before_gradient, index))
+
+    @property
+    def adds_to_earlier_step(self) -> bool:
+        """Whether the script has kept a gradient from before `begin`. Only the first and the last parameter are watched."""
+        return self.backward_passes > 0 and any(self._was_kept.values())
 
     def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._exchange, self._screen, self._screened = exchange, screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
+        self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator = 1.0, None
         self.deferred = self.backward_passes = 0
@@ -163,6 +172,11 @@ class GradientAverager:
             flat.store(bucket, [self._target(index, flags[index] > 0) for index in bucket])
         if model.buffer_count:
             self._store_buffers(flat)
+
+    def _before_gradient(self, index: int, _: torch.Tensor) -> None:
+        if self._exchange and self._was_kept.get(index, True):
+            kept = self._model.parameters[index].grad
+            self._was_kept[index] = kept is not None and _norm([kept.detach()]) > 0
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
         with self._lock:

@@ -71,6 +71,11 @@ class Step:
         return self.has_updated or self._gradients.backward_passes > 0
 
     @property
+    def needs_earlier_gradients(self) -> bool:
+        """Whether an abort would drop gradients that the script has kept."""
+        return self.turn.is_repeatable and self._gradients.adds_to_earlier_step
+
+    @property
     def allows_update(self) -> bool:
         return self._pass is None or self._pass.updates
 
