@@ -38,7 +38,7 @@ def test_aborts_and_replays_change_nothing(name):
         aborts = {0: 0, 2: 0} if script.is_told else {0: 0}
     if script.loop is not LoaderLoop:
         del aborts[0]
-    assert_as_alone(script, FakeRun(lambda _: [5, 3], aborts, replays={1: 1, 2: 0, steps: 1, 2 * steps: 0}))
+    assert_as_alone(script, FakeRun(lambda _: [5, 3], aborts, replays={1: 1, 2: 0, steps: 1, 2 * steps: 1}))
 
 
 @pytest.mark.parametrize("aborts", [{}, {10: 1}])
@@ -132,3 +132,9 @@ def test_an_abort_that_drops_kept_gradients_is_not_exact():
     assert findings_with(lambda model: None, {}) == {Effect.WAITS}
     assert findings_with(lambda model: None, {1: 0}) == {Effect.WAITS, Effect.DIFFERENCE}
     assert not findings_with(lambda model: model.zero_grad(set_to_none=False), {1: 0})
+
+
+def test_a_guessed_order_is_not_called_exact():
+    run = FakeRun(lambda _: [5, 3], replays={20: 0})
+    torch.testing.assert_close(run.train(Script(), 2)[1], Script()(None), rtol=1e-4, atol=1e-5)
+    assert (Effect.DIFFERENCE, "guessed_order") in run.findings

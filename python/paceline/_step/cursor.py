@@ -85,10 +85,10 @@ class Cursor:
         self.has_had_turn = False  # in this epoch
         self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
         self._is_attached = False
-        self._vote = SeedVote()
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
+        self._vote = SeedVote(backend)
 
     @property
     def is_behind(self) -> bool:

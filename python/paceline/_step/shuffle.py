@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paceline._base.backend import Assignment
+from paceline._base.backend import Assignment, Backend, Effect
 
 _SURE = 2.0**36  # Weight of a worker that knows the number. Guesses of weight 1 vanish beside it.
 _BASE = 2**17  # The number travels as two digits, which survive a mean in float32.
@@ -14,7 +14,8 @@ class SeedVote:
     Then the number from an aborted try of the same step holds, or else the count of the other workers, or else that of the last epoch.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
         self._count = self._earlier_count = 0  # This worker's own counts.
         self._known: int | None = None
         self._was_main = False
@@ -27,11 +28,11 @@ class SeedVote:
     def agree(self, assignment: Assignment, last: int) -> int | None:
         """Returns the number for this epoch, or None if the exchange is void. `last` is that of the epoch before."""
         if self._known is None:  # A worker that has counted too few before does not validate.
-            count, weight = self._count, float(self._earlier_count == last or self._count > last)
+            count, weight = self._count, float(self._earlier_count == last or self._count >= last)
         else:
             count, weight = self._known, _SURE
         if (exchange := assignment.exchange) is None:
-            return 0 if assignment.mode != "alone" else count if weight else last
+            return 0 if assignment.mode != "alone" else count if weight else self._guess(last)
         if assignment.is_replay or count == last == 0:
             weight = 0.0  # No vector travels then, so a script without other loaders pays nothing.
         vector = exchange.vector
@@ -41,7 +42,13 @@ class SeedVote:
         exchange.ready(len(vector) if assignment.mode == "coded" else 0, weight)
         if (total := exchange.await_mean()) is None:
             return None
-        count = round(float(vector[0])) * _BASE + round(float(vector[1])) if total else last
+        count = round(float(vector[0])) * _BASE + round(float(vector[1])) if total else self._guess(last)
         if total >= _SURE:
             self._known = count
         return count
+
+    def _guess(self, last: int) -> int:
+        if last:
+            text = "an epoch began without the worker that validates, so its shuffle may be another than alone"
+            self._backend.report(Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator")
+        return last
