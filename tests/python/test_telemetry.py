@@ -68,6 +68,12 @@ def test_aborted_and_replayed_passes_give_no_value():
     assert heard.means("rank")[6] == pytest.approx(23 / 45)
 
 
+def test_a_main_worker_that_replays_logs_without_weight():
+    heard = Heard()
+    FakeRun(lambda _: [3, 5], replays={2: 0}).train(lambda session: script(session, heard), 2)
+    assert heard.means("after") == expected() and len(heard.values["after"][3]) == 2
+
+
 def test_the_partitions_of_a_code_belong_to_one_step():
     heard = Heard()
     script(Partitions([(0, 1), (1, 4), (4, 8)]).session(), heard)

@@ -141,7 +141,7 @@ class Recorder:
             if self._before:
                 self._hold(values, *self._before)
                 self._send(waits=False)
-        elif session.turn.assignment and not session.turn.assignment.is_replay:
+        elif session.turn.assignment and (not session.turn.assignment.is_replay or session.settings.is_main_now):  # It may validate.
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
     def samples_of(self, one: Pass) -> float:
