@@ -115,11 +115,11 @@ def test_a_loop_that_ends_in_an_aborted_step_is_not_exact():
 def findings_with(before_backward, aborts):
     def script(session):
         model, loader = nn.Linear(1, 1), DataLoader(torch.ones(32, 1), 8)
-        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        optimizer = torch.optim.SGD([model.bias], 0.1)  # The weight's gradient grows, but nothing reads it.
         session.add(model, optimizer)
         LoaderLoop(session, loader, 1)
         for batch in loader:
-            before_backward(model)
+            before_backward(optimizer)
             model(batch).mean().backward()
             optimizer.step()
 
@@ -129,9 +129,9 @@ def findings_with(before_backward, aborts):
 
 
 def test_an_abort_that_drops_kept_gradients_is_not_exact():
-    assert findings_with(lambda model: None, {}) == {Effect.WAITS}
-    assert findings_with(lambda model: None, {1: 0}) == {Effect.WAITS, Effect.DIFFERENCE}
-    assert not findings_with(lambda model: model.zero_grad(set_to_none=False), {1: 0})
+    assert findings_with(lambda _: None, {}) == {Effect.WAITS}
+    assert findings_with(lambda _: None, {1: 0}) == {Effect.WAITS, Effect.DIFFERENCE}
+    assert not findings_with(lambda optimizer: optimizer.zero_grad(set_to_none=False), {1: 0})
 
 
 def test_a_guessed_order_is_not_called_exact():

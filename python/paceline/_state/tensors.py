@@ -86,7 +86,9 @@ class FlatModel:
                 if name in saved and buffer.numel() > 0:
                     path, _, attribute = name.rpartition(".")
                     buffers.setdefault(buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute))
-        for number, each in enumerate(each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]):
+        listed = [each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]]
+        self.optimized = [each for each in listed if each.requires_grad]
+        for number, each in enumerate(listed):
             self._aliases.setdefault(each, [f"optimizer.{number}"])
         # A module may replace a buffer, so this keeps its owner.
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}

@@ -77,9 +77,9 @@ class GradientAverager:
             parameter.register_post_accumulate_grad_hook(functools.partial(self._on_gradient, index))
             if scales:
                 parameter.register_hook(lambda gradient: gradient * self.factor)
-        self._was_kept: dict[int, bool] = {}  # Whether each backward pass since `begin` has found a gradient in this parameter.
-        for index in {0, len(model.parameters) - 1}:
-            model.parameters[index].register_hook(functools.partial(self._before_gradient, index))
+        self._was_kept: dict[torch.Tensor, bool] = {}  # Whether each backward pass since `begin` has found a gradient there.
+        for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
+            parameter.register_hook(functools.partial(self._before_gradient, parameter))
 
     @property
     def adds_to_earlier_step(self) -> bool:
@@ -173,10 +173,9 @@ class GradientAverager:
         if model.buffer_count:
             self._store_buffers(flat)
 
-    def _before_gradient(self, index: int, _: torch.Tensor) -> None:
-        if self._exchange and self._was_kept.get(index, True):
-            kept = self._model.parameters[index].grad
-            self._was_kept[index] = kept is not None and _norm([kept.detach()]) > 0
+    def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
+        if self._exchange and self._was_kept.get(parameter, True):
+            self._was_kept[parameter] = parameter.grad is not None and _norm([parameter.grad.detach()]) > 0
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
         with self._lock:
