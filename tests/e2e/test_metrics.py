@@ -27,8 +27,7 @@ for epoch in paceline.epochs(2):
         paceline.log({"loss": loss})
         losses.append(loss.item())
 if paceline.is_main():
-    # The run ends with this script. Under a policy the other worker may still be in its last step.
-    while paceline.size() > 1 and paceline.Session.current().settings.policy:
+    while paceline.size() > 1:  # The run ends with this script, and the other worker may still be in its last step.
         time.sleep(0.05)
     paceline.log({"test_loss": 0.25})
 """

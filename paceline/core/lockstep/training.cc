@@ -549,7 +549,10 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
       if (has_holders) continue;
       return false;
     }
-    if (keeps_the_result(worker, lead)) continue;
+    if (keeps_the_result(worker, lead)) {  // The main script may wait until it is the last one.
+      stats_.workers[worker.value].state = WorkerStats::State::Out;
+      continue;
+    }
     out_.send(worker_node(worker), protocol::Goodbye{});
     members_.remove(worker, std::nullopt);
     plan_.shares.erase(worker);
