@@ -140,6 +140,13 @@ class Estimator {
     std::vector<sync::Capability> abilities;
     for (const Candidate& each : workers) abilities.push_back({time_of(each), each.capacity});
     std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
+    // The trusted workers come first. One of them gets the least part, however slow it is.
+    const auto trusted = std::ranges::count_if(workers, &Candidate::is_trusted);
+    if (shares &&
+        std::count(shares->samples.begin(), shares->samples.begin() + trusted, 0U) == trusted) {
+      abilities.front() = {{0, 1e-9}, situation_.batch.least};
+      shares = sync::divide(situation_.batch, abilities);
+    }
     if (!shares) return std::nullopt;
     Plan plan{.mode = mode};
     for (std::size_t w = 0; w < workers.size(); ++w) {
@@ -148,7 +155,6 @@ class Estimator {
     for (const Candidate& each : workers) {
       const double least = time_of(each).of(situation_.batch.least);
       if (keeps_all && least <= 1.1 * shares->seconds + 0.02) include(plan, each.id);
-      if (each.is_trusted && !includes_trusted(plan, workers)) include(plan, each.id);
     }
     if (plan.shares.size() < 2) return std::nullopt;
     if (mode == Mode::Local) set_round(plan, compute(plan), 2);

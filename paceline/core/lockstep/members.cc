@@ -221,10 +221,12 @@ bool Members::can_train() const {
 bool Members::covers_a_batch() const {
   sync::Batching batch;
   std::vector<sync::Capability> workers;
-  for (const Member& member : members_) {
-    if (!member.presence || member.presence->is_benched || member.presence->is_leaving) continue;
+  for (const WorkerId worker : present()) {
+    const Member& member = members_[worker.value];
+    if (member.presence->is_benched || member.presence->is_leaving) continue;
     if (member.presence->has_ended()) continue;
     const protocol::Enroll& script = member.presence->script;
+    if (!is_trusted(worker) && script.units < 2 * script.least) continue;
     if (script.capacity >= script.units) return true;
     batch = {script.units, script.least};
     workers.push_back({{0, 1}, script.capacity});

@@ -259,8 +259,8 @@ class Run final : Driver, Script::Listener {
       // The HostChecker allows a restart after an exception. It must not cost the best replica.
       const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
       if (promises_ && expelled != nullptr && expelled->incarnation > 0) {
-        process.has_thrown |=
-            count_of(process.script->worker().position().trained) < promises_->most_trained();
+        process.has_thrown |= count_of(process.script->worker().position().trained) <
+                              std::max<std::uint64_t>(promises_->most_trained(), 1);
       }
     }
     core::lockstep::Worker& worker = process.script->worker();
