@@ -81,6 +81,25 @@ std::optional<Shares> divide_by_grains(Batching batch, std::span<const Capabilit
 
 }  // namespace
 
+void MovingMedian::add(double value) {
+  if (recent_.size() == 5) recent_.erase(recent_.begin());
+  recent_.push_back(value);
+}
+
+double MovingMedian::value() const { return recent_.empty() ? 0 : lower_median(recent_); }
+
+void ResizeTimer::observe(std::uint64_t samples, std::uint64_t steps, double seconds,
+                          double total) {
+  if (std::ranges::count(sizes_, samples) == 0) {
+    if (sizes_.size() == kSizesRemembered) sizes_.erase(sizes_.begin());
+    sizes_.push_back(samples);
+    if (sizes_.size() > 1) first_ = total - seconds * static_cast<double>(steps - 1);
+    if (steps == 1) return;
+  }
+  if (!first_ || samples != sizes_.back()) return;
+  costs_.add(std::max(0.0, *std::exchange(first_, std::nullopt) - seconds));
+}
+
 // Small changes of the shares keep what is measured. Otherwise each one would add to the noise.
 void StepTimer::change_size(std::uint64_t samples) {
   if (size_ == trusted_size_ && size_ > 0 && are_close(size_, samples)) {

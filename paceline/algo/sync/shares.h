@@ -21,6 +21,16 @@ struct StepTime {
   }
 };
 
+// The lower median of the newest five values, or 0 without any.
+class MovingMedian {
+ public:
+  void add(double value);
+  double value() const;
+
+ private:
+  std::vector<double> recent_;
+};
+
 // Learns one worker's StepTime from its steps. Steps of different sizes give the ratio of the two
 // parts. The newest steps give the scale. Medians keep noise out, and single slow steps such as the
 // first one. Three steps in a row that are far from the median show a new speed.
@@ -39,6 +49,23 @@ class StepTimer {
   double noise_ = 0;                       // Usual relative deviation from the median.
   std::uint64_t trusted_size_ = 0;         // The newest size in `times_`.
   std::map<std::uint64_t, double> times_;  // The smallest, largest and newest size.
+};
+
+inline constexpr std::size_t kSizesRemembered = 64;
+
+// Learns how much longer a process needs for its first step of a size. A GPU may compile kernels
+// for each size. The very first step also warms up, so it does not count.
+class ResizeTimer {
+ public:
+  // A round had `steps` steps of `samples`. They took `total` seconds, and a usual one `seconds`.
+  void observe(std::uint64_t samples, std::uint64_t steps, double seconds, double total);
+  double seconds() const { return costs_.value(); }
+  const std::vector<std::uint64_t>& sizes() const { return sizes_; }  // The sizes that it has had.
+
+ private:
+  std::vector<std::uint64_t> sizes_;
+  std::optional<double> first_;  // Seconds of the only step of the newest size.
+  MovingMedian costs_;
 };
 
 struct Capability {

@@ -108,16 +108,21 @@ class Estimator {
     return std::max(compute(plan), network / real(plan.steps)) + at_epoch_end;
   }
 
-  // The score is the expected speed-up of learning, less the time to copy replicas.
+  // The score is the expected speed-up of learning, less the time for copies and new sizes. The
+  // more sizes a worker has had, the less likely the next one is to last.
   double score(const Plan& plan) const {
     const double speedup = learning_speedup(plan, alone_ / step_seconds(plan));
     double copies = 0;
+    double resizing = 0;
     for (const Candidate& worker : members(plan)) {
+      const std::uint64_t size = plan.mode == Mode::Whole ? units_ : plan.shares.at(worker.id);
+      resizing = std::max(
+          resizing, worker.seconds_to_take(size) * std::max(1.0, real(worker.sizes.size()) - 2));
       if (worker.has_weights && (worker.has_optimizer || merges(plan.mode))) continue;
       copies += worker.link.seconds(kReplicaOverModel * situation_.float32_bytes);
     }
     const double left = alone_ * std::max(situation_.steps_left, 1.0);
-    return left / (left / speedup + copies) * (merges(plan.mode) ? kInexact : 1);
+    return left / (left / speedup + copies + resizing) * (merges(plan.mode) ? kInexact : 1);
   }
 
   // The main worker wins a close race, because it validates and saves.
@@ -158,7 +163,7 @@ class Estimator {
     }
     if (plan.shares.size() < 2) return std::nullopt;
     if (mode == Mode::Local) set_round(plan, compute(plan), 2);
-    return plan;
+    return with_old_sizes(std::move(plan));
   }
 
   // Each worker makes as many steps as fit into those of the fastest one.
@@ -210,6 +215,20 @@ class Estimator {
   }
 
  private:
+  // After a stall, for example, the workers go back to the sizes that they had.
+  Plan with_old_sizes(Plan plan) const {
+    Plan old = plan;
+    std::uint64_t covered = 0;
+    for (const Candidate& worker : members(plan)) {
+      if (worker.sizes.empty()) return plan;
+      std::uint64_t& share = old.shares[worker.id];
+      covered += share = std::ranges::min(
+          worker.sizes, {}, [&](std::uint64_t size) { return std::abs(real(size) - real(share)); });
+      if (share > worker.capacity || share < situation_.batch.least) return plan;
+    }
+    return covered == units_ && score(old) > score(plan) ? old : plan;
+  }
+
   void include(Plan& plan, WorkerId worker) const {
     const std::uint64_t least = situation_.batch.least;
     auto& largest = std::ranges::max_element(plan.shares, {}, [](const auto& each) {
@@ -364,6 +383,10 @@ std::string time_text(double seconds) {
 
 // Says what would let a second worker help.
 std::string obstacle(const Situation& situation, const Estimator& estimator) {
+  if (situation.failed_speedup) {
+    return cat("together the workers were only ", fixed(*situation.failed_speedup, 2),
+               " times as fast; the run will try again later");
+  }
   if (situation.batch.samples < 2 * situation.batch.least) {
     return "its batch cannot be divided; a larger batch, or paceline.batch_size(n) in a script "
            "that "
@@ -384,6 +407,10 @@ std::string obstacle(const Situation& situation, const Estimator& estimator) {
 }
 
 }  // namespace
+
+double Candidate::seconds_to_take(std::uint64_t size) const {
+  return std::ranges::count(sizes, size) > 0 ? 0 : resize_seconds;
+}
 
 bool Plan::continues(const Plan& other) const {
   return mode == other.mode && code.coding == other.code.coding &&
@@ -449,6 +476,15 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
                : uncoded_plan(situation, candidates, current);
   }
   const Estimator estimator(situation, candidates);
+  if (situation.failed_speedup && !is_forced(situation)) {
+    if (std::optional<Plan> alone = estimator.one_worker()) {
+      if (current.mode == Mode::Alone && current.shares.size() == 1 &&
+          !estimator.members(current).empty())
+        alone = current;
+      alone->step_seconds = estimator.step_seconds(*alone);
+      return alone;
+    }
+  }
   const auto has_newcomer = [&](const Plan& plan) {
     return plan.mode != Mode::Alone &&
            std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
@@ -473,7 +509,8 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
     return score * (stays ? kNewWorkers : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
-  const bool keeps_shares = best.continues(current) && !current.is_trial &&
+  const bool keeps_shares = best.continues(current) &&
+                            (!current.is_trial || best.mode == Mode::Exact) &&
                             best.mode != Mode::Alone && covers_its_steps(situation, current) &&
                             estimator.score(best) < kNewShares * estimator.score(current);
   if (keeps_shares) best = current;

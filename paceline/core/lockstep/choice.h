@@ -42,7 +42,10 @@ struct Candidate {
   bool has_optimizer = false;
   std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
-  double resize_seconds = 0;  // Extra time of its first step on a part of a new size.
+  double resize_seconds = 0;              // Extra time of its first step on a part of a new size.
+  std::vector<std::uint64_t> sizes = {};  // The sizes of its parts so far.
+
+  double seconds_to_take(std::uint64_t size) const;  // 0 for a size that it has had.
 };
 
 struct Plan {
@@ -87,6 +90,8 @@ struct Situation {
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
   std::set<WorkerId> late = {};        // Workers that are expected back.
   bool keeps_exact = false;            // Somebody is behind, which is no reason to begin merging.
+  // The measured speed-up of the workers together, while one trains alone because of it.
+  std::optional<double> failed_speedup = {};
 
   double bytes(Compression bits) const;  // of an exchange
 };

@@ -80,23 +80,31 @@ double ElasticBarrier::expected(WorkerId worker, const Holdup& holdup, double st
   if (presence.standing == Standing::Follows) return catch_up_.seconds_left(worker);
   const double step = std::max(predicted(worker).value_or(0), plan_.step_seconds);
   if (!holdup.is_in_step) return std::max(step, catch_up_.copy_seconds(worker));
-  return std::max(0.0, stretch * step - worked);
+  const std::optional<Candidate> own = members_.candidate(worker, situation_.batch);
+  const auto share = plan_.shares.find(worker);
+  const double resize =
+      own && share != plan_.shares.end() ? own->seconds_to_take(share->second) : 0;
+  return std::max(0.0, stretch * step + resize - worked);
 }
 
 // If the ready workers have needed longer than usual, the step is long for everybody.
 double ElasticBarrier::patience(const Holdup& holdup) const {
   double stretch = 1;
   double price = 0;
+  std::vector<Candidate> ready;
   std::vector<sync::Capability> substitutes;
   for (const auto& [worker, worked] : holdup.ready) {
     const std::optional<Candidate> candidate = members_.candidate(worker, situation_.batch);
     if (!candidate || !predicted(worker)) continue;
     stretch = std::max(stretch, worked / *predicted(worker));
-    price = std::max(price, candidate->resize_seconds);
+    ready.push_back(*candidate);
     substitutes.push_back({*candidate->time, candidate->capacity});
   }
   const std::optional<sync::Shares> shares = sync::divide(situation_.batch, substitutes);
   if (!shares) return HUGE_VAL;
+  for (std::size_t w = 0; w < ready.size(); ++w) {
+    price = std::max(price, ready[w].seconds_to_take(shares->samples[w]));
+  }
   // The repeat may stall too, as often as the steps so far.
   const double attempts = 1 + static_cast<double>(stats_.split->repeated_steps) /
                                   static_cast<double>(stats_.version + kStepsToMeasure);

@@ -329,6 +329,8 @@ void Members::observe(WorkerId worker, const protocol::Report& report, std::uint
   for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i) {
     member.timer.observe(report.units, std::max(seconds, 1e-6));
   }
+  member.presence->resizes.observe(report.units, std::max<std::uint64_t>(steps, 1), seconds,
+                                   to_seconds(duration_of(report.round_nanoseconds)));
   member.steps += steps;
   if (std::exchange(member.units, report.units) == report.units || steps > 1) {
     member.largest_part = std::max(member.largest_part, report.units);
@@ -346,6 +348,8 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
                       .is_remote = is_remote(worker),
                       .largest_part = member.largest_part};
   candidate.is_trusted = is_trusted(worker);
+  candidate.resize_seconds = member.presence->resizes.seconds();
+  candidate.sizes = member.presence->resizes.sizes();
   // Several passes run the script's loop more often than alone, so they are the last resort.
   if (member.presence->script.has_passes && !covers_a_batch()) candidate.capacity = batch.samples;
   if (member.steps > 0 && member.units > 0) {

@@ -50,6 +50,7 @@ struct Presence {
   std::optional<Sender> delivery = {};           // A replica is on its way to the worker.
   std::optional<protocol::Position> spare = {};  // Position of the worker's spare (copies.h).
   std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
+  sync::ResizeTimer resizes = {};
   bool is_leaving = false;
   Health health = Health::Sound;
   Standing standing = Standing::Current;

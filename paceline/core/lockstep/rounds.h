@@ -34,7 +34,6 @@ class Rounds {
   struct Closed {
     protocol::Mode mode = protocol::Mode::Alone;
     Compression compression = Compression::Float32;
-    std::uint64_t positions = 0;
     std::optional<double> exchange_seconds = {};  // Wait of the worker that came last.
     DriftCheck::Verdict verdict = {};
     bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.

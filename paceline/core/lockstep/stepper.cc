@@ -318,6 +318,7 @@ void Stepper::note_trained(const protocol::Assign& assign, const Ranges& missing
 void Stepper::finish_first_round() {
   Round& round = rounds_.front();
   finished_ = {.finished = round.assign.round, .norm = round.norm};
+  for (const auto& [took, units] : round.times) finished_.round_nanoseconds += nanoseconds_of(took);
   if (!round.times.empty()) {
     std::ranges::sort(round.times);
     const auto [took, units] = round.times[(round.times.size() - 1) / 2];

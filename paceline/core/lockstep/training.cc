@@ -41,19 +41,6 @@ Situation situation_of(const Options& options, const protocol::Enroll& script) {
 
 }  // namespace
 
-void Speedometer::count(Time now, double batches, std::optional<double> alone) {
-  if (const auto last = std::exchange(last_, now)) {
-    seconds_ += to_seconds(now - *last);
-    untimed_batches_ += batches;
-  }
-  if (alone) seconds_alone_ += *alone * std::exchange(untimed_batches_, 0);
-}
-
-std::optional<double> Speedometer::speedup() const {
-  if (untimed_batches_ > 0 || seconds_ <= 0 || seconds_alone_ <= 0) return std::nullopt;
-  return seconds_alone_ / seconds_;
-}
-
 Training::Training(const Options& options, const protocol::Enroll& script,
                    std::optional<Replica> first, Members& members, Outbox& out, RunStats& stats,
                    BufferPool& pool)
@@ -102,6 +89,7 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 
 void Training::take(WorkerId worker, const protocol::Report& report) {
   Presence& presence = *members_.find(worker);
+  if (presence.report) speedometer_.take(worker, *presence.report, report);
   presence.report = report;
   barrier_.reported(worker);
   const bool is_in_plan = plan_.shares.contains(worker);
@@ -272,7 +260,7 @@ std::vector<Candidate> Training::candidates(const Lead* lead) {
 void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   plan_ = std::move(plan);
   chosen_at_ = out_.now();
-  stats_.split->mode = plan_.mode;
+  if (plan_.shares.size() > 1 || members_.behind().empty()) stats_.split->mode = plan_.mode;
   stats_.split->code = plan_.code.coding.spec;
   stats_.local_steps = merges(plan_.mode) ? plan_.steps : 1;
   for (const Candidate& each : candidates) {
@@ -285,9 +273,7 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& each) {
     return each.time || !situation_.code.empty() || !plan_.shares.contains(each.id);
   });
-  const bool is_news = !plan_.continues(explained_) ||
-                       plan_.compression != explained_.compression ||
-                       candidates.size() > explained_among_;
+  const bool is_news = !plan_.continues(explained_) || candidates.size() > explained_among_;
   if (guard_.suspect() || !members_.behind().empty()) return;  // This plan will not last.
   if (plan_.is_trial || !is_measured || !(is_news || plan_.shares != explained_.shares)) return;
   explained_ = plan_;
@@ -296,13 +282,19 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   if (is_news) out_.log(Level::Info, stats_.split->reason);
 }
 
+void Training::measure_speedup() {
+  std::vector<Candidate> all;
+  for (const WorkerId worker : members_.present()) {
+    if (auto each = members_.candidate(worker, situation_.batch)) all.push_back(std::move(*each));
+  }
+  speedometer_.update(situation_, all, members_.main(), plan_.is_trial);
+  if (plan_.is_trial) return;
+  situation_.failed_speedup = fallback_.review(stats_, plan_.shares.size() > 1, all.size());
+}
+
 void Training::learn(const Rounds::Closed& closed) {
   std::vector<Candidate> all = candidates(nullptr);
-  const bool is_sure = !plan_.is_trial;
-  speedometer_.count(out_.now(),
-                     static_cast<double>(closed.positions) / static_cast<double>(script_.units),
-                     is_sure ? seconds_alone(situation_, all) : std::nullopt);
-  if (const auto speedup = speedometer_.speedup()) stats_.split->speedup = speedup;
+  measure_speedup();
   std::erase_if(all, [](const Candidate& each) { return !each.has_weights; });
   if (closed.exchange_seconds && all.size() > 1) {
     situation_.corrections.observe(
@@ -580,7 +572,6 @@ void Training::revive(const Lead& lead) {
 
 // The main script validates and saves after each epoch, so it gets the replica even if it sits out.
 void Training::end_epoch(const Lead& lead) {
-  speedometer_.pause();
   const std::uint64_t run_epoch = lead.position.step >= until_ ? epoch_ : kAfterTraining;
   const Presence* const main = members_.find(members_.main());
   if (main != nullptr && main->is_willing() && main->is_idle() && main->report->epoch == epoch_ &&

@@ -8,6 +8,7 @@
 #include "paceline/core/lockstep/copies.h"
 #include "paceline/core/lockstep/findings.h"
 #include "paceline/core/lockstep/rounds.h"
+#include "paceline/core/lockstep/speedometer.h"
 
 namespace paceline::core::lockstep {
 
@@ -27,21 +28,6 @@ struct Options {
   RecordingOptions recording = {};
   // `resume` is the newest checkpoint, also after the death of a coordinator.
   RunHistory history = {};
-};
-
-// Compares the time of the run's steps with that of the fastest worker alone.
-class Speedometer {
- public:
-  void pause() { last_.reset(); }  // The scripts do something else than training.
-  // `alone` is the time of a whole batch on the fastest worker, if that is known yet.
-  void count(Time now, double batches, std::optional<double> alone);
-  std::optional<double> speedup() const;
-
- private:
-  std::optional<Time> last_;
-  double untimed_batches_ = 0;
-  double seconds_ = 0;
-  double seconds_alone_ = 0;
 };
 
 // Leads the training of a script (ADR 15). While nothing changes, it assigns round after round.
@@ -134,6 +120,7 @@ class Training {
   void tell_those_behind();
   void adopt(Plan plan, std::span<const Candidate> candidates);
   void learn(const Rounds::Closed& closed);
+  void measure_speedup();
   void repair(const DriftCheck::Verdict& verdict);
   void discard_replica(WorkerId worker, const Error& why);
   void obey_guard();
@@ -166,7 +153,8 @@ class Training {
   Copies copies_{snapshots_, members_, out_, stats_};
   CatchUp catch_up_{situation_, plan_, journal_, snapshots_, copies_, members_, out_, stats_};
   ElasticBarrier barrier_{situation_, plan_, catch_up_, members_, out_, stats_};
-  Speedometer speedometer_;
+  Speedometer speedometer_{stats_};
+  Fallback fallback_;
 
   Plan explained_;                   // The plan that the user was told of.
   std::size_t explained_among_ = 0;  // Most workers among which a plan was explained.

@@ -69,6 +69,7 @@ void Worker::on(const TimerFired& fired) {
   out_.emit(SetTimer{TimerId::Tick, now + kHeartbeat});
   if (is_linked_) out_.send(kCoordinator, protocol::Ping{});
   stepper_.tick();
+  stopwatch_.tick(now);
   const bool is_cut_off = !is_linked_ && !saves_ && now >= waits_until_;
   if (leaving_ && (now - leaving_->since > kLeaveDeadline || is_cut_off)) {
     return stop(leaving_->request.exit_code, leaving_->request.why);
@@ -141,6 +142,7 @@ void Worker::report() {
   protocol::Report report = stepper_.report();
   report.epoch = loop_->epoch;
   report.until = loop_->until;
+  report.side_nanoseconds = static_cast<std::uint64_t>(stopwatch_.side_work().count());
   report.has_ended = loop_->has_ended && !stepper_.has_rounds();
   report.is_sound = loop_->is_sound;
   const auto news = [](const protocol::Report& r) {
@@ -185,6 +187,8 @@ Action Worker::answer(Action action) {
   report();
   const bool needs_done = action == Action::ReadModel || action == Action::WriteModel ||
                           action == Action::Snapshot || action == Action::Restore;
+  if (action == Action::Train) stopwatch_.begin_step(turn().step, count_of(turn().parts));
+  if (action == Action::Train || action == Action::Return) stopwatch_.start(out_.now());
   if (needs_done) doing_ = action;
   is_behind_ = action == Action::Behind || (is_behind_ && action != Action::Restore);
   return action;
@@ -192,6 +196,7 @@ Action Worker::answer(Action action) {
 
 Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
   out_.begin(now, outputs_);
+  stopwatch_.end_lap(now);
   loop_ = {epoch, until};
   if (!is_behind_) stepper_.set_epoch(epoch);
   const bool is_over = over_ && over_->epoch == epoch && over_->until == until;
@@ -209,6 +214,7 @@ Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
 Action Worker::flush(Time now) {
   out_.begin(now, outputs_);
   if (!loop_) return Action::Return;
+  stopwatch_.end_lap(now);
   stepper_.withdraw_step();
   stepper_.cut();
   if (ending_) return Action::Over;
@@ -272,7 +278,10 @@ void Worker::ready(Time now, std::size_t offset, double weight) {
 
 Outcome Worker::await_mean(Time now) {
   out_.begin(now, outputs_);
-  return stepper_.await_mean();
+  stopwatch_.stop(now);
+  const Outcome outcome = stepper_.await_mean();
+  if (outcome != Outcome::Wait) stopwatch_.start(now);
+  return outcome;
 }
 
 void Worker::end_step(Time now, std::vector<float> sample) {

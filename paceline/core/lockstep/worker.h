@@ -8,6 +8,7 @@
 
 #include "paceline/core/lockstep/courier.h"
 #include "paceline/core/lockstep/stepper.h"
+#include "paceline/core/lockstep/stopwatch.h"
 
 namespace paceline::core::lockstep {
 
@@ -138,6 +139,7 @@ class Worker {
   Outputs outputs_;
   Outbox out_;
   Stepper stepper_;
+  Stopwatch stopwatch_;
   Courier courier_{options_.script, out_, pool_};
 
   bool is_linked_ = false;

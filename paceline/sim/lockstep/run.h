@@ -55,6 +55,7 @@ struct Program {
   bool is_slow_load_busy = false;
   Duration validation{};      // Time that the main script takes after each epoch.
   Duration copy{};            // Time for a copy of the model.
+  Duration resize{};          // Extra time of the first pass of each size.
   bool counts = true;         // The model counts how often it has seen each position.
   std::uint64_t padding = 0;  // Further floats in the model.
 

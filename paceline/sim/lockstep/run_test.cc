@@ -157,6 +157,34 @@ TEST(Lockstep, RestartsAWorkerThatHangsAndTrainsNothingTwice) {
   }
 }
 
+TEST(Lockstep, PaysForFewSizesIfEachOneIsCompiled) {
+  lockstep::Setup setup = with_slowdowns({1, 2});
+  setup.program.units = 128;
+  for (Speed& speed : setup.cluster.speeds) speed.jitter = 0.15;
+  const double free = run(setup).seconds;
+  setup.program.resize = seconds(1);
+  EXPECT_LT(run(setup).seconds, free + 6);
+}
+
+TEST(Lockstep, CountsValidationStallsAndDeathsInItsSpeedup) {
+  lockstep::Setup setup = with_slowdowns({1, 1, 1});
+  setup.program.validation = seconds(4);
+  setup.cluster.speeds[1].stalls = {seconds(3), seconds(2)};
+  setup.cluster.faults = {{.node = worker_node({2}), .at = seconds(3)},
+                          {.node = kCoordinator, .at = seconds(15)}};
+  const Outcome outcome = run(setup);
+  EXPECT_NEAR(outcome.stats.split->speedup.value() * outcome.seconds, 300 * kBatch + 2 * 4, 3);
+}
+
+TEST(Lockstep, TrainsAloneIfTheMeasuredSpeedupStaysBelowOne) {
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.program.steps = 900;
+  setup.run.takes_over = false;
+  setup.cluster.speeds[1].stalls = {seconds(1), seconds(3)};
+  const Outcome outcome = run_well(setup, 0.85);  // Together they would reach 0.5.
+  EXPECT_NE(outcome.stats.split->reason.find("together the workers"), std::string::npos);
+}
+
 TEST(Lockstep, SharesFollowTheSpeeds) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.cluster.speeds[1].slow = {{.factor = 3, .from = seconds(5), .until = seconds(1000)}};

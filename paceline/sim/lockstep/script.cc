@@ -228,6 +228,7 @@ bool Script::begin_pass() {
   const std::uint64_t size = worker_.turn().is_replay ? program_.least : count_of(parts);
   const double part = static_cast<double>(size) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
+  if (sizes_.insert(size).second) half_ += program_.resize / 2;
   return go(&Script::send_half, half_);
 }
 

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <string>
 
 #include "paceline/core/lockstep/worker.h"
@@ -99,6 +100,7 @@ class Script {
   std::uint64_t steps_ = 0;
   std::uint32_t exchanges_ = 0;
   std::size_t passes_ = 0;  // Under a code an exchange has several.
+  std::set<std::uint64_t> sizes_;
   bool is_void_ = false;
   bool has_ended_ = false;
   bool has_failed_ = false;
