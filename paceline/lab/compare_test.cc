@@ -273,6 +273,40 @@ TEST(Split, UsesAWorkerAgainThatReturns) {
   }
 }
 
+TEST(Split, TakesOverFromWorkersThatStall) {
+  Experiment experiment = plain({"split:take_over=false", "split"});
+  experiment.cluster = profile("stalls");
+  const auto policies = compared(experiment).policies;
+  EXPECT_GT(policies.at(0).outcomes[0].seconds, 1.1 * policies.at(1).outcomes[0].seconds);
+}
+
+// The cases are cells of the map in bench/straggler_map.py.
+TEST(Split, RecommendsACodeOnlyWhereItWins) {
+  struct Case {
+    double round_trip, every, length;
+    bool wins;
+  };
+  for (const Case& each :
+       {Case{0.1, 1, 0.4, true}, Case{0.001, 1, 0.1, false}, Case{0.001, 16, 2, false}}) {
+    SCOPED_TRACE(each.length);
+    Experiment experiment = plain({"split:local_steps=1", "split:code=grouped:s=1"});
+    experiment.steps = 40;
+    experiment.cluster = equal_cluster(12);
+    experiment.cluster.parameters = 100;
+    experiment.cluster.network.latency = each.round_trip / 2;
+    for (WorkerSpec& worker : experiment.cluster.workers) {
+      worker.speed = {.step = from_seconds(1.2),
+                      .stalls = {from_seconds(each.every), from_seconds(each.length)}};
+    }
+    experiment.cluster.workers[0].speed.stalls = {};
+    const auto policies = compared(experiment).policies;
+    const Outcome& uncoded = policies.at(0).outcomes[0];
+    EXPECT_EQ(policies.at(1).outcomes[0].seconds < uncoded.seconds, each.wins);
+    EXPECT_EQ(uncoded.advice.find("--code grouped") != std::string::npos, each.wins)
+        << uncoded.advice;
+  }
+}
+
 TEST(Split, RefusesAClusterThatIsTooLarge) {
   Experiment experiment = plain({"split"});
   experiment.cluster = equal_cluster(65);

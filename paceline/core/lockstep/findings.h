@@ -21,6 +21,7 @@ class Findings {
   void take(const protocol::Finding& finding);
   // Call it when the run would go on without a late worker. The first refusal says why.
   bool allow_taking_over();
+  bool must_wait() const { return waits_.has_value(); }
   // The run has this replica now, and has trained it in this mode.
   void judge(const protocol::Position& position, protocol::Mode mode);
   void add(Difference difference);

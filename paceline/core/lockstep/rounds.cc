@@ -310,6 +310,8 @@ Rounds::Closed Rounds::close(const Round& round) {
   std::vector<Guard::Push> gradients;
   for (const auto& [worker, share] : round.shares) {
     if (share.state != State::Finished) continue;
+    closed.exchanges = round.committed;
+    for (const protocol::Part& part : share.parts) closed.parts[worker] += part.range.count;
     gradients.push_back({worker, share.evidence.norm});
     closed.is_finite &= std::isfinite(share.evidence.norm) && is_finite(share.evidence.sample);
     if (round.committed == 0) continue;

@@ -34,7 +34,9 @@ class Rounds {
   struct Closed {
     protocol::Mode mode = protocol::Mode::Alone;
     Compression compression = Compression::Float32;
-    std::optional<double> exchange_seconds = {};  // Wait of the worker that came last.
+    std::optional<double> exchange_seconds = {};   // Wait of the worker that came last.
+    std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
+    std::uint32_t exchanges = 0;
     DriftCheck::Verdict verdict = {};
     bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   };

@@ -301,6 +301,11 @@ void Training::learn(const Rounds::Closed& closed) {
         merges(closed.mode), std::ranges::any_of(all, &Candidate::is_remote),
         *closed.exchange_seconds / exchange_seconds(situation_, all, closed.compression));
   }
+  // A code allows one exchange in a step, and runs the loop's body more often than the script
+  // alone.
+  const bool allows_code = closed.exchanges == 1 && !findings_.must_wait();
+  if (closed.mode == protocol::Mode::Exact && allows_code && !plan_.is_trial)
+    advisor_.observe(all, closed.parts, closed.exchange_seconds.value_or(0));
   repair(closed.verdict);
   // The script may have skipped that update, so only the whole model shows whether it has diverged.
   if (!closed.is_finite && !closed.verdict.spoiled && !plan_.shares.empty() &&

@@ -5,6 +5,7 @@
 #include <string>
 #include <vector>
 
+#include "paceline/core/lockstep/code_advisor.h"
 #include "paceline/core/lockstep/copies.h"
 #include "paceline/core/lockstep/findings.h"
 #include "paceline/core/lockstep/rounds.h"
@@ -152,6 +153,7 @@ class Training {
   Snapshots snapshots_;
   Copies copies_{snapshots_, members_, out_, stats_};
   CatchUp catch_up_{situation_, plan_, journal_, snapshots_, copies_, members_, out_, stats_};
+  CodeAdvisor advisor_{situation_, members_, out_, stats_};
   ElasticBarrier barrier_{situation_, plan_, catch_up_, members_, out_, stats_};
   Speedometer speedometer_{stats_};
   Fallback fallback_;
