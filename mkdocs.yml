@@ -65,6 +65,7 @@ nav:
       - how-to/watch.md
       - how-to/resume.md
       - explanation/local-steps.md
+      - explanation/stragglers.md
       - explanation/memory.md
   - troubleshooting.md
   - Research:
