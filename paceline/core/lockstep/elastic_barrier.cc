@@ -14,7 +14,9 @@ constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
 constexpr double kWarmUpSeconds = 5;          // Allowance for the first steps of a worker.
 constexpr double kUnknownSlowdown = 10;       // Allowance for a worker that is not measured yet.
 constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a new speed by then.
-constexpr double kForEver = 1e6;              // seconds
+constexpr double kLongStall = 3;              // relative to the wait at the full price
+constexpr double kLeastCaution = 0.25;
+constexpr double kForEver = 1e6;  // seconds
 constexpr std::size_t kMaxStalls = 64;
 constexpr std::size_t kMaxSubstitutes = 16;
 
@@ -115,7 +117,7 @@ double ElasticBarrier::patience(const Holdup& holdup) const {
     price += catch_up_.price(worker);
   }
   // A second of waiting loses only what the substitutes could train in it.
-  return due + price * std::max(1.0, shares->seconds / plan_.step_seconds);
+  return due + caution_ * price * std::max(1.0, shares->seconds / plan_.step_seconds);
 }
 
 // ---- late workers ----
@@ -176,6 +178,8 @@ void ElasticBarrier::reported(WorkerId worker) {
   // Going on has paid only if the worker has stayed away for as long again.
   const Duration missed_by = record.away - record.waited;
   jitter_ = missed_by < record.waited ? jitter_ + missed_by : std::max(kLeastJitter, jitter_ / 2);
+  const bool was_long = caution_ * to_seconds(record.away) > kLongStall * to_seconds(record.waited);
+  caution_ = was_long ? std::max(kLeastCaution, caution_ / 2) : std::min(1.0, 2 * caution_);
 }
 
 std::set<WorkerId> ElasticBarrier::late() const {

@@ -25,7 +25,8 @@ struct Holdup {
 // As in ElasticBSP (Zhao et al. 2019, arXiv 2001.01347), the measured steps predict when each
 // worker ends. Nobody can predict how long a stall lasts. So the run waits beyond the prediction
 // until it has lost as much as going on would cost. That loses at most twice as much as the best
-// choice (the rule of ski rental; Karlin et al. 1988).
+// choice (the rule of ski rental; Karlin et al. 1988). While stalls turn out to be long, it waits
+// less.
 class ElasticBarrier {
  public:
   // All references must outlive the object. `plan` is always the current one.
@@ -69,7 +70,8 @@ class ElasticBarrier {
   RunStats& stats_;
   std::optional<Wait> wait_;
   Time wakes_{};
-  Duration jitter_;  // Delay that is no sign of a stall.
+  Duration jitter_;     // Delay that is no sign of a stall.
+  double caution_ = 1;  // Share of the price for which the run waits.
   std::map<WorkerId, Record> records_;
 };
 
