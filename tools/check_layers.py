@@ -33,7 +33,7 @@ MAY_INCLUDE = {
     "runtime": LIVE | {"core/ps/push/coded", "core/lockstep"},
     "trainers": LIVE | {"core/lockstep"},
     "cli": LIVE | {"page", "monitor", "trainers", "core/lockstep"} | CODES,
-    "lab": LIVE | {"page", "trainers", "cli", "sim"} | CODES,
+    "lab": LIVE | {"page", "trainers", "cli", "sim", "core/lockstep"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
 OURS = re.compile(r'#include\s*"paceline/([a-z_/]+)/')
