@@ -204,6 +204,9 @@ struct SplitStats {
   std::string advice = {};                   // A gradient code that would suit the stalls so far.
   double seconds_alone = 0;         // Time that the fastest worker would need for `timed_batches`.
   std::uint64_t timed_batches = 0;  // Without those of a resumed checkpoint.
+  protocol::PartRule rule = {};
+  std::string doubt = {};   // Why slicing may change the result, or empty.
+  bool has_sliced = false;  // A worker has had less than one of the script's batches.
   bool operator==(const SplitStats&) const = default;
 };
 

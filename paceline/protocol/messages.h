@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 22;
+inline constexpr std::uint32_t kProtocolVersion = 23;
 
 // ---- joining a run ----
 
@@ -587,6 +587,8 @@ struct Enroll {
   bool has_passes = false;  // It can compute more than `capacity`, in several passes.
   // The script's batches as JSON, for workers that join later. Only scripts read it.
   std::string batching = {};
+  // Positions in a batch whose parts may not add up to the whole. With 0 nothing needs a Check.
+  std::uint64_t checked_batch = 0;
   bool operator==(const Enroll&) const = default;
 };
 
@@ -629,6 +631,30 @@ struct Route {
   bool operator==(const Route&) const = default;
 };
 
+// The coordinator asks a worker without a round to test whether the parts of a batch add up to the
+// whole. The worker answers with a Finding that has the verdict.
+struct Check {
+  std::uint64_t step = 0;  // The run's next step.
+  bool operator==(const Check&) const = default;
+};
+
+// The result of a Check. Of two verdicts, the later one in this list holds.
+enum class Verdict : std::uint8_t {
+  None,
+  Undecided,
+  Mean,     // The gradient of a batch is the weighted mean of those of its parts.
+  Sum,      // It is their sum.
+  Differs,  // It is neither.
+};
+
+// What the run has learned about the parts of the script's batches.
+struct PartRule {
+  std::uint64_t least = 1;     // Fewest positions in a part.
+  std::uint64_t multiple = 1;  // Each part is a multiple of this.
+  Verdict verdict = Verdict::None;
+  bool operator==(const PartRule&) const = default;
+};
+
 // The coordinator gives a worker its next round. Rounds are numbered upwards, over all terms.
 struct Assign {
   std::uint64_t round = 0;
@@ -652,6 +678,7 @@ struct Assign {
   // The earlier round that this one replays, or 0. Its means and commits follow at once.
   std::uint64_t replays = 0;
   std::uint32_t replayed_exchanges = 0;
+  PartRule rule = {};
   bool operator==(const Assign&) const = default;
 };
 
@@ -740,7 +767,8 @@ struct Abandon {
 };
 
 // The coordinator has gone on without a late worker. This counts as an empty round, which the
-// worker releases when its script asks for work again.
+// worker releases when its script asks for work again. A worker sends it when its script begins a
+// round.
 struct RollCall {
   std::uint64_t round = 0;
   bool operator==(const RollCall&) const = default;
@@ -752,10 +780,14 @@ struct Finding {
     Note,        // The run shows the text once.
     Waits,       // No step may be repeated or missed, so the run waits for late workers.
     Difference,  // The result is not that of the script alone.
+    Least,       // A part needs `number` positions or more. The run shows the text once.
+    Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
+    Checked,     // `number` is a Verdict. The text is the difference that slicing then makes.
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".
   std::string text;  // What has happened, and which line would help.
+  std::uint64_t number = 0;
   bool operator==(const Finding&) const = default;
 };
 
@@ -776,8 +808,7 @@ struct Report {
   double norm = 0;                 // The largest norm of a gradient in the finished round.
   // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
   std::optional<double> refused_norm = {};
-  std::uint64_t overhead_nanoseconds = 0;  // Part of the usual step that only an exchange needs.
-  std::uint64_t round_nanoseconds = 0;     // Duration of all steps of the round, without waiting.
+  std::uint64_t round_nanoseconds = 0;  // Duration of all steps of the round, without waiting.
   // Total time that this process has spent on other work than steps, such as validation.
   std::uint64_t side_nanoseconds = 0;
   bool operator==(const Report&) const = default;
@@ -837,7 +868,7 @@ using MessageVariant =
                  Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
                  Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
                  ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
-                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding>;
+                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

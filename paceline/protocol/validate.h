@@ -57,7 +57,10 @@ inline std::string_view validate(Activity::Kind kind) {
   return require(kind <= Activity::Kind::Computing, "an unknown activity");
 }
 inline std::string_view validate(Finding::Effect effect) {
-  return require(effect <= Finding::Effect::Difference, "an unknown effect");
+  return require(effect <= Finding::Effect::Checked, "an unknown effect");
+}
+inline std::string_view validate(Verdict verdict) {
+  return require(verdict <= Verdict::Differs, "an unknown verdict");
 }
 inline std::string_view validate(ExitCode code) {
   return require(!to_string(code).empty(), "an unknown exit code");

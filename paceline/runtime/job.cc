@@ -65,6 +65,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NodeId, role, index)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Error, code, what, fix, where)
 }  // namespace paceline
 
+namespace paceline::protocol {
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PartRule, least, multiple, verdict)
+}  // namespace paceline::protocol
+
 namespace paceline::core {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ProcessDied, node, exit_code, signal, cause, returns,
                                    out_of_memory)
@@ -98,7 +102,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Stall, worker, at, step, substitutes, cost, a
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SplitStats, mode, reason, code, speedup, is_exact, units,
                                    samples, owed, repeated_steps, stalls, differences, advice,
-                                   seconds_alone, timed_batches)
+                                   seconds_alone, timed_batches, rule, doubt, has_sliced)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(RunStats, local_steps, start, phase, failure, training, started,
                                    last_applied, supplied_until, now, version, samples, split,
                                    pushes, bytes, checkpoints, model, lr, train_loss, workers,

@@ -44,6 +44,24 @@ class Part(NamedTuple):
     end: int
 
 
+class Verdict(enum.IntEnum):
+    """How the gradient of a batch follows from those of its parts. The values are those of `protocol::Verdict`."""
+
+    NONE = 0
+    UNDECIDED = 1
+    MEAN = 2
+    SUM = 3
+    DIFFERS = 4
+
+
+class PartRule(NamedTuple):
+    """What the run has learned about parts: their least size, a divisor of their sizes, and a `Verdict`."""
+
+    least: int = 1
+    multiple: int = 1
+    verdict: int = Verdict.NONE
+
+
 class Exchange(Protocol):
     """Averages one vector over the workers of a step."""
 
@@ -72,6 +90,7 @@ class Assignment:
     exchange: Exchange | None = None  # None unless the step averages gradients.
     is_replay: bool = False  # Whether the others have made the step already. It has no parts then, and gets their means.
     screen: Callable[[float], object] | None = None  # Check of a gradient's norm. It says whether the script may apply the gradient.
+    rule: PartRule = PartRule()
 
 
 class Reason(enum.Enum):
@@ -94,6 +113,9 @@ class Effect(enum.IntEnum):
     NOTE = 0  # The run shows the text once.
     WAITS = 1  # The run waits for late workers, and shows the text when it first does so.
     DIFFERENCE = 2  # The result is not that of the script alone.
+    LEAST = 3  # A part needs `number` positions or more. The run shows the text once.
+    MULTIPLE = 4  # A part must be a multiple of `number` positions. The run shows the text once.
+    CHECKED = 5  # `number` is a `Verdict`. The text is the difference that slicing then makes.
 
 
 class Backend(Protocol):
@@ -124,7 +146,7 @@ class Backend(Protocol):
     def pin_step(self) -> None:
         """The open step, which has an exchange, can no longer abort. All workers pin before the same exchange."""
 
-    def report(self, effect: Effect, kind: str, text: str) -> None:
+    def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
 
     def flush(self) -> Pause:

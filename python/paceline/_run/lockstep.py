@@ -14,7 +14,7 @@ from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint
 import torch
 
 from paceline._base import process
-from paceline._base.backend import Assignment, Effect, Enrollment, Part, Pause, Reason
+from paceline._base.backend import Assignment, Effect, Enrollment, Part, PartRule, Pause, Reason
 from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
 from paceline._run.parcel import Parcel
@@ -35,7 +35,7 @@ _SIGNATURES: Signatures = {
     "end_step": (None, [POINTER(c_float), c_size_t]),
     "abort_step": (None, []),
     "pin_step": (None, []),
-    "finding": (None, [c_int, c_char_p, c_char_p]),
+    "finding": (None, [c_int, c_char_p, c_char_p, c_uint64]),
     "may_apply": (c_int, [c_double]),
     "has_outcome": (c_int, []),
     "await_mean": (c_int, [POINTER(c_double)]),
@@ -92,7 +92,8 @@ class LockstepBackend:
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
         exchange = self if turn["mode"] in ("exact", "coded") else None
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
-        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, turn["is_replay"], screen)
+        rule = PartRule(*turn.get("rule", ()))
+        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, turn["is_replay"], screen, rule)
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         own = [each for each in after.parts if each.step == after.step]
@@ -111,8 +112,8 @@ class LockstepBackend:
     def pin_step(self) -> None:
         self._library.paceline_lockstep_pin_step()
 
-    def report(self, effect: Effect, kind: str, text: str) -> None:
-        self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode())
+    def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
+        self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode(), number)
 
     def flush(self) -> Pause:
         return self._pause(self._ask(self._library.paceline_lockstep_flush))

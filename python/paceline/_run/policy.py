@@ -180,7 +180,7 @@ class PolicyBackend:
     def pin_step(self) -> None:
         """No step can abort."""
 
-    def report(self, effect: Effect, kind: str, text: str) -> None:
+    def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """A run with a policy repeats no step, and does not claim to be exact."""
 
     def flush(self) -> Pause:
