@@ -75,7 +75,8 @@ PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, names_last_step,
                 breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, garbage,
-                spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding)
+                spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,
+                multiple)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities)
 PACELINE_STRUCT(SavedRun, about, ps, lockstep)
 

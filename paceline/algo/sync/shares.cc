@@ -177,9 +177,11 @@ double step_seconds(std::span<const std::uint64_t> shares, std::span<const Capab
 
 std::optional<Shares> divide(const Batching& batch, std::span<const Capability> workers) {
   const std::uint64_t least = std::max<std::uint64_t>(std::min(batch.least, batch.samples), 1);
-  const std::optional<Shares> fine = divide_by_grains({batch.samples, least, 1}, workers);
+  const std::optional<Shares> fine =
+      divide_by_grains({batch.samples, least, batch.multiple}, workers);
   if (!fine || batch.grain <= 1 || batch.samples % batch.grain != 0) return fine;
-  const auto coarse = divide_by_grains({batch.samples, least, batch.grain}, workers);
+  const auto coarse =
+      divide_by_grains({batch.samples, least, std::lcm(batch.grain, batch.multiple)}, workers);
   return coarse && coarse->seconds <= 1.1 * fine->seconds ? coarse : fine;
 }
 

@@ -74,9 +74,12 @@ struct Capability {
 };
 
 struct Batching {
-  std::uint64_t samples = 1;  // Size of the whole batch.
-  std::uint64_t least = 1;    // Fewest samples in a part that is not empty.
-  std::uint64_t grain = 1;    // Parts are multiples of it if that costs at most a tenth.
+  std::uint64_t samples = 1;   // Size of the whole batch.
+  std::uint64_t least = 1;     // Fewest samples in a part that is not empty.
+  std::uint64_t grain = 1;     // Parts are multiples of it if that costs at most a tenth.
+  std::uint64_t multiple = 1;  // Parts are always multiples of it. It divides `samples`.
+
+  bool allows(std::uint64_t part) const { return part >= least && part % multiple == 0; }
 };
 
 struct Shares {

@@ -190,8 +190,10 @@ class Estimator {
   void make_trial(Plan& plan) const {
     plan.is_trial = true;
     const Candidates workers = members(plan);
-    const auto anchor = std::ranges::min_element(
-        workers, {}, [](const Candidate& each) { return std::pair(!each.time, each.id); });
+    // A worker that has made a step, but is not measured, was too slow to go on alone.
+    const auto anchor = std::ranges::min_element(workers, {}, [](const Candidate& each) {
+      return std::tuple(!each.time, !each.time && each.last_per_sample, each.id);
+    });
     Candidates known = workers;
     std::erase_if(known,
                   [&](const Candidate& each) { return !each.time && each.id != anchor->id; });
@@ -207,8 +209,9 @@ class Estimator {
     const std::uint64_t least = situation_.batch.least;
     std::vector<sync::Capability> abilities;
     for (const Candidate& each : known) abilities.push_back({time_of(each), each.capacity});
-    const auto rest =
-        sync::divide({units_ - least * (workers.size() - known.size()), least}, abilities);
+    const auto rest = sync::divide(
+        {units_ - least * (workers.size() - known.size()), least, 1, situation_.batch.multiple},
+        abilities);
     if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
     for (auto& [id, share] : plan.shares) share = least;
     for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
@@ -224,7 +227,7 @@ class Estimator {
       std::uint64_t& share = old.shares[worker.id];
       covered += share = std::ranges::min(
           worker.sizes, {}, [&](std::uint64_t size) { return std::abs(real(size) - real(share)); });
-      if (share > worker.capacity || share < situation_.batch.least) return plan;
+      if (share > worker.capacity || !situation_.batch.allows(share)) return plan;
     }
     return covered == units_ && score(old) > score(plan) ? old : plan;
   }
@@ -258,15 +261,11 @@ class Estimator {
   Candidates all_;
 };
 
-bool is_forced(const Situation& situation) {
-  return situation.must_split || situation.local_steps > 0;
-}
-
 // Lists the ways in which several workers could train. A user who names a way gets all workers.
 std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estimator,
                               const Plan& current) {
   const Candidates& all = estimator.all();
-  const bool is_fixed = is_forced(situation);
+  const bool is_fixed = situation.is_forced();
   std::vector<Plan> plans;
   const auto offer = [&](std::optional<Plan> plan) {
     if (plan && includes_trusted(*plan, all)) plans.push_back(std::move(*plan));
@@ -345,10 +344,12 @@ std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate>
   return plan;
 }
 
-// A plan that has lost a worker has lost its share too.
+// A plan that has lost a worker has lost its share too. A new rule may forbid a share.
 bool covers_its_steps(const Situation& situation, const Plan& plan) {
   std::uint64_t covered = 0;
-  for (const auto& [worker, share] : plan.shares) covered += share;
+  for (const auto& [worker, share] : plan.shares) {
+    if (plan.mode == Mode::Whole || situation.batch.allows(share)) covered += share;
+  }
   return covered == (plan.mode == Mode::Whole ? plan.steps : situation.batch.samples);
 }
 
@@ -388,6 +389,7 @@ std::string obstacle(const Situation& situation, const Estimator& estimator) {
                " times as fast; the run will try again later");
   }
   if (situation.batch.samples < 2 * situation.batch.least) {
+    if (situation.batch.multiple > 1) return "its batches must stay whole";
     return "its batch cannot be divided; a larger batch, or paceline.batch_size(n) in a script "
            "that "
            "draws its own data, would help";
@@ -407,6 +409,12 @@ std::string obstacle(const Situation& situation, const Estimator& estimator) {
 }
 
 }  // namespace
+
+sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
+  const std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
+  const std::uint64_t least = std::min(std::max(script.least, rule.least), script.units);
+  return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple};
+}
 
 double Candidate::seconds_to_take(std::uint64_t size) const {
   return std::ranges::count(sizes, size) > 0 ? 0 : resize_seconds;
@@ -476,7 +484,7 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
                : uncoded_plan(situation, candidates, current);
   }
   const Estimator estimator(situation, candidates);
-  if (situation.failed_speedup && !is_forced(situation)) {
+  if (situation.failed_speedup && !situation.is_forced()) {
     if (std::optional<Plan> alone = estimator.one_worker()) {
       if (current.mode == Mode::Alone && current.shares.size() == 1 &&
           !estimator.members(current).empty())
@@ -497,7 +505,7 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
       std::ranges::any_of(plans, [&](const Plan& plan) { return plan.continues(current); });
   if (is_measuring)
     std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
-  if (plans.empty() || !(is_forced(situation) || is_measuring)) {
+  if (plans.empty() || !(situation.is_forced() || is_measuring)) {
     if (auto alone = estimator.one_worker()) plans.insert(plans.begin(), std::move(*alone));
   }
   if (plans.empty()) return std::nullopt;

@@ -94,7 +94,11 @@ struct Situation {
   std::optional<double> failed_speedup = {};
 
   double bytes(Compression bits) const;  // of an exchange
+  bool is_forced() const { return must_split || local_steps > 0; }
 };
+
+// Returns the parts that both the script and the rule allow.
+sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule);
 
 // Returns the plan that learns soonest. It keeps `current` unless another one is clearly better. It
 // returns null if the workers together cannot compute a batch.

@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/findings.h"
 
 #include <algorithm>
+#include <numeric>
 
 #include "paceline/core/lockstep/stepper.h"
 
@@ -15,11 +16,17 @@ constexpr const char* kIncomplete = "incomplete_step";
 
 void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
+  protocol::PartRule& rule = stats_.rule;
+  const std::uint64_t number = std::max<std::uint64_t>(std::min(finding.number, stats_.units), 1);
+  if (finding.effect == Least) rule.least = std::max(rule.least, number);
+  if (finding.effect == Multiple)
+    rule.multiple = std::min(std::lcm(rule.multiple, number), stats_.units);
+  if (finding.effect == Checked) return;
   if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
   if (finding.effect == Difference) add({finding.kind, finding.text});
   if (finding.effect == Waits) {
     waits_ = finding.text;
-  } else {
+  } else if (!finding.text.empty()) {
     out_.log(Level::Warning, finding.text);
   }
 }

@@ -226,9 +226,9 @@ bool Members::covers_a_batch() const {
     if (member.presence->is_benched || member.presence->is_leaving) continue;
     if (member.presence->has_ended()) continue;
     const protocol::Enroll& script = member.presence->script;
-    if (!is_trusted(worker) && script.units < 2 * script.least) continue;
+    batch = batching_of(script, stats_.split ? stats_.split->rule : protocol::PartRule{});
+    if (!is_trusted(worker) && script.units < 2 * batch.least) continue;
     if (script.capacity >= script.units) return true;
-    batch = {script.units, script.least};
     workers.push_back({{0, 1}, script.capacity});
   }
   return sync::divide(batch, workers).has_value();

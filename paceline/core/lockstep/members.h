@@ -52,6 +52,7 @@ struct Presence {
   std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
   sync::ResizeTimer resizes = {};
   bool is_leaving = false;
+  bool is_checking = false;  // It owes the answer to a Check.
   Health health = Health::Sound;
   Standing standing = Standing::Current;
   bool is_benched = false;  // The run does not trust its gradients now.

@@ -10,8 +10,8 @@
 
 namespace paceline::core::lockstep {
 
-Rounds::Rounds(const protocol::Enroll& script, Members& members, Journal& journal, Guard& guard,
-               Outbox& out, RunStats& stats, BufferPool& pool)
+Rounds::Rounds(const protocol::Enroll& script, const sync::Batching& batch, Members& members,
+               Journal& journal, Guard& guard, Outbox& out, RunStats& stats, BufferPool& pool)
     : members_(members),
       journal_(journal),
       guard_(guard),
@@ -21,7 +21,7 @@ Rounds::Rounds(const protocol::Enroll& script, Members& members, Journal& journa
       tensors_(script.tensors),
       layout_(script.tensors),
       units_(script.units),
-      least_(script.least),
+      batch_(batch),
       scales_loss_(script.scales_loss) {}
 
 // ---- assigning ----
@@ -70,7 +70,8 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
                          .steps = steps,
                          .is_extra = is_extra,
                          .compression = plan.compression,
-                         .epoch = epoch_},
+                         .epoch = epoch_,
+                         .rule = stats_.split->rule},
               .witness = witness};
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (members_.present().size() > 1) round.assign.limit = guard_.limit();
@@ -132,8 +133,10 @@ void Rounds::deal_partitions(Round& round, const protocol::Coding& coding) {
     all = first_owed();
     remove(owed_, all);
   }
-  const auto filled = std::clamp<std::uint64_t>(all.count / least_, 1, code_->partitions());
-  const auto boundary = [&](std::uint64_t p) { return std::min(p, filled) * all.count / filled; };
+  const auto filled = std::clamp<std::uint64_t>(all.count / batch_.least, 1, code_->partitions());
+  const auto boundary = [&](std::uint64_t p) {
+    return p >= filled ? all.count : p * (all.count / batch_.multiple) / filled * batch_.multiple;
+  };
   std::uint32_t slot = 0;
   for (auto& [worker, share] : round.shares) {
     for (const std::uint32_t p : code_->partitions_of(slot++)) {
@@ -178,8 +181,10 @@ void Rounds::add_owed(Share& share, std::uint64_t step, std::uint64_t most) {
   while (!owed_.empty() && most > 0) {
     const protocol::Range first = first_owed();
     std::uint64_t count = std::min(first.count, most);
-    if (count < first.count) count = std::min(count, first.count - std::min(first.count, least_));
-    if (count < std::min(first.count, least_)) return;
+    if (count < first.count)
+      count = std::min(count, first.count - std::min(first.count, batch_.least));
+    if (count < first.count) count -= count % batch_.multiple;
+    if (count < std::min(first.count, batch_.least)) return;
     share.parts.push_back({step, {first.begin, count}});
     remove(owed_, {first.begin, count});
     most -= count;

@@ -41,8 +41,8 @@ class Rounds {
     bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   };
 
-  Rounds(const protocol::Enroll& script, Members& members, Journal& journal, Guard& guard,
-         Outbox& out, RunStats& stats, BufferPool& pool);
+  Rounds(const protocol::Enroll& script, const sync::Batching& batch, Members& members,
+         Journal& journal, Guard& guard, Outbox& out, RunStats& stats, BufferPool& pool);
 
   bool is_empty() const { return open_.empty(); }
   std::uint64_t next_step() const { return step_; }
@@ -164,7 +164,7 @@ class Rounds {
   Layout layout_;
   std::optional<ScriptCode> code_;  // Changes only while no round is open.
   std::uint64_t units_;
-  std::uint64_t least_;
+  const sync::Batching& batch_;
   std::uint64_t aborted_ = 0;  // The newest round that was aborted.
   std::uint64_t epoch_ = 0;
   std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.

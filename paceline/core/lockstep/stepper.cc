@@ -187,6 +187,7 @@ Action Stepper::begin_step(std::uint64_t until) {
   if (position_.step >= until && !assign.is_extra) return Action::Return;
   turn_ = {.step = position_.step, .mode = assign.mode, .is_extra = assign.is_extra};
   turn_.is_screened = assign.limit.has_value();
+  turn_.rule = assign.rule;
   turn_.is_replay = assign.replays > 0;
   auto part = std::ranges::lower_bound(assign.parts, turn_.step, {}, &protocol::Part::step);
   for (; part != assign.parts.end() && part->step == turn_.step; ++part) {

@@ -29,6 +29,7 @@ enum class Action : std::uint8_t {
   Snapshot,    // It copies its model to model(), and calls done() with its state.
   Restore,     // It loads model() and state(), goes on at position(), and calls done().
   Over,        // The run has ended for this worker.
+  Check,       // It tests the slicing in turns that change nothing, and calls add_finding().
 };
 
 // A turn is one optimizer step of one worker.
@@ -39,6 +40,7 @@ struct Turn {
   Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
   bool is_screened = false;  // The script calls may_apply().
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
+  protocol::PartRule rule = {};
 };
 
 // The outcome of an exchange of gradients.

@@ -25,9 +25,10 @@ bool is_lone_exchange(const Plan& plan) {
   return plan.mode == protocol::Mode::Exact && plan.shares.size() == 1;
 }
 
-Situation situation_of(const Options& options, const protocol::Enroll& script) {
+Situation situation_of(const Options& options, const protocol::Enroll& script,
+                       const protocol::PartRule& rule) {
   const Layout layout(script.tensors);
-  return {.batch = {script.units, std::min(script.least, script.units), script.grain},
+  return {.batch = batching_of(script, rule),
           .float32_bytes = static_cast<double>(layout.bytes(Compression::Float32)),
           .int8_bytes = static_cast<double>(layout.bytes(Compression::Int8)),
           .pieces = static_cast<double>(layout.pieces()),
@@ -49,9 +50,9 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       members_(members),
       out_(out),
       stats_(stats),
-      situation_(situation_of(options, script)),
+      situation_(situation_of(options, script, stats.split->rule)),
       guard_(out, stats),
-      rounds_(script, members, journal_, guard_, out, stats, pool),
+      rounds_(script, situation_.batch, members, journal_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), out, stats, pool) {
   stats_.split->units = script.units;
   stats_.split->samples = script.samples;
@@ -120,6 +121,16 @@ void Training::take(WorkerId worker, const protocol::Goodbye&) {
   if (plan_.shares.contains(worker) && plan_.mode == protocol::Mode::Alone) rounds_.flush();
 }
 
+void Training::take(WorkerId worker, const protocol::Finding& finding) {
+  const protocol::PartRule before = stats_.split->rule;
+  findings_.take(finding);
+  check_.take(worker, finding);
+  if (stats_.split->rule == before) return;
+  situation_.batch = batching_of(script_, stats_.split->rule);
+  plan_.code.offered = 0;  // The code may have too many partitions now.
+  wants_barrier_ = true;
+}
+
 void Training::lost(WorkerId worker) {
   rounds_.drop(worker);
   snapshots_.forget(worker);
@@ -173,6 +184,8 @@ void Training::continue_rounds() {
   tell_those_behind();
   wants_barrier_ = wants_barrier_ || is_anybody_due();
   while (!wants_barrier_ && rounds_.has_room() && rounds_.next_step() < until_) {
+    const std::uint64_t step = rounds_.next_step();
+    if (check_.needs_barrier(step) || check_.is_due(plan_, step, until_)) return;
     if (plan_.is_trial || out_.now() - chosen_at_ >= kChooseEvery) {
       const std::vector<Candidate> all = candidates(nullptr);
       // A new worker's first step may show that the next one needs quite other shares.
@@ -204,7 +217,8 @@ std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
     current.shares.try_emplace(each.id, script_.units + 1);
     if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
   }
-  std::optional<Plan> plan = choose(situation_, candidates, current);
+  std::optional<Plan> plan = check_.plan();
+  if (!plan) plan = choose(situation_, candidates, current);
   if (plan && plan->mode == protocol::Mode::Alone && catch_up_.needs_means()) {
     plan->mode = protocol::Mode::Exact;
     plan->steps = 1;
@@ -214,6 +228,7 @@ std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
 
 // Aggregators have no state, so each round may have other ones.
 void Training::assign() {
+  check_.note(plan_);
   std::optional<WorkerId> witness;
   if (exchanges_gradients(plan_.mode) && catch_up_.needs_means()) witness = copies_.nearest(plan_);
   if (!members_.machines().has_other_hosts())
@@ -239,7 +254,8 @@ std::vector<Candidate> Training::candidates(const Lead* lead) {
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     std::optional<Candidate> candidate = members_.candidate(worker, situation_.batch);
-    if (!candidate || !presence.is_willing() || presence.is_benched) continue;
+    if (!candidate || !presence.is_willing() || presence.is_benched || presence.is_checking)
+      continue;
     if (lead != nullptr) {
       candidate->has_weights = holds(worker, lead->position, false);
       candidate->has_optimizer = holds(worker, lead->position, true);
@@ -276,6 +292,7 @@ void Training::adopt(Plan plan, std::span<const Candidate> candidates) {
   const bool is_news = !plan_.continues(explained_) || candidates.size() > explained_among_;
   if (guard_.suspect() || !members_.behind().empty()) return;  // This plan will not last.
   if (plan_.is_trial || !is_measured || !(is_news || plan_.shares != explained_.shares)) return;
+  if (plan_.shares.size() == 1 && check_.is_running()) return;
   explained_ = plan_;
   explained_among_ = std::max(explained_among_, candidates.size());
   stats_.split->reason = explain(situation_, candidates, plan_);
@@ -610,7 +627,14 @@ void Training::begin_rounds(const Lead& lead) {
   tell_those_behind();
   if (awaits_followers(lead)) return;
   const std::vector<Candidate> all = candidates(&lead);
+  const std::uint64_t step = lead.position.step;
+  if (check_.holds_barrier(all, step, epoch_, !takes_over_ || findings_.must_wait())) return;
   std::optional<Plan> plan = next_plan(all);
+  if (plan && check_.is_due(*plan, step, until_)) {
+    check_.begin(*plan, all, step);
+    plan = next_plan(all);
+  }
+  if (!plan && check_.cancel()) return begin_rounds(lead);
   if (!plan) recall_all();
   if (!plan || !are_in_epoch(*plan, lead)) return;
   if (sends_to_follow(*plan, lead)) return begin_rounds(lead);

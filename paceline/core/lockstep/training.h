@@ -9,6 +9,7 @@
 #include "paceline/core/lockstep/copies.h"
 #include "paceline/core/lockstep/findings.h"
 #include "paceline/core/lockstep/rounds.h"
+#include "paceline/core/lockstep/slice_check.h"
 #include "paceline/core/lockstep/speedometer.h"
 
 namespace paceline::core::lockstep {
@@ -64,7 +65,7 @@ class Training {
   void take(WorkerId worker, const protocol::Unreachable& news) { rounds_.take(worker, news); }
   void take(WorkerId worker, const protocol::Report& report);
   void take(WorkerId worker, const protocol::Goodbye& goodbye);
-  void take(WorkerId, const protocol::Finding& finding) { findings_.take(finding); }
+  void take(WorkerId worker, const protocol::Finding& finding);
   void lost(WorkerId worker);  // The members have removed it.
 
   void advance();  // Call it after each input, once the first workers are there.
@@ -148,6 +149,7 @@ class Training {
   Plan plan_;
   Guard guard_;
   Findings findings_{out_, *stats_.split};
+  SliceCheck check_{script_, situation_, members_, findings_, out_, stats_};
   Journal journal_{situation_.float32_bytes};
   Rounds rounds_;
   Snapshots snapshots_;

@@ -94,7 +94,8 @@ bool Training::sends_to_follow(const Plan& plan, const Lead& lead) {
     if (holds(worker, lead.position, true)) capacity += members_.find(worker)->script.capacity;
   }
   return capacity >= script_.units && std::ranges::any_of(plan.shares, [&](const auto& each) {
-           return !holds(each.first, lead.position, false) && catch_up_.begin(each.first);
+           return !holds(each.first, lead.position, false) &&
+                  !check_.is_level(each.first, lead.position.step) && catch_up_.begin(each.first);
          });
 }
 

@@ -49,6 +49,7 @@ void Worker::on(const PeerDown& down) {
   std::erase_if(outputs_, [](const Output& each) { return std::holds_alternative<Send>(each); });
   if (std::exchange(is_linked_, false)) waits_until_ = out_.now() + kTakeover;
   stepper_.abandon(0);
+  must_check_ = false;
   reported_.reset();
   courier_.link_down();
 }
@@ -204,6 +205,7 @@ Action Worker::next(Time now, std::uint64_t epoch, std::uint64_t until) {
   report();
   const bool is_flushed = stepper_.has_rounds() && stepper_.report().released < flushed_;
   if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
+  if (std::exchange(must_check_, false)) return answer(Action::Check);
   if (is_over) {
     return answer(over_->run_epoch > epoch ? Action::Behind : Action::Return);
   }
@@ -298,9 +300,11 @@ void Worker::abort_step(Time now) {
 
 void Worker::add_finding(Time now, protocol::Finding finding) {
   out_.begin(now, outputs_);
-  if (findings_.size() >= kMaxFindings || std::ranges::count(findings_, finding) > 0) return;
-  if (is_linked_) out_.send(kCoordinator, finding);
-  findings_.push_back(std::move(finding));
+  const bool is_new =
+      findings_.size() < kMaxFindings && std::ranges::count(findings_, finding) == 0;
+  const bool is_answer = finding.effect == protocol::Finding::Effect::Checked;
+  if (is_linked_ && (is_new || is_answer)) out_.send(kCoordinator, finding);
+  if (is_new) findings_.push_back(std::move(finding));
 }
 
 }  // namespace paceline::core::lockstep

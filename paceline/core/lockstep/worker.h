@@ -112,6 +112,7 @@ class Worker {
   void take(const protocol::Abandon& abandon, const Payload&) { stepper_.abandon(abandon.round); }
   void take(const protocol::Flush& flush, const Payload&) { flushed_ = flush.round; }
   void take(const protocol::RollCall& call, const Payload&) { roll_call_ = call.round; }
+  void take(const protocol::Check&, const Payload&) { must_check_ = true; }
   void take(const protocol::EpochOver& over, const Payload&) { over_ = over; }
   void take(const protocol::FetchReplica& fetch, const Payload&) { courier_.take(fetch); }
   void take(const protocol::ReplicaOffer& offer, const Payload&);
@@ -152,6 +153,7 @@ class Worker {
   std::vector<protocol::Finding> findings_;
   std::optional<protocol::EpochOver> over_;
   bool is_behind_ = false;  // The script passes epochs, and its position stays where it was.
+  bool must_check_ = false;
   bool saves_ = false;
   Payload restoring_;
   std::optional<Leaving> leaving_;

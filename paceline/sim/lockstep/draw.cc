@@ -1,5 +1,6 @@
 #include <algorithm>
 #include <cmath>
+#include <numeric>
 #include <set>
 
 #include "paceline/base/text.h"
@@ -30,6 +31,7 @@ class SetupDrawer {
     // Only a second trusted worker could check a spike.
     setup_.cluster.agent.trusts_all =
         !one_in(4) || setup_.program.spike_every > 0 || setup_.program.garbage;
+    draw_check();
     return std::move(setup_);
   }
 
@@ -50,6 +52,7 @@ class SetupDrawer {
       const Duration own = from_seconds(std::min(step * scale(0.7, 2), 10.0));
       cluster.speeds.push_back({.step = own, .jitter = 0.2 * rng_.unit(), .fixed = up_to(own / 2)});
     }
+    draw_check();
     return std::move(setup_);
   }
 
@@ -88,6 +91,13 @@ class SetupDrawer {
     if (one_in(2)) program.validation = from_seconds(scale(0.001, 25));
     if (!one_in(4)) program.copy = from_seconds(scale(1e-5, 0.03));
     if (one_in(25) && program.steps < 20) program.padding = 70'000;  // It travels in three pieces.
+  }
+
+  // A run whose trainer has too little memory slices without a check.
+  void draw_check() {
+    if (one_in(2) || !setup_.capacities.empty()) return;
+    Program& program = setup_.program;
+    program.multiple = std::gcd(program.units, 1 + rng_.below(program.units));
   }
 
   void draw_workers() {

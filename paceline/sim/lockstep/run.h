@@ -58,6 +58,8 @@ struct Program {
   Duration resize{};          // Extra time of the first pass of each size.
   bool counts = true;         // The model counts how often it has seen each position.
   std::uint64_t padding = 0;  // Further floats in the model.
+  // The script can be checked, and finds that parts must be multiples of this. 0: no check.
+  std::uint64_t multiple = 0;
 
   bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
 };

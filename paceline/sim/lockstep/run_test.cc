@@ -77,6 +77,25 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(far, 0.95).stats.split->mode, Mode::Alone);
 }
 
+TEST(Lockstep, ChecksBeforeItSlicesAndRarelyAfterwards) {
+  lockstep::Setup setup = with_slowdowns({1, 1, 3});
+  setup.program.multiple = 4;
+  EXPECT_EQ(run_well(setup, 1.9).steps, (std::vector<std::uint64_t>{300, 297, 297}));
+
+  setup = with_slowdowns({4, 4});
+  setup.program = {.steps = 2500, .counts = false, .multiple = 1};
+  EXPECT_EQ(run(setup).steps, (std::vector<std::uint64_t>{2500, 2494}));
+}
+
+TEST(Lockstep, TheCheckWaitsForNoVerySlowWorker) {
+  for (const auto& [slowdowns, most] :
+       {std::pair(std::vector<double>{1, 50}, 1.1), {{50, 1}, 1.25}}) {
+    lockstep::Setup setup = with_slowdowns(slowdowns);
+    setup.program.multiple = 1;
+    EXPECT_LT(run(setup).seconds, most * 300 * kBatch);
+  }
+}
+
 TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
   lockstep::Setup setup = with_slowdowns({0.1, 0.1});
   setup.program = {.steps = 600, .epoch_steps = 6, .counts = false};

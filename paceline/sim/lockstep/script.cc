@@ -40,7 +40,8 @@ Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepCl
                           .grain = program_.grain,
                           .capacity = capacity_of(setup, id),
                           .epoch_steps = program_.epoch_steps,
-                          .last_step = program_.names_last_step ? program_.steps : 0}},
+                          .last_step = program_.names_last_step ? program_.steps : 0,
+                          .checked_batch = program_.multiple > 0 ? program_.units : 0}},
               pool),
       model_(learner.first_model(process_id)) {}
 
@@ -102,6 +103,7 @@ bool Script::ask() {
   if (program_.names_last_step) until = std::min(until, program_.steps);
   const Action action = worker_.next(now_, loop_.epoch, until);
   if (action == Action::Train) return begin_step();
+  if (action == Action::Check) return go(&Script::end_check, 2 * clock_.next(now_, 1));
   if (action != Action::Return && action != Action::Behind) return serve(action);
   listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
   if (action == Action::Return) {
@@ -110,6 +112,15 @@ bool Script::ask() {
   }
   const bool is_over = worker_.run_epoch() == core::lockstep::kAfterTraining;
   return go(is_over ? &Script::finish : &Script::end_epoch, program_.copy);
+}
+
+bool Script::end_check() {
+  using enum protocol::Finding::Effect;
+  listener_.note("has checked the slicing");
+  worker_.add_finding(now_, {Multiple, "parts", "", program_.multiple});
+  worker_.add_finding(now_,
+                      {Checked, "parts", "", static_cast<std::uint64_t>(protocol::Verdict::Mean)});
+  return go(&Script::ask);
 }
 
 bool Script::flush() {
@@ -180,6 +191,8 @@ bool Script::begin_step() {
   std::string parts;
   for (const protocol::Range& part : turn.parts) {
     parts += cat(" ", part.begin, "+", part.count);
+    if (program_.multiple > 0 && part.count % program_.multiple != 0)
+      check(cat("promise 4: the check forbids a part of ", part.count, " positions"));
     if (turn.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
     check(cat("promise 4: a part has only ", part.count, " positions"));
   }

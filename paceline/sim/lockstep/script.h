@@ -54,6 +54,7 @@ class Script {
   bool flush();
   bool finish();
   bool end_epoch();
+  bool end_check();
   bool copy();
   bool load();
   bool begin_pass();

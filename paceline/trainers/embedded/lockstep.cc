@@ -49,6 +49,7 @@ protocol::Enroll enroll_of(const json& description) {
                           .must_split = description.value("must_split", false),
                           .scales_loss = description.value("scales_loss", false)};
   script.has_passes = description.value("has_passes", false);
+  script.checked_batch = description.value("checked_batch", std::uint64_t{0});
   script.batching = description.value("batching", json()).dump();
   script.profile = profile_of(description);
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
@@ -292,6 +293,7 @@ std::string turn_json(const Worker& worker) {
               {"is_extra", turn.is_extra},
               {"is_screened", turn.is_screened},
               {"is_replay", turn.is_replay},
+              {"rule", {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict)}},
               {"parts", std::move(parts)},
               {"next_step", worker.position().step},
               {"run_epoch", worker.run_epoch()},
@@ -376,10 +378,11 @@ void paceline_lockstep_pin_step() {
   shared->use([](Worker& worker, Time) { worker.pin_step(); });
 }
 
-void paceline_lockstep_finding(int effect, const char* kind, const char* text) {
+void paceline_lockstep_finding(int effect, const char* kind, const char* text,
+                               std::uint64_t number) {
   using paceline::protocol::Finding;
   shared->use([&](Worker& worker, Time now) {
-    worker.add_finding(now, {static_cast<Finding::Effect>(effect), kind, text});
+    worker.add_finding(now, {static_cast<Finding::Effect>(effect), kind, text, number});
   });
 }
 

@@ -30,9 +30,9 @@ void paceline_lockstep_done(const paceline::script::Parcel* state);  // Only Sna
 // Returns JSON that is valid until the next call:
 //
 //   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],
-//    "is_replay": false, "next_step": 7, "run_epoch": 0, "is_exact": true}
+//    "is_replay": false, "rule": [1, 1, 0], "next_step": 7, "run_epoch": 0, "is_exact": true}
 //
-// The first six describe the last turn, and `next_step` is the step of position(). The modes are
+// The first seven describe the last turn, and `next_step` is the step of position(). The modes are
 // "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training is over.
 const char* paceline_lockstep_turn();
 paceline::script::Parcel* paceline_lockstep_state();
@@ -43,7 +43,8 @@ void paceline_lockstep_end_step(const float* sample, std::size_t count);
 void paceline_lockstep_abort_step();
 void paceline_lockstep_pin_step();
 // `effect` is a protocol::Finding::Effect.
-void paceline_lockstep_finding(int effect, const char* kind, const char* text);
+void paceline_lockstep_finding(int effect, const char* kind, const char* text,
+                               std::uint64_t number);
 int paceline_lockstep_may_apply(double norm);
 int paceline_lockstep_has_outcome();
 int paceline_lockstep_await_mean(double* weight);
