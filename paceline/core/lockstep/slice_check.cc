@@ -99,6 +99,10 @@ void SliceCheck::begin(const Plan& plan, std::span<const Candidate> candidates,
     if (each.id == trainer.id || !plan.shares.contains(each.id)) continue;
     if (is_current(each)) level_.insert(each.id);
     members_.find(each.id)->is_checking = true;
+    using enum protocol::Finding::Effect;
+    const protocol::PartRule& rule = stats_.split->rule;  // The check's parts must obey it too.
+    out_.send(worker_node(each.id), protocol::Finding{.effect = Least, .number = rule.least});
+    out_.send(worker_node(each.id), protocol::Finding{.effect = Multiple, .number = rule.multiple});
     out_.send(worker_node(each.id), protocol::Check{step});
   }
 }

@@ -88,6 +88,11 @@ bool Stepper::take(const protocol::Reroute& reroute) {
   return true;
 }
 
+void Stepper::take(const protocol::Finding& finding) {
+  if (finding.effect == protocol::Finding::Effect::Least) turn_.rule.least = finding.number;
+  if (finding.effect == protocol::Finding::Effect::Multiple) turn_.rule.multiple = finding.number;
+}
+
 void Stepper::take(const protocol::Commit& commit) {
   if (find(commit.exchange.round) == nullptr) return;
   Inbound& inbound = inbound_[commit.exchange];

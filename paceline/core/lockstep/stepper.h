@@ -88,6 +88,7 @@ class Stepper {
   // ---- from the coordinator. False: the message does not fit.
   bool take(const protocol::Assign& assign);
   bool take(const protocol::Reroute& reroute);
+  void take(const protocol::Finding& finding);  // Sets Turn::rule for a check.
   void take(const protocol::Commit& commit);
   void take(const protocol::Extend& question);
   void abandon(std::uint64_t from_round);

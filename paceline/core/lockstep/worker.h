@@ -112,6 +112,7 @@ class Worker {
   void take(const protocol::Abandon& abandon, const Payload&) { stepper_.abandon(abandon.round); }
   void take(const protocol::Flush& flush, const Payload&) { flushed_ = flush.round; }
   void take(const protocol::RollCall& call, const Payload&) { roll_call_ = call.round; }
+  void take(const protocol::Finding& finding, const Payload&) { stepper_.take(finding); }
   void take(const protocol::Check&, const Payload&) { must_check_ = true; }
   void take(const protocol::EpochOver& over, const Payload&) { over_ = over; }
   void take(const protocol::FetchReplica& fetch, const Payload&) { courier_.take(fetch); }
