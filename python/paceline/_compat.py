@@ -5,10 +5,12 @@ tests/python/test_compat.py has a test for each function, so a new version of Py
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import dataclasses
 import functools
 import gc
+import sys
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
@@ -135,6 +137,12 @@ def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: objec
     set_sampler(result, sampler)
     vars(result).update(options)
     return result
+
+
+def without_compiling() -> contextlib.AbstractContextManager[object]:
+    """Compiled functions run as plain Python in the block, from PyTorch 2.6 on."""
+    can_switch = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
+    return torch.compiler.set_stance("force_eager") if can_switch else contextlib.nullcontext()
 
 
 def kept_iterators(loader: DataLoader[Any]) -> list[str]:

@@ -8,7 +8,7 @@ import threading
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Part, Pause, Reason
+from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason
 from paceline._run.batching import Batching
 from paceline._base.environment import Settings
 from paceline._step.session import Session
@@ -19,9 +19,11 @@ class FakeRun:
     """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
 
     `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
+    With `checks`, the other workers check the slicing before they join.
     """
 
-    def __init__(self, shares, aborts=(), replays=()):
+    def __init__(self, shares, aborts=(), replays=(), checks=False):
+        self.checks, self.rule = checks, PartRule()
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings = {}
         self.baton = threading.Condition()
@@ -77,6 +79,7 @@ class FakeRun:
 
 class FakeBackend:
     replicates = True
+    has_checked = False
 
     def __init__(self, run, setup, enrollment, replica):
         self.run, self.rank, self.replica = run, setup.settings.rank, replica
@@ -89,6 +92,9 @@ class FakeBackend:
 
     def next(self, epoch, until):
         run = self.run
+        if run.checks and self.rank and not self.has_checked:
+            self.has_checked = True
+            return Pause(Reason.CHECK, 0)
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
             run_epoch, state, vector = run.snapshots[self.step]
@@ -102,6 +108,8 @@ class FakeBackend:
             return self.flush()
         if self.rank == 0 and not self.tries and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
             run.snapshots[self.step] = epoch, self.replica.snapshot(self.flat, self.step), self.flat.vector.clone()
+        if run.checks and len(run.shares(self.step)) > 1:
+            run.wait(lambda: run.rule.verdict)
         return self.assignment(self.step, self.step)
 
     def assignment(self, step, like):
@@ -111,7 +119,7 @@ class FakeBackend:
         if late is not None:
             shares[late - 1], shares[late] = shares[late - 1] + shares[late], 0
         begin = sum(shares[: self.rank])
-        return Assignment(step, "exact", [Part(step, begin, begin + shares[self.rank])], exchange=self)
+        return Assignment(step, "exact", [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule)
 
     def upcoming(self, after):
         return (self.assignment(step, after.step) for step in itertools.count(after.step + 1))
@@ -134,8 +142,11 @@ class FakeBackend:
     def finish(self, is_sound, has_failed):
         pass
 
-    def report(self, effect, kind, text):
-        self.run.findings.setdefault((effect, kind), text)
+    def report(self, effect, kind, text, number=0):
+        if effect is Effect.CHECKED:
+            self.run.rule = self.run.rule._replace(verdict=number)
+        else:
+            self.run.findings.setdefault((effect, kind), text)
 
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
@@ -189,7 +200,7 @@ class SparseBackend:
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
 
-    def report(self, effect, kind, text):
+    def report(self, effect, kind, text, number=0):
         pass
 
 
@@ -257,7 +268,7 @@ class Partitions:
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
 
-    def report(self, effect, kind, text):
+    def report(self, effect, kind, text, number=0):
         self.findings.setdefault((effect, kind), text)
 
 

@@ -239,7 +239,7 @@ class _Training:
             return [], None
         trainer.state.global_step = self._session.progress.step
         work.batches, items = usual(iter(work.batches), len(work.batches), device)
-        if items is None and type(trainer).compute_loss is Trainer.compute_loss:
+        if items is None and type(trainer).compute_loss is Trainer.compute_loss and not (self._session.step and self._session.step.is_sum):
             self._share_by_tokens(work)
         # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
         empty = dict.fromkeys([getattr(trainer.model, "main_input_name", "input_ids"), "attention_mask"], torch.zeros(0))

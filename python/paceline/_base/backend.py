@@ -29,6 +29,7 @@ class Enrollment:
     local_steps: int | None
     must_split: bool
     has_passes: bool = False
+    checked_batch: int = 0
     batching: dict[str, Any] | None = None  # Result of `Batching.to_json`.
     reads_ahead: int = 0  # Windows that the loader reads ahead.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
@@ -97,6 +98,7 @@ class Reason(enum.Enum):
     COMPLETE = enum.auto()  # The epoch is trained, and the model has the steps of all workers.
     BEHIND = enum.auto()  # The run is in a later epoch.
     RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
+    CHECK = enum.auto()  # The run waits for a `Verdict`.
 
 
 class Pause(NamedTuple):
@@ -105,6 +107,7 @@ class Pause(NamedTuple):
     reason: Reason
     step: int  # The replica's next step.
     run_epoch: int = 0  # The run's epoch, with BEHIND.
+    rule: PartRule = PartRule()  # With CHECK.
 
 
 class Effect(enum.IntEnum):

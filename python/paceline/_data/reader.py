@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import collections
+import copy
+import functools
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -13,6 +15,7 @@ from torch.utils.data import DataLoader
 from paceline import _compat
 from paceline._base.backend import ENDLESS
 from paceline._data.division import SeededBatch
+from paceline._data.draws import fixed_draws
 from paceline._data.generators import Generators
 from paceline._data.order import has_endless_sampler
 
@@ -34,6 +37,44 @@ class _SeededDataset:
             Generators(self._dataset).seed(indices.seed)
         read_all = getattr(self._dataset, "__getitems__", None)
         return read_all(list(indices)) if read_all else [self._dataset[each] for each in indices]
+
+
+class _CachedDataset(_SeededDataset):
+    """Reads each sample once, and hands out copies."""
+
+    def __init__(self, dataset: Any) -> None:
+        super().__init__(dataset)
+        self._samples: dict[str, Any] = {}
+
+    def __getitems__(self, indices: Any) -> Any:
+        if not all(repr(each) in self._samples for each in indices):
+            samples = super().__getitems__(indices)
+            if not isinstance(samples, list) or len(samples) != len(indices):  # The data set makes its own batches.
+                return samples
+            self._samples.update(zip(map(repr, indices), samples))
+        return [_copy_of(self._samples[repr(each)]) for each in indices]
+
+
+def _copy_of(sample: Any) -> Any:
+    """A collator may change its samples. `deepcopy` would copy the whole data set that a tensor is a view of."""
+    if type(sample) in (list, tuple):
+        return type(sample)(map(_copy_of, sample))
+    if type(sample) is dict:
+        return {key: _copy_of(each) for key, each in sample.items()}
+    return sample.clone() if isinstance(sample, torch.Tensor) else copy.copy(sample)
+
+
+def _collate_alike(collate: Callable[[Any], Any], samples: Any) -> Any:
+    with fixed_draws():
+        return collate(samples)
+
+
+def repeatable(loader: DataLoader[Any]) -> DataLoader[Any]:
+    """Returns a copy of the loader that gives a sample the same augmentation each time. One process at most keeps the samples."""
+    result = copy.copy(loader)
+    collate = functools.partial(_collate_alike, loader.collate_fn)
+    vars(result).update(dataset=_CachedDataset(loader.dataset), collate_fn=collate, num_workers=min(1, loader.num_workers))
+    return result
 
 
 class Reader:

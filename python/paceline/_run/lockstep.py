@@ -10,6 +10,7 @@ import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
+from typing import Any
 
 import torch
 
@@ -45,7 +46,7 @@ _SIGNATURES: Signatures = {
 }
 
 # Values of paceline/core/lockstep/worker.h.
-_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER", start=0)
+_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER CHECK", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
 
 
@@ -174,7 +175,7 @@ class LockstepBackend:
             if action == _Action.RESTORE:
                 return action
 
-    def _position(self) -> dict[str, int]:
+    def _position(self) -> dict[str, Any]:
         return dict(json.loads(self._library.paceline_lockstep_turn()))
 
     def _pause(self, action: int) -> Pause:
@@ -183,4 +184,6 @@ class LockstepBackend:
             raise process.ending(self._settings.is_main_now, self._library.paceline_lockstep_ending)
         reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
         position = self._position()
+        if action == _Action.CHECK:
+            return Pause(Reason.CHECK, position["next_step"], rule=PartRule(*position["rule"]))
         return Pause(reasons[action], position["next_step"], position["run_epoch"])

@@ -75,6 +75,8 @@ class CounterWatch:
         self._reported: set[tuple[Effect, str]] = set()
         self._step: Step | None = None
         self._next_step = replica.progress.step
+        self._check_turns = 0  # Turns of a check since the last step. They stand for the steps that the run has made meanwhile.
+        self._has_checked = False
         self._is_settled = False  # Whether the script has changed its settings, or has called its optimizer, in this turn.
         self._is_repeat = False  # Whether it has done so in an earlier attempt at the open step.
         self._settings: list[dict[str, Any]] = []
@@ -129,7 +131,7 @@ class CounterWatch:
 
     def end_pass(self, step: Step) -> None:
         # Without a loader a turn ends inside optimizer.step(), so the update of an average falls into the next turn.
-        if self._replica.averages.have_moved() and self._setup.order:
+        if self._replica.averages.have_moved() and self._setup.order and not step.turn.is_check:
             if not step.ends_window:
                 self._dependencies.add(_AVERAGE_OF_PASSES)
             elif not (self._has_asked and step.may_commit):
@@ -143,7 +145,9 @@ class CounterWatch:
         self._check_settings()
         self._step = None
         self._replica.averages.end_turn()
-        if shift := self._shift_of(step):
+        if turn.is_check:
+            self._check_turns, self._has_checked = self._check_turns + 1, True
+        elif shift := self._shift_of(step):
             self._shifts.add(shift)
         if turn.assignment and not step.may_commit and not all(map(torch.equal, self._weights, self._replica.model.sample(2))):
             self._dependencies.add(_WEIGHTS)
@@ -160,7 +164,8 @@ class CounterWatch:
         if is_early and self._setup.has_own_loop and self._has_trained_epoch and self._kept_steps < progress.updates - 1:
             self._has_left |= is_main or Shift.SKIP not in self._shifts
         self._step, self._has_trained_epoch = None, False
-        self._note_position(progress.step)
+        if not self._check_turns:
+            self._note_position(progress.step)
         self._replica.averages.note_weights()
         if self._shifts and is_main:  # The script may have freed its average when it ends.
             self._replica.averages.search(only_if_cheap=True)
@@ -174,7 +179,10 @@ class CounterWatch:
     # ---- private ----
 
     def _note_position(self, step: int) -> None:
-        if step != self._next_step:
+        turns, self._check_turns = self._check_turns, 0
+        if turns and step < self._next_step + turns:
+            self._shifts.add(Shift.EXTRA)
+        elif step != self._next_step + turns:
             self._shifts.add(Shift.SKIP if step > self._next_step else Shift.REPEAT)
         self._next_step = step
 
@@ -205,6 +213,8 @@ class CounterWatch:
 
     def _report(self) -> None:
         averages, setup = self._replica.averages, self._setup
+        if self._has_checked and averages.has_unregistered and (averages.is_teacher or setup.settings.is_main_now):
+            self._shifts.add(Shift.SKIP)  # The average lacks the weights of those steps.
         is_unwatched = averages.has_unregistered or (bool(averages.registered) and not setup.order)
         implied = {
             _LENGTH: self._has_left,

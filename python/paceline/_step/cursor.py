@@ -7,14 +7,17 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Part, Pause, Reason
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Part, PartRule, Pause, Reason
 from paceline._data.division import Pass
 from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
+from paceline._step.check import TURNS, SliceCheck
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
+
+_CHECK = Assignment(0, "alone", [])  # Stands for the next turn of a check.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -42,6 +45,7 @@ class Turn:
     is_repeatable: bool = False  # Whether the step can abort until its first update.
     partition: int = 0
     is_partial: bool = False  # Whether more turns of the same step follow.
+    is_check: bool = False  # Whether it is a dummy turn whose first pass the `SliceCheck` measures.
 
     @property
     def counts(self) -> bool:
@@ -84,11 +88,13 @@ class Cursor:
         self.is_in_epoch = False
         self.has_had_turn = False  # in this epoch
         self.awaited: Assignment | None = None  # Result of `await_turn`, until its turn begins.
+        self.rule = PartRule()
+        self._check_turns = 0  # Turns that the open check has had in this epoch.
         self._is_attached = False
 
-    def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+    def attach(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck) -> None:
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
-        self._vote = SeedVote(backend)
+        self._vote, self._check = SeedVote(backend), check
 
     @property
     def is_behind(self) -> bool:
@@ -106,6 +112,7 @@ class Cursor:
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_turn = epoch, True, False
+        self._check_turns = 0
 
     def leave_epoch(self) -> None:
         if self.is_in_epoch and self._is_attached:
@@ -129,6 +136,8 @@ class Cursor:
         if self._setup.order and not self.has_had_turn:
             self._vote.begin_epoch(self._setup.order.count_foreign_seeds(), self._setup.settings.is_main_now and not self.is_behind)
         while assignment := self._ask(may_read=True):
+            if assignment is _CHECK:
+                return self._check_turn()
             if not self._is_past_stream(assignment) and (turn := self._turn(assignment)):
                 return turn
         return None
@@ -154,6 +163,8 @@ class Cursor:
 
     def passes_after(self, turn: Turn, one: Pass) -> Iterator[Pass]:
         own = itertools.islice(itertools.dropwhile(lambda each: each is not one, turn.passes), 1, None)
+        if turn.is_check:
+            return itertools.chain(own, self._check.passes[1:])
         later = self._backend.upcoming(turn.assignment) if turn.assignment else iter(())
         steps = itertools.takewhile(lambda each: each.step < self._until(), later)
         if turn.assignment is None or turn.assignment.mode != "coded":
@@ -167,12 +178,23 @@ class Cursor:
         if awaited := self.awaited:
             self.awaited = None
             return awaited
+        # A script may count its iterations, so a check goes on in the next epoch if this one is short.
+        is_full = self._setup.has_own_loop and self._check_turns >= self._setup.epoch_steps and self._setup.epoch_steps < TURNS
+        if self.is_in_epoch and self._check.passes and not is_full:
+            return _CHECK
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             if may_read:
                 self._catch_up()
             answer = self._backend.next(self.progress.epoch, self._until())
             if isinstance(answer, Assignment):
+                self._check.cancel()
+                self._obey(answer.rule)
                 return answer
+            if answer.reason is Reason.CHECK:
+                self._obey(answer.rule)
+                self._check.begin(answer.rule)
+                self._check_turns = 0
+                return self._ask(may_read)
             self._take(answer)
             if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
                 self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
@@ -182,6 +204,22 @@ class Cursor:
             self._catch_up()
         self.is_in_epoch = False
         return None
+
+    def _obey(self, rule: PartRule) -> None:
+        """The run divides full windows. The division carries its rule over to short ones."""
+        if rule != self.rule:
+            self.rule, division = rule, self._setup.division
+            least = -(-max(division.least, rule.least) // rule.multiple) * rule.multiple
+            division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
+            self._setup = dataclasses.replace(self._setup, division=division)
+
+    def _check_turn(self) -> Turn:
+        """Small dummies fill the window of a script that counts its batches."""
+        one, setup, turn = self._check.passes[0], self._setup, self.dummy_turn(0)
+        count = min(len(turn.passes), setup.epoch_batches - self._check_turns % setup.epoch_steps * setup.division.accumulation)
+        dummies = [Pass(setup.division.shrink(one.indices), 0.0, updates=False) for _ in range(count - 1)]
+        self._check_turns += 1
+        return dataclasses.replace(turn, passes=[one, *dummies], is_check=True)
 
     def _catch_up(self) -> None:
         """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
@@ -205,6 +243,8 @@ class Cursor:
             self.run_epoch = pause.run_epoch
         elif pause.reason is Reason.RESTORED:
             self.restores += 1
+            if self._check.passes:
+                self._check.begin(self.rule)
             self.run_epoch = self.progress.epoch
             if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
                 seed_apart(pause.step * 1009)

@@ -44,7 +44,7 @@ class GradientAverager:
     deferred
         Number of backward passes that only accumulate before the next exchange.
     factor
-        Factor for new gradients, if `scales` was set.
+        Factor for new gradients, after `apply_factors`.
     accumulator
         Sum of the pieces, while the script computes its part in pieces.
     backward_passes
@@ -75,8 +75,9 @@ class GradientAverager:
         self.is_pending = self.is_void = False
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             parameter.register_post_accumulate_grad_hook(functools.partial(self._on_gradient, index))
-            if scales:
-                parameter.register_hook(lambda gradient: gradient * self.factor)
+        self._scales = False
+        if scales:
+            self.apply_factors()
         self._was_kept: dict[torch.Tensor, bool] = {}  # Whether each backward pass since `begin` has found a gradient there.
         for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
             parameter.register_hook(functools.partial(self._before_gradient, parameter))
@@ -85,6 +86,14 @@ class GradientAverager:
     def adds_to_earlier_step(self) -> bool:
         """Whether the script has kept a gradient from before `begin`. Only the first and the last parameter are watched."""
         return self.backward_passes > 0 and any(self._was_kept.values())
+
+    def apply_factors(self) -> None:
+        """Multiplies new gradients by `factor` from now on."""
+        for parameter in () if self._scales else self._model.parameters:
+            is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
+            parameter.requires_grad_().register_hook(lambda gradient: gradient * self.factor)
+            parameter.requires_grad_(is_trained)
+        self._scales = True
 
     def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
         """Begins a step. With None, backward passes are only counted."""

@@ -42,6 +42,7 @@ from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
+from paceline._step.check import SliceCheck
 from paceline._step.counters import CounterWatch
 from paceline._step.cursor import Cursor, Turn
 from paceline._step.gradients import GradientAverager
@@ -72,6 +73,7 @@ class Session:
     """
 
     counters: CounterWatch  # It exists once the session has joined.
+    _check: SliceCheck
 
     def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
         self.settings = settings
@@ -229,7 +231,7 @@ class Session:
         If the script has not begun to train the open turn, `next_turn` returns that one again.
         """
         self._join()
-        if self.step and self.step.turn.assignment and not self.step.has_trained:
+        if self.step and (self.step.turn.assignment or self.step.turn.is_check) and not self.step.has_trained:
             self._pause(self.step, self.step.turn)
         self.end_turn()
         return self._open(Step(self.cursor.dummy_turn(passes), self.setup, *self._join()))
@@ -238,11 +240,13 @@ class Session:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
         assert self.setup.reader
         with watchdog.loading():
+            if self.turn and self.turn.is_check:
+                return self._check.read(one)
             return self.setup.reader.read(one.indices, (each.indices for each in self.passes_after(one)))
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
         """Returns the passes that will probably follow a pass of the open turn, to the end of the epoch."""
-        turn = self._paused.turn if self._paused and one.updates else self.turn
+        turn = self._paused.turn if self._paused and (one.updates or one.weight) else self.turn
         assert turn
         return self.cursor.passes_after(turn, one)
 
@@ -251,6 +255,7 @@ class Session:
         assert self.step
         self.counters.end_pass(self.step)
         self.recorder.begin_pass(one)
+        self._check.begin_pass(one)
         self.step.begin_pass(one)
         return self.step
 
@@ -270,6 +275,8 @@ class Session:
         if step := self.step:
             self.step = None
             self.counters.end_pass(step)
+            if step.turn.is_check:
+                self._check.end_turn()
             step.end_turn(self.recorder)
             self.counters.end_turn(step)
             self._has_committed = step.may_commit
@@ -282,6 +289,8 @@ class Session:
             self.next_turn()
         step = self.step
         self._untrained = None if self.has_trained else step
+        if step and self._untrained and step.turn.is_check:  # The turn has shown nothing, and comes again.
+            self._pause(step, step.turn)
         if step and self._untrained and (step.turn.counts or step.turn.is_partial) and self.backend.replicates:
             self._pause(step, step.turn)
         self.end_turn()
@@ -302,6 +311,7 @@ class Session:
             return
         backend, replica, _ = self._joined
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
+        self._check.cancel()
         self.recorder.finish()
         is_early = self.step is not None and self.cursor.is_in_epoch
         self.cursor.stop()
@@ -412,8 +422,9 @@ class Session:
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self.counters = CounterWatch(setup, backend, replica)
-        self.cursor.attach(setup, backend, replica)
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
+        self._check = SliceCheck(setup, *self._joined)
+        self.cursor.attach(setup, backend, replica, self._check)
         return self._joined
 
     def _open(self, step: Step) -> Turn:
@@ -424,6 +435,7 @@ class Session:
         return step.turn
 
     def _pause(self, step: Step, following: Turn) -> None:
+        self._check.end_pass()
         step.pause(following)
         self._paused, self.step = step, None
 

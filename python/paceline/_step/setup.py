@@ -70,6 +70,12 @@ class Setup:
         return is_off and not self.settings.policy
 
     @property
+    def checked_batch(self) -> int:
+        """Samples of a batch that the run may slice, or 0."""
+        size = self.division.batch_size
+        return size if size >= 2 * self.division.least and not self.settings.policy else 0
+
+    @property
     def stream(self) -> Stream | None:
         return self.order if isinstance(self.order, Stream) else None
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from torch.optim import Optimizer
 
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Backend, Effect, Verdict
 from paceline._data.division import Pass
 from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
@@ -43,7 +43,9 @@ class Step:
         self._is_pinned = not turn.is_repeatable
         self._was_void: bool | None = None  # Outcome of a step that has ended.
         self._exchange = turn.assignment.exchange if turn.assignment else None
-        self._has_gradient = turn.weight > 0 or self._exchange is not None
+        self._has_gradient = (turn.weight > 0 and not turn.is_check) or self._exchange is not None
+        self._verdict = turn.assignment.rule.verdict if turn.assignment else Verdict.NONE
+        self.is_sum = setup.loss_reduction == "sum" or self._verdict == Verdict.SUM  # Whether the loss adds up its samples.
         self._roll_back: Callable[[], None] = lambda: None
         self._code: CodedExchange | None = None
         if self._exchange and turn.assignment and turn.assignment.mode == "coded":
@@ -87,7 +89,12 @@ class Step:
     @property
     def is_in_part(self) -> bool:
         """Whether the script has less than a whole batch now."""
-        return self._pass is not None and self._pass.updates and self._pass.weight < 1 and self._setup.division.batch_size > 0
+        return (
+            self._pass is not None
+            and self._pass.weight < 1
+            and self._setup.division.batch_size > 0
+            and (self._pass.updates or self.turn.is_check)
+        )
 
     def begin_turn(self) -> None:
         turn = self.turn
@@ -127,13 +134,17 @@ class Step:
             self._begin_piece(one)
         gradients.deferred = 0 if one.exchanges or not self._replica.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
-        if self._setup.loss_reduction == "sum" and one.weight:  # The gradient becomes that of a whole batch.
+        if self._verdict == Verdict.DIFFERS and one.whole is not None and self._setup.cutter.limit:
+            text = "a batch does not fit into memory, and its pieces give another result than the whole batch"
+            self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
+        if self.is_sum and one.weight:  # The gradient becomes that of a whole batch.
+            gradients.apply_factors()
             gradients.factor /= one.weight
         if one.seed is not None:
             seed_all(one.seed)
 
     def weigh(self, weight: float) -> None:
-        if self._pass and self._setup.loss_reduction == "mean":
+        if self._pass and not self.is_sum:
             self._gradients.weight = float(weight) if self._pass.weight else 0.0
 
     def accumulate(self, factor: float) -> None:
@@ -146,7 +157,7 @@ class Step:
         """Says whether an update would count now. A script that leaves out a held update has done as well as one that calls it."""
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
-        return self.ends_window and self.may_commit
+        return self.ends_window and (self.may_commit or self.turn.is_check)  # A check's turn stands for a step of the run.
 
     def defer_exchange(self, backward_passes: int) -> None:
         """Lets the next `backward_passes` only accumulate their gradients."""

@@ -151,7 +151,8 @@ class Recorder:
 
     def begin_pass(self, one: Pass) -> None:
         self._weight = _Weight(self.samples_of(one))
-        self._samples += self._weight.samples
+        if self._session.turn and self._session.turn.assignment:
+            self._samples += self._weight.samples
 
     def weigh(self, tokens: float) -> None:
         """The values of this pass are means over this number of tokens."""

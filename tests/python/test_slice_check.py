@@ -1,0 +1,135 @@
+"""The check finds losses whose parts do not add up, and nothing else."""
+
+import numpy
+import pytest
+import torch
+from fake_run import FakeRun
+from paceline._adapters.loops import HiddenLoop, LoaderLoop
+from paceline._base.backend import Effect, Verdict
+from torch import nn
+from torch.nn import functional as F
+from torch.utils.checkpoint import checkpoint
+from torch.utils.data import DataLoader, TensorDataset
+
+X = torch.randn(96, 8, generator=torch.Generator().manual_seed(0))
+
+
+class Augmented(TensorDataset):
+    noise = numpy.random.default_rng(0)
+
+    def __getitem__(self, index):
+        return (X[index] + self.noise.normal(),)
+
+
+class Scale(nn.Module):
+    def __init__(self, is_once):
+        super().__init__()
+        self.is_once = is_once
+        self.register_buffer("scale", torch.zeros(()))
+
+    def forward(self, x):
+        if not (self.is_once and self.scale):
+            self.scale += x.detach().max()
+        return x / self.scale if self.is_once else x
+
+
+def mean(model, x):
+    return F.mse_loss(model(x), x)
+
+
+def masked(model, x):
+    return F.mse_loss(model(x)[x > 0], x[x > 0])
+
+
+def contrastive(model, x):
+    return F.cross_entropy(model(x) @ model(x).T, torch.arange(len(x)))
+
+
+def diffusion(model, x):
+    noise, time = torch.randn_like(x), torch.randint(0, 10, (len(x), 1))
+    return F.mse_loss(model(x + noise * time + x[torch.randperm(len(x))]), noise)
+
+
+def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, is_hidden=False, processes=0, **options):
+    torch.manual_seed(1)
+    model = nn.Sequential(nn.Linear(8, 16), layer(), nn.Linear(16, 8))
+    optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.9)
+    loader = DataLoader(data or TensorDataset(X), 16, shuffle=True, generator=torch.Generator().manual_seed(2), num_workers=processes)
+    if session:
+        session.add(model, optimizer)
+        session.configure(**options)
+        HiddenLoop(session, loader) if is_hidden else LoaderLoop(session, loader, accumulation)
+    count = 0
+    for _ in range(4):
+        for (x,) in loader:
+            count += 1
+            optimizer.param_groups[0]["lr"] = 0.01 / count
+            loss(model, x).backward()
+            if count % accumulation == 0:
+                nn.utils.clip_grad_norm_(model.parameters(), 5)
+                optimizer.step()
+                optimizer.zero_grad()
+    return nn.utils.parameters_to_vector(model.parameters())
+
+
+def check(**script):
+    run = FakeRun(lambda step: [16] if step < 3 else [10, 6], checks=True)
+    return run, run.train(lambda session: train(session, **script), 2)
+
+
+def noisy():
+    return nn.Sequential(nn.BatchNorm1d(16), nn.Dropout())
+
+
+def attention():
+    return nn.Sequential(nn.Unflatten(1, (2, 8)), nn.TransformerEncoderLayer(8, 2, 8, batch_first=True), nn.Flatten())
+
+
+@pytest.mark.parametrize(
+    ("script", "verdict"),
+    [
+        ({"layer": noisy, "data": Augmented(X)}, Verdict.MEAN),
+        ({"data": Augmented(X), "processes": 1}, Verdict.MEAN),
+        ({"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)}, Verdict.MEAN),
+        ({"loss": diffusion}, Verdict.MEAN),
+        ({"loss": lambda model, x: torch.autocast("cpu")(mean)(model, x)}, Verdict.MEAN),
+        ({"layer": lambda: nn.utils.parametrizations.spectral_norm(nn.Linear(16, 16))}, Verdict.MEAN),
+        ({"loss": masked}, Verdict.DIFFERS),
+        ({"loss": contrastive, "layer": noisy}, Verdict.DIFFERS),
+        ({"layer": lambda: Scale(is_once=False)}, Verdict.DIFFERS),
+        ({"loss": lambda model, x: 0 * mean(model, x)}, Verdict.UNDECIDED),
+        ({"loss": lambda model, x: mean(model, x + Augmented.noise.normal())}, Verdict.UNDECIDED),
+        ({"loss": lambda model, x: mean(model, x + torch.tensor(numpy.random.rand(len(x), 1)).float())}, Verdict.UNDECIDED),
+    ],
+)
+def test_the_verdict(script, verdict):
+    usual = torch.randn
+    run, _ = check(**script)
+    assert run.rule.verdict == verdict
+    assert ((Effect.MULTIPLE, "sliced_loss") in run.findings) == (verdict is Verdict.DIFFERS)
+    assert torch.randn is usual
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        {"loss": lambda model, x: mean(model, x) * len(x)},
+        {"loss": lambda model, x: mean(model, x) * len(x) / 50, "accumulation": 2},
+        {"loss": lambda model, x: mean(model, x) * len(x), "loss_reduction": "sum"},
+        {"layer": lambda: Scale(is_once=True)},
+        {"data": TensorDataset(X[:16])},
+        {"data": TensorDataset(X[:32])},
+        {"is_hidden": True},
+    ],
+)
+def test_a_checked_run_trains_as_alone_and_shifts_no_counter(script):
+    run, results = check(**script)
+    assert run.rule.verdict in (Verdict.MEAN, Verdict.SUM)
+    assert {effect for effect, _ in run.findings} <= {Effect.WAITS}
+    for each in results:
+        torch.testing.assert_close(each, train(None, **script))
+
+
+def test_the_user_may_slice_all_the_same():
+    run, _ = check(loss=masked, split_batches=True)
+    assert run.rule.verdict == Verdict.DIFFERS and (Effect.MULTIPLE, "sliced_loss") not in run.findings
