@@ -291,8 +291,8 @@ std::string block_metrics(const Json& status, const Window& window) {
   line.add_cell(metric_words(status, "loss"), kSgrBold);
   const auto speedup = number(status, "speedup");
   if (speedup && list(status, "workers").size() > 1) {
-    line.add_cell(cat("speed-up ", field(status, "exact") == true ? "" : "at most ",
-                      fixed(*speedup, 2), window.has_unicode ? "×" : "x"),
+    line.add_cell(cat("speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2),
+                      window.has_unicode ? "×" : "x"),
                   kSgrBold);
   }
   line.add_cell(accuracy_words(status)).add_cell(speed_words(status, "/s"));

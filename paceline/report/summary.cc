@@ -9,6 +9,7 @@
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
+#include "paceline/core/lockstep/findings.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/stalls.h"
 
@@ -158,7 +159,22 @@ std::vector<core::Difference> differences_of(const core::RunStats& stats) {
   return all;
 }
 
-bool is_exact(const core::RunStats& stats) { return differences_of(stats).empty(); }
+std::string_view verdict_of(std::vector<core::Difference> differences) {
+  if (differences.empty()) return "same";
+  std::erase_if(differences, core::lockstep::is_statistical);
+  if (differences.empty()) return "similar";
+  return differences.size() == 1 && differences[0].kind == "unchecked" ? "unchecked" : "different";
+}
+
+std::string verdict_text(const std::vector<core::Difference>& differences) {
+  const std::string_view verdict = verdict_of(differences);
+  if (verdict == "same") return "exactly as one machine would";
+  if (verdict == "unchecked") return "perhaps not as one machine would";
+  if (verdict == "different") return "not exactly as one machine would";
+  std::string causes = differences[0].kind == "batch_norm" ? "batch norm" : "random draws";
+  if (differences.size() > 1) causes = "random draws and batch norm";
+  return cat("as one machine would, except for ", causes);
+}
 
 Json difference_json(const core::Difference& difference) {
   return {{"kind", difference.kind}, {"text", difference.text}};
@@ -180,7 +196,8 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   const std::optional<core::SplitStats>& split = stats.split;
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
-  out["exact"] = is_exact(stats);
+  out["exact"] = differences_of(stats).empty();
+  out["verdict"] = verdict_of(differences_of(stats));
   out["differences"] = list_of(differences_of(stats), difference_json);
   out["mode"] = split ? Json(to_string(split->mode)) : Json();
   out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
@@ -198,10 +215,14 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   return out;
 }
 
+bool learns_as_alone(const Json& training) {
+  return field(training, "exact") == true || text(training, "verdict") == "similar";
+}
+
 std::string speedup_text(const Json& training) {
   const std::optional<double> speedup = number(training, "speedup");
   if (!speedup) return {};
-  return cat(field(training, "exact") == true ? "" : "at most ", fixed(*speedup, 2),
+  return cat(learns_as_alone(training) ? "" : "at most ", fixed(*speedup, 2),
              " times as fast as the fastest machine alone");
 }
 
@@ -209,7 +230,10 @@ std::vector<std::string> remark_lines(const Json& training) {
   if (field(training, "mode").is_null()) return {};
   std::vector<std::string> lines{stalls_text(training), printable(text(training, "code_advice"))};
   for (const Json& difference : list(training, "differences")) {
-    lines.push_back(cat("not exact: ", printable(text(difference, "text"))));
+    const core::Difference each{text(difference, "kind"), text(difference, "text")};
+    if (core::lockstep::is_statistical(each)) continue;
+    lines.push_back(
+        cat(each.kind == "unchecked" ? "unchecked: " : "not exact: ", printable(each.text)));
   }
   std::erase(lines, "");
   return lines;
@@ -248,7 +272,7 @@ std::string outcome_text(const store::RunSpec& config, const core::RunStats& sta
           is_divided ? cat(" (", join(steps), ")") : "");
   if (stats.samples.again.all() > 0) line += cat(", and ", stats.samples.again.all(), " again");
   if (stats.samples.skipped > 0) line += cat(", and skipped ", stats.samples.skipped);
-  if (stats.split) line += cat(is_exact(stats) ? ", " : ", not ", "exactly as one machine would");
+  if (stats.split) line += cat(", ", verdict_text(differences_of(stats)));
   if (const std::size_t alerts = stats.alerts.size(); alerts > 0) {
     line += cat("; `paceline status` lists ", alerts, alerts == 1 ? " alert" : " alerts");
   }

@@ -37,8 +37,10 @@ bool has_servers(const store::RunSpec& config, const core::RunStats& stats);
 // many batches and samples it has trained, and its alerts.
 Json training_json(const store::RunSpec& config, const core::RunStats& stats,
                    std::optional<double> logged_loss = {});
+// Returns true if these fields show no difference other than random draws and batch norm.
+bool learns_as_alone(const Json& training);
 // Turns these fields into "2.31 times as fast as the fastest machine alone". It begins with "at
-// most" unless the run is exact, and is empty if the speed-up is not known.
+// most" unless learns_as_alone(), and is empty if the speed-up is not known.
 std::string speedup_text(const Json& training);
 // Returns sentences on the stalls in these fields, and on why a run in lockstep is not exact.
 std::vector<std::string> remark_lines(const Json& training);

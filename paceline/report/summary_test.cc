@@ -259,6 +259,24 @@ TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {
   EXPECT_EQ(remark_lines(training()).back(), "not exact: it counts");
 }
 
+TEST(SummaryTest, TheGravestDifferenceDecidesTheVerdict) {
+  core::RunStats stats;
+  stats.split.emplace();
+  EXPECT_EQ(training_json(demo(), stats)["verdict"], "same");
+  const auto add = [&](const char* kind, const char* verdict, const char* ending) {
+    stats.split->differences.push_back({kind, "why"});
+    EXPECT_EQ(training_json(demo(), stats)["verdict"], verdict);
+    EXPECT_EQ(training_json(demo(), stats)["exact"], false);
+    EXPECT_THAT(outcome_text(demo(), stats), testing::EndsWith(ending));
+  };
+  add("batch_norm", "similar", ", as one machine would, except for batch norm");
+  add("random_draws", "similar", "except for random draws and batch norm");
+  add("unchecked", "unchecked", ", perhaps not as one machine would");
+  add("drift", "different", ", not exactly as one machine would");
+  EXPECT_THAT(remark_lines(training_json(demo(), stats)),
+              testing::ElementsAre("unchecked: why", "not exact: why"));
+}
+
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {
   std::string folder = testing::TempDir() + "summary-XXXXXX";
   const store::RunFolder run{mkdtemp(folder.data())};

@@ -12,7 +12,15 @@ namespace {
 constexpr const char* kMerged = "local_steps";
 constexpr const char* kIncomplete = "incomplete_step";
 
+bool can_explain_position(const Difference& difference) {
+  return !is_statistical(difference) && difference.kind != "unchecked";
+}
+
 }  // namespace
+
+bool is_statistical(const Difference& difference) {
+  return difference.kind == "random_draws" || difference.kind == "batch_norm";
+}
 
 void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
@@ -26,7 +34,7 @@ void Findings::take(const protocol::Finding& finding) {
   if (finding.effect == Difference) add({finding.kind, finding.text});
   if (finding.effect == Waits) {
     waits_ = finding.text;
-  } else if (!finding.text.empty()) {
+  } else if (!finding.text.empty() && !is_statistical({finding.kind, finding.text})) {
     out_.log(Level::Warning, finding.text);
   }
 }
@@ -49,7 +57,7 @@ void Findings::judge(const protocol::Position& position, protocol::Mode mode) {
     });
   } else if (merges(mode)) {
     add({kMerged, "the workers have made steps of their own, and merged their models"});
-  } else if (stats_.differences.empty()) {
+  } else if (std::ranges::none_of(stats_.differences, can_explain_position)) {
     add({kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
   }
   stats_.is_exact = stats_.differences.empty();

@@ -11,6 +11,9 @@
 
 namespace paceline::core::lockstep {
 
+// Returns true for random draws and batch norm, which differ in all data-parallel training.
+bool is_statistical(const Difference& difference);
+
 inline constexpr std::size_t kMaxFindings = 64;
 
 // Keeps what the workers have found out about their script, and says whether the run is exact.

@@ -2,6 +2,9 @@
 
 const SILENT_AFTER_SECONDS = 5;
 const ALERTS_SHOWN = 4;
+const VERDICTS = new Map([
+  ["same", "Same as one machine"], ["similar", "Same but for random draws or batch norm"], ["unchecked", "Unchecked"], ["different", "Not exact"],
+]);
 const MODE_NAMES = new Map([
   ["alone", "One worker alone"], ["exact", "Split batches"], ["coded", "Gradient code"], ["local", "Local steps"], ["whole", "Local steps, whole batches"],
 ]);
@@ -67,13 +70,14 @@ function runSummary(run, page) {
     .filter((name) => name && name !== "none").map((name) => el("span.chip", String(name)));
   const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
   const waiting = run.timeShares()?.[WAITING];
-  const differences = run.field("mode") ? listOf(run.field("differences")) : [];
+  const verdict = run.field("mode") && step > 0 && VERDICTS.get(run.field("verdict"));
+  const learnsAsAlone = run.field("exact") !== false || run.field("verdict") === "similar";
   const isCalm = tone === "good.live" && !listOf(run.status.alerts).some((alert) => alert.active !== false);
   return el("div.card.hero",
     el("div.head", el(`h1.state.${tone}`, state), !reason && chips, el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
     el("div.figures",
       isNumber(speedup) || !hasEnded
-        ? figure(run.field("exact") === false && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
+        ? figure(!learnsAsAlone && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
           isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "over the fastest machine alone")
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
@@ -83,7 +87,8 @@ function runSummary(run, page) {
       hasEnded || isCurrent ? speedFigure(run) : figure("Speed", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
     reason && el("p.choice", chips, el("span", sentence(reason))),
-    differences.length > 0 && el("p.choice", el("span.chip.warn", "Not exact"), differences.map(({ text }) => [sentence(text), " "])));
+    Boolean(verdict) && el("p.choice", el(learnsAsAlone ? "span.chip" : "span.chip.warn", verdict),
+      listOf(run.field("differences")).map(({ text }) => [sentence(text), " "])));
 }
 
 // Returns the best measure that the runs have in common.

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/report/summary.h"
 
 namespace paceline::report {
 namespace {
@@ -60,7 +61,7 @@ std::string advice_on_waiting(const Json& status, const AdviceSettings& settings
                "` they meet less often, but the model may learn less from each step");
   }
   return cat(whom, ": they meet less often with a larger batch, or with `--local-steps 8`",
-             field(status, "exact") == true ? ", whose steps are not exact" : "");
+             learns_as_alone(status) ? ", whose steps are not exact" : "");
 }
 
 }  // namespace
