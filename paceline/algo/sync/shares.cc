@@ -179,10 +179,19 @@ std::optional<Shares> divide(const Batching& batch, std::span<const Capability> 
   const std::uint64_t least = std::max<std::uint64_t>(std::min(batch.least, batch.samples), 1);
   const std::optional<Shares> fine =
       divide_by_grains({batch.samples, least, batch.multiple}, workers);
-  if (!fine || batch.grain <= 1 || batch.samples % batch.grain != 0) return fine;
-  const auto coarse =
-      divide_by_grains({batch.samples, least, std::lcm(batch.grain, batch.multiple)}, workers);
-  return coarse && coarse->seconds <= 1.1 * fine->seconds ? coarse : fine;
+  if (!fine) return fine;
+  const auto within = [&](double cost, std::uint64_t fewest, std::uint64_t grain) {
+    std::optional<Shares> found;
+    grain = std::lcm(grain, batch.multiple);
+    if (batch.samples % grain == 0)
+      found = divide_by_grains({batch.samples, fewest, grain}, workers);
+    return found && found->seconds <= cost * fine->seconds ? found : std::nullopt;
+  };
+  std::optional<Shares> coarse;
+  if (batch.grain > 1) coarse = within(1.1, least, batch.grain);
+  if (!coarse && batch.prefers_pairs) coarse = within(1.02, least, 2);
+  if (!coarse && batch.small_part() > batch.least) coarse = within(1.02, batch.small_part(), 1);
+  return coarse ? coarse : fine;
 }
 
 }  // namespace paceline::sync

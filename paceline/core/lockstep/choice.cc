@@ -206,18 +206,25 @@ class Estimator {
       }
       return;
     }
-    const std::uint64_t least = situation_.batch.least;
+    const std::uint64_t least = small_part();
     std::vector<sync::Capability> abilities;
     for (const Candidate& each : known) abilities.push_back({time_of(each), each.capacity});
-    const auto rest = sync::divide(
-        {units_ - least * (workers.size() - known.size()), least, 1, situation_.batch.multiple},
-        abilities);
+    const auto rest = sync::divide({units_ - least * (workers.size() - known.size()), least, 1,
+                                    situation_.batch.multiple, situation_.batch.prefers_pairs},
+                                   abilities);
     if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
     for (auto& [id, share] : plan.shares) share = least;
     for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
   }
 
  private:
+  std::uint64_t small_part() const {
+    const std::uint64_t part = situation_.batch.small_part();
+    const auto fits = [&](const Candidate& each) { return each.capacity >= part; };
+    const bool has_room = 2 * part * all_.size() <= units_ && std::ranges::all_of(all_, fits);
+    return has_room ? part : situation_.batch.least;
+  }
+
   // After a stall, for example, the workers go back to the sizes that they had.
   Plan with_old_sizes(Plan plan) const {
     Plan old = plan;
@@ -233,7 +240,7 @@ class Estimator {
   }
 
   void include(Plan& plan, WorkerId worker) const {
-    const std::uint64_t least = situation_.batch.least;
+    const std::uint64_t least = small_part();
     auto& largest = std::ranges::max_element(plan.shares, {}, [](const auto& each) {
                       return each.second;
                     })->second;
@@ -371,7 +378,7 @@ std::optional<Plan> continue_trial(const Situation& situation, const Candidates&
     std::swap(plan.shares.at(largest.id), plan.shares.at(fastest.id));
   }
   const auto is_unknown = [&](const Candidate& each) {
-    return !each.time && share_of(each) > situation.batch.least;
+    return !each.time && share_of(each) > situation.batch.small_part();
   };
   return std::ranges::any_of(members, is_unknown) ? std::optional(plan) : std::nullopt;
 }
@@ -413,7 +420,8 @@ std::string obstacle(const Situation& situation, const Estimator& estimator) {
 sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
   const std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
   const std::uint64_t least = std::min(std::max(script.least, rule.least), script.units);
-  return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple};
+  return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple,
+          script.checked_batch > 1};
 }
 
 double Candidate::seconds_to_take(std::uint64_t size) const {

@@ -89,6 +89,17 @@ TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
   workers[1].time.reset();
   workers[1].is_on_trial = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
+  situation.batch.prefers_pairs = true;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(14, 2));
+}
+
+TEST_F(Choice, PartsAreEvenWhereThatCostsLittle) {
+  situation.batch.prefers_pairs = true;
+  add(1);
+  add(0.5);
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(11, 5));
+  workers[1].time->per_sample = 0.0185;
+  EXPECT_THAT(shares_of(chosen()), ElementsAre(10, 6));
 }
 
 TEST_F(Choice, SlowFirstStepsOnSmallPartsDoNotMakeAWorkerTrainAlone) {

@@ -358,10 +358,11 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
   }
   // The time of the least part may be mostly fixed. Only a larger part can show that.
   const bool knows_only_least = candidate.time && candidate.time->fixed == 0 &&
-                                member.units == batch.least && 2 * batch.least <= batch.samples;
+                                member.units >= batch.least && member.units <= batch.small_part() &&
+                                2 * batch.least <= batch.samples;
   if (candidate.is_on_trial && knows_only_least) {
-    const double half = candidate.time->of(batch.least) / 2;
-    candidate.time = {half, half / static_cast<double>(batch.least)};
+    const double half = candidate.time->of(member.units) / 2;
+    candidate.time = {half, half / static_cast<double>(member.units)};
   }
   return candidate;
 }

@@ -189,6 +189,13 @@ void paceline_out_of_memory(int to_agent, std::uint64_t samples) {
                  kTimeoutMs);
 }
 
+// Asks the agent for a new process once this one has ended. That end counts as no failure.
+void paceline_start_again(int to_agent) {
+  constexpr int kTimeoutMs = 5000;
+  const core::agent::WorkerRefused request{"its script has failed on a part of a batch", false};
+  os::write_line(to_agent, runtime::to_line(runtime::Event(request)), kTimeoutMs);
+}
+
 // Returns 1 if this script is the main one now, and 0 if not. It returns -1 until the script has
 // joined the run.
 int paceline_is_main() {
