@@ -92,6 +92,8 @@ __all__ = [
 if environment.settings:
     importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
     importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)
+    importlib.import_module("paceline._run.torchrun").install()
+    importlib.import_module("paceline._step.session").share_files(environment.settings)
 
 
 def __getattr__(name: str) -> Any:

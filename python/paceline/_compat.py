@@ -151,6 +151,11 @@ def kept_iterators(loader: DataLoader[Any]) -> list[str]:
     return [name for name, each in vars(loader).items() if isinstance(each, kind) and name != "_iterator"]
 
 
+def rendezvous_handlers() -> dict[str, Any]:
+    """Returns the functions with which `init_process_group` finds the other processes, by the scheme of its URL."""
+    return sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers  # type: ignore[no-any-return]
+
+
 def find_instances(*kinds: type) -> list[Any]:
     """Returns the objects of these classes that the script has, but has not given to Paceline."""
     objects = gc.get_objects()

@@ -10,6 +10,8 @@ The script keeps its loop and its objects. In a run, Paceline changes these thin
 - The loader yields this worker's part of each batch. Under `torch.no_grad()` it yields whole batches.
 - `backward()` ends with the mean gradient of all workers, if the run makes exact steps.
 - `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
+- `torch.save` replaces a file whole. If several workers of a machine save to one path, the main worker's file stays.
+- A script for `torchrun` is rank 0 of a group of one on each worker.
 - The first batch installs an exit handler, and handlers for SIGTERM and SIGUSR1 unless the script has its own.
 """
 
@@ -33,6 +35,7 @@ from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLo
 from paceline._base import bytecode, environment
 from paceline._data.generators import seed_apart
 from paceline._data.order import can_share
+from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
 from paceline._run import saving
 from paceline._step import telemetry
@@ -393,7 +396,7 @@ def prepare(
 
 
 def _loaders_in(objects: tuple[Any, ...]) -> list[Any]:
-    return [each for each in objects if isinstance(each, DataLoader) or isinstance(getattr(each, "loader", None), DataLoader)]
+    return [each for each in objects if isinstance(each, DataLoader) or loader_inside(each) is not None]
 
 
 def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
@@ -421,9 +424,10 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
     if not session.components.models:
         raise InvalidArgument("paceline.prepare() got no model", fix)
-    if loaders and (can_share(loaders[0]) or is_stream(getattr(loaders[0], "loader", None))):
+    inner = loader_inside(loaders[0]) if loaders else None
+    if loaders and (can_share(loaders[0]) or is_stream(inner) or (can_share(inner) and is_prefetcher(loaders[0]))):
         _script.loop = _share_loader(loaders[0], accumulation)
-    elif loaders and can_share(inner := getattr(loaders[0], "loader", None)):
+    elif can_share(inner):
         _script.loop = HiddenLoop(session, cast("DataLoader[Any]", inner))
     elif not session.components.optimizers:
         what = "the workers cannot share this loader, and paceline.prepare() got" if loaders else "paceline.prepare() got no DataLoader and"
@@ -502,11 +506,6 @@ def Sampler(data: DataLoader[Any] | Dataset[Any], batch_size: int = 1, shuffle: 
     -------
     DataLoader or BatchSampler
         The same loader, or a batch sampler for the data set.
-
-    Raises
-    ------
-    InvalidArgument
-        The loader's sampler does not say how many batches an epoch has.
 
     Examples
     --------

@@ -79,3 +79,8 @@ def test_a_loader_takes_another_sampler():
     assert [each.tolist() for each in _compat.with_sampler(loader, [[7, 3]])] == [[7, 3]] and len(loader) == 5
     _compat.set_sampler(single := DataLoader(range(9), None), [4])
     assert list(single) == [4]
+
+
+def test_rendezvous_handlers(monkeypatch):
+    monkeypatch.setitem(_compat.rendezvous_handlers(), "env", lambda url, **_: url)
+    assert torch.distributed.rendezvous("env://").startswith("env:")

@@ -386,7 +386,7 @@ def test_an_endless_sampler_is_read_up_to_the_length_of_its_loader(make_loader):
 
 
 @pytest.mark.parametrize("arguments, problem", [
-    ([lambda: DataLoader(range(8), batch_sampler=SizedEndless([range(8)]))], "gives more than 1 batches"),
+    ([lambda: DataLoader(range(8), batch_sampler=SizedEndless([range(8)]))], "gives 16 or more"),
     ([lambda: Keeping(length=2)], "keeps one iterator"),
     ([Keeping, HiddenLoop], "keeps one iterator"),
 ])

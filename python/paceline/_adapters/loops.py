@@ -21,6 +21,8 @@ from paceline._base.process import logger
 from paceline._data import stream
 from paceline._data.division import Division, Pass
 from paceline._data.generators import mix_seed, seed_all
+from paceline._data.order import Order
+from paceline._data.prefetcher import Prefetcher, loader_inside
 from paceline._data.reader import are_equal
 from paceline._step.cursor import Turn
 from paceline._step.session import Session
@@ -84,7 +86,14 @@ class LoaderLoop(EpochLoop):
     def __init__(self, session: Session, loader: Any, accumulation: int, keeps_passes: bool = True) -> None:
         super().__init__(session)
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
-        session.use_loader(inner if isinstance(inner, DataLoader) else stream.wrapped(inner), accumulation, keeps_passes)
+        shared = inner if isinstance(inner, DataLoader) else loader_inside(inner)
+        if shared is None or (shared is not inner and stream.is_stream(shared)):
+            shared = stream.wrapped(inner)
+        elif shared is not inner:
+            session.configure(prefetcher=Prefetcher(inner))
+        session.use_loader(shared, accumulation, keeps_passes)
+        if inner is loader and isinstance(order := session.setup.order, Order):
+            order.watch_set_epoch()
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
         self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
@@ -154,6 +163,9 @@ class LoaderLoop(EpochLoop):
     def _turns(self) -> Iterator[Turn]:
         session, turn, has_one_backward = self._session, self._begin(), True
         self._count.begin_epoch()
+        if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
+            text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
+            session.backend.report(Effect.WAITS, "prefetcher", text)
         while turn:
             if dummies := self._count.dummies_before(turn, session.progress, self._stream_length or session.setup.epoch_batches):
                 turn = session.dummy_turn(min(dummies, self._accumulation))

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import itertools
 import zlib
-from collections.abc import Sized
+from collections.abc import Iterator, Sized
 from typing import Any, NamedTuple
 
 import numpy
 import torch
-from torch.utils.data import BatchSampler, DataLoader, IterableDataset
+from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
 from paceline import _compat
 from paceline._data.generators import Generators
 from paceline.errors import InvalidArgument
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
+_ENDLESS_FACTOR = 16  # A sampler that gives this multiple of its length counts as endless.
 _RESEEDED = 64  # First value of `foreign_seeds` that stands for a call of `manual_seed`.
 
 
@@ -24,12 +26,13 @@ def can_share(loader: object) -> bool:
     """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
     if not isinstance(loader, DataLoader):
         return False
-    if isinstance(loader.dataset, IterableDataset):
-        return True
-    try:
-        return 0 < len(loader) <= _MAX_BATCHES
-    except TypeError:
-        raise InvalidArgument("the loader's sampler does not say how many batches an epoch has", "give it a __len__") from None
+    return isinstance(loader.dataset, IterableDataset) or (length := length_of(loader)) is None or 0 < length <= _MAX_BATCHES
+
+
+def length_of(loader: DataLoader[Any]) -> int | None:
+    with contextlib.suppress(TypeError, NotImplementedError):
+        return len(loader)
+    return None
 
 
 def has_endless_sampler(loader: DataLoader[Any]) -> bool:
@@ -56,7 +59,7 @@ def _numbers(value: object) -> Any:
     return value if isinstance(value, int) else None
 
 
-class _Attributes:
+class SamplerAttributes:
     """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it shuffles."""
 
     def __init__(self, samplers: list[Any]) -> None:
@@ -72,6 +75,12 @@ class _Attributes:
                 attributes[name] = old.new_tensor(value)
             else:
                 attributes[name] = numpy.array(value, old.dtype) if isinstance(old, numpy.ndarray) else _numbers(value)
+
+    @contextlib.contextmanager
+    def preserved(self) -> Iterator[None]:
+        before = self.read()
+        yield
+        self.write({name: before[name] for name, each in self.read().items() if before.get(name) not in (None, each)})
 
 
 class _Draw(NamedTuple):
@@ -120,6 +129,8 @@ class Order(Seeds):
 
     The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
     differ. If the script itself loops over this loader (`is_hidden`), the seed of that loop is a foreign seed.
+
+    The loader's length may be an estimate. `length` is the true one of the epoch that was drawn last, up to `limit`.
     """
 
     def __init__(self, loader: DataLoader[Any], is_hidden: bool = False, limit: int | None = None) -> None:
@@ -129,10 +140,12 @@ class Order(Seeds):
         self._draws_seed_again = not is_hidden and not loader.persistent_workers
         self.length = self._own_length = min(len(loader), limit or len(loader))
         is_endless, inner = has_endless_sampler(loader), getattr(self._sampler, "sampler", None)
-        # One more batch runs a sampler to its end, or shows that its length is wrong.
-        self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1
+        repeats_epochs = is_endless and isinstance(inner, Sized) and len(inner) == len(loader)
+        self._most = self.length if is_endless or limit else None  # Batches after which the loop ends, whatever the sampler has left.
+        self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1  # One more runs a sampler to its end.
+        self._is_estimate = False
         # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
-        if is_endless and _compat.kept_iterators(loader) and (is_hidden or not isinstance(inner, Sized) or len(inner) != len(loader)):
+        if is_endless and _compat.kept_iterators(loader) and (is_hidden or not repeats_epochs):
             raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
         self._states: list[Any] = []  # Generator states before the current epoch.
         self._draws_seed = not is_hidden
@@ -140,6 +153,31 @@ class Order(Seeds):
         self._samplers = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
+        self._is_endless = is_endless
+        self._script_epochs: list[int] | None = None  # The script's last argument of `set_epoch`, after `watch_set_epoch`.
+        if repeats_epochs and type(inner) is BatchSampler:  # Such a loader makes one iterator, so it draws one seed.
+            self._sampler, self._limit, self._draws_seed_again = inner, self.length + 1, False
+
+    def watch_set_epoch(self) -> None:
+        """The script calls `set_epoch` of a DistributedSampler by itself. If it does not, all epochs have the same order."""
+        for sampler in (each for each in self._samplers if type(each) is DistributedSampler and each.shuffle):
+            self._script_epochs = []
+            _compat.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch))
+
+    def _on_set_epoch(self, sampler: DistributedSampler[Any], epoch: int) -> None:
+        sampler.epoch, self._script_epochs = epoch, [epoch]
+
+    def differences(self, epoch: int, accumulation: int) -> Iterator[tuple[str, str]]:
+        """Yields the kind and the text of each way in which this epoch may differ from that of the script alone."""
+        if self._is_endless or self._script_epochs not in (None, [], [epoch + self._epoch_shift]):
+            yield "random_draws", "the loader may shuffle in another order than alone"
+        if self.length != self._own_length and self._is_estimate and (self.length % accumulation or self._own_length % accumulation):
+            yield "sampler_length", "the sampler's length is wrong, so the last step of an epoch may accumulate other batches than alone"
+
+    def measure(self, epoch: int) -> None:
+        """Makes `length` that of this epoch, unless the sampler has been right so far."""
+        if self.run_seed is None and (self._is_estimate or self._drawn is None):
+            self.batches(epoch)
 
     def has_even_windows(self, accumulation: int) -> bool:
         """Says whether all windows of `accumulation` batches have the same number of samples."""
@@ -158,10 +196,12 @@ class Order(Seeds):
         """Returns the indices of each batch. Without `run_seed`, only the current epoch can be asked for."""
         key = (epoch, self.foreign_seeds)
         if self._drawn is None or self._drawn.key != key:
-            own = _Attributes(self._samplers)
+            own = SamplerAttributes(self._samplers)
             own.write(self._attributes)
+            script_epochs = self._script_epochs
             for each in self._epoch_samplers():
                 each.set_epoch(epoch + self._epoch_shift)
+            self._script_epochs = script_epochs
             before = own.read()
             with self._generators.preserved():
                 if self.run_seed is None:
@@ -172,18 +212,34 @@ class Order(Seeds):
                 iterator = iter(self._sampler)
                 if self._draws_seed or self.run_seed is not None:
                     _draw_seed(self._generator)
-                batches, states = list(itertools.islice(iterator, self._limit)), self._generators.states()
+                batches, states = self._read(iterator), self._generators.states()
             changed = {name: each for name, each in own.read().items() if None not in (each, before.get(name)) and each != before[name]}
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
             self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}
             self._drawn = _Draw(key, batches, states, changed)
-            if (count := len(batches)) != self._own_length:
-                given = count if count < self._own_length else f"more than {self._own_length}"
-                raise InvalidArgument(
-                    f"the loader's sampler gives {given} batches, and says {self._own_length}", "fix its __len__, or end it after an epoch"
-                )
-            batches.extend(batches[number % count] for number in range(count, self.length))
+            self._fit(batches)
         return self._drawn.batches
+
+    def _read(self, iterator: Iterator[Any]) -> list[Any]:
+        bound = _ENDLESS_FACTOR * self._own_length
+        batches = list(itertools.islice(iterator, self._limit if self._most else bound))[: self._most]
+        if not 0 < len(batches) < bound:
+            raise InvalidArgument(
+                f"the loader's sampler says {self._own_length} batches, and gives {f'{bound} or more' if batches else 'none'}",
+                "fix its __len__, or remove it if the sampler is endless",
+            )
+        return batches
+
+    def _fit(self, batches: list[Any]) -> None:
+        """With `run_seed` all epochs must have one length."""
+        if self.run_seed is None:
+            self._is_estimate |= len(batches) != self._own_length
+            self.length = len(batches)
+        else:
+            self._repeat_or_cut(batches)
+
+    def _repeat_or_cut(self, batches: list[Any]) -> None:
+        batches[:] = list(itertools.islice(itertools.cycle(batches), self.length))
 
     def any_batch(self, epoch: int) -> Any:
         """Returns a batch for a dummy step, without drawing an order if there is one."""
@@ -196,6 +252,7 @@ class Order(Seeds):
             assert self._drawn
             self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
             self._attributes = dict(self._drawn.attributes)
+            self._epoch_shift -= self._script_epochs == []
 
     def digest(self, epoch: int) -> int | None:
         """Returns a checksum of some of the epoch's batches."""
@@ -212,6 +269,8 @@ class Order(Seeds):
         self._draws_seed = bool(draws_seed)
         self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
         if None not in (digests := {self.digest(epoch), received["digest"]}) and len(digests) > 1:
+            if any(isinstance(each, DistributedSampler) and each.num_replicas > 1 for each in self._samplers):
+                raise ValueError("its DistributedSampler must have num_replicas=1, because the run divides the batches")
             raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")
 
     def _epoch_samplers(self) -> list[Any]:
@@ -224,6 +283,9 @@ class OwnDataOrder(Order):
     def __init__(self, loader: DataLoader[Any], is_hidden: bool, length: int | None) -> None:
         super().__init__(loader, is_hidden, length)
         self.length = min(length or self.length, _MAX_BATCHES)
+
+    def _fit(self, batches: list[Any]) -> None:
+        self._repeat_or_cut(batches)
 
     def digest(self, epoch: int) -> None:
         """Other data have another order, so there is nothing to compare."""

@@ -6,6 +6,7 @@ import collections
 import copy
 import functools
 import itertools
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -18,6 +19,7 @@ from paceline._data.division import SeededBatch
 from paceline._data.draws import fixed_draws
 from paceline._data.generators import Generators
 from paceline._data.order import has_endless_sampler
+from paceline._data.prefetcher import Prefetcher
 
 
 class _SeededDataset:
@@ -83,8 +85,9 @@ class Reader:
     The processes read ahead what the caller expects. If that was wrong, they begin again. With `is_seeded`, a batch may bring its own seed.
     """
 
-    def __init__(self, loader: DataLoader[Any], is_seeded: bool = False) -> None:
-        self._original = loader
+    def __init__(self, loader: DataLoader[Any], is_seeded: bool = False, prefetcher: Prefetcher | None = None) -> None:
+        self._original, self._prefetcher = loader, prefetcher
+        self._thread = threading.current_thread()  # Caller of `read`.
         self._is_endless = has_endless_sampler(loader)
         self._is_seeded = is_seeded and loader.batch_sampler is not None
         self._generator: torch.Generator | None = None
@@ -100,6 +103,7 @@ class Reader:
 
     def read(self, indices: Any, expected: Iterator[Any]) -> Any:
         """Returns the batch with these indices. `expected` yields the indices that will probably follow."""
+        self._thread = threading.current_thread()
         if self._requested and are_equal(self._requested[0], indices):
             self._plan = itertools.islice(expected, len(self._requested) - 1, None)
         else:
@@ -123,10 +127,12 @@ class Reader:
             self._loader = None
 
     def __iter__(self) -> Iterator[Any]:
-        """Serves the loader as its sampler."""
+        """Serves the loader as its sampler. The thread of a prefetcher gets no guesses, because making them is not thread-safe."""
         while (indices := next(self._plan, self)) is not self:
             self._requested.append(indices)
             yield indices
+            if threading.current_thread() is not self._thread:
+                return
 
     def __len__(self) -> int:
         return len(self._original)
@@ -144,7 +150,7 @@ class Reader:
         self._requested.clear()
         for name in _compat.kept_iterators(self._loader) if self._is_endless else ():
             setattr(self._loader, name, DataLoader.__iter__(self._loader))
-        self._batches = iter(self._loader)
+        self._batches = self._prefetcher(self._loader) if self._prefetcher else iter(self._loader)
 
 
 def are_equal(first: Any, second: Any) -> bool:

@@ -21,7 +21,7 @@ from paceline._base import watchdog
 from paceline._base.backend import ENDLESS
 from paceline._base.process import logger
 from paceline._data.generators import Generators, mix_seed
-from paceline._data.order import Seeds
+from paceline._data.order import SamplerAttributes, Seeds, length_of
 from paceline.errors import InvalidArgument
 
 # A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
@@ -34,7 +34,8 @@ _thread = threading.local()  # A loader's forked processes inherit it.
 
 
 def is_stream(loader: object) -> bool:
-    return isinstance(loader, DataLoader) and isinstance(loader.dataset, IterableDataset)
+    """A sampler without a length may be endless, so its loader is a stream too."""
+    return isinstance(loader, DataLoader) and (isinstance(loader.dataset, IterableDataset) or length_of(loader) is None)
 
 
 def is_reading() -> bool:
@@ -201,7 +202,8 @@ class Stream(Seeds):
     def begin(self, epoch: int) -> None:
         """Copies the generators as they are now, and reads the first batch for dummy steps and for `first_samples`."""
         self._epochs[-1] = _Epoch(secrets.randbits(56), self._generators.states())
-        own = [self._loader.dataset, *getattr(self._loader.dataset, "__dict__", {}).values()]
+        samplers = [self._loader.sampler, self._loader.batch_sampler]
+        own = [each for owner in (self._loader.dataset, *samplers) for each in (owner, *getattr(owner, "__dict__", {}).values())]
         may_run_dry = any(isinstance(each, Iterator) or hasattr(type(each), "get_nowait") for each in own)
         probes = self._probes = self._probe() + self._probe()
         if not probes:
@@ -340,8 +342,8 @@ class Stream(Seeds):
 
     def _probe(self) -> list[Any]:
         dataset = self._loader.dataset
-        before = self._attributes.read(dataset)
-        with self._labelled(0), self._reading(dataset):
+        before, samplers = self._attributes.read(dataset), SamplerAttributes([self._loader.sampler, self._loader.batch_sampler])
+        with self._labelled(0), self._reading(dataset), samplers.preserved():
             self._generators.seed(0)
             batches = list(itertools.islice(self._batches(dataset), 1))
         self._attributes.write(dataset, before)

@@ -42,7 +42,7 @@ def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
     """Writes a file whole or not at all."""
     part = path.with_name(path.name + (".part" if replaces else f".{os.getpid()}.part"))
     try:
-        torch.save(obj, part)
+        torch.serialization.save(obj, part)  # `files` has wrapped torch.save.
         if replaces:
             part.replace(path)
         else:
@@ -104,19 +104,29 @@ class Board:
         if self.words[0] == _ELSEWHERE or not (self.words[0] or self.expects_main):
             return
         name = os.path.realpath(path)
+        stamp = self.stamp(name, moment)
+        if self.is_main and not is_behind:
+            write(obj, path)
+            return self.show_save(stamp)
+        self.await_save(name, moment, stamp)
+        if not is_behind and not path.exists() and path.parent.is_dir():
+            write(obj, path, replaces=False)
+
+    def stamp(self, name: str, moment: Moment) -> tuple[int, int]:
+        """Counts a save. Returns its slot and its word, which are the same on all workers."""
         counts = self._saves[1] if self._saves[0] == moment else {}
         counts[name] = counts.get(name, 0) + 1
         self._saves = moment, counts
-        slot = 4 + zlib.crc32(os.fsencode(name)) % _SLOTS
-        stamp = zlib.crc32(repr((name, *moment)).encode()) << 24
-        if self.is_main and not is_behind:
-            write(obj, path)
-            self.words[slot] = stamp + counts[name]
-            return
-        if not self.is_main and not self._await_main(moment, lambda: stamp + counts[name] <= self.words[slot] < stamp + (1 << 24)):
-            logger.warning("paceline: the main worker has not saved %s within %.0f s, so the file may be an older one", path, _DEADLINE)
-        if not is_behind and not path.exists() and path.parent.is_dir():
-            write(obj, path, replaces=False)
+        return 4 + zlib.crc32(os.fsencode(name)) % _SLOTS, (zlib.crc32(repr((name, *moment)).encode()) << 24) + counts[name]
+
+    def show_save(self, stamp: tuple[int, int]) -> None:
+        self.words[stamp[0]] = stamp[1]
+
+    def await_save(self, name: str, moment: Moment, stamp: tuple[int, int]) -> None:
+        """Waits until the main worker has made this save, or has passed by."""
+        slot, word = stamp
+        if not self.is_main and not self._await_main(moment, lambda: word <= self.words[slot] <= word | 0xFFFFFF):
+            logger.warning("paceline: the main worker has not saved %s within %.0f s, so the file may be an older one", name, _DEADLINE)
 
     def _await_main(self, moment: Moment, is_saved: Callable[[], bool]) -> bool:
         """Returns False at the deadline."""

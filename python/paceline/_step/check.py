@@ -83,7 +83,7 @@ class SliceCheck:
             with fixed_draws():
                 return stream.read(one.indices)
         assert self._setup.loader is not None
-        self._reader = self._reader or Reader(repeatable(self._setup.loader))
+        self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
         with torch.random.fork_rng([]):
             return self._reader.read(one.indices, iter(()))
 

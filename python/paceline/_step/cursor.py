@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Part, PartRule, Pause, Reason
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Backend, Effect, Part, PartRule, Pause, Reason
 from paceline._data.division import Pass
 from paceline._data.generators import mix_seed, seed_apart
 from paceline._data.order import Order
@@ -234,6 +234,8 @@ class Cursor:
 
     def _until(self) -> int:
         """Returns the run's first step after the replica's epoch."""
+        if isinstance(self._setup.order, Order):
+            self._setup.order.measure(self.progress.epoch)
         end = self.progress.epoch_start + self._setup.epoch_steps if self._setup.order else ENDLESS
         return max(0, min(min(end, self._setup.last_step or end) - self.progress.run_start, ENDLESS))
 
@@ -290,6 +292,9 @@ class Cursor:
         turn = self.partition(turn, 0) if assignment.mode == "coded" else dataclasses.replace(turn, passes=self._passes(assignment))
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
             self._setup.stream.window(turn.index + 1)  # The adapters must know whether this step is the epoch's last.
+        if isinstance(order, Order) and turn.index + 1 in (2, self._setup.epoch_steps):  # A script may look at its first batch early.
+            for kind, text in order.differences(progress.epoch, self._setup.division.accumulation):
+                self._backend.report(Effect.DIFFERENCE, kind, text)
         self.has_had_turn = True
         return turn
 

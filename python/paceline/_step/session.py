@@ -36,7 +36,7 @@ from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
-from paceline._run import facts, rates, saving
+from paceline._run import facts, files, rates, saving, torchrun
 from paceline._state.components import Components
 from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
@@ -368,6 +368,9 @@ class Session:
                 self.replica.mark_trained()
         elif (self.has_joined or self.setup.order) and not self.cursor.is_behind:
             updates.warn_of_step_outside_loop()
+            if self.has_joined and self.setup.order:
+                text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, give it to paceline.prepare()"
+                self.backend.report(Effect.DIFFERENCE, "outside_loop", text)
         if self._on_update:
             self._on_update(optimizer, True)
 
@@ -412,6 +415,7 @@ class Session:
                 seed_apart(self.settings.rank)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
         backend = self._connect(setup, setup.enrollment(components, profile, replica), replica)
+        torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
         if run := setup.run_batching:
             rates.follow(run.schedule, components.optimizers, components.schedulers)
         if setup.order and not backend.replicates:
@@ -471,3 +475,8 @@ def current() -> Session:
 
     session = Session(environment.settings, connect_process)
     return session
+
+
+def share_files(settings: Settings) -> None:
+    """Lets all workers call `torch.save` with one path."""
+    files.SharedFiles(settings.folder_now, saving.board, lambda: (current().moment, current().cursor.is_behind)).install()

@@ -14,6 +14,7 @@ from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Division
 from paceline._data.order import Order, OwnDataOrder
+from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
 from paceline._run import facts, rates
@@ -40,6 +41,7 @@ class Setup:
     has_own_loop: bool = False  # False under a framework, whose counters its adapter keeps true.
     keeps_batches_whole: bool = False  # Whether a part consists of whole micro-batches.
     loader: DataLoader[Any] | None = None
+    prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
     reader: Reader | Stream | None = None
     own_batching: Batching = Batching()
@@ -106,8 +108,10 @@ class Setup:
         if run := setup.run_batching:
             ordered, size, accumulation = rebatched(loader, run.batch_size) or loader, run.batch_size, run.accumulation
             limit = run.length if length < len(loader) or self._has_own_data else None
+        if not self.has_own_loop:  # A framework ends an epoch at the loader's length.
+            limit = limit or len(ordered)
         order = (OwnDataOrder if self._has_own_data else Order)(ordered, is_hidden, limit)
-        reader = Reader(loader, is_seeded=bool(self.settings.code))
+        reader = Reader(loader, is_seeded=bool(self.settings.code), prefetcher=self.prefetcher)
         return dataclasses.replace(setup, loader=loader, order=order, reader=reader).with_division(size, accumulation, keeps_passes)
 
     def with_own_data(self, batch_size: int) -> Setup:

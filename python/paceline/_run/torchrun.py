@@ -1,0 +1,72 @@
+"""Runs a script for torchrun as `torchrun --nproc-per-node 1` would: each worker is rank 0 of its own group of one.
+
+So the script's samplers, learning rate and collectives do not depend on the workers, which come and go.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+import urllib.parse
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from torch import distributed
+from torch.nn.parallel import DistributedDataParallel
+
+from paceline import _compat
+from paceline._base.backend import Backend, Effect
+from paceline.errors import InvalidArgument
+
+_VARIABLES = {"RANK": "0", "LOCAL_RANK": "0", "GROUP_RANK": "0", "WORLD_SIZE": "1", "LOCAL_WORLD_SIZE": "1"}
+_VARIABLES |= {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": "0"}
+
+
+def install() -> None:
+    """Stands in for torchrun in this process."""
+    if distributed.is_available():
+        _offer_variables()
+        handlers = _compat.rendezvous_handlers()
+        handlers.update({scheme: functools.partial(_rendezvous, usual) for scheme, usual in handlers.items()})
+        DistributedDataParallel.forward = _forward  # type: ignore[method-assign]
+
+
+def report_batch(backend: Backend, samples: int) -> None:
+    """Tells a user who comes from several GPUs that the batch of one process is now the whole batch."""
+    if samples and distributed.is_available() and distributed.is_initialized() and distributed.get_world_size() == 1:
+        text = f"the script trains as under torchrun with one process, so the workers share a batch of {samples} samples"
+        backend.report(Effect.NOTE, "torchrun", f"{text}. To train as with N processes, multiply the script's batch size by N")
+
+
+def _offer_variables() -> None:
+    """Only `os.environ[name]` finds a missing variable. Frameworks ask with `get` or `in`, and would start their own distributed mode."""
+    usual = type(os.environ).__getitem__
+
+    def read(environ: Any, name: str) -> str:
+        is_required = name in _VARIABLES and sys._getframe(1).f_globals is not Mapping.get.__globals__
+        return _VARIABLES[name] if is_required and name not in environ else usual(environ, name)
+
+    _compat.override(os.environ, "__getitem__", read)
+
+
+def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:
+    """A group of one meets in memory, so the workers do not compete for the script's port or file."""
+    query = dict(urllib.parse.parse_qsl(urllib.parse.urlparse(url).query))
+    if int(query.get("world_size") or os.environ["WORLD_SIZE"]) != 1:
+        return usual(url, **options)
+    for name, value in _VARIABLES.items():
+        os.environ.setdefault(name, value)
+    return iter([(distributed.HashStore(), 0, 1)])
+
+
+def _forward(self: DistributedDataParallel, *inputs: Any, **kwargs: Any) -> Any:
+    """Leaves out DDP's reducer, which would overwrite the run's mean with this worker's own gradient."""
+    if (size := self.process_group.size()) > 1:
+        raise InvalidArgument(
+            f"the script's DistributedDataParallel has {size} processes, but the run exchanges the gradients",
+            "give init_process_group() no rank and no world_size, and start the script without torchrun",
+        )
+    if self.device_ids and (inputs or kwargs):
+        (inputs,), (kwargs,) = self.to_kwargs(inputs, kwargs, self.device_ids[0])
+    return self.module(*inputs, **kwargs)

@@ -1,0 +1,40 @@
+"""Workers that save to one path, in every order of their operations."""
+
+import itertools
+import os
+import pathlib
+
+import pytest
+from paceline._run.files import SharedFiles
+from paceline._run.saving import AFTER_LOOP, Board, Moment
+
+
+def write(text, path):
+    pathlib.Path(path).write_text(text)
+
+
+def rotate(files, folder, text, temporary):
+    """Saves as timm does."""
+    yield files.save(write, text, folder / temporary)
+    yield (folder / "last").exists() and files.remove(os.unlink, folder / "last")
+    yield files.move(os.replace, folder / temporary, folder / "last")
+    yield files.copy(os.link, folder / "last", folder / "best")
+    assert (folder / "best").read_text()
+    files.save(write, text, folder / text)
+
+
+@pytest.mark.parametrize("temporary", ["tmp", "tmp-{}"])
+def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, temporary):
+    for number, turns in enumerate(itertools.combinations(range(8), 4)):
+        (folder := tmp_path / str(number)).mkdir()
+        words = memoryview(bytearray(Board.BYTES)).cast("q")
+        boards = Board(words, True), Board(words, False, sleep=lambda _: next(main))
+        workers = [SharedFiles(lambda: tmp_path, lambda each=each: each, lambda: (Moment(epoch, AFTER_LOOP), False)) for each in boards]
+        for epoch in range(2):
+            names = f"main{epoch}", f"other{epoch}"
+            main, other = (rotate(each, folder, name, temporary.format(name)) for each, name in zip(workers, names))
+            for turn in range(8):
+                next(main if turn in turns else other, None)
+            list(itertools.chain(main, other))
+            assert [(folder / each).read_text() for each in ("last", "best", *names)] == [names[0], names[0], *names], turns
+            assert len(list(folder.iterdir())) == 4 + 2 * epoch, turns

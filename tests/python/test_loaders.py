@@ -1,0 +1,108 @@
+"""Samplers and prefetchers of other people's programs train in a run what they train alone."""
+
+import itertools
+import queue
+import threading
+
+import pytest
+import torch
+from fake_run import FakeRun
+from paceline._adapters.loops import LoaderLoop
+from paceline._base.backend import Effect
+from paceline._data.prefetcher import is_prefetcher
+from torch.utils.data import DataLoader, DistributedSampler
+
+
+class Estimate:
+    """It says 5 batches, and gives 7, 3 and 5."""
+
+    batch_size = 8
+
+    def __init__(self):
+        self.epochs = 0
+
+    def __len__(self):
+        return 5
+
+    def __iter__(self):
+        self.epochs += 1
+        return iter([each.tolist() for each in torch.arange(40)[: 24 if self.epochs == 2 else 40].split(6 if self.epochs == 1 else 8)])
+
+
+class Endless:
+    def __init__(self):
+        self.rounds = 0
+
+    def __iter__(self):
+        for _ in range(20):
+            self.rounds += 1
+            yield from torch.randperm(40, generator=torch.Generator().manual_seed(self.rounds)).tolist()
+        raise MemoryError("something reads the sampler without a bound")
+
+
+class Ahead:
+    def __init__(self, data):
+        self.batches = DataLoader(data, 8, shuffle=True)
+
+    def __iter__(self):
+        return (2 * each for each, _ in itertools.pairwise(itertools.chain(self.batches, [None])))
+
+
+class InThread(Ahead):
+    def __iter__(self):
+        ready = queue.Queue()
+        threading.Thread(target=lambda: [ready.put([each]) for each in self.batches] and ready.put([])).start()
+        while found := ready.get():
+            yield 2 * found[0]
+
+
+def distributed(data):
+    return DataLoader(data, 8, sampler=DistributedSampler(data, 1, 0))
+
+
+def train(session, make_loader, epochs=3, label=None):
+    torch.manual_seed(0)
+    model, loader = torch.nn.Linear(4, 1), make_loader(torch.randn(40, 4))
+    optimizer, iterations = torch.optim.SGD(model.parameters(), 0.02), 0
+    if session:
+        assert isinstance(loader, DataLoader) or is_prefetcher(loader)
+        session.add(model, optimizer)
+        LoaderLoop(session, loader, 1)
+    for epoch in range(epochs):
+        if label:
+            next(iter(loader))
+            loader.sampler.set_epoch(label(epoch))
+        for batch in loader:
+            optimizer.zero_grad()
+            (model(batch) - 1).square().mean().backward()
+            optimizer.step()
+            iterations += 1
+            if epochs == 1 and (session.progress.updates if session else iterations) >= 12:
+                break
+    return model.state_dict(), iterations
+
+
+CASES = {
+    "a length that is an estimate": [lambda data: DataLoader(data, batch_sampler=Estimate())],
+    "an endless sampler": [lambda data: DataLoader(data, 8, sampler=Endless()), 1],
+    "a prefetcher": [Ahead],
+    "a prefetcher with a thread": [InThread],
+    "DistributedSampler": [distributed, 3, int],
+    "DistributedSampler without set_epoch": [distributed],
+}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_run_has_the_weights_and_the_iterations_of_the_script_alone(name):
+    weights, iterations = train(None, *CASES[name])
+    run = FakeRun(lambda step: [6, 2] if step < 2 else [3, 5] if step < 8 else [2, 4, 2])
+    results = run.train(lambda session: train(session, *CASES[name]), 3)
+    for own, _ in results:
+        torch.testing.assert_close(own, weights)
+    assert results[0][1] == results[1][1] == iterations
+
+
+def test_the_run_says_that_it_has_not_followed_set_epoch():
+    run = FakeRun(lambda _: [6, 2])
+    run.train(lambda session: train(session, distributed, 2, lambda epoch: 7 * epoch), 2)
+    assert "shuffle" in run.findings[Effect.DIFFERENCE, "random_draws"]
