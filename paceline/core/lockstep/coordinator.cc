@@ -64,6 +64,13 @@ bool sends(const Output& output) {
   return send != nullptr && std::holds_alternative<Message>(send->message);
 }
 
+void keep_for_later(Presence& held, const protocol::Message& message) {
+  if (const auto* report = std::get_if<protocol::Report>(&message)) held.report = *report;
+  if (std::holds_alternative<protocol::Goodbye>(message)) held.is_leaving = true;
+  const auto* finding = std::get_if<protocol::Finding>(&message);
+  if (finding != nullptr && held.findings.size() < kMaxFindings) held.findings.push_back(*finding);
+}
+
 bool is_on_purpose(const Stop& stop) {
   return stop.exit_code == ExitCode::Ok || stop.exit_code == ExitCode::Interrupted ||
          stop.exit_code == ExitCode::Terminated;
@@ -109,10 +116,13 @@ void Coordinator::on(const Received& received) {
   // Its host is lost, or the news of it has not come yet. The worker enrolls on each new link.
   if (!members_.machines().is_present(worker)) return out_.emit(Disconnect{from});
   members_.heard(worker);
+  const auto* script = std::get_if<protocol::Enroll>(&received.message);
+  if (script != nullptr && !phase_of(*script).is_first()) out_.send(from, protocol::Ready{});
+  if (Presence* const outsider = phases_.find(worker); outsider != nullptr && script == nullptr)
+    return keep_for_later(*outsider, received.message);
+  phases_.forget(worker);
   if (is_early(worker) || early_.contains(worker)) return hold_back(worker, received.message);
-  if (const auto* script = std::get_if<protocol::Enroll>(&received.message)) {
-    return enroll(worker, *script);
-  }
+  if (script != nullptr) return enroll(worker, *script);
   if (members_.find(worker) == nullptr || from_member(worker, received.message, received.payload))
     return;
   const std::string why =
@@ -163,27 +173,52 @@ bool Coordinator::is_early(WorkerId worker) const {
 
 void Coordinator::admit_early() {
   if (early_.empty() || is_early(early_.begin()->first)) return;
-  for (const auto& [worker, early] : std::exchange(early_, {})) {
-    enroll(worker, early.script);
-    if (members_.find(worker) == nullptr) continue;
-    for (const protocol::Finding& finding : early.findings) training_->take(worker, finding);
-    if (early.report) training_->take(worker, *early.report);
-  }
+  for (const auto& [worker, early] : std::exchange(early_, {})) enroll(worker, early);
 }
 
 void Coordinator::hold_back(WorkerId worker, const protocol::Message& message) {
   if (const auto* script = std::get_if<protocol::Enroll>(&message)) early_[worker] = {*script};
-  const auto* report = std::get_if<protocol::Report>(&message);
-  if (report != nullptr && early_.contains(worker)) early_[worker].report = *report;
-  const auto* finding = std::get_if<protocol::Finding>(&message);
-  if (finding != nullptr && early_.contains(worker) &&
-      early_[worker].findings.size() < kMaxFindings)
-    early_[worker].findings.push_back(*finding);
+  if (early_.contains(worker)) keep_for_later(early_[worker], message);
+}
+
+void Coordinator::enroll(WorkerId worker, const Presence& held) {
+  enroll(worker, held.script);
+  if (Presence* const outsider = phases_.find(worker)) *outsider = held;
+  if (members_.find(worker) == nullptr) return;
+  for (const protocol::Finding& finding : held.findings) training_->take(worker, finding);
+  if (held.is_leaving) training_->take(worker, protocol::Goodbye{});
+  if (held.report) training_->take(worker, *held.report);
+}
+
+void Coordinator::follow_phases() {
+  if (ending_ && ending_->is_saved) return;
+  if (const std::optional<WorkerId> pioneer = phases_.pioneer()) {
+    const bool is_writing = training_ && training_->snapshots().is_writing();
+    if (training_) training_->wind_down(Training::StopMode::Cancel);
+    std::map<WorkerId, Presence> arrived = phases_.follow(*pioneer);
+    stats_.version = phases_.current().step;
+    stats_.split->rule = {};
+    stats_.split->doubt.clear();
+    stats_.split->has_sliced = false;
+    out_.log(Level::Info, cat("the script begins a new phase at step ", stats_.version));
+    script_.reset();
+    enroll(*pioneer, arrived.extract(*pioneer).mapped());
+    if (!script_) return finish({ExitCode::Failed, "the run has refused the script's new phase"});
+    for (const auto& [worker, held] : arrived) enroll(worker, held);
+    if (is_writing) training_->snapshots().inherit_write();
+    training_->snapshots().want_checkpoint();
+  }
+  phases_.guide(training_ ? training_->epoch() : 0,
+                training_ ? training_->is_complete() : options_.history.term == 0);
+  if (!phases_.failure()) return;
+  const Stop stop{ExitCode::Failed, *phases_.failure()};
+  training_ || options_.history.term > 0 ? end(stop) : finish(stop);
 }
 
 void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   const NodeId node = worker_node(worker);
   remove(worker, std::nullopt);
+  if (phases_.keeps_out(worker, script)) return;
   if (const Status admitted = admit(script); !admitted) {
     const std::string why = to_string(admitted.error());
     out_.log(Level::Warning, cat("refused ", to_string(node), ": ", why));
@@ -202,7 +237,8 @@ Status Coordinator::admit(const protocol::Enroll& script) {
     return fail(Code::InvalidArgument, "its model is empty or too large");
   }
   std::optional<Replica> first;
-  if (options_.history.resume) {
+  if (options_.history.resume &&
+      phase_of(*options_.history.resume).order() == phases_.current().order()) {
     Result<Replica> replica = from_checkpoint(*options_.history.resume, script);
     if (!replica && options_.history.term == 0) return fail(replica.error());
     if (replica) first = std::move(*replica);
@@ -216,6 +252,7 @@ Status Coordinator::admit(const protocol::Enroll& script) {
 }
 
 void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
+  phases_.forget(worker);
   const Presence* const presence = members_.find(worker);
   if (presence == nullptr) return;
   if (presence->is_leaving || (presence->report && presence->report->has_ended)) failure.reset();
@@ -233,7 +270,8 @@ void Coordinator::on(const ProcessDied& died) {
   if (died.node.role != Role::Worker || died.node.index >= members_.size()) return;
   // The news may overtake the end of the link, or come after the next process has enrolled.
   const bool is_failure = died.signal != 0 || died.exit_code != 0;
-  if (members_.find({died.node.index}) != nullptr) out_.emit(Disconnect{died.node});
+  if (members_.find({died.node.index}) != nullptr || phases_.find({died.node.index}) != nullptr)
+    out_.emit(Disconnect{died.node});
   remove({died.node.index},
          is_failure ? std::optional(failure_of(died.node, FailureCause::Connection, died.cause))
                     : std::nullopt);
@@ -381,8 +419,10 @@ bool Coordinator::needs_a_worker() const {
 
 void Coordinator::advance() {
   admit_early();
+  follow_phases();
+  if (is_finished_) return;
   has_started_ = has_started_ || may_start();
-  if (has_started_) training_->advance();
+  if (has_started_ && !phases_.is_gathering()) training_->advance();
   if (stats_.training && options_.budget > 0 && stats_.samples.applied >= options_.budget) {
     end({ExitCode::Ok, "the budget is trained"});
   }
@@ -443,6 +483,7 @@ bool Coordinator::lacks_the_result() const {
 void Coordinator::advance_ending() {
   Snapshots& snapshots = training_->snapshots();
   if (!ending_->is_saved) {
+    if (phases_.is_gathering()) return;
     const Duration waited =
         out_.now() - ending_->since - from_seconds(3 * training_->step_seconds());
     // If the main script has ended, the others usually end a few steps later by themselves.

@@ -5,6 +5,7 @@
 #include <string>
 
 #include "paceline/core/hang_detector.h"
+#include "paceline/core/lockstep/phases.h"
 #include "paceline/core/lockstep/training.h"
 #include "paceline/core/quorum.h"
 
@@ -48,6 +49,8 @@ class Coordinator {
   void admit_early();
   void hold_back(WorkerId worker, const protocol::Message& message);
   void enroll(WorkerId worker, const protocol::Enroll& script);
+  void enroll(WorkerId worker, const Presence& held);
+  void follow_phases();
   Status admit(const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<Failure> failure);
   bool may_start();
@@ -68,10 +71,11 @@ class Coordinator {
   Outbox out_;
   RunStats stats_;
   Members members_;
+  Phases phases_{options_.history, members_, out_};
   HangDetector hangs_{options_.timeouts.hang, out_, stats_};
   Quorum quorum_{options_.quorum, members_.machines()};
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
-  std::optional<Training> training_;        // Null until `script_` is known.
+  std::optional<Training> training_;        // Null until `script_` is known. One for each phase.
   std::map<WorkerId, Presence> early_;      // Workers that enrolled before `script_` was known.
   Time began_{};
   bool has_started_ = false;  // The first workers are there.

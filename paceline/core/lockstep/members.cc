@@ -337,6 +337,14 @@ void Members::observe(WorkerId worker, const protocol::Report& report, std::uint
   }
 }
 
+void Members::forget_step_times() {
+  for (Member& member : members_) {
+    member.timer = {};
+    member.steps = member.units = member.largest_part = member.trials = 0;
+    member.out_since.reset();
+  }
+}
+
 std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batching& batch) const {
   const Member& member = members_[worker.value];
   if (!member.link) return std::nullopt;

@@ -115,6 +115,10 @@ class Members {
   bool is_quiet(WorkerId worker, std::size_t bytes) const;  // It has missed two heartbeats.
   // The first step waits for these workers, which have not reported yet.
   std::vector<WorkerId> awaited() const;
+  void stop_awaiting(WorkerId worker) { members_[worker.value].is_awaited = false; }
+  bool is_gone(WorkerId worker) const {
+    return worker.value >= size() || members_[worker.value].is_gone;
+  }
   bool is_deserted() const;  // No trusted worker is there, and none comes back.
   bool can_train() const;    // The workers that are not benched can compute a batch together.
   // Call it when the run cannot go on. A lost machine may still be running, with the model. So this
@@ -129,6 +133,7 @@ class Members {
   void repeat_probes();  // The coordinator was frozen, so the open probes measure nothing.
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps);
+  void forget_step_times();
   bool has_link(WorkerId worker) const { return members_[worker.value].link.has_value(); }
   Link link(WorkerId worker) const { return members_[worker.value].link.value_or(Link{}); }
   std::optional<sync::StepTime> step_time(WorkerId worker) const {

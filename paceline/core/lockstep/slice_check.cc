@@ -80,9 +80,8 @@ bool SliceCheck::is_due(const Plan& plan, std::uint64_t step, std::uint64_t unti
 // The main script prints and saves, so it should make the real steps.
 void SliceCheck::begin(const Plan& plan, std::span<const Candidate> candidates,
                        std::uint64_t step) {
-  const auto is_current = [&](const Candidate& each) {
-    return each.has_weights || !stats_.training;
-  };
+  const bool is_start = !stats_.training || step == end_;  // of the run or of a phase
+  const auto is_current = [&](const Candidate& each) { return each.has_weights || is_start; };
   const Candidate& trainer = *std::ranges::max_element(candidates, {}, [&](const Candidate& each) {
     return std::tuple(each.is_trusted, is_current(each), each.id == members_.main(), each.capacity);
   });

@@ -49,6 +49,7 @@ class Snapshots {
   void write_if_wanted();
   void write(Save::When when);
   void written(const Saved& saved);
+  void inherit_write() { ++writing_; }  // The last phase has begun it.
   bool is_writing() const { return writing_ > 0; }
 
  private:

@@ -95,6 +95,12 @@ class Stepper {
 
   // ---- from the owners of pieces
   bool take(NodeId owner, const protocol::Mean& mean, const Payload& payload);
+  void close_links() { links_.keep({}); }
+  // A new phase goes on from this position, with weights that no other worker has.
+  void begin_at(protocol::Position position) {
+    position_ = std::move(position);
+    make_private();
+  }
   void link_up(NodeId aggregator);
   void link_down(NodeId aggregator);  // Also closes a link that is up.
   void tick();

@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/failures.h"
+#include "paceline/core/lockstep/phases.h"
 #include "paceline/core/lockstep/stepper.h"
 #include "paceline/protocol/validate.h"
 
@@ -55,7 +56,8 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       rounds_(script, situation_.batch, members, journal_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), out, stats, pool) {
   stats_.split->units = script.units;
-  stats_.split->samples = script.samples;
+  const bool is_uniform = phase_of(script).training == 0 || stats_.split->samples == script.samples;
+  stats_.split->samples = is_uniform ? script.samples : 0;
   stats_.model.parameter_count = Layout(script.tensors).size() - Layout(script.tensors).header();
   stats_.samples.budget = script.last_step;
 }
@@ -516,6 +518,12 @@ void Training::restart_those_without_replica() {
   if (!std::ranges::all_of(present, [&](WorkerId id) { return members_.find(id)->is_idle(); }))
     return;
   if (present.empty() || members_.await_lost_machine()) return;
+  if (!phase_of(script_).is_first()) {
+    divergence_ =
+        "all workers that trained were lost before the first checkpoint of the script's current "
+        "phase. Go on with --resume";
+    return;
+  }
   const std::string why =
       "all workers that trained were lost before the first checkpoint, so the scripts start again";
   out_.log(Level::Warning, why);
@@ -563,7 +571,10 @@ bool Training::release_departing(const Lead& lead, bool has_holders) {
       if (has_holders) continue;
       return false;
     }
-    if (keeps_the_result(worker, lead)) {  // The main script may wait until it is the last one.
+    const bool lingers = has_ended && !presence.is_leaving && presence.report->is_sound &&
+                         members_.find(members_.main()) != nullptr && phase_of(script_).lingers;
+    // The main script may wait until it is the last one.
+    if (lingers || keeps_the_result(worker, lead)) {
       stats_.workers[worker.value].state = WorkerStats::State::Out;
       continue;
     }

@@ -82,8 +82,9 @@ class Training {
   // The coordinator lacks steps of a script that has ended, or has fewer than `batches` batches.
   bool has_lost_the_result(std::uint64_t batches) const;
   bool has_seen_an_end() const { return ended_after_.has_value(); }  // of any script
-  // Why the run must end, once no worker that trains has finite weights.
+  // Why the run must end, once no worker that trains has finite weights, or any of this phase.
   const std::optional<std::string>& divergence() const { return divergence_; }
+  std::uint64_t epoch() const { return epoch_; }
   double step_seconds() const { return plan_.step_seconds; }
   Snapshots& snapshots() { return snapshots_; }
 

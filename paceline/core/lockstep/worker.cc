@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/findings.h"
+#include "paceline/core/lockstep/phases.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -27,6 +28,37 @@ Outputs Worker::step(Time now, const Input& input) {
   return std::exchange(outputs_, {});
 }
 
+void Worker::begin_phase(std::unique_ptr<Worker>& worker, Time now, protocol::Enroll script) {
+  Worker& old = *worker;
+  WorkerOptions options = old.options_;
+  options.script = std::move(script);
+  auto next = std::make_unique<Worker>(options, old.pool_);
+  protocol::Position position = old.position();
+  if (phase_of(options.script).training == phase_of(old.options_.script).training) {
+    next->is_behind_ = old.is_behind_;
+    next->findings_ = old.findings_;
+    std::erase_if(next->findings_, [](const protocol::Finding& each) {
+      return each.effect == protocol::Finding::Effect::Checked;
+    });
+  } else {
+    position = {.step = position.step, .is_exact = position.is_exact};
+    add(position.trained, {0, position.step * options.script.units});
+  }
+  next->stepper_.begin_at(std::move(position));
+  old.out_.begin(now, old.outputs_);
+  old.stepper_.close_links();
+  next->outputs_ = std::move(old.outputs_);
+  next->is_linked_ = old.is_linked_;
+  next->unanswered_ = old.unanswered_;
+  next->waits_until_ = old.waits_until_;
+  next->saves_ = old.saves_;
+  next->leaving_ = old.leaving_;
+  next->ending_ = old.ending_;
+  next->out_.begin(now, next->outputs_);
+  if (next->is_linked_ && !next->ending_) next->enroll();
+  worker = std::move(next);
+}
+
 // ---- the link ----
 
 void Worker::on(const Started&) {
@@ -37,6 +69,12 @@ void Worker::on(const Started&) {
 void Worker::on(const PeerUp& up) {
   if (up.node != kCoordinator) return stepper_.link_up(up.node);
   is_linked_ = true;
+  unanswered_ = 0;
+  enroll();
+}
+
+void Worker::enroll() {
+  if (!phase_of(options_.script).is_first()) ++unanswered_;
   out_.send(kCoordinator, options_.script);
   for (const protocol::Finding& finding : findings_) out_.send(kCoordinator, finding);
   courier_.link_up();
@@ -59,6 +97,10 @@ void Worker::on(const Received& received) {
     const auto* mean = std::get_if<protocol::Mean>(&received.message);
     if (mean == nullptr || !stepper_.take(received.from, *mean, received.payload))
       stepper_.link_down(received.from);
+    return;
+  }
+  if (unanswered_ > 0 && !std::holds_alternative<protocol::Finish>(received.message)) {
+    if (std::holds_alternative<protocol::Ready>(received.message)) --unanswered_;
     return;
   }
   std::visit([&](const auto& message) { take(message, received.payload); }, received.message);

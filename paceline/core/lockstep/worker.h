@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <span>
 #include <string>
@@ -32,6 +33,10 @@ class Worker {
   Worker(WorkerOptions options, BufferPool& pool);
   Worker(const Worker&) = delete;  // Its parts refer to each other.
 
+  // Replaces the worker with one for the script's next phase, on the same link. The script calls
+  // this between two steps, after flush(). The old gradient() and model() become invalid.
+  static void begin_phase(std::unique_ptr<Worker>& worker, Time now, protocol::Enroll script);
+
   // SaveNow, and StopRequested::saves_cache, make it emit a Save of its replica between two steps.
   // TimerFired{TimerId::Wake} does nothing but fetch the queued outputs.
   Outputs step(Time now, const Input& input);
@@ -45,6 +50,10 @@ class Worker {
   Action flush(Time now);
   // The script has ended. Its replica stays available until Over.
   Action finish(Time now, bool is_sound);
+  // Like finish(), but it answers Return if the main script begins another training.
+  Action linger(Time now, bool is_sound) {
+    return is_woken_ ? Action::Return : finish(now, is_sound);
+  }
   // After Snapshot, `model` may be a copy of model(). The worker makes that copy otherwise.
   void done(Time now, Payload state = nullptr, Payload model = nullptr);
 
@@ -113,6 +122,7 @@ class Worker {
   void take(const protocol::Flush& flush, const Payload&) { flushed_ = flush.round; }
   void take(const protocol::RollCall& call, const Payload&) { roll_call_ = call.round; }
   void take(const protocol::Finding& finding, const Payload&) { stepper_.take(finding); }
+  void take(const protocol::Ready&, const Payload&) { is_woken_ = true; }
   void take(const protocol::Check&, const Payload&) { must_check_ = true; }
   void take(const protocol::EpochOver& over, const Payload&) { over_ = over; }
   void take(const protocol::FetchReplica& fetch, const Payload&) { courier_.take(fetch); }
@@ -132,6 +142,7 @@ class Worker {
   std::optional<Action> wind_down();
   Action answer(Action action);
   void give_replica(const Replica& replica);
+  void enroll();
   void report();
   void leave(const std::string& why);
   void stop(ExitCode exit_code, std::string why);
@@ -145,6 +156,8 @@ class Worker {
   Courier courier_{options_.script, out_, pool_};
 
   bool is_linked_ = false;
+  // Enrollments in later phases without their Ready. Messages before it belong to an old phase.
+  std::uint32_t unanswered_ = 0;
   Time waits_until_{};  // End of the wait for a new coordinator, if the worker leaves.
   std::optional<protocol::Report> reported_;  // Null on a new link.
   std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.
@@ -155,6 +168,7 @@ class Worker {
   std::optional<protocol::EpochOver> over_;
   bool is_behind_ = false;  // The script passes epochs, and its position stays where it was.
   bool must_check_ = false;
+  bool is_woken_ = false;
   bool saves_ = false;
   Payload restoring_;
   std::optional<Leaving> leaving_;

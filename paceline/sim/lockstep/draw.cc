@@ -275,7 +275,11 @@ class SetupDrawer {
 
 }  // namespace
 
-Setup draw_setup(std::uint64_t seed) { return SetupDrawer(seed).draw(); }
+Setup draw_setup(std::uint64_t seed) {
+  Setup setup = SetupDrawer(seed).draw();
+  if (seed % 3 == 0 && setup.program.epoch_steps > 0) setup.second_phase = {1, seed % 2 == 0};
+  return setup;
+}
 
 Setup draw_hosts(std::uint64_t seed) { return SetupDrawer(seed).draw_with_hosts(); }
 
@@ -300,6 +304,9 @@ std::string describe(const Setup& setup) {
              program.garbage ? cat(", garbage on worker ", program.garbage->worker,
                                    program.garbage->is_after_exchange ? " after the exchange" : "")
                              : "",
+             !setup.second_phase                   ? ""
+             : setup.second_phase->is_new_training ? ", trains twice"
+                                                   : ", unfreezes",
              program.spike_every > 0 ? ", spikes" : "", setup.cluster.may_fail ? ", may fail" : "");
 }
 

@@ -101,6 +101,7 @@ std::string Promises::check_end(const Outcome& outcome) const {
                                    ? killed_result_
                                    : std::max(killed_result_, most_trained_);
     const bool has_no_copy = why.ends_with("lost before they gave it") && trained < lost;
+    if (has_faults() && why.find("the script's current phase") != std::string::npos) return {};
     const bool may_fail =
         may_fail_ || has_no_copy || (ends_early && has_whole_batches_ && !loses_nothing);
     return may_fail ? "" : cat("promise 5: the run fails: ", outcome.why);

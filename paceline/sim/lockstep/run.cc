@@ -263,11 +263,11 @@ class Run final : Driver, Script::Listener {
                               std::max<std::uint64_t>(promises_->most_trained(), 1);
       }
     }
-    core::lockstep::Worker& worker = process.script->worker();
-    carry_out(pid, worker.step(world_.now(), input));
+    carry_out(pid, process.script->worker().step(world_.now(), input));
     if (!process.is_alive) return;
     const std::optional<Time> wakes = process.script->advance(world_.now());
     const core::TimerFired poke{core::TimerId::Wake};
+    core::lockstep::Worker& worker = process.script->worker();
     if (worker.has_outputs()) carry_out(pid, worker.step(world_.now(), poke));
     if (!wakes || std::exchange(process.wakes, wakes) == wakes) return;
     when_awake(pid, *wakes, [this, pid, poke] { perform(pid, poke); });

@@ -64,6 +64,12 @@ struct Program {
   bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
 };
 
+// The script begins another phase before this epoch.
+struct SecondPhase {
+  std::uint64_t epoch = 1;
+  bool is_new_training = false;  // Otherwise it unfreezes a layer.
+};
+
 struct Setup {
   // The run uses the seed, the speeds, the network, the hosts and the faults. Each worker has a
   // speed, and each of its processes needs `start_at` to start. A Stop of the coordinator is Ctrl+C
@@ -72,6 +78,7 @@ struct Setup {
   core::lockstep::Options run;  // The first host has `run.workers` workers.
   Program program;
   std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
+  std::optional<SecondPhase> second_phase = {};
 };
 
 struct Outcome : SimResult {
@@ -94,7 +101,8 @@ std::string describe(const Setup& setup);
 //   (3) an exact replica has the weights of the script alone;
 //   (4) the parts cover each batch, fit the workers' capacities, and are not below the least one;
 //   (5) the run ends, and it fails only if Scenario::may_fail, or if the last model is lost with
-//       all its holders when the main script has ended;
+//       all its holders when the main script has ended, or if a fault keeps the main script from
+//       the second phase;
 //   (6) a complete run saves every step, and a stopped one saves all that was trained;
 //   (7) while a healthy worker is there, no garbage is saved, and no healthy worker is blamed;
 //   (8) the run restarts a script that hangs, and suspects no other one;

@@ -49,6 +49,16 @@ TEST(Lockstep, KeepsEveryPromiseUnderFaults) {
   EXPECT_GT(complete, 160U);
 }
 
+TEST(Lockstep, KeepsAllWorkersAndItsStatisticsInASecondPhase) {
+  for (const bool is_new_training : {false, true}) {
+    lockstep::Setup setup = with_slowdowns({1, 2});
+    setup.second_phase = {1, is_new_training};
+    const Outcome outcome = run_well(setup, 1.3);
+    EXPECT_EQ(outcome.stats.samples.applied, 300U);
+    EXPECT_EQ(outcome.steps, std::vector<std::uint64_t>(2, 300));
+  }
+}
+
 TEST(Lockstep, ReachesNearlyTheSumOfUnequalSpeedsWithExactSteps) {
   for (const auto& [slowdowns, possible] : {std::pair(std::vector<double>{1, 1, 1, 3}, 10.0 / 3),
                                             {{1, 3}, 4.0 / 3},

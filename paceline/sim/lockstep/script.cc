@@ -31,18 +31,17 @@ Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepCl
       learner_(learner),
       listener_(listener),
       pool_(pool),
-      worker_({.id = id,
-               .coordinator = to_string(kCoordinator),
-               .script = {.process_id = process_id,
-                          .tensors = learner.tensors(),
-                          .units = program_.units,
-                          .least = program_.least,
-                          .grain = program_.grain,
-                          .capacity = capacity_of(setup, id),
-                          .epoch_steps = program_.epoch_steps,
-                          .last_step = program_.names_last_step ? program_.steps : 0,
-                          .checked_batch = program_.multiple > 0 ? program_.units : 0}},
-              pool),
+      script_{.process_id = process_id,
+              .tensors = learner.tensors(),
+              .units = program_.units,
+              .least = program_.least,
+              .grain = program_.grain,
+              .capacity = capacity_of(setup, id),
+              .epoch_steps = program_.epoch_steps,
+              .last_step = program_.names_last_step ? program_.steps : 0,
+              .checked_batch = program_.multiple > 0 ? program_.units : 0},
+      worker_(std::make_unique<core::lockstep::Worker>(
+          core::lockstep::WorkerOptions{id, to_string(kCoordinator), script_}, pool)),
       model_(learner.first_model(process_id)) {}
 
 std::optional<Time> Script::advance(Time now) {
@@ -95,13 +94,15 @@ bool Script::ask() {
   const std::uint64_t epochs =
       program_.epoch_steps == 0 ? 1 : (program_.steps - 1) / program_.epoch_steps + 1;
   const bool counts_steps = program_.epoch_steps == 0 && !program_.names_last_step;
-  if (loop_.epoch >= epochs || (counts_steps && worker_.position().step >= program_.steps)) {
+  if (loop_.epoch >= epochs || (counts_steps && worker_->position().step >= program_.steps)) {
     return go(&Script::finish);
   }
+  if (setup_.second_phase && loop_.epoch >= setup_.second_phase->epoch && script_.batching.empty())
+    begin_phase();
   std::uint64_t until =
       program_.epoch_steps > 0 ? loop_.first + program_.epoch_steps : protocol::kMaxSteps;
   if (program_.names_last_step) until = std::min(until, program_.steps);
-  const Action action = worker_.next(now_, loop_.epoch, until);
+  const Action action = worker_->next(now_, loop_.epoch, until);
   if (action == Action::Train) return begin_step();
   if (action == Action::Check) return go(&Script::end_check, 2 * clock_.next(now_, 1));
   if (action != Action::Return && action != Action::Behind) return serve(action);
@@ -110,34 +111,47 @@ bool Script::ask() {
     listener_.returned(loop_.epoch, model_);
     return go(&Script::end_epoch, id_.value == 0 ? program_.validation : Duration{});
   }
-  const bool is_over = worker_.run_epoch() == core::lockstep::kAfterTraining;
+  const bool is_over = worker_->run_epoch() == core::lockstep::kAfterTraining;
   return go(is_over ? &Script::finish : &Script::end_epoch, program_.copy);
+}
+
+// The model stays the same, so that the Judge can follow it through both phases.
+void Script::begin_phase() {
+  const std::uint64_t step = worker_->position().step;
+  const std::string kind = setup_.second_phase->is_new_training
+                               ? cat(R"("training": 1, "first_step": )", step)
+                               : R"("growth": 1)";
+  script_.batching =
+      cat(R"({"phase": {)", kind, R"(, "step": )", step, R"(, "epoch": )", loop_.epoch, "}}");
+  script_.process_id = ~script_.process_id;
+  listener_.note(cat("begins ", script_.batching));
+  core::lockstep::Worker::begin_phase(worker_, now_, script_);
 }
 
 bool Script::end_check() {
   using enum protocol::Finding::Effect;
   listener_.note("has checked the slicing");
-  worker_.add_finding(now_, {Multiple, "parts", "", program_.multiple});
-  worker_.add_finding(now_,
-                      {Checked, "parts", "", static_cast<std::uint64_t>(protocol::Verdict::Mean)});
+  worker_->add_finding(now_, {Multiple, "parts", "", program_.multiple});
+  worker_->add_finding(now_,
+                       {Checked, "parts", "", static_cast<std::uint64_t>(protocol::Verdict::Mean)});
   return go(&Script::ask);
 }
 
 bool Script::flush() {
-  const Action action = worker_.flush(now_);
+  const Action action = worker_->flush(now_);
   if (action != Action::Return) return serve(action);
-  listener_.note(cat("leaves epoch ", loop_.epoch, " at step ", worker_.position().step));
+  listener_.note(cat("leaves epoch ", loop_.epoch, " at step ", worker_->position().step));
   return go(&Script::end_epoch, id_.value == 0 ? program_.validation : Duration{});
 }
 
 bool Script::end_epoch() {
   ++loop_.epoch;
-  loop_.first = worker_.position().step;
+  loop_.first = worker_->position().step;
   return go(&Script::ask);
 }
 
 bool Script::finish() {
-  const Action action = worker_.finish(now_, !has_failed_);
+  const Action action = worker_->finish(now_, !has_failed_);
   if (!std::exchange(has_ended_, true)) listener_.ended(has_failed_);
   return serve(action);
 }
@@ -152,7 +166,7 @@ bool Script::serve(Action action) {
 }
 
 bool Script::copy() {
-  const std::span<float> shared = worker_.model();
+  const std::span<float> shared = worker_->model();
   if (copying_ == Action::ReadModel || copying_ == Action::Snapshot) {
     std::ranges::copy(model_.values, shared.begin());
   } else {
@@ -166,17 +180,17 @@ bool Script::copy() {
     std::ranges::copy(optimizer, state->bytes().subspan(sizeof loop_).begin());
     std::memcpy(state->bytes().data(), &loop_, sizeof loop_);
   } else if (copying_ == Action::Restore) {
-    std::memcpy(&loop_, worker_.state()->bytes().data(), sizeof loop_);
+    std::memcpy(&loop_, worker_->state()->bytes().data(), sizeof loop_);
     model_.momentum = loop_.momentum;
-    std::ranges::copy(worker_.state()->bytes().subspan(sizeof loop_, optimizer.size()),
+    std::ranges::copy(worker_->state()->bytes().subspan(sizeof loop_, optimizer.size()),
                       optimizer.begin());
-    listener_.note(cat("restores step ", worker_.position().step, " of epoch ", loop_.epoch));
-    listener_.restored(std::exchange(had_, worker_.position()), worker_.position());
+    listener_.note(cat("restores step ", worker_->position().step, " of epoch ", loop_.epoch));
+    listener_.restored(std::exchange(had_, worker_->position()), worker_->position());
   }
-  worker_.done(now_, state);
-  if (worker_.ending()) return go(&Script::rest);
+  worker_->done(now_, state);
+  if (worker_->ending()) return go(&Script::rest);
   if (copying_ == Action::WriteModel || copying_ == Action::Restore) {
-    check(learner_.check(model_.values, worker_.position()));
+    check(learner_.check(model_.values, worker_->position()));
   }
   return go(after_copy_);
 }
@@ -184,7 +198,7 @@ bool Script::copy() {
 // ---- in a step ----
 
 bool Script::begin_step() {
-  const core::lockstep::Turn& turn = worker_.turn();
+  const core::lockstep::Turn& turn = worker_->turn();
   if (!turn.is_extra && is_past_break(turn.step)) return go(&Script::flush);
   // With whole batches a script that counts its steps may be given one after its last.
   if (!turn.is_extra && turn.step >= program_.steps) return go(&Script::finish);
@@ -228,7 +242,7 @@ bool Script::load() {
 }
 
 core::lockstep::Ranges Script::parts_of_pass() const {
-  const core::lockstep::Turn& turn = worker_.turn();
+  const core::lockstep::Turn& turn = worker_->turn();
   if (turn.mode != protocol::Mode::Coded || turn.parts.empty()) return turn.parts;
   return {turn.parts[passes_]};
 }
@@ -236,9 +250,9 @@ core::lockstep::Ranges Script::parts_of_pass() const {
 bool Script::begin_pass() {
   const core::lockstep::Ranges parts = parts_of_pass();
   learner_.gradient(model_, parts, exchanges_ + 1 == program_.exchanges, is_shared(),
-                    worker_.model());
+                    worker_->model());
   spoil(false);
-  const std::uint64_t size = worker_.turn().is_replay ? program_.least : count_of(parts);
+  const std::uint64_t size = worker_->turn().is_replay ? program_.least : count_of(parts);
   const double part = static_cast<double>(size) / static_cast<double>(program_.units);
   half_ = clock_.next(now_, part) / (2 * program_.exchanges);
   if (sizes_.insert(size).second) half_ += program_.resize / 2;
@@ -247,9 +261,9 @@ bool Script::begin_pass() {
 
 bool Script::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  const core::lockstep::Turn& turn = worker_.turn();
+  const core::lockstep::Turn& turn = worker_->turn();
   if (turn.mode == protocol::Mode::Exact)
-    worker_.ready(now_, worker_.gradient().size() / 2, weight);
+    worker_->ready(now_, worker_->gradient().size() / 2, weight);
   const auto& fails = program_.fails;
   has_failed_ = fails && fails->first == id_.value && turn.step >= fails->second;
   return go(has_failed_ ? &Script::finish : &Script::end_pass, half_);
@@ -261,17 +275,17 @@ bool Script::end_pass() {
     if (weight > 0) update(weight);
     return go(&Script::end_exchange);
   }
-  worker_.ready(now_, 0, weight);
-  const core::lockstep::Turn& turn = worker_.turn();
+  worker_->ready(now_, 0, weight);
+  const core::lockstep::Turn& turn = worker_->turn();
   const bool has_more = turn.mode == protocol::Mode::Coded && ++passes_ < turn.parts.size();
-  return go(has_more && !worker_.has_outcome() ? &Script::begin_pass : &Script::await_mean);
+  return go(has_more && !worker_->has_outcome() ? &Script::begin_pass : &Script::await_mean);
 }
 
 bool Script::await_mean() {
-  const core::lockstep::Outcome outcome = worker_.await_mean(now_);
+  const core::lockstep::Outcome outcome = worker_->await_mean(now_);
   if (outcome == core::lockstep::Outcome::Wait) return false;
   is_void_ = outcome == core::lockstep::Outcome::Void;
-  if (!is_void_) update(worker_.weight());
+  if (!is_void_) update(worker_->weight());
   return go(&Script::end_exchange);
 }
 
@@ -280,16 +294,16 @@ void Script::spoil(bool is_after_exchange) {
   if (!garbage || garbage->worker != id_.value || garbage->is_after_exchange != is_after_exchange)
     return;
   if (steps_ > garbage->from && steps_ - garbage->from <= garbage->steps)
-    worker_.model()[1] = garbage->value;
+    worker_->model()[1] = garbage->value;
 }
 
 void Script::update(double weight) {
   spoil(true);
-  const bool is_screened = worker_.turn().is_screened;
-  is_void_ = is_screened && !worker_.may_apply(std::sqrt(sum_of_squares(worker_.model())));
+  const bool is_screened = worker_->turn().is_screened;
+  is_void_ = is_screened && !worker_->may_apply(std::sqrt(sum_of_squares(worker_->model())));
   if (is_void_) return;
-  worker_.pin_step();
-  learner_.update(model_, worker_.model(), weight, worker_.turn().step);
+  worker_->pin_step();
+  learner_.update(model_, worker_->model(), weight, worker_->turn().step);
 }
 
 bool Script::end_exchange() {
@@ -299,11 +313,11 @@ bool Script::end_exchange() {
 
 bool Script::end_step() {
   if (is_void_) {
-    worker_.abort_step(now_);
+    worker_->abort_step(now_);
   } else {
-    worker_.end_step(now_, {model_.weights().begin(), model_.weights().end()});
+    worker_->end_step(now_, {model_.weights().begin(), model_.weights().end()});
   }
-  const protocol::Position& position = worker_.position();
+  const protocol::Position& position = worker_->position();
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   // After a skipped step only the coordinator knows whether the others have skipped it too.
   if (exchanges_ > 0) check(learner_.check(model_.values, position));

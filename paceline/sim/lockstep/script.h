@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <set>
 #include <string>
@@ -31,7 +32,7 @@ class Script {
   Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
          Learner& learner, Listener& listener, BufferPool& pool);
 
-  core::lockstep::Worker& worker() { return worker_; }
+  core::lockstep::Worker& worker() { return *worker_; }  // advance() may replace it.
   // Runs until the script waits. Returns when it goes on by itself, or null.
   std::optional<Time> advance(Time now);
 
@@ -58,7 +59,7 @@ class Script {
   bool copy();
   bool load();
   bool begin_pass();
-  bool give_replica() { return serve(worker_.finish(now_, false)); }
+  bool give_replica() { return serve(worker_->finish(now_, false)); }
   bool send_half();
   bool end_pass();
   bool await_mean();
@@ -68,8 +69,9 @@ class Script {
 
   bool go(State state, Duration after = {});
   bool serve(core::lockstep::Action action);
+  void begin_phase();
   bool begin_step();
-  bool is_shared() const { return core::lockstep::exchanges_gradients(worker_.turn().mode); }
+  bool is_shared() const { return core::lockstep::exchanges_gradients(worker_->turn().mode); }
   bool is_past_break(std::uint64_t step) const;
   core::lockstep::Ranges parts_of_pass() const;
   void spoil(bool is_after_exchange);
@@ -83,7 +85,8 @@ class Script {
   Learner& learner_;
   Listener& listener_;
   BufferPool& pool_;
-  core::lockstep::Worker worker_;
+  protocol::Enroll script_;
+  std::unique_ptr<core::lockstep::Worker> worker_;
   Model model_;
   Loop loop_;
   protocol::Position had_;  // The model's position after its last step or restore.

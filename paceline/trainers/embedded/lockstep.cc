@@ -77,15 +77,23 @@ class SharedWorker {
     if (auto ok = process_.check_memory(load); !ok) return ok;
     process_.make_driver({.save = process_.model_cache()});
     const MutexLock lock(mutex_);
-    worker_.emplace(core::lockstep::WorkerOptions{.id = {embedded_.index},
-                                                  .coordinator = process_.address_of(kCoordinator),
-                                                  .script = std::move(script),
-                                                  .seed = process_.config().run.seed,
-                                                  .step_floor = store::step_floor(
-                                                      process_.config(), {embedded_.local})},
-                    process_.pool());
+    worker_ = std::make_unique<Worker>(
+        core::lockstep::WorkerOptions{
+            .id = {embedded_.index},
+            .coordinator = process_.address_of(kCoordinator),
+            .script = std::move(script),
+            .seed = process_.config().run.seed,
+            .step_floor = store::step_floor(process_.config(), {embedded_.local})},
+        process_.pool());
     thread_ = std::thread([this] { drive(); });
     return {};
+  }
+
+  void begin_phase(protocol::Enroll script) PACELINE_EXCLUDES(mutex_) {
+    const MutexLock lock(mutex_);
+    Worker::begin_phase(worker_, process_.now(), std::move(script));
+    ready_from_ = kNothingReady;
+    post(core::TimerFired{core::TimerId::Wake});
   }
 
   // The driver calls this.
@@ -255,7 +263,7 @@ class SharedWorker {
   bool has_told_agent_ = false;  // The same.
   Mutex mutex_;
   Condition changed_;
-  std::optional<Worker> worker_ PACELINE_GUARDED_BY(mutex_);
+  std::unique_ptr<Worker> worker_ PACELINE_GUARDED_BY(mutex_);
   bool is_posted_ PACELINE_GUARDED_BY(mutex_) = false;  // The loop will fetch the outputs.
   std::size_t ready_from_ PACELINE_GUARDED_BY(mutex_) = kNothingReady;
   std::optional<core::Stop> gives_up_ PACELINE_GUARDED_BY(mutex_);
@@ -266,12 +274,15 @@ class SharedWorker {
 std::unique_ptr<SharedWorker> shared;  // A process takes part in one run.
 
 Status join(const char* text) {
-  if (shared) return fail(Code::InvalidArgument, "this process is a worker already");
   const auto description = parse_json<json>(text, kLocalJson);
   if (!description) return fail(description.error());
   protocol::Enroll script = enroll_of(*description);
   if (const std::string_view problem = protocol::validate(script); !problem.empty()) {
     return fail(Code::InvalidArgument, cat("the script has ", problem));
+  }
+  if (shared) {
+    shared->begin_phase(std::move(script));
+    return {};
   }
   auto worker = std::make_unique<SharedWorker>(
       runtime::EmbeddedWorker{.folder = description->at("folder"),
@@ -339,6 +350,12 @@ int paceline_lockstep_flush() {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(
       shared->await(Action::Over, [](Worker& worker, Time now) { return worker.flush(now); }));
+}
+
+int paceline_lockstep_linger(int is_sound) {
+  const Watchdog::Scope alive(Watchdog::Kind::Computing);
+  return static_cast<int>(shared->await(
+      Action::Over, [&](Worker& worker, Time now) { return worker.linger(now, is_sound != 0); }));
 }
 
 int paceline_lockstep_finish(int is_sound, int has_failed) {

@@ -17,13 +17,16 @@ extern "C" {
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": []}],
 //    "untrained": "", "units": 32, "least": 1, "grain": 1, "capacity": 32, "epoch_steps": 100,
 //    "last_step": 0, "samples": 32, "local_steps": null, "must_split": false}
+//
+// A further call begins the next phase (Worker::begin_phase).
 int paceline_lockstep_join(const char* description, char* error, std::size_t size);
-// Returns the vector: the header of len(tensors) + 1 floats, and then the flat model. It never
-// moves.
+// Returns the vector: the header of len(tensors) + 1 floats, and then the flat model. It moves
+// only with a new phase.
 float* paceline_lockstep_vector();
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until);
 int paceline_lockstep_flush();
+int paceline_lockstep_linger(int is_sound);
 // `has_failed` says that the script has raised an exception. The first call tells the agent.
 int paceline_lockstep_finish(int is_sound, int has_failed);
 void paceline_lockstep_done(const paceline::script::Parcel* state);  // Only Snapshot has a state.
