@@ -38,6 +38,7 @@ struct ScriptArgs : ConfigArgs {
   std::optional<std::string> step_floor_ms;
   bool is_module = false;
   bool no_python = false;
+  bool no_attach = false;
   std::optional<std::string> accept_difference;
   std::optional<std::string> page;
 };

@@ -76,6 +76,8 @@ std::vector<Option> script_options(ScriptArgs& args) {
           page_option(args.page),
           {"-m, --module", "SCRIPT is a module, as with `python -m`", &args.is_module},
           {"--no-python", "SCRIPT is an executable, such as a shell script", &args.no_python},
+          {"--no-attach", "Does not attach to Trainer, Accelerate or Lightning by itself",
+           &args.no_attach},
           {.name = "SCRIPT",
            .doc = "The script or a command in PATH, followed by its arguments",
            .target = &args.script,
@@ -175,7 +177,8 @@ int main(int argc, char** argv) {
        "Trains a C++ model on the parameter server.", train_options,
        [&] { return cmd_train(train); }, Group::BuiltIn},
       {"run", "paceline run --open train.py",
-       "Starts a PyTorch script on this machine. All its workers train one model. The script needs "
+       "Starts a PyTorch script on this machine. All its workers train one model. A plain loop "
+       "needs "
        "one line of Paceline; "
        "see docs/how-to/pytorch.md.",
        run_options, [&] { return cmd_run(run); }, Group::Train},

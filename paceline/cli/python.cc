@@ -12,6 +12,19 @@ namespace paceline::cli {
 
 namespace fs = std::filesystem;
 
+namespace {
+
+// `relative` starts at the program's folder. It is left out unless it has `content`.
+void add_python_path(const char* relative, const char* content) {
+  const fs::path folder = fs::path(os::program_folder()) / relative;
+  if (!fs::exists(folder / content)) return;
+  const char* const before = std::getenv("PYTHONPATH");
+  const std::string path = fs::canonical(folder).string();
+  setenv("PYTHONPATH", before == nullptr ? path.c_str() : cat(path, ":", before).c_str(), 1);
+}
+
+}  // namespace
+
 std::string quoted(const std::string& word) {
   constexpr std::string_view kPlain =
       "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./=:,+@%";
@@ -50,12 +63,11 @@ std::optional<std::string> run_python(const std::string& python, const std::stri
   return text;
 }
 
-void set_package_path() {
-  const std::string package = os::program_folder() + "/../python";
-  if (!fs::exists(package + "/paceline")) return;
-  const char* const before = std::getenv("PYTHONPATH");
-  const std::string path = fs::canonical(package).string();
-  setenv("PYTHONPATH", before == nullptr ? path.c_str() : cat(path, ":", before).c_str(), 1);
+void set_package_path() { add_python_path("../python", "paceline"); }
+
+void set_startup_path() {
+  add_python_path("../python/paceline/_startup", "sitecustomize.py");  // in a build folder
+  add_python_path("../_startup", "sitecustomize.py");                  // in a wheel
 }
 
 }  // namespace paceline::cli

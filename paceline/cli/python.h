@@ -14,6 +14,8 @@ Result<std::string> find_python();
 
 // Adds the Python package of a build folder to PYTHONPATH. An installed package needs no path.
 void set_package_path();
+// Adds the folder whose sitecustomize.py attaches a worker to the frameworks that it imports.
+void set_startup_path();
 
 // Quotes a word for the shell, if it needs quotes.
 std::string quoted(const std::string& word);

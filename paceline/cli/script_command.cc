@@ -111,6 +111,7 @@ Result<Script> find_script(const ScriptArgs& args) {
                            ? find_file(name, args.no_python, script)
                            : find_command(name, script);
   if (!found) return fail(found.error());
+  if (!args.no_attach) set_startup_path();
   return script;
 }
 
