@@ -11,8 +11,6 @@ from lightning.pytorch import LightningModule, Trainer, seed_everything
 from torch import nn
 from torch.utils.data import DataLoader
 
-import paceline.lightning
-
 
 class Autoencoder(LightningModule):
     def __init__(self):
@@ -46,10 +44,9 @@ def main():
     points = torch.randn(10_000, 3) @ torch.randn(3, 32)
     train = DataLoader(points[:9000], batch_size=32, shuffle=True)
     test = DataLoader(points[9000:], batch_size=1000)
-    trainer = Trainer(max_epochs=args.epochs, strategy=paceline.lightning.Strategy(),
-                      enable_progress_bar=False, enable_model_summary=False)
+    trainer = Trainer(max_epochs=args.epochs, enable_progress_bar=False, enable_model_summary=False)
     trainer.fit(Autoencoder(), train, test)
-    trainer.save_checkpoint("with_lightning.ckpt")  # Only worker 0 comes here.
+    trainer.save_checkpoint("with_lightning.ckpt")  # Only the main worker writes.
 
 
 if __name__ == "__main__":

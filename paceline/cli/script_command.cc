@@ -154,6 +154,7 @@ std::string script_words(const ScriptArgs& args) {
   std::vector<std::string> words;
   if (args.is_module) words.emplace_back("-m");
   if (args.no_python) words.emplace_back("--no-python");
+  if (args.no_attach) words.emplace_back("--no-attach");
   for (const std::string& word : args.script) words.push_back(quoted(word));
   return join(words, " ");
 }

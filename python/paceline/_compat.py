@@ -278,3 +278,17 @@ class _OneBatch:
 
     def __next__(self) -> tuple[Any, int, int]:
         return self.batch, 0, 0
+
+
+def models_of(accelerator: Any) -> list[torch.nn.Module]:
+    return list(accelerator._models)
+
+
+def loaders_of(accelerator: Any) -> list[Any]:
+    return list(accelerator._dataloaders)
+
+
+def refresh_scaled_steps(accelerator: Any) -> None:
+    """With float16, Accelerate calls the `step` that an optimizer had when it was prepared. Loading its state makes it look again."""
+    for each in accelerator._optimizers:
+        each.__setstate__({})

@@ -5,12 +5,9 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Iterator
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import torch
-from lightning.fabric.utilities.rank_zero import rank_zero_only
-from lightning.pytorch import Trainer
-from lightning.pytorch.strategies import SingleDeviceStrategy
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
@@ -24,6 +21,16 @@ from paceline._step import telemetry
 from paceline._step.session import Session, current
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
+
+# Lightning has two packages with the same content.
+if TYPE_CHECKING or "lightning.pytorch" in sys.modules or "pytorch_lightning" not in sys.modules:
+    from lightning.fabric.utilities.rank_zero import rank_zero_only
+    from lightning.pytorch import Trainer
+    from lightning.pytorch.strategies import SingleDeviceStrategy
+else:
+    from lightning_fabric.utilities.rank_zero import rank_zero_only
+    from pytorch_lightning import Trainer
+    from pytorch_lightning.strategies import SingleDeviceStrategy
 
 __all__ = ["Strategy"]
 

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 import torch
 from torch.utils.data import DataLoader, Dataset
 
-from paceline._adapters import trackers
+from paceline._adapters import accelerator, trackers
 from paceline._adapters.loops import EpochLoop, HiddenLoop, LoaderLoop, OwnDataLoop
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
 from paceline._base import bytecode, environment
@@ -410,6 +410,15 @@ def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWi
 def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     """The run must know how to divide a step before the loop begins. Slices of each batch are right for every loop."""
     session, frame = current(), sys._getframe()
+    if (owner := accelerator.find_accelerator(loader)) and accelerator.calls_accumulate():
+        accumulation = owner.gradient_accumulation_steps
+        deals = accumulation > 1 and not (session.settings.policy or session.setup.is_indivisible)
+        accelerator.steer(owner, has_micro_batches=deals)
+        if deals:
+            return MicroBatchLoop(session, loader, accumulation, bytecode.mentions(frame, "weight"))
+    elif owner:
+        accumulation = max(accumulation, owner.gradient_accumulation_steps)
+        accelerator.steer(owner, has_micro_batches=False)
     if accumulation > 1 and not (session.settings.policy or session.setup.is_indivisible) and bytecode.mentions(frame, "should_step"):
         weighs_tokens = bytecode.mentions(frame, "weight")  # Such a loop gets slices or whole micro-batches, whichever is finer.
         if not weighs_tokens or session.settings.code or accumulation >= (getattr(loader, "batch_size", None) or 1):

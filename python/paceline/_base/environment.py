@@ -94,6 +94,7 @@ _ask_is_main: Callable[[], int] | None = None
 def follow_main_worker() -> None:
     """The worker has joined its run, so the library knows from now on whether it is the main one."""
     global _ask_is_main
+    os.environ.pop("PACELINE_WORKER", None)  # The start-up hook may have put it back.
     _ask_is_main = library().paceline_is_main
 
 

@@ -112,6 +112,14 @@ class Board:
         if not is_behind and not path.exists() and path.parent.is_dir():
             write(obj, path, replaces=False)
 
+    def meet(self, moment: Moment) -> None:
+        """The other workers of the main worker's machine wait until it has come here too, or has passed by."""
+        stamp = self.stamp("its files", moment)
+        if self.is_main:
+            self.show_save(stamp)
+        elif self.words[0] or self.expects_main:
+            self.await_save("its files", moment, stamp)
+
     def stamp(self, name: str, moment: Moment) -> tuple[int, int]:
         """Counts a save. Returns its slot and its word, which are the same on all workers."""
         counts = self._saves[1] if self._saves[0] == moment else {}

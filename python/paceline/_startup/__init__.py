@@ -1,0 +1,1 @@
+"""`paceline run` puts this folder into PYTHONPATH."""

@@ -1,0 +1,63 @@
+"""Python runs this file at the start of each process of `paceline run`. It calls `paceline._attach` after the import of each framework."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import os
+import sys
+import traceback
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+_HOOKS = {
+    "torch": "to_torch",
+    "transformers.trainer": "to_trainer",
+    "accelerate": "to_accelerate",
+    "lightning.pytorch": "to_lightning",
+    "pytorch_lightning": "to_lightning",
+}
+
+
+class _Finder:
+    def find_spec(self, name: str, path: list[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        others = (each for each in sys.meta_path if name in _HOOKS and each is not self and hasattr(each, "find_spec"))
+        spec = next(filter(None, (each.find_spec(name, path, target) for each in others)), None)
+        if spec and spec.loader:
+            load = spec.loader.exec_module
+
+            def load_and_attach(module: ModuleType) -> None:
+                load(module)
+                if module.__name__ == name:
+                    _attach(module)
+
+            spec.loader.exec_module = load_and_attach  # type: ignore[method-assign]
+        return spec
+
+
+def _attach(module: ModuleType) -> None:
+    """A launcher such as `trl` trains in a child process. So the variable stays until a script that knows nothing of it joins."""
+    settings = os.environ.get("PACELINE_WORKER")
+    hooks = importlib.import_module("paceline._attach")
+    if settings and not any("paceline" in frame.f_code.co_names for frame, _ in traceback.walk_stack(sys._getframe())):
+        os.environ["PACELINE_WORKER"] = settings
+    getattr(hooks, _HOOKS[module.__name__])(module)
+
+
+def _run_hidden_file() -> None:
+    """This file hides the user's own sitecustomize."""
+    sys.path[:] = [each for each in sys.path if each != os.path.dirname(__file__)]
+    own = sys.modules.pop(__name__)
+    try:
+        with contextlib.suppress(ModuleNotFoundError):
+            importlib.import_module(__name__)
+    finally:
+        sys.modules.setdefault(__name__, own)
+
+
+if __name__ == "sitecustomize":
+    try:
+        _run_hidden_file()
+    finally:
+        if "PACELINE_WORKER" in os.environ:
+            sys.meta_path.insert(0, _Finder())  # type: ignore[arg-type]
