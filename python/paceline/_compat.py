@@ -11,6 +11,7 @@ import dataclasses
 import functools
 import gc
 import sys
+import traceback
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
@@ -74,6 +75,43 @@ def after_backward(callback: Callable[[], None]) -> None:
             callback()
 
     torch.autograd.Variable._execution_engine.queue_callback(at_end)
+
+
+def is_in_backward() -> bool:
+    return bool(torch._C._current_graph_task_id() != -1)
+
+
+def divides_by(node: Any, divisor: torch.Tensor) -> bool:
+    """Says whether this node of an autograd graph is a division by that number."""
+    other = node._saved_other if node.name() == "DivBackward0" else None
+    return other is not None and other.data_ptr() == divisor.data_ptr()
+
+
+def is_in_compiled_function() -> bool:
+    """Says whether the caller would be compiled outside `without_compiling`."""
+    return any(frame.f_globals.get("__name__") == "torch._dynamo.eval_frame" for frame, _ in traceback.walk_stack(sys._getframe()))
+
+
+def watch_cross_entropy(callback: Callable[..., None]) -> None:
+    """Calls back with the result, input, target, weight and ignored index of each mean that `cross_entropy` or `nll_loss` takes.
+
+    It wraps the functions below these, so it does not matter how a script has imported them. Compiled code and `torch.func` stay unseen.
+    """
+
+    def wrap(usual: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
+        def call(*args: Any, **kwargs: Any) -> torch.Tensor:
+            loss = usual(*args, **kwargs)
+            if torch.compiler.is_compiling() or type(loss) is not torch.Tensor or torch._C._are_functorch_transforms_active():
+                return loss
+            if torch.is_grad_enabled() and len(args) >= 5 and args[3] == torch.nn._reduction.get_enum("mean"):
+                callback(loss, *args[:3], args[4])
+            return loss
+
+        return call
+
+    for name in ("cross_entropy_loss", "nll_loss_nd"):
+        setattr(torch._C._nn, name, wrapper := wrap(getattr(torch._C._nn, name)))
+        torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
 
 
 def unwrap(model: torch.nn.Module) -> torch.nn.Module:

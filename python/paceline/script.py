@@ -272,6 +272,7 @@ def weight(count: float | torch.Tensor) -> None:
     """Says that the loss of this batch is a mean over `count` tokens, and not over its samples. Call it before `backward()`.
 
     Exact steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run it does nothing.
+    A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is compiled.
 
     Raises
     ------
@@ -287,6 +288,7 @@ def weight(count: float | torch.Tensor) -> None:
         if not 0 <= (count := float(count)) < float("inf"):
             raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
         current().recorder.weigh(count)
+        current().losses.leave_to_script()
         if isinstance(_script.loop, MicroBatchLoop):
             _script.loop.check_weight()
         else:

@@ -110,6 +110,21 @@ def distance(first, second):
     return float((first - second).norm() / second.norm())
 
 
+@pytest.mark.parametrize("window, shares", [(1, [3, 1]), (3, [8, 4])])
+def test_a_cross_entropy_may_have_class_weights(fit_in, window, shares):
+    from fake_run import FakeRun
+
+    class Weighted(Module):
+        def training_step(self, batch, number):
+            return torch.nn.functional.cross_entropy(self.first(batch), batch.argmax(1), torch.tensor([1.0, 3.0, 9.0]))
+
+    options = dict(max_epochs=1, limit_train_batches=9, accumulate_grad_batches=window)
+    alone, run = fit(Weighted(), **options), FakeRun(lambda step: shares if step else [sum(shares)], checks=True)
+    main, _ = run.train(lambda session: fit_in(session, Weighted(), **options), 2)
+    torch.testing.assert_close(main.state_dict(), alone.state_dict())
+    assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
+
+
 def test_a_run_notices_a_callback_that_averages_weights(fit_in):
     from fake_run import FakeRun
 

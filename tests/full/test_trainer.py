@@ -118,6 +118,25 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
         assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
 
 
+@pytest.mark.parametrize("takes_count", [False, True])
+@pytest.mark.parametrize("window, shares", [(1, [3, 1]), (3, [8, 4])])
+def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window, shares):
+    class Weighted(transformers.Trainer):
+        def compute_loss(self, model, inputs, **_):
+            return torch.nn.functional.cross_entropy(model(**inputs).logits.mT, inputs["labels"], torch.arange(16.0))
+
+    def make():
+        trainer = make_trainer(tmp_path, 24, gradient_accumulation_steps=window, num_train_epochs=1, eval_strategy="no", save_strategy="no")
+        trainer.__class__, trainer.model_accepts_loss_kwargs = Weighted, takes_count
+        return trainer
+
+    alone, run = make(), fake_run(lambda step: shares if step else [sum(shares)], checks=True)
+    alone.train()
+    main, _ = run.train(lambda session: train(make(), session), 2)
+    assert distance(main.model.state_dict(), alone.model.state_dict()) < 1e-5
+    assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
+
+
 @pytest.mark.parametrize("is_registered", [False, True])
 def test_a_run_waits_for_a_callbacks_average_unless_it_is_registered(tmp_path, is_registered):
     def script(session):

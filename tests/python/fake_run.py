@@ -11,6 +11,7 @@ import torch
 from paceline._base.backend import Assignment, Effect, Part, PartRule, Pause, Reason
 from paceline._run.batching import Batching
 from paceline._base.environment import Settings
+from paceline._data.generators import Generators
 from paceline._step.session import Session
 from paceline._step.setup import Setup
 
@@ -71,10 +72,10 @@ class FakeRun:
         monkeypatch.setattr("paceline._step.setup.ask_run", ask_run)
 
     def wait(self, is_ready):
-        own = torch.get_rng_state()
+        own = Generators().states()
         self.baton.notify_all()
         assert self.baton.wait_for(lambda: self.errors or is_ready(), conftest.DEADLINE) and not self.errors
-        torch.set_rng_state(own)
+        Generators().load(own)
 
 
 class FakeBackend:
@@ -119,7 +120,8 @@ class FakeBackend:
         if late is not None:
             shares[late - 1], shares[late] = shares[late - 1] + shares[late], 0
         begin = sum(shares[: self.rank])
-        return Assignment(step, "exact", [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule)
+        mode = "alone" if self.run.checks and len(shares) == 1 else "exact"
+        return Assignment(step, mode, [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule)
 
     def upcoming(self, after):
         return (self.assignment(step, after.step) for step in itertools.count(after.step + 1))

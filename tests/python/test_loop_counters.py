@@ -92,7 +92,8 @@ class Script:
                 if has("decays"):
                     model[2].bias.data *= 0.9
                 str(paceline.steps())  # Logging must not hide a counter.
-                if (has("ends_by_count") and count >= 12) or (has("ends_by_steps") and paceline.steps() >= 12):
+                is_over = (has("ends_by_count") and count >= 12) or (has("ends_by_steps") and paceline.steps() >= 12)
+                if is_over:
                     break
         if session and not session.settings.code:
             session.finish()
@@ -119,7 +120,7 @@ def test_workers_share_the_micro_batches_of_a_loop_that_asks(monkeypatch, habits
     parts = [2, 4, 2] if habits == "tokens" else [1, 4, 3]
     run = FakeRun(lambda step: [6, 2] if step < 9 else parts, aborts={2: 0, 6: 0}, replays={4: 1})
     assert_as_alone(run.train(script, 3), script)
-    assert run.repeated == {2, 6} and list(run.findings) == [(Effect.NOTE, "counters")]
+    assert run.repeated == {2, 6} and set(run.findings) == {(Effect.NOTE, "counters"), (Effect.NOTE, "own_output")}
 
 
 @pytest.mark.parametrize("names", [["should_step"], []])
@@ -183,7 +184,7 @@ def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, ki
         results = run.train(Script(habits), 2)
         assert kinds(run, Effect.WAITS) == {kind} - {None}, event
         assert kinds(run, Effect.DIFFERENCE) == ({kind} if event in harmful else set()), event
-        assert kinds(run, Effect.NOTE) == (set() if event == "nothing" else {"counters"})
+        assert kinds(run, Effect.NOTE) - {"own_output"} == (set() if event == "nothing" else {"counters"})
         if event not in harmful:
             assert_as_alone(results, Script(habits))
 

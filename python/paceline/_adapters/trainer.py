@@ -111,6 +111,8 @@ class _Loss:
         self._sum = 0.0  # Loss of the open step, as far as it is known.
         self._rate: object = None  # Learning rate of the open step.
         self._shared: torch.Tensor | None = None  # Slot for the loss, which travels with the gradient.
+        self._count: torch.Tensor | None = None  # Count of tokens that the open pass's loss has got.
+        self._shares = 0.0
 
     def train(self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]) -> torch.Tensor:
         """Runs the forward and backward pass of one micro-batch. `items` counts the tokens of all that this worker has in the step.
@@ -129,9 +131,15 @@ class _Loss:
             if assignment and assignment.exchange:
                 self._shared = assignment.exchange.vector[len(session.replica.model.names)]
         trainer.current_gradient_accumulation_steps = work.window
-        return step(work.batches[number], None if items is None else items.clamp(min=1) * (self._factor or 1.0))
+        self._count, self._shares = None if items is None else items.clamp(min=1) * (self._factor or 1.0), sum(work.shares)
+        has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(work.batches[number].get("labels"))
+        session.losses.count_labels(by_adapter=items is not None or has_usual_loss)
+        return step(work.batches[number], self._count)
 
     def backward(self, usual: Callable[..., None], loss: torch.Tensor, **options: Any) -> None:
+        if self._count is not None and self._session.losses.ignores(loss, self._count):
+            self._session.losses.count_labels(by_adapter=False)
+            self._session.weigh(self._shares)
         if self._factor:
             self._sum += loss.item() * self._factor
         if self._shared is not None:

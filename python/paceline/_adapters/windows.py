@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import operator
+import sys
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -12,6 +13,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 from paceline._adapters.loops import LoaderLoop
+from paceline._base import bytecode
 from paceline._data.division import Pass
 from paceline._data.stream import is_stream
 from paceline._step.cursor import Turn
@@ -39,6 +41,8 @@ class MicroBatchLoop(LoaderLoop):
 
     def _turns(self) -> Iterator[Turn]:
         turn = self._begin()
+        if bytecode.is_loop_limited(sys._getframe()):
+            self._session.counters.on_limited_loop()
         while turn:
             yield turn
             turn = self._session.next_turn()

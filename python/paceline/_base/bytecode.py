@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import ast
 import dis
 import functools
 import itertools
+import linecache
 import traceback
 from collections.abc import Iterator, Mapping
 from types import CodeType, FrameType, FunctionType, ModuleType
 
+_FOR_ITER = dis.opmap["FOR_ITER"]
 _STORES = ("STORE_FAST", "STORE_NAME", "STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR")
 
 
@@ -32,6 +35,34 @@ def keeps_or_compares(code: CodeType, offset: int) -> bool:
     rest = list(itertools.takewhile(lambda each: lines.get(each.offset) == lines.get(offset), later))
     is_kept = any(each.opname.startswith(_STORES) for each in rest[:3])  # `step = steps() + 1` counts too.
     return is_kept or any(each.opname == "COMPARE_OP" and each.argval[0] in "<>" for each in rest)
+
+
+def is_loop_limited(frame: FrameType) -> bool:
+    """Says whether a `for` loop that now waits for an item, in this frame or a caller, ends by a count of its iterations."""
+    frames = (each for each in traceback.walk_stack(frame) if not str(each[0].f_globals.get("__name__")).startswith("paceline."))
+    return any(_is_limited(each.f_code.co_filename, line) for each, line in frames if each.f_code.co_code[each.f_lasti] == _FOR_ITER)
+
+
+@functools.lru_cache(maxsize=256)
+def _is_limited(file: str, line: int) -> bool:
+    try:
+        nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
+        loop = next(each for each in nodes if isinstance(each, ast.For) and each.lineno <= line < each.body[0].lineno)
+    except (SyntaxError, StopIteration):  # The source is missing, or has changed.
+        return False
+    counters = {ast.unparse(loop.target.elts[0])} if isinstance(loop.target, ast.Tuple) and "enumerate" in _names(loop.iter) else set()
+    for each in loop.body:
+        if isinstance(each, ast.AugAssign) and isinstance(each.op, ast.Add):
+            counters.add(ast.unparse(each.target))
+        elif isinstance(each, ast.Assign) and isinstance(each.value, ast.BinOp) and counters & _names(each.value):
+            counters.add(ast.unparse(each.targets[0]))
+    branches = (each for each in ast.walk(loop) if isinstance(each, ast.If))
+    exits = (each.test for each in branches if isinstance(each.body[-1], (ast.Break, ast.Return)))
+    return bool(_names(loop.iter) & {"islice", "itertools.islice", "range"}) or any(counters & _names(each) for each in exits)
+
+
+def _names(node: ast.AST) -> set[str]:
+    return {ast.unparse(each) for each in ast.walk(node) if isinstance(each, (ast.Name, ast.Attribute))}
 
 
 def _functions_in(value: object, depth: int = 2) -> Iterator[FunctionType]:

@@ -37,6 +37,13 @@ def seed_apart(offset: int) -> None:
     torch.manual_seed((torch.initial_seed() + offset * 1_000_003) % 2**63)
 
 
+def global_states(device: torch.device) -> list[object]:
+    """Returns values that change with each draw: for the global generators in the order of `Generators`, and for that of the device."""
+    states = Generators().digest()
+    read = getattr(getattr(torch, device.type, None), "get_rng_state", None)
+    return [*states, read(device).tolist()] if read else states
+
+
 class Generators:
     """The global generators on the CPU, and those that `owners` and the samplers inside them have as attributes."""
 
@@ -54,6 +61,10 @@ class Generators:
     def states(self) -> list[Any]:
         """Returns the states in a form that `state.pack` takes."""
         return [_state_of(each) for each in self._all]
+
+    def digest(self) -> list[object]:
+        """Returns the states in a form that `==` compares."""
+        return [each.numpy().tobytes() if isinstance(each, torch.Tensor) else each for each in self.states()]
 
     def load(self, states: Sequence[Any]) -> None:
         for generator, state in zip(self._all, states, strict=True):

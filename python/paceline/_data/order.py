@@ -154,6 +154,7 @@ class Order(Seeds):
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
         self._is_endless = is_endless
+        self.used_generators: set[int] = set()  # Places in `global_states` of the generators that the loader draws from.
         self._script_epochs: list[int] | None = None  # The script's last argument of `set_epoch`, after `watch_set_epoch`.
         if repeats_epochs and type(inner) is BatchSampler:  # Such a loader makes one iterator, so it draws one seed.
             self._sampler, self._limit, self._draws_seed_again = inner, self.length + 1, False
@@ -209,10 +210,12 @@ class Order(Seeds):
                 else:
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
                 self.skip_seeds(self.foreign_seeds)
+                unused = Generators().digest()
                 iterator = iter(self._sampler)
                 if self._draws_seed or self.run_seed is not None:
                     _draw_seed(self._generator)
                 batches, states = self._read(iterator), self._generators.states()
+                self.used_generators |= {number for number, each in enumerate(Generators().digest()) if each != unused[number]}
             changed = {name: each for name, each in own.read().items() if None not in (each, before.get(name)) and each != before[name]}
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
             self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], list)}

@@ -13,7 +13,7 @@ import signal
 import time
 import warnings
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import numpy
@@ -21,6 +21,8 @@ import torch
 from torch.utils.data import DataLoader
 
 from paceline._data.generators import Generators
+
+AUGMENTED = "the augmentation"
 
 _SAMPLES = 12
 _READS = 3  # A part of the samples counts only if all reads of each sample give the same.
@@ -38,6 +40,9 @@ class Content(NamedTuple):
     tolerance: float
 
 
+_IS_RANDOM = {AUGMENTED: Content("random", [], 0)}
+
+
 def shorten(text: str) -> str:
     """Returns at most 80 ASCII characters that differ if the texts differ."""
     text = text.encode("ascii", "backslashreplace").decode()
@@ -53,16 +58,19 @@ def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
     """Describes the parts of some samples, by names such as "sample 7['label']". All random generators stay as they are.
 
     It leaves out parts that change from read to read, and samples that are too slow or cannot be read.
+    It has the name AUGMENTED if the samples are random.
     """
     reads: dict[int, list[dict[str, Content]]] = {}
-    for index, parts in _read_in_child(loader.dataset) if loader.num_workers else _read(loader.dataset):
+    for index, parts in _read_in_child(loader) if loader.num_workers else _read(loader.dataset):
         reads.setdefault(index, []).append(parts)
     repeated = {index: each for index, each in reads.items() if len(each) > 1}
     random = {key for each in repeated.values() for parts in each for key in parts if any(parts[key] != one.get(key) for one in each)}
-    return {f"sample {index}{key}": part for index, each in repeated.items() for key, part in each[0].items() if key not in random}
+    random |= {AUGMENTED for each in reads.values() if AUGMENTED in each[-1]}
+    found = {f"sample {index}{key}": part for index, each in repeated.items() for key, part in each[0].items() if key not in random}
+    return found | _IS_RANDOM if random else found
 
 
-def _read(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:
+def _read(dataset: Any, collate: Callable[[Any], object] = list) -> Iterator[tuple[int, dict[str, Content]]]:
     deadline, inner = time.monotonic() + _SECONDS, dataset
     while isinstance(inner, torch.utils.data.Subset):
         inner = inner.dataset
@@ -72,16 +80,21 @@ def _read(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:
     with contextlib.suppress(Exception), generators.preserved(), torch.random.fork_rng(devices):
         length = len(dataset)
         for index in dict.fromkeys([0, length - 1, *(int(length * (number * 0.618034 % 1)) for number in range(1, _SAMPLES - 1))]):
-            for _ in range(_READS):
+            for number in range(1, _READS + 1):
                 if time.monotonic() > deadline:
                     return
                 generators.seed(index)
                 if devices:
                     torch.cuda.manual_seed(index)
-                yield index, describe(dataset[index])
+                before = generators.digest()
+                parts = describe(sample := dataset[index])
+                if number == _READS:  # A collator may change its samples, or need other batches.
+                    with contextlib.suppress(Exception):
+                        collate([sample, sample])
+                yield index, parts if generators.digest() == before else parts | _IS_RANDOM
 
 
-def _read_in_child(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:
+def _read_in_child(loader: DataLoader[Any]) -> Iterator[tuple[int, dict[str, Content]]]:
     """A data set may open its files at the first read. The loader's processes must not inherit and share these."""
     deadline = time.monotonic() + _SECONDS + 0.5
     receiver, sender = multiprocessing.Pipe(duplex=False)
@@ -94,7 +107,7 @@ def _read_in_child(dataset: Any) -> Iterator[tuple[int, dict[str, Content]]]:
     if child == 0:
         try:
             torch.set_num_threads(1)  # The parent's threads do not exist here.
-            for each in _read(dataset):
+            for each in _read(loader.dataset, loader.collate_fn):
                 sender.send(each)
         finally:
             os._exit(0)

@@ -86,7 +86,8 @@ class Averages:
             values = _sample(tensor).cpu()
             self._known.add(key := tuple(values.tolist()))
             is_copy = key in known or (values - history[-1]).norm() < _ROUNDING * values.norm()
-            if not is_copy and any((values - each).norm() < each.norm() / 2 for each in (self._start, history[-1])):
+            is_close = any((values - each).norm() < each.norm() / 2 for each in (self._start, history[-1]))
+            if is_close and not is_copy and not _is_trained(tensor):
                 self._found.append(weakref.ref(tensor))
         if only_if_cheap:
             self._rests_until = begin + (time.monotonic() - begin) / _SEARCH_SHARE
@@ -129,6 +130,12 @@ class Averages:
             for each in _compat.find_tensors(probe.shape)
             if each.is_floating_point() and each.element_size() >= probe.element_size() and each.data_ptr() not in addresses
         ]
+
+
+def _is_trained(tensor: torch.Tensor) -> bool:
+    """A script may train a second model from the same start, outside the run."""
+    groups = (group for each in _compat.find_instances(Optimizer) for group in getattr(each, "param_groups", ()))
+    return tensor.requires_grad and (tensor.grad is not None or any(each is tensor for group in groups for each in group["params"]))
 
 
 def _merit(parameter: torch.Tensor) -> tuple[bool, int]:

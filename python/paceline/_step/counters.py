@@ -52,6 +52,7 @@ _GRADIENTS = Dependency(
     frozenset({Shift.REPEAT, Shift.SKIP}),
 )
 _LENGTH = Dependency("left_loop", "the script seems to end its loop by its own counter", "End it when `paceline.steps() >= limit`")
+_LIMIT = _LENGTH._replace(shifts=frozenset({Shift.MICRO_BATCHES}))
 _AVERAGE_OF_PASSES = Dependency(
     "averaged_weights",
     "the script averages its weights",
@@ -99,6 +100,10 @@ class CounterWatch:
     def on_should_step(self) -> None:
         self._check_settings()
         self._has_asked = self.uses_should_step = True
+
+    def on_limited_loop(self) -> None:
+        """A worker that counts only its own micro-batches may never reach the limit, so no early end would show it."""
+        self._dependencies.add(_LIMIT)
 
     def before_update(self) -> None:
         self._is_settled = True

@@ -39,8 +39,6 @@ class GradientAverager:
 
     Attributes
     ----------
-    weight
-        Weight of the next exchange. It must not change during a backward pass.
     deferred
         Number of backward passes that only accumulate before the next exchange.
     factor
@@ -70,7 +68,8 @@ class GradientAverager:
         layers = (each for module in model.modules for each in module.modules())
         self._sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}
         self.accumulator: Accumulator | None = None
-        self.weight = self.factor = self._pending_weight = 1.0
+        self._weight: float | torch.Tensor = 1.0
+        self.factor = self._pending_weight = 1.0
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = False
         for index, parameter in enumerate(model.parameters, model.buffer_count):
@@ -81,6 +80,16 @@ class GradientAverager:
         self._was_kept: dict[torch.Tensor, bool] = {}  # Whether each backward pass since `begin` has found a gradient there.
         for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
             parameter.register_hook(functools.partial(self._before_gradient, parameter))
+
+    @property
+    def weight(self) -> float:
+        """Weight of the next exchange. It must not change during a backward pass. A tensor stays on its device until it is needed."""
+        self._weight = float(self._weight)
+        return self._weight
+
+    @weight.setter
+    def weight(self, value: float | torch.Tensor) -> None:
+        self._weight = value
 
     @property
     def adds_to_earlier_step(self) -> bool:

@@ -37,6 +37,7 @@ from paceline._base.process import logger
 from paceline._data.division import Pass
 from paceline._data.generators import seed_apart
 from paceline._run import facts, files, rates, saving, torchrun
+from paceline._run.samples import AUGMENTED
 from paceline._state.components import Components
 from paceline._state.replica import Progress, Replica
 from paceline._state.schedules import Schedule
@@ -46,7 +47,9 @@ from paceline._step.check import SliceCheck
 from paceline._step.counters import CounterWatch
 from paceline._step.cursor import Cursor, Turn
 from paceline._step.gradients import GradientAverager
+from paceline._step.losses import LossWeigher
 from paceline._step.memory import is_out_of_memory, report_out_of_memory
+from paceline._step.noise import NoiseWatch
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
@@ -73,7 +76,9 @@ class Session:
     """
 
     counters: CounterWatch  # It exists once the session has joined.
+    losses: LossWeigher
     _check: SliceCheck
+    _noise: NoiseWatch
 
     def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
         self.settings = settings
@@ -242,6 +247,8 @@ class Session:
         with watchdog.loading():
             if self.turn and self.turn.is_check:
                 return self._check.read(one)
+            if self.turn:
+                self._noise.begin_read(self.turn, one)
             return self.setup.reader.read(one.indices, (each.indices for each in self.passes_after(one)))
 
     def passes_after(self, one: Pass) -> Iterator[Pass]:
@@ -254,9 +261,12 @@ class Session:
         """The script runs its loop's body on this pass of the open turn now. The pass ends with the next one, or with the turn."""
         assert self.step
         self.counters.end_pass(self.step)
+        self._noise.compare()
         self.recorder.begin_pass(one)
         self._check.begin_pass(one)
         self.step.begin_pass(one)
+        self.losses.begin_pass(self.step, one, self.recorder.samples_of(one))
+        self._noise.begin_pass(self.step.turn, one)
         return self.step
 
     def weigh(self, weight: float) -> None:
@@ -275,6 +285,8 @@ class Session:
         if step := self.step:
             self.step = None
             self.counters.end_pass(step)
+            self.losses.end_turn(step)
+            self._noise.end_turn(step.turn, self.recorder.has_logged)
             if step.turn.is_check:
                 self._check.end_turn()
             step.end_turn(self.recorder)
@@ -362,6 +374,7 @@ class Session:
         if self.step:
             self.step.count_update(was_allowed)
             self.counters.after_update()
+            self._noise.on_update(self.step.turn)
         elif progress.open_steps:  # After its loop, the script applies the gradients of the last batches. All workers have the same.
             if optimizer is self.components.optimizers[-1]:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
@@ -427,6 +440,8 @@ class Session:
         scales |= setup.has_own_loop and not setup.division.keeps_passes
         self.counters = CounterWatch(setup, backend, replica)
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
+        self.losses = LossWeigher(setup, backend, replica)
+        self._noise = NoiseWatch(setup, backend, replica, any(each["name"].startswith(AUGMENTED) for each in profile["facts"]))
         self._check = SliceCheck(setup, *self._joined)
         self.cursor.attach(setup, backend, replica, self._check)
         return self._joined
@@ -440,6 +455,8 @@ class Session:
 
     def _pause(self, step: Step, following: Turn) -> None:
         self._check.end_pass()
+        self.losses.end_turn(step)
+        self._noise.compare()
         step.pause(following)
         self._paused, self.step = step, None
 

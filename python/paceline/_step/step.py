@@ -6,6 +6,7 @@ import dataclasses
 import sys
 from collections.abc import Callable
 
+import torch
 from torch.optim import Optimizer
 
 from paceline._base.backend import Backend, Effect, Verdict
@@ -143,9 +144,9 @@ class Step:
         if one.seed is not None:
             seed_all(one.seed)
 
-    def weigh(self, weight: float) -> None:
+    def weigh(self, weight: float | torch.Tensor) -> None:
         if self._pass and not self.is_sum:
-            self._gradients.weight = float(weight) if self._pass.weight else 0.0
+            self._gradients.weight = weight if self._pass.weight else 0.0
 
     def accumulate(self, factor: float) -> None:
         """Multiplies the gradient of this pass. Workers have different numbers of passes, so they exchange only after the last one."""

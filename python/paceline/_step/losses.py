@@ -1,0 +1,181 @@
+"""Weights a part of a batch by the denominator of its cross entropy: the labels that count, or the sum of their class weights."""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
+
+import torch
+
+from paceline import _compat
+from paceline._base.backend import Backend, Effect
+from paceline._data.division import Pass
+from paceline._state.replica import Replica
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+
+_KEY = "paceline.term"  # in the metadata of an autograd node
+_NO_LABELS = 1e-9  # Weight of a part without labels. A total of 0 would clear the gradients of earlier batches.
+_FIRST_TURNS = 8  # Turns that may wait for the device, and read the whole graph.
+_FIX = "If the whole loss is a mean over n labels, call paceline.weight(n) before backward()"
+
+_thread = threading.local()  # Its `weigher` is set during a pass.
+
+
+class _Term(NamedTuple):
+    """One call of `cross_entropy` or `nll_loss` that takes a mean."""
+
+    denominator: torch.Tensor
+    size: int  # Number of labels, with the ignored ones.
+    has_class_weights: bool
+    is_compiled: bool  # Only a check runs compiled code as plain Python, so real steps do not show this term.
+
+    def is_even(self, samples: int) -> bool:
+        """Says whether all samples seem to weigh the same. It waits for the device."""
+        return not self.has_class_weights and self.size % samples == 0 and self.denominator.item() == self.size
+
+
+class LossWeigher:
+    """Marks each cross entropy in the autograd graph, and gives a backward pass the weight of those that it reaches.
+
+    All workers must weigh and exchange alike, so no such decision depends on the labels of a part. With one label for each sample,
+    the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
+    """
+
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._setup, self._replica = setup, replica
+        self._report = functools.cache(backend.report)
+        self._seen: list[tuple[Pass, int, list[_Term], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
+        self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
+        self._turns = 0
+        self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
+        _install()
+
+    def begin_pass(self, step: Step, one: Pass, samples: float) -> None:
+        self._step, self._pass, self._samples = step, one, max(1, round(samples))
+        self._has_terms = self._is_weighed = self._is_left_to_script = self._are_labels_counted = False
+        _thread.weigher = self if self._setup.division.batch_size else None
+
+    def leave_to_script(self) -> None:
+        """The script has given this pass its weight."""
+        self._is_left_to_script = True
+
+    def count_labels(self, by_adapter: bool) -> None:
+        """If an adapter weighs this pass by its labels, only class weights are left to the weigher."""
+        self._are_labels_counted = by_adapter
+
+    def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
+        """Says whether the loss takes its own mean, and does not divide by a framework's count of labels."""
+        nodes = _reached([loss.grad_fn] if self._has_terms else [])
+        return any(_KEY in each.metadata for each in nodes) and not any(_compat.divides_by(each, count) for each in nodes)
+
+    def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
+        if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
+            labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[labels.dim() > 1]), None, -1
+        counts = labels.long() != ignored
+        denominator = counts.sum() if weights is None else (weights.detach().float()[labels.long() * counts] * counts).sum()
+        if self._pass.weight < 1:  # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
+            is_empty = denominator == 0
+            loss.detach().masked_fill_(is_empty, 0)
+            if weights is not None and inputs.grad_fn:
+                inputs.register_hook(lambda each: None if each is None else each.masked_fill(is_empty & each.isnan(), 0))
+        if loss.grad_fn:
+            is_compiled = self._step.turn.is_check and _compat.is_in_compiled_function()
+            loss.grad_fn.metadata[_KEY] = _Term(denominator, labels.numel(), weights is not None, is_compiled)
+            self._has_terms = True
+
+    def before_backward(self, losses: Iterable[object]) -> None:
+        step, one = self._step, self._pass
+        if not self._has_terms or self._is_left_to_script or step.is_sum:
+            return
+        nodes = _reached(getattr(each, "grad_fn", None) for each in losses)
+        terms: list[_Term] = [each.metadata[_KEY] for each in nodes if _KEY in each.metadata]
+        if not terms and self._is_weighed:
+            step.weigh(one.weight)
+        if not terms or (self._are_labels_counted and not any(each.has_class_weights for each in terms)):
+            return
+        if self._turns < _FIRST_TURNS or self._turns.bit_count() == 1 or step.turn.is_check:
+            self._is_mixed |= _has_other_terms(nodes)
+        self._is_weighed = self._weigh(terms)
+        if one.weight:
+            self._seen.append((one, self._samples, terms, self._is_weighed))
+
+    def end_turn(self, step: Step) -> None:
+        """Judges the turn's weights. An exchange has waited for the device already."""
+        seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
+        self._turns += bool(seen)
+        assignment = step.turn.assignment
+        if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
+            for one, samples, terms, is_weighed in seen:
+                is_simple = not self._is_mixed and all(each.denominator.item() == terms[0].denominator.item() for each in terms[1:])
+                if not (is_weighed and is_simple) and not all(each.is_even(samples) for each in terms):
+                    self._handle_uneven(step, one)
+
+    def _weigh(self, terms: list[_Term]) -> bool:
+        """Returns False if the pass still counts by its samples."""
+        step, one, division = self._step, self._pass, self._setup.division
+        if any(each.is_compiled for each in terms):
+            return False
+        if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
+            is_needed = self._replica.progress.ignores_labels or step.turn.is_check or any(each.has_class_weights for each in terms)
+            if not is_needed or not division.keeps_passes or self._setup.settings.code:
+                return False
+            step.defer_exchange(0)
+        mean = torch.stack([each.denominator.to(terms[0].denominator.device, torch.float32) for each in terms]).mean()
+        weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
+        if division.accumulation == 1 and len(step.turn.passes) > 1 and one.ends_batch is None and not step.turn.is_check:
+            self._weights.append(weight)  # An adapter adds up these pieces by their samples.
+            step.weigh(torch.stack(self._weights).sum())
+            return False
+        step.weigh(weight)
+        return True
+
+    def _handle_uneven(self, step: Step, one: Pass) -> None:
+        """The samples of this pass weigh differently, and its weight has not made up for that."""
+        setup, assignment = self._setup, step.turn.assignment
+        found = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
+        if assignment and assignment.mode == "alone":  # The other workers get this replica before they train again.
+            self._replica.progress.ignores_labels = True
+        if not setup.division.keeps_passes:  # The workers still share the micro-batches.
+            self._report(Effect.MULTIPLE, "sliced_loss", "", setup.division.batch_size)
+        elif one.weight < 1 and not (setup.split_batches or setup.settings.split_batches == "on"):
+            self._report(Effect.MULTIPLE, "sliced_loss", f"{found}, so each batch stays whole. {_FIX}", setup.division.batch_size)
+        if assignment and one.weight < 1 and not step.is_aborted:
+            self._report(Effect.DIFFERENCE, "sliced_loss", f"{found}, but it has sliced some batches. {_FIX}")
+
+
+def _reached(roots: Iterable[Any]) -> set[Any]:
+    """Returns the nodes of the graph from the roots down to the terms."""
+    found, waiting = set(), list(roots)
+    while waiting:
+        if (node := waiting.pop()) is not None and node not in found:
+            found.add(node)
+            if _KEY not in node.metadata:
+                waiting += [each for each, _ in node.next_functions]
+    return found
+
+
+def _has_other_terms(nodes: set[Any]) -> bool:
+    """Another term shares activations with the cross entropy. A penalty on the weights shares only leaves, and suits any weight."""
+    below = _reached(each for node in nodes if _KEY in node.metadata for each, _ in node.next_functions)
+    return any(each.next_functions for each in nodes & below)
+
+
+@functools.cache
+def _install() -> None:
+    def on_loss(*arguments: Any) -> None:
+        if weigher := getattr(_thread, "weigher", None):
+            weigher.on_loss(*arguments)
+
+    usual: Callable[..., None] = torch.autograd.backward
+
+    @functools.wraps(usual)
+    def backward(tensors: Any, *args: Any, **kwargs: Any) -> None:
+        if not torch.compiler.is_compiling() and (weigher := getattr(_thread, "weigher", None)) and not _compat.is_in_backward():
+            weigher.before_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
+        usual(tensors, *args, **kwargs)
+
+    _compat.watch_cross_entropy(on_loss)
+    torch.autograd.backward = backward

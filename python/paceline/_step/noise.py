@@ -1,0 +1,90 @@
+"""Notices what differs from the script alone although the objective is the same: random draws, batch norm and a worker's own output."""
+
+from __future__ import annotations
+
+import functools
+
+from paceline import _compat
+from paceline._base.backend import Backend, Effect
+from paceline._data.division import Pass, SeededBatch
+from paceline._data.generators import Generators, global_states
+from paceline._data.order import Order
+from paceline._state.replica import Replica
+from paceline._step.cursor import Turn
+from paceline._step.setup import Setup
+
+
+class NoiseWatch:
+    """Compares the global generators before and after each read, and each pass up to its update. That takes some microseconds.
+
+    `is_augmented` says whether a trial has shown random samples. It covers a loader's processes and a data set's own generators.
+    """
+
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica, is_augmented: bool) -> None:
+        self._setup, self._is_augmented = setup, is_augmented
+        self._report = functools.cache(backend.report)
+        self._device = replica.model.parameters[0].device
+        self._norms = [each for model in replica.model.modules for each in model.modules() if isinstance(each, _compat.BatchNorm)]
+        self._states: list[object] = []  # Empty between two comparisons.
+        self._watches_draws = backend.replicates
+        self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the passes of the script alone.
+        self._optimizers = len(replica.optimizers)
+        self._turns = self._updates = 0  # `_updates` counts from the start of the pass.
+
+    def begin_read(self, turn: Turn, one: Pass) -> None:
+        self.compare()
+        if isinstance(one.indices, SeededBatch):  # The reader does the same, and that is no draw.
+            Generators().seed(one.indices.seed)
+        self._mark(turn, one)
+
+    def begin_pass(self, turn: Turn, one: Pass) -> None:
+        self._updates = 0
+        if one.seed is None or turn.is_partial:  # The exchange of a code's last partition restores the generators.
+            self._mark(turn, one)
+
+    def compare(self) -> None:
+        """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
+        before, self._states, order = self._states, [], self._setup.order
+        if before and (moved := {number for number, each in enumerate(global_states(self._device)) if each != before[number]}):
+            if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
+                self._report_draws()
+
+    def on_update(self, turn: Turn) -> None:
+        """The script may switch its model to evaluation after this, and its validation draws a seed."""
+        self._updates += 1
+        if self._updates >= self._optimizers:
+            self.compare()
+        self._check_norms(turn)
+
+    def end_turn(self, turn: Turn, uses_log: bool) -> None:
+        self.compare()
+        self._check_norms(turn)
+        self._turns += 1
+        is_shared = self._trains(turn) and self._setup.settings.rank > 0
+        if is_shared and self._setup.has_own_loop and not uses_log:
+            text = (
+                "a loss or accuracy that a worker's training loop adds up covers only its share. paceline.log() averages over all samples"
+            )
+            self._report(Effect.NOTE, "own_output", text)
+
+    def _check_norms(self, turn: Turn) -> None:
+        if self._trains(turn) and not self._is_whole(turn) and any(each.training or not each.track_running_stats for each in self._norms):
+            self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
+
+    def _trains(self, turn: Turn) -> bool:
+        return turn.assignment is not None and turn.weight > 0
+
+    def _is_whole(self, turn: Turn) -> bool:
+        return len(turn.passes) == turn.weight == (turn.window(self._setup) if self._setup.order else 1)
+
+    def _mark(self, turn: Turn, one: Pass) -> None:
+        self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
+        if self._watches_draws and self._trains(turn):
+            self._states = global_states(self._device)
+            if self._is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0)):
+                self._report_draws()
+
+    def _report_draws(self) -> None:
+        self._watches_draws = False
+        text = "the workers have drawn other random numbers than the script alone, for example for dropout or augmentation"
+        self._report(Effect.DIFFERENCE, "random_draws", text)
