@@ -13,6 +13,7 @@ The script keeps its loop and its objects. In a run, Paceline changes these thin
 - `torch.save` replaces a file whole. If several workers of a machine save to one path, the main worker's file stays.
 - A script for `torchrun` is rank 0 of a group of one on each worker.
 - The first batch installs an exit handler, and handlers for SIGTERM and SIGUSR1 unless the script has its own.
+- When SIGTERM stops the run, the main script's own handler runs. Its loop then gets one more step without an update, so that it can save.
 """
 
 from __future__ import annotations

@@ -219,7 +219,11 @@ class Session:
         if step := self._paused:
             self._paused = None
             return self._open(step)
-        if turn := self.cursor.next_turn():
+        try:
+            turn = self.cursor.next_turn()
+        except process.Preempted:  # The loop gets one more turn, in which it can see its handler's flag and save.
+            return self.dummy_turn()
+        if turn:
             return self._open(Step(turn, self.setup, *self._join()))
         if or_dummy and not self.cursor.has_had_turn:
             return self.dummy_turn()
