@@ -16,7 +16,7 @@ help:
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   make the pictures of README.md again, from real runs"
 	@echo "make test       run unit tests, simulated faults, Python tests and a live case of each kind"
-	@echo "make test-full  also test Ray, Slurm, MPI, lost hosts, the wheel, the notebook and all examples"
+	@echo "make test-full  also test Ray, Slurm, MPI, lost hosts, the wheel, the notebook, old versions and all examples"
 	@echo "make lint       check format, types and layers"
 	@echo "make format     format the C++ sources"
 	@echo "make tidy       run clang-tidy on what differs from origin/main"

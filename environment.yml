@@ -13,7 +13,7 @@ dependencies:
   - pip
   # conda takes the CUDA build only if it finds a driver. On a login node without a GPU, first set
   # CONDA_OVERRIDE_CUDA to the CUDA version of the compute nodes.
-  - pytorch
+  - pytorch>=2.4
   - numpy
 
   - cxx-compiler

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
         steps,
         weight,
     )
-from paceline._base import environment
+from paceline._base import environment, versions
 from paceline.errors import (
     Cancelled,
     ContractError,
@@ -90,6 +90,7 @@ __all__ = [
 ]
 
 if environment.settings:
+    versions.require("torch")
     importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)
     importlib.import_module("paceline._adapters.trackers").share_one_run(environment.settings)
     importlib.import_module("paceline._run.torchrun").install()

@@ -1,4 +1,4 @@
-"""Every use of a private name of PyTorch or Lightning, every swap of a class and every search of the heap.
+"""Every use of a private name of PyTorch or a framework, every swap of a class and every search of the heap.
 
 tests/python/test_compat.py has a test for each function, so a new version of PyTorch fails there first.
 """
@@ -22,7 +22,6 @@ from torch.utils.data import DataLoader
 T = TypeVar("T")
 
 BatchNorm = torch.nn.modules.batchnorm._BatchNorm
-GradScaler = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler  # It has moved in PyTorch 2.3.
 
 
 def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
@@ -43,10 +42,7 @@ def total_norm(tensors: list[torch.Tensor]) -> float:
     """Returns the Euclidean norm of tensors on one device. It adds in float32 at least."""
     is_narrow = all(each.dtype in (torch.float16, torch.bfloat16, torch.float32) for each in tensors)
     dtype = torch.float32 if is_narrow else None
-    try:
-        norms = [norm for (group,) in _by_type(tensors) for norm in torch._foreach_norm(group, 2, dtype=dtype)]
-    except TypeError:  # An older PyTorch has no `dtype` here.
-        norms = [torch.linalg.vector_norm(each, dtype=dtype) for each in tensors]
+    norms = [norm for (group,) in _by_type(tensors) for norm in torch._foreach_norm(group, 2, dtype=dtype)]
     return torch.linalg.vector_norm(torch.stack([each.float() for each in norms])).item()  # type: ignore[no-any-return]
 
 
@@ -162,6 +158,12 @@ def override(obj: object, name: str, method: Callable[..., Any]) -> None:
 
     subclass = type(kind.__name__, (kind,), {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__})
     object.__dict__["__class__"].__set__(obj, subclass)  # Some wrappers have a property of that name.
+
+
+def hide_length_from_trainer(loader: DataLoader[Any]) -> None:
+    """The loader seems endless to the loop of Transformers before 5.3. Callbacks and all other callers get the true length."""
+    length = type(loader).__len__
+    override(loader, "__len__", lambda own: sys.maxsize if sys._getframe(1).f_code.co_name == "_inner_training_loop" else length(own))
 
 
 def set_sampler(loader: DataLoader[Any], sampler: Iterable[Any]) -> None:

@@ -13,7 +13,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat
 from paceline._adapters.feeder import Feeder, Work, start_lazily
-from paceline._base import environment
+from paceline._base import environment, versions
 from paceline._base.backend import ENDLESS
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
@@ -69,6 +69,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         self._fit: _Fit | None = None
         self._earlier: dict[str, Any] = {}  # Lightning's metrics before the validation.
         if environment.settings:
+            versions.require("lightning")
             rank_zero_only.rank = self.global_rank = 0 if environment.settings.is_main_now else max(1, environment.settings.rank)
 
     @property

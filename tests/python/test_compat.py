@@ -71,7 +71,7 @@ def test_schedulers_accept_a_wrapped_step_and_keep_their_state():
     assert calls == ["optimizer", "scheduler"] and chained.state_dict().keys() == keys
     assert type(pickle.loads(pickle.dumps(chained))) is type(copy.copy(chained)) is lr_scheduler.ChainedScheduler
     assert _compat.inner_schedulers(chained)[0] is before
-    assert any(each is before for each in _compat.find_instances(lr_scheduler.LRScheduler, _compat.GradScaler))
+    assert any(each is before for each in _compat.find_instances(lr_scheduler.LRScheduler, torch.amp.GradScaler))
 
 
 def test_a_loader_takes_another_sampler():

@@ -17,7 +17,7 @@ from transformers.trainer_utils import TrainOutput
 
 from paceline import _compat
 from paceline._adapters.feeder import Feeder, Work, start_lazily
-from paceline._base import environment
+from paceline._base import environment, versions
 from paceline._base.environment import Settings
 from paceline._data.order import can_share
 from paceline._step import telemetry
@@ -65,6 +65,7 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
 def attach(trainer: Trainer, session: Session) -> None:
     """Overrides the trainer's methods, so that it trains what the session says. A second call does nothing."""
+    versions.require("transformers")
     args = trainer.args
     if args.auto_find_batch_size:
         raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")
@@ -211,9 +212,14 @@ class _Training:
             raise SystemExit(0)
         return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
 
-    def set_initial_training_values(self, usual: Callable[..., Any], args: TrainingArguments, loader: DataLoader[Any]) -> tuple[int, ...]:
-        """The Trainer's loop over an epoch gets no limit, because the run may add steps. `get_batch_samples` ends it."""
-        epochs, self._steps_in_epoch, examples, samples, batch_size, _, max_steps = usual(args, loader)
+    def set_initial_training_values(
+        self, usual: Callable[..., Any], args: TrainingArguments, loader: DataLoader[Any], *batch_size: int
+    ) -> tuple[Any, ...]:
+        """The Trainer's loop over an epoch gets no limit, because the run may add steps. `get_batch_samples` ends it.
+
+        Before version 5.3, Transformers passes `batch_size`, and takes the limit from the loader's length.
+        """
+        epochs, self._steps_in_epoch, *unchanged, _, max_steps = usual(args, loader, *batch_size)
         session, inner = self._session, getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
         self._loader = loader
         self._feeder = Feeder(session, inner if can_share(inner) else None, args.gradient_accumulation_steps)
@@ -228,7 +234,9 @@ class _Training:
                 self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
         session.configure(last_step=max_steps, optimizer_settings=settings)
-        return epochs, sys.maxsize, examples, samples, batch_size, sys.maxsize, max_steps
+        if batch_size:
+            _compat.hide_length_from_trainer(loader)
+        return epochs, sys.maxsize, *unchanged, sys.maxsize, max_steps
 
     def create_optimizer(self, usual: Callable[..., Optimizer], *args: Any, **kwargs: Any) -> Optimizer:
         """The session must wrap `step` before Accelerate does. With float16, Accelerate puts back the `step` that it has found."""
@@ -345,7 +353,7 @@ class _Training:
 
     def _follows_metric(self) -> bool:
         """The scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""
-        kinds = (torch.optim.lr_scheduler.ReduceLROnPlateau, transformers.optimization.GreedyLR)
+        kinds = (torch.optim.lr_scheduler.ReduceLROnPlateau, getattr(transformers.optimization, "GreedyLR", ()))
         return isinstance(self._trainer.lr_scheduler, kinds)
 
 

@@ -34,7 +34,7 @@ class Components:
             group = self.models
         elif isinstance(obj, Optimizer) or (hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)):
             group, obj = self.optimizers, getattr(obj, "optimizer", obj)
-        elif isinstance(obj, _compat.GradScaler):
+        elif isinstance(obj, torch.amp.GradScaler):
             group = self.scalers if obj.is_enabled() else []
         elif hasattr(obj := getattr(obj, "scheduler", obj), "step") and hasattr(obj, "optimizer"):
             group = self.schedulers
@@ -52,7 +52,7 @@ class Components:
                 self.add(each)
 
     def _find(self) -> list[Any]:
-        found = _compat.find_instances(Optimizer, _compat.GradScaler, *_SCHEDULERS)
+        found = _compat.find_instances(Optimizer, torch.amp.GradScaler, *_SCHEDULERS)
         numbers = {each: number for number, each in enumerate(each for model in self.models for each in model.parameters())}
 
         def first_parameter(optimizer: Optimizer) -> int:
@@ -65,5 +65,5 @@ class Components:
         return [
             *sorted(optimizers, key=first_parameter),
             *sorted(schedulers, key=lambda each: (first_parameter(each.optimizer), type(each).__name__)),
-            *(each for each in found if isinstance(each, _compat.GradScaler) and not self.scalers),
+            *(each for each in found if isinstance(each, torch.amp.GradScaler) and not self.scalers),
         ]
