@@ -106,3 +106,26 @@ def test_the_run_says_that_it_has_not_followed_set_epoch():
     run = FakeRun(lambda _: [6, 2])
     run.train(lambda session: train(session, distributed, 2, lambda epoch: 7 * epoch), 2)
     assert "shuffle" in run.findings[Effect.DIFFERENCE, "random_draws"]
+
+
+def test_a_framework_ends_an_epoch_at_the_estimated_length():
+    def count_steps(session):
+        session.add(torch.nn.Linear(1, 1))
+        session.use_loader(DataLoader(range(40), batch_sampler=Estimate()))
+        return [session.begin_epoch() or len(list(iter(session.next_turn, None))) for _ in range(3)]
+
+    assert FakeRun(lambda _: [8]).train(count_steps, 1) == [[5, 3, 5]]
+
+
+def test_a_prefetcher_that_prepare_has_not_seen_is_not_called_exact():
+    def script(session):
+        model, loader = torch.nn.Linear(4, 1), Ahead(torch.ones(40, 4))
+        session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))
+        LoaderLoop(session, loader.batches, 1)
+        for batch in loader:
+            optimizer.zero_grad()
+            model(batch).mean().backward()
+            optimizer.step()
+
+    (run := FakeRun(lambda _: [8])).train(script, 1)
+    assert "prefetcher" in run.findings[Effect.DIFFERENCE, "outside_loop"]

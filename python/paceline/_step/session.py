@@ -385,7 +385,7 @@ class Session:
                 self.replica.mark_trained()
         elif (self.has_joined or self.setup.order) and not self.cursor.is_behind:
             updates.warn_of_step_outside_loop()
-            if self.has_joined and self.setup.order:
+            if self.has_joined and self.setup.order and any(each.grad is not None for each in self.replica.model.parameters):
                 text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, give it to paceline.prepare()"
                 self.backend.report(Effect.DIFFERENCE, "outside_loop", text)
         if self._on_update:
