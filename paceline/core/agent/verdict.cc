@@ -65,8 +65,8 @@ Verdict verdict_on(const ClusterMap& map, const Child& coordinator,
                                              : "the coordinator ended before it was saved");
   verdict.exit.error = std::move(error);
   verdict.exit.culprit = culprit;
-  const bool is_interrupted = map.stopping && map.stopping->exit_code == ExitCode::Interrupted;
-  verdict.exit.grace = options.is_script && is_interrupted ? kLastWork : kEndGrace;
+  const bool is_stopped = map.stopping && is_stop_request(map.stopping->exit_code);
+  verdict.exit.grace = options.is_script && is_stopped ? kLastWork : kEndGrace;
   return verdict;
 }
 
