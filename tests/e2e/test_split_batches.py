@@ -125,3 +125,28 @@ def test_doctor_trains_with_and_without_paceline(paceline):
     done = paceline("doctor", "--json", env={"PACELINE_PYTHON": sys.executable})
     assert done.code == 0, done
     assert "give the weights of one process" in done.json["findings"][1]["what"]
+
+
+def with_check(line):
+    return SCRIPT.replace("        optimizer.zero_grad()\n", f"        {line}\n        optimizer.zero_grad()\n")
+
+
+def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
+    script = with_check("if inputs.max() > 3.5 or (paceline.rank() == 1 and paceline.steps() == 30): continue")
+    printed, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20, "--local-steps", 1)
+    alone = runpy.run_path(str(tmp_path / "train.py"))
+    torch.testing.assert_close(weights, dict(alone["model"].state_dict()), rtol=1e-3, atol=1e-4)
+    assert int(printed[0]) == int(printed[1]) == alone["scheduler"].last_epoch < 150 and summary["exact"]
+
+
+def test_workers_that_all_fail_on_their_parts_go_on_with_whole_batches(tmp_path):
+    script = with_check("assert paceline.steps() < 20 or len(inputs) in (32, 22)")
+    printed, summary, _ = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20, "--local-steps", 1)
+    assert printed[:2] == ["150", "150"] and summary["batches"] == 150 and not summary["failures"]
+
+
+@pytest.mark.full
+def test_an_error_that_a_whole_batch_has_too_ends_the_run(tmp_path):
+    (tmp_path / "train.py").write_text(with_check("assert paceline.steps() < 20, 'a real bug'"))
+    done = run_script("train.py", options=["-n", 2, "--split-batches", "on", "--step-floor-ms", 20], cwd=tmp_path)
+    assert done.returncode == 4 and "AssertionError: a real bug" in done.stderr

@@ -41,6 +41,12 @@ class Module(LightningModule):
         return [optimizer], [by_step, lr_scheduler.ExponentialLR(optimizer, 0.5)]
 
 
+class Skipping(Module):
+    def training_step(self, batch, number):
+        loss = super().training_step(batch, number)
+        return None if self.current_epoch == 2 and batch.max() > 1.5 else loss
+
+
 class Gan(Module):
     """Its generator steps in every second batch, so `global_step` does not follow from the number of batches."""
 
@@ -154,6 +160,7 @@ def test_lightning_with_a_smaller_batch_makes_the_steps_of_the_first(fit_in, mon
     "kind, options, shares",
     [
         (Module, ACCUMULATES | dict(max_steps=11, val_check_interval=5), ([8, 4], [7, 5], [1, 9, 2])),
+        (Skipping, dict(limit_train_batches=5), ([2, 2], [3, 1], [1, 2, 1])),
         (Gan, dict(limit_train_batches=5), ([2, 2], [3, 1], [1, 2, 1])),
     ],
 )

@@ -373,7 +373,7 @@ def read_two_epochs(make_loader, loop=lambda session, loader: LoaderLoop(session
         loop(session, loader := make_loader())
         return [[each.tolist() for each in loader] for _ in range(2)]
 
-    return FakeRun(lambda _: [6, 2]).train(script, 2)
+    return FakeRun(lambda _: [5, 3]).train(script, 2)
 
 
 @pytest.mark.parametrize("make_loader", [Restarting, Keeping, lambda: Keeping(num_workers=1)])
@@ -381,7 +381,7 @@ def test_an_endless_sampler_is_read_up_to_the_length_of_its_loader(make_loader):
     first, second = read_two_epochs(make_loader)
     assert first[0] != first[1]
     for own, other in zip(first, second):
-        assert [len(each) for each in own] == [6, 6, 3]
+        assert [len(each) for each in own] == [5, 5, 2]
         assert sorted(itertools.chain(*own, *other)) == list(range(100, 120))
 
 

@@ -130,7 +130,7 @@ class _Loss:
             is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
             session.weigh(float(items.sum()) if is_token_mean and items is not None else sum(work.shares))
             if assignment and assignment.exchange:
-                self._shared = assignment.exchange.vector[len(session.replica.model.names)]
+                self._shared = session.gradients.spare_number()
         trainer.current_gradient_accumulation_steps = work.window
         self._count, self._shares = None if items is None else items.clamp(min=1) * (self._factor or 1.0), sum(work.shares)
         has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(work.batches[number].get("labels"))

@@ -94,9 +94,10 @@ class Division:
         """Maps a position to a sample's number, if the window has `samples` instead of `units`."""
         if samples == self.units:
             return position
-        groups = max(1, samples // self.least)
+        least = max(self.least, 2 if self.batch_size >= 8 else 1)  # Some scripts fail on one sample, or on an odd number.
+        groups = max(1, samples // least)
         group = (2 * position * groups + self.units) // (2 * self.units)
-        return samples if group >= groups else group * self.least
+        return samples if group >= groups else group * least
 
     def shrink(self, batch: Any) -> Any:
         """Returns a small dummy. Many scripts fail on a single sample, for example after `squeeze()`."""
@@ -116,7 +117,7 @@ class Division:
         Dummies fill a short window, because the script counts its batches.
         """
         total = sum(each.weight for each in slices) or 1.0
-        slices = slices + [Pass(slices[0].indices[: self.least], 0.0)] * (self.accumulation - len(slices))
+        slices = slices + [Pass(slices[0].indices[: max(2, self.least)], 0.0)] * (self.accumulation - len(slices))
         return [
             dataclasses.replace(each, exchanges=number == len(slices), factor=batches * each.weight / total)
             for number, each in enumerate(slices, 1)

@@ -16,6 +16,7 @@ from paceline._state.replica import Progress, Replica
 from paceline._step.check import TURNS, SliceCheck
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
+from paceline._step.skips import report_disagreement
 
 _CHECK = Assignment(0, "alone", [])  # Stands for the next turn of a check.
 
@@ -45,6 +46,7 @@ class Turn:
     is_repeatable: bool = False  # Whether the step can abort until its first update.
     partition: int = 0
     is_partial: bool = False  # Whether more turns of the same step follow.
+    is_whole_repeat: bool = False  # Whether it repeats a step in which only some workers have skipped their parts.
     is_check: bool = False  # Whether it is a dummy turn whose first pass the `SliceCheck` measures.
 
     @property
@@ -149,6 +151,20 @@ class Cursor:
         left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
         passes = self._partition_passes(left[0] if left else Part(assignment.step, 0, 0))
         return dataclasses.replace(turn, passes=passes, partition=number, is_partial=len(left) > 1)
+
+    def whole_repeat(self, turn: Turn) -> Turn:
+        """Each script gets the whole window, and so takes the same path. Only the worker of the first part has weight, and decides."""
+        assignment, division = turn.assignment, self._setup.division
+        assert assignment
+        decides = any(each.step == assignment.step and each.begin == 0 < each.end for each in assignment.parts)
+        parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
+        if 0 < self._setup.cutter.limit < division.batch_size:
+            parts = assignment.parts if decides else []
+            if decides:
+                report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
+        passes = self._passes(dataclasses.replace(assignment, parts=parts))
+        passes = [dataclasses.replace(each, weight=each.weight * decides) for each in passes]
+        return dataclasses.replace(turn, passes=passes, is_whole_repeat=True)
 
     def dummy_turn(self, passes: int) -> Turn:
         order, division, cutter = self._setup.order, self._setup.division, self._setup.cutter

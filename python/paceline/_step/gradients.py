@@ -14,6 +14,7 @@ from paceline import _compat
 from paceline._base.backend import Exchange
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.memory import Accumulator
+from paceline._step.skips import SkipVote
 
 _REPEAT = -1e30  # Header value that asks all workers to exchange again.
 
@@ -45,6 +46,8 @@ class GradientAverager:
         Factor for new gradients, after `apply_factors`.
     accumulator
         Sum of the pieces, while the script computes its part in pieces.
+    vote
+        Source and reader of the header's last number.
     backward_passes
         Number of backward passes since `begin`.
     is_pending
@@ -70,6 +73,7 @@ class GradientAverager:
         self.accumulator: Accumulator | None = None
         self._weight: float | torch.Tensor = 1.0
         self.factor = self._pending_weight = 1.0
+        self.vote: SkipVote | None = None
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = False
         for index, parameter in enumerate(model.parameters, model.buffer_count):
@@ -110,7 +114,7 @@ class GradientAverager:
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
-        self.factor, self.accumulator = 1.0, None
+        self.factor, self.accumulator, self.vote = 1.0, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void = False, is_void
         if exchange and self._flat is None:
@@ -140,6 +144,12 @@ class GradientAverager:
             each.zero_()
         self._model.reset_broken_statistics()
 
+    def spare_number(self) -> torch.Tensor:
+        """Returns the header's last number, which this step's exchanges average. The step then has no vote, so it must skip no pass."""
+        assert self._exchange
+        self.vote = None
+        return self._exchange.vector[len(self._model.names)]
+
     def mean_of(self, value: float) -> float:
         """Returns the weighted mean of one number, at the cost of a whole exchange."""
         if not self._exchange or self.is_void:
@@ -160,6 +170,8 @@ class GradientAverager:
         self._flat.load(range(model.buffer_count), model.buffers())
         flags = [1.0] * model.buffer_count + [float(each.grad is not None) for each in model.parameters]
         flags[0] = _REPEAT if self._must_repeat else flags[0]
+        if self.vote:
+            flags.append(self.vote.cast(self.backward_passes))
         self._exchange.vector[: len(flags)] = torch.tensor(flags, device="cpu")
         self._exchange.ready(0, self.weight)
 
@@ -183,6 +195,9 @@ class GradientAverager:
             self._overlaps = False
             self.average()
             return
+        if self.vote:
+            self.vote.count(float(self._exchange.vector[len(flags)]), self.backward_passes)
+            self.is_void = self.vote.must_repeat
         scale = self.loss_scale()
         for bucket in model.buckets:
             if scale != 1:

@@ -46,11 +46,13 @@ from paceline._step import telemetry, updates
 from paceline._step.check import SliceCheck
 from paceline._step.counters import CounterWatch
 from paceline._step.cursor import Cursor, Turn
+from paceline._step.failures import FailureWatch
 from paceline._step.gradients import GradientAverager
 from paceline._step.losses import LossWeigher
 from paceline._step.memory import is_out_of_memory, report_out_of_memory
 from paceline._step.noise import NoiseWatch
 from paceline._step.setup import Setup
+from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
@@ -88,6 +90,7 @@ class Session:
         self.components = Components()
         self.recorder = telemetry.Recorder(self)
         self._connect = connect
+        self._failures = FailureWatch()
         self._joined: tuple[Backend, Replica, GradientAverager] | None = None
         self._on_update: Callable[[Optimizer, bool], bool] | None = None
         self._guarded: list[Optimizer] = []
@@ -207,7 +210,7 @@ class Session:
         It does not read from a stream, so the script can still call `set_epoch`.
         """
         self._join()
-        return self.cursor.await_turn()
+        return self._paused is not None or self.cursor.await_turn()
 
     def next_turn(self, or_dummy: bool = False) -> Turn | None:
         """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
@@ -215,6 +218,7 @@ class Session:
         With `or_dummy`, an epoch without a turn for this worker gets one dummy turn, because scripts expect a batch.
         """
         self._join()
+        last = self.step
         self.end_turn()
         if step := self._paused:
             self._paused = None
@@ -225,6 +229,8 @@ class Session:
             return self.dummy_turn()
         if turn:
             return self._open(Step(turn, self.setup, *self._join()))
+        if last and last.is_aborted and last.turn.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
+            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
         if or_dummy and not self.cursor.has_had_turn:
             return self.dummy_turn()
         if self.setup.reader:
@@ -248,6 +254,8 @@ class Session:
     def read(self, one: Pass) -> Any:
         """Returns the batch of a pass of the open turn, as the loader collates it. Read the passes in their order."""
         assert self.setup.reader
+        if self.step:
+            self._failures.enter(self.step, one, is_reading=True)
         with watchdog.loading():
             if self.turn and self.turn.is_check:
                 return self._check.read(one)
@@ -266,6 +274,7 @@ class Session:
         assert self.step
         self.counters.end_pass(self.step)
         self._noise.compare()
+        self._failures.enter(self.step, one, is_reading=False)
         self.recorder.begin_pass(one)
         self._check.begin_pass(one)
         self.step.begin_pass(one)
@@ -288,6 +297,7 @@ class Session:
         """The script has completed the open turn, if there is one. `next_turn` calls this too."""
         if step := self.step:
             self.step = None
+            self._failures.end_turn(self.setup)
             self.counters.end_pass(step)
             self.losses.end_turn(step)
             self._noise.end_turn(step.turn, self.recorder.has_logged)
@@ -298,9 +308,12 @@ class Session:
             self._has_committed = step.may_commit
             if step.turn.is_partial:
                 self._pause(step, self.cursor.partition(step.turn, step.turn.partition + 1))
+            elif step.needs_whole_repeat:
+                self._paused = Step(self.cursor.whole_repeat(step.turn), self.setup, *self._join())
 
     def leave_epoch(self) -> None:
         """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
+        self._failures.leave_loop()
         if self._paused:
             self.next_turn()
         step = self.step
@@ -338,11 +351,10 @@ class Session:
                 self.step = None
                 return backend.abandon()
             logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
-        elif has_failed and step and step.is_in_part:
-            logger.warning(
-                "paceline: this worker had a part of the batch. If the script needs whole batches, pass split_batches=False to "
-                "paceline.prepare(), or --split-batches off to `paceline run`"
-            )
+        elif has_failed and error and self._failures.fall_back(error, self.setup, self.cursor.rule, backend):
+            environment.library().paceline_start_again(self.settings.to_agent)
+            self.step = None
+            return backend.abandon()
         is_idle = self.progress.step > 1 and self.components.optimizers and not self.progress.updates
         if is_idle and self.settings.is_main_now and not has_failed:
             logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")

@@ -20,6 +20,7 @@ from paceline._step.cursor import Turn
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
 from paceline._step.setup import Setup
+from paceline._step.skips import SkipVote
 from paceline.errors import InvalidArgument
 
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.
@@ -48,6 +49,7 @@ class Step:
         self._verdict = turn.assignment.rule.verdict if turn.assignment else Verdict.NONE
         self.is_sum = setup.loss_reduction == "sum" or self._verdict == Verdict.SUM  # Whether the loss adds up its samples.
         self._roll_back: Callable[[], None] = lambda: None
+        self._vote = SkipVote(backend, False, False)
         self._code: CodedExchange | None = None
         if self._exchange and turn.assignment and turn.assignment.mode == "coded":
             savepoint = Savepoint(replica.model)
@@ -57,6 +59,11 @@ class Step:
     def is_aborted(self) -> bool:
         """Whether the run repeats this step. That is known from the failed exchange on."""
         return not self._is_pinned and (self._gradients.is_void if self._was_void is None else self._was_void)
+
+    @property
+    def needs_whole_repeat(self) -> bool:
+        """Whether the step has aborted because only some workers have skipped their parts. The run's step is still open then."""
+        return self._vote.must_repeat
 
     @property
     def may_commit(self) -> bool:
@@ -102,6 +109,9 @@ class Step:
         self.has_updated, self._pass = False, None
         screen = turn.assignment.screen if turn.assignment and self._has_gradient else None
         self._gradients.begin(self._code or self._exchange, turn.is_void, screen)
+        if self._exchange and not self._code:
+            lacks_update = self._replica.progress.open_steps > 0
+            self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, turn.counts and not self._is_pinned)
         if self._code:
             self._code.begin_turn(turn)
         elif not self._has_gradient:
@@ -113,10 +123,15 @@ class Step:
         if not self._is_pinned and not self._code:
             self._roll_back = Savepoint(self._replica.model).roll_back
 
+    def undo(self) -> None:
+        """The script has failed in this step, and the replica may still go to other workers."""
+        if not self.has_updated:
+            self._roll_back()
+
     def pin(self) -> None:
         """The step can no longer abort. All workers must pin before the same exchange."""
         if not self._is_pinned:
-            self._is_pinned = True
+            self._is_pinned, self._vote.can_repeat = True, False
             self._backend.pin_step()
 
     def hold_until_last_pass(self) -> Turn:
@@ -126,6 +141,8 @@ class Step:
         return self.turn
 
     def begin_pass(self, one: Pass) -> None:
+        if self._setup.order and one is not self._pass:  # A script may look at its first batch before it trains.
+            self._vote.begin_pass(self._gradients.backward_passes)
         self._pass, gradients = one, self._gradients
         self.has_stepped = False
         for schedule in self._replica.schedules if self._setup.order else ():
@@ -210,6 +227,10 @@ class Step:
     def end_turn(self, recorder: telemetry.Recorder) -> None:
         """Completes the turn's exchange. After the last turn the step commits or aborts."""
         turn, gradients = self.turn, self._gradients
+        if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
+            gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
+            if not gradients.backward_passes and not turn.is_whole_repeat:
+                gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
         is_void = gradients.is_void or (self._code is not None and not self._code.end_turn(self.has_updated))
@@ -256,6 +277,11 @@ class Step:
             schedule.end_step(self.is_aborted)
         replica.mark_trained()
         replica.model.keep_pace_with_device()
+        if self.needs_whole_repeat:
+            return None
+        if self._vote.is_outvoted and not self.is_aborted:  # A worker that aborts a pinned step gets another worker's replica.
+            self.pin()
+            return self._backend.abort_step()
         if self.is_aborted:
             if self._setup.order and index == 0:  # The repeat agrees on the number again.
                 self._setup.order.foreign_seeds = 0
