@@ -9,6 +9,7 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
+from paceline._data.order import Order
 from paceline._data.prefetcher import is_prefetcher
 from torch.utils.data import DataLoader, DistributedSampler
 
@@ -129,3 +130,13 @@ def test_a_prefetcher_that_prepare_has_not_seen_is_not_called_exact():
 
     (run := FakeRun(lambda _: [8])).train(script, 1)
     assert "prefetcher" in run.findings[Effect.DIFFERENCE, "outside_loop"]
+
+
+@pytest.mark.parametrize("shuffle, draws", [(True, True), (True, False), (False, True)])
+def test_a_draw_between_epochs_is_a_difference_if_it_changes_the_shuffle(shuffle, draws):
+    order = Order(DataLoader(range(8), 2, shuffle=shuffle))
+    order.begin(0)
+    order.advance(0)
+    list(DataLoader(torch.randn(3) if draws else range(3)))
+    order.count_foreign_seeds()
+    assert list(dict(order.differences(1, 1))) == ["random_draws"] * (shuffle and draws)

@@ -103,18 +103,20 @@ class Seeds:
         self.run_seed: int | None = None  # Seed that alone decides each epoch's order, if it is set.
         self._generator: torch.Generator = loader.generator or torch.default_generator
         self._mark = self._generator.get_state()
+        self._has_other_draws = False  # Whether the last count has found draws that are no seeds.
 
     def count_foreign_seeds(self) -> int:
         """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
         trial = torch.Generator(self._generator.device)
         trial.set_state(self._mark)
-        self._mark = self._generator.get_state()
+        self._mark, self._has_other_draws = self._generator.get_state(), False
         for count in range(_RESEEDED):
             if torch.equal(trial.get_state(), self._mark):
                 return count
             _draw_seed(trial)
         seed = self._generator.initial_seed()
-        return _RESEEDED + seed if seed < 2**32 and torch.equal(trial.manual_seed(seed).get_state(), self._mark) else 0
+        self._has_other_draws = seed >= 2**32 or not torch.equal(trial.manual_seed(seed).get_state(), self._mark)
+        return 0 if self._has_other_draws else _RESEEDED + seed
 
     def skip_seeds(self, count: int) -> None:
         """Does to the generator what `count_foreign_seeds` has seen."""
@@ -144,6 +146,7 @@ class Order(Seeds):
         self._most = self.length if is_endless or limit else None  # Batches after which the loop ends, whatever the sampler has left.
         self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1  # One more runs a sampler to its end.
         self._is_estimate = False
+        self._shuffles = False  # Whether the sampler draws from the generator of the seeds.
         # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
         if is_endless and _compat.kept_iterators(loader) and (is_hidden or not repeats_epochs):
             raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
@@ -170,7 +173,8 @@ class Order(Seeds):
 
     def differences(self, epoch: int, accumulation: int) -> Iterator[tuple[str, str]]:
         """Yields the kind and the text of each way in which this epoch may differ from that of the script alone."""
-        if self._is_endless or self._script_epochs not in (None, [], [epoch + self._epoch_shift]):
+        is_disturbed = self._has_other_draws and self._shuffles
+        if self._is_endless or is_disturbed or self._script_epochs not in (None, [], [epoch + self._epoch_shift]):
             yield "random_draws", "the loader may shuffle in another order than alone"
         if self.length != self._own_length and self._is_estimate and (self.length % accumulation or self._own_length % accumulation):
             yield "sampler_length", "the sampler's length is wrong, so the last step of an epoch may accumulate other batches than alone"
@@ -211,10 +215,13 @@ class Order(Seeds):
                     self._generators.seed(self.run_seed * 1_000_003 + epoch)
                 self.skip_seeds(self.foreign_seeds)
                 unused = Generators().digest()
+                unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
                 iterator = iter(self._sampler)
                 if self._draws_seed or self.run_seed is not None:
                     _draw_seed(self._generator)
+                    _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()
+                self._shuffles = not torch.equal(unshuffled.get_state(), self._generator.get_state())
                 self.used_generators |= {number for number, each in enumerate(Generators().digest()) if each != unused[number]}
             changed = {name: each for name, each in own.read().items() if None not in (each, before.get(name)) and each != before[name]}
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
