@@ -69,7 +69,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         self._fit: _Fit | None = None
         self._earlier: dict[str, Any] = {}  # Lightning's metrics before the validation.
         if environment.settings:
-            versions.require("lightning")
+            versions.require(Trainer.__module__.partition(".")[0])
             rank_zero_only.rank = self.global_rank = 0 if environment.settings.is_main_now else max(1, environment.settings.rank)
 
     @property

@@ -195,6 +195,14 @@ def test_a_trainer_with_a_smaller_batch_makes_the_steps_of_the_first(tmp_path, m
         assert each.state.global_step == alone.state.global_step
 
 
+@pytest.mark.parametrize("data, kinds", [(None, set()), (Stream, {"stream_end"})])
+def test_the_short_last_window_of_a_stream_is_a_difference_on_older_versions(tmp_path, monkeypatch, data, kinds):
+    trainer, run = make_trainer(tmp_path, data=data, max_steps=5), fake_run(lambda _: [12])
+    monkeypatch.setattr("transformers.__version__", "5.3.0")
+    run.train(lambda session: train(trainer, session), 1)
+    assert {kind for _, kind in run.findings} == kinds
+
+
 def test_a_trainer_shares_a_stream_and_resumes_in_it(tmp_path):
     def make(folder):
         return make_trainer(tmp_path / folder, data=Stream, max_steps=7)

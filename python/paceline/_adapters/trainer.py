@@ -18,8 +18,9 @@ from transformers.trainer_utils import TrainOutput
 from paceline import _compat
 from paceline._adapters.feeder import Feeder, Work, start_lazily
 from paceline._base import environment, versions
+from paceline._base.backend import Effect
 from paceline._base.environment import Settings
-from paceline._data.order import can_share
+from paceline._data.order import can_share, length_of
 from paceline._step import telemetry
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
@@ -254,6 +255,9 @@ class _Training:
             trainer.control.should_epoch_stop = True
             return [], None
         trainer.state.global_step = self._session.progress.step
+        if work.window < feeder.accumulation and length_of(self._loader) is None and versions.is_before("transformers", "5.27"):
+            text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients into the next epoch"
+            self._session.backend.report(Effect.DIFFERENCE, "stream_end", text)
         work.batches, items = usual(iter(work.batches), len(work.batches), device)
         if items is None and type(trainer).compute_loss is Trainer.compute_loss and not (self._session.step and self._session.step.is_sum):
             self._share_by_tokens(work)

@@ -8,7 +8,7 @@ import re
 from paceline.errors import InvalidArgument
 
 # The oldest version that fits, and the first that does not. An adapter depends on the inside of its framework's loop.
-SUPPORTED = {"torch": ("2.4", None), "transformers": ("4.57", "6"), "lightning": ("2.6", "3")}
+SUPPORTED = {"torch": ("2.4", None), "transformers": ("4.57", "6"), "lightning": ("2.6", "3"), "pytorch_lightning": ("2.6", "3")}
 
 
 def requirement(package: str) -> str:
@@ -19,9 +19,14 @@ def requirement(package: str) -> str:
 
 def require(package: str) -> None:
     """Raises InvalidArgument unless the package has a supported version."""
-    version, (oldest, limit) = str(importlib.import_module(package).__version__), SUPPORTED[package]
-    if _release(version) < _release(oldest) or (limit and _release(version) >= _release(limit)):
+    oldest, limit = SUPPORTED[package]
+    if is_before(package, oldest) or (limit and not is_before(package, limit)):
+        version = importlib.import_module(package).__version__
         raise InvalidArgument(f"Paceline does not work with {package} {version}", f"run pip install '{requirement(package)}'")
+
+
+def is_before(package: str, version: str) -> bool:
+    return _release(importlib.import_module(package).__version__) < _release(version)
 
 
 def _release(version: str) -> list[int]:
