@@ -146,10 +146,11 @@ def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> 
     optimizer.step = types.MethodType(step, optimizer)  # type: ignore[method-assign]
 
 
-def override(obj: object, name: str, method: Callable[..., Any]) -> None:
+def override(obj: object, name: str, method: Callable[..., Any]) -> Callable[[], None]:
     """Gives one object another method, through a subclass. Its copies and pickles have the original class.
 
     An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as its state.
+    Returns a function that undoes this.
     """
     kind = type(obj)
 
@@ -158,6 +159,7 @@ def override(obj: object, name: str, method: Callable[..., Any]) -> None:
 
     subclass = type(kind.__name__, (kind,), {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__})
     object.__dict__["__class__"].__set__(obj, subclass)  # Some wrappers have a property of that name.
+    return functools.partial(object.__dict__["__class__"].__set__, obj, kind)
 
 
 def hide_length_from_trainer(loader: DataLoader[Any]) -> None:
@@ -219,6 +221,8 @@ class LightningLoop:
         fit = self._fit = trainer.fit_loop
         loop = self._loop = fit.epoch_loop
         self._accumulates = self._is_complete = self._zeroes = self._validates = False
+        for owner, name in ((fit, "on_advance_start"), (loop, "_should_check_val_fx"), (loop.automatic_optimization, "_make_zero_grad_fn")):
+            vars(owner).pop(name, None)  # An earlier fit() has replaced these.
         self._is_validation_due = loop._should_check_val_fx
         usual_start, make_zero_grad = fit.on_advance_start, loop.automatic_optimization._make_zero_grad_fn
 

@@ -45,8 +45,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics that a validation
     logs. With manual optimization, call `paceline.log` for your losses.
 
-    All workers validate, so that early stopping and schedulers decide alike. The main worker logs and saves. On the other workers `fit()`
-    raises `SystemExit(0)` at its end, so the rest of the script runs once.
+    All workers validate, so that early stopping and schedulers decide alike. The main worker logs and saves. The other workers wait at
+    the end of `fit()`. They go on only if the main script fits again.
 
     Parameters
     ----------
@@ -56,7 +56,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     Raises
     ------
     InvalidArgument
-        `fit()` raises it if the `Trainer` reloads a shared loader, changes its accumulation, or fits a second time.
+        `fit()` raises it if the `Trainer` reloads a shared loader or changes its accumulation.
 
     Examples
     --------
@@ -114,9 +114,10 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit.log_validation({name: value for name, value in metrics.items() if value is not self._earlier.get(name)})
 
     def on_train_end(self) -> None:
-        if self._fit and not self._fit.feeder.session.settings.is_main_now:
-            raise SystemExit(0)
-        if self._fit:  # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in mid-training.
+        if self._fit:
+            self._fit.feeder.end_training()
+        # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in mid-training.
+        if self._fit and self._fit.feeder.session.settings.is_main_now:
             rank_zero_only.rank = self.global_rank = 0
 
 
@@ -126,8 +127,7 @@ class _Fit:
     def __init__(self, trainer: Trainer, session: Session) -> None:
         module, loader = trainer.lightning_module, trainer.train_dataloader
         is_shared = can_share(loader)
-        if session.has_joined:
-            raise InvalidArgument("the script calls fit() a second time", "start a run for each fit(), and tune without `paceline run`")
+        session.begin_training()
         if is_shared and trainer.reload_dataloaders_every_n_epochs:
             raise InvalidArgument(
                 "the workers share one loader, and reload_dataloaders_every_n_epochs would replace it",

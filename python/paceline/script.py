@@ -323,7 +323,7 @@ def prepare(
     loss_reduction: Literal["mean", "sum"] = "mean",
     after_refresh: Callable[[], object] | None = None,
 ) -> Any:
-    """Makes this script a worker of the run. Call it once, before the training loop.
+    """Makes this script a worker of the run. Call it before the training loop, and again for each fold or other training.
 
     Parameters
     ----------
@@ -379,16 +379,18 @@ def prepare(
         raise InvalidArgument("a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out")
     if in_run():
         session = current()
-        if session.components.models:
-            raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
         local_steps = 0 if local_steps == "auto" else local_steps
-        session.configure(local_steps=local_steps, split_batches=split_batches, loss_reduction=loss_reduction, after_refresh=after_refresh)
+        options = {"local_steps": local_steps, "split_batches": split_batches, "after_refresh": after_refresh}
         if is_trainer:
             from paceline._adapters.trainer import attach
 
-            attach(objects[0], session)
-        else:
-            _prepare_loop(objects, accumulation)
+            attach(objects[0], session, **options)
+            return objects[0]
+        session.begin_training()
+        if session.components.models:
+            raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")
+        session.configure(loss_reduction=loss_reduction, **options)
+        _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0
         for each in objects:
@@ -431,6 +433,7 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
 
 def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
     session = current()
+    session.cleanup.callback(vars(_script).update, loop=None, window=None)
     loaders = _loaders_in(objects)
     session.add(*(each for each in objects if all(each is not loader for loader in loaders)))
     fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"

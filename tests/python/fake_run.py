@@ -62,7 +62,7 @@ class FakeRun:
             published.append(json.dumps(enrollment.batching))
             return enrollment
 
-        def ask_run(settings):
+        def ask_run(settings, training):
             if settings.rank == 0:
                 return None, 0
             self.wait(lambda: published)
@@ -140,6 +140,9 @@ class FakeBackend:
 
     def pin_step(self):
         self.is_pinned = True
+
+    def linger(self):
+        raise SystemExit(0)
 
     def finish(self, is_sound, has_failed):
         pass

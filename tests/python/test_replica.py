@@ -9,7 +9,6 @@ import numpy
 import pytest
 import torch
 from paceline._state import state, tensors
-from paceline.errors import InvalidArgument
 from paceline._data.order import Order
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
@@ -45,15 +44,15 @@ def test_a_model_travels_and_comes_back(monkeypatch, device, dtype, by_bucket):
     assert FlatModel([nn.Sequential(*(nn.BatchNorm2d(1) for _ in range(4)))]).least_part() == 8
 
 
-def test_a_frozen_parameter_is_hashed_and_must_stay_frozen():
+def test_a_frozen_parameter_is_hashed_and_noticed_when_it_trains():
     module = nn.Sequential(nn.Linear(3, 2), nn.Linear(2, 1).requires_grad_(False))
     model = FlatModel([module])
     before = model.frozen_hash()
     module[1].bias += 1
     assert model.frozen_hash() != before and model.names == ["0.weight", "0.bias"]
+    assert not model.has_grown()
     module.requires_grad_(True)
-    with pytest.raises(InvalidArgument, match="1.weight"):
-        model.check_frozen()
+    assert model.has_grown() and model.added == set(module[1].parameters())
 
 
 class NeedsAClosure(torch.optim.AdamW):
@@ -180,7 +179,8 @@ SCHEDULERS = {
     "lambda": lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: 1 / (1 + step)),
     "built-in function": lambda optimizer: lr_scheduler.LambdaLR(optimizer, range(1, 100).__getitem__),
     "warm-up": lambda optimizer: lr_scheduler.SequentialLR(
-        optimizer, [lr_scheduler.LinearLR(optimizer), lr_scheduler.ExponentialLR(optimizer, 0.9)], [10]),
+        optimizer, [lr_scheduler.LinearLR(optimizer), lr_scheduler.ExponentialLR(optimizer, 0.9)], [10]
+    ),
     "other package": Counting,
 }
 

@@ -10,6 +10,7 @@ from typing import Any
 from torch.utils.data import DataLoader
 
 from paceline import _compat
+from paceline._adapters import hub
 from paceline._base import watchdog
 from paceline._base.backend import TRAINING_OVER
 from paceline._base.process import logger
@@ -57,6 +58,7 @@ class Feeder:
         self.session = session
         self.accumulation = accumulation
         self.is_shared = loader is not None
+        session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
             self.accumulation = session.setup.division.accumulation
@@ -101,6 +103,15 @@ class Feeder:
             session.begin_epoch(max(session.cursor.epoch + 1, session.progress.epoch, run_epoch))
             if session.await_turn() or not session.cursor.is_behind:
                 break
+
+    def end_training(self) -> None:
+        """Other workers go on only if the main script trains again. Then its files are written. Otherwise this raises SystemExit."""
+        session = self.session
+        if not session.settings.is_main_now:
+            session.leave_epoch()
+            session.recorder.flush()
+            session.backend.linger()
+            hub.restrict_to_main(session.settings)
 
     def next_work(self, own_data: Iterator[Any]) -> Work | None:
         """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.

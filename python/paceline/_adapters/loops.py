@@ -41,6 +41,7 @@ class EpochLoop:
         self._skipped = 0  # Epochs that `enter` has left out since the last loop.
         self._error: BaseException | None = None  # Error for the next loop to raise.
         session.configure(has_own_loop=True)
+        session.cleanup.callback(setattr, self, "_loop", None)
 
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
@@ -101,11 +102,11 @@ class LoaderLoop(EpochLoop):
             run := session.setup.run_batching
         ) and not session.setup.stream:  # Scripts compute schedules and the end of an epoch from the length.
             own, length = len(loader), run.length if run.accumulation == accumulation else session.setup.epoch_steps * accumulation
-            _compat.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own)
+            session.cleanup.callback(_compat.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own))
         whole = type(loader).__iter__
         parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
         # Without gradients the script evaluates on its training data, and needs all of it.
-        _compat.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
+        session.cleanup.callback(_compat.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader)))
 
     def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
         """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
@@ -196,8 +197,11 @@ class HiddenLoop(EpochLoop):
         self._thread = threading.current_thread()
         session.watch_updates(self._on_update)
         _compat.set_sampler(loader, self)
+        session.cleanup.callback(_compat.set_sampler, loader, self._whole)
         start = type(loader).__iter__
-        _compat.override(loader, "__iter__", lambda own: watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own))
+        session.cleanup.callback(
+            _compat.override(loader, "__iter__", lambda own: watchdog.watched(start(own)) if torch.is_grad_enabled() else start(own))
+        )
 
     def __len__(self) -> int:
         return len(self._whole)

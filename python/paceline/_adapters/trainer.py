@@ -42,13 +42,13 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
     Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, every
     machine needs the checkpoint.
 
-    The main worker logs, evaluates and saves. On the other workers `train()` raises `SystemExit(0)` at its end, so a later
-    `save_pretrained()` or `push_to_hub()` runs once.
+    The main worker logs, evaluates and saves. The other workers wait at the end of `train()`. They go on only if the main
+    script trains again, and then their `save_pretrained()` and `push_to_hub()` do nothing.
 
     Raises
     ------
     InvalidArgument
-        The `Trainer` uses `auto_find_batch_size`, DeepSpeed or FSDP, or trains a second time.
+        The `Trainer` uses `auto_find_batch_size`, DeepSpeed or FSDP.
 
     Examples
     --------
@@ -64,16 +64,17 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
             raise InvalidArgument("paceline.TrainerCallback was added after the Trainer was made", "call paceline.prepare(trainer) instead")
 
 
-def attach(trainer: Trainer, session: Session) -> None:
-    """Overrides the trainer's methods, so that it trains what the session says. A second call does nothing."""
+def attach(trainer: Trainer, session: Session, **options: Any) -> None:
+    """Overrides the trainer's methods, so that it trains what the session says. A second call only sets options of the setup."""
     versions.require("transformers")
     args = trainer.args
     if args.auto_find_batch_size:
         raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")
     if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
         raise InvalidArgument("each worker needs the whole model", "leave the options deepspeed and fsdp out")
-    if not isinstance(getattr(getattr(trainer.train, "func", None), "__self__", None), _Training):
-        _Training(trainer, session)
+    if not isinstance(training := getattr(getattr(trainer.train, "func", None), "__self__", None), _Training):
+        training = _Training(trainer, session)
+    training.options |= options
 
 
 class _OtherProcess:
@@ -108,6 +109,9 @@ class _Loss:
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
         self._trainer, self._session = trainer, session
+        self.reset()
+
+    def reset(self) -> None:
         self._means = {"loss": _Mean(), "train_loss": _Mean()}
         self._factor = 1.0
         self._sum = 0.0  # Loss of the open step, as far as it is known.
@@ -176,13 +180,14 @@ class _Loss:
 
 
 class _Training:
-    """Steers one `Trainer.train()` through the methods that a subclass would override. Each gets the usual method first."""
+    """Steers each `Trainer.train()` through the methods that a subclass would override. Each gets the usual method first."""
 
     _feeder: Feeder
     _loader: DataLoader[Any]
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
         self._trainer, self._session = trainer, session
+        self.options: dict[str, Any] = {}
         self._loss = _Loss(trainer, session)
         self._work: Work | None = None
         self._calls = 0  # Calls of training_step for this work.
@@ -206,11 +211,11 @@ class _Training:
     # ---- methods of the Trainer ----
 
     def train(self, usual: Callable[..., TrainOutput], *args: Any, **kwargs: Any) -> TrainOutput:
-        if self._session.has_joined:
-            raise InvalidArgument("the script calls train() a second time", "start a run for each train()")
+        self._session.begin_training()
+        self._session.configure(**self.options)
+        self._loss.reset()
         output = usual(*args, **kwargs)
-        if not self._session.settings.is_main_now:
-            raise SystemExit(0)
+        self._feeder.end_training()
         return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
 
     def set_initial_training_values(
@@ -242,6 +247,7 @@ class _Training:
     def create_optimizer(self, usual: Callable[..., Optimizer], *args: Any, **kwargs: Any) -> Optimizer:
         """The session must wrap `step` before Accelerate does. With float16, Accelerate puts back the `step` that it has found."""
         result = usual(*args, **kwargs)
+        self._session.begin_training()  # A script may call this before train().
         self._session.add(self._trainer.optimizer)
         return result
 

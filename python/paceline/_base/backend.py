@@ -37,6 +37,17 @@ class Enrollment:
     training_bytes: int = 0
 
 
+class Phase(NamedTuple):
+    """The fields of `core::lockstep::ScriptPhase`."""
+
+    training: int = 0
+    growth: int = 0
+    first_step: int = 0
+    step: int = 0
+    epoch: int = 0
+    lingers: bool = False
+
+
 class Part(NamedTuple):
     """The positions from `begin` to `end` in the window of a step. A whole window has 0 to `units`."""
 
@@ -154,6 +165,12 @@ class Backend(Protocol):
 
     def flush(self) -> Pause:
         """The script has left its loop early. This merges its local steps."""
+
+    def begin_phase(self, enrollment: Enrollment, replica: Any) -> None:
+        """Enrolls anew with this `Replica`, between two steps. All views of the old `Exchange.vector` become invalid."""
+
+    def linger(self) -> None:
+        """A training is over. This returns if the main script begins another one, or if this worker becomes the main one."""
 
     def drain(self) -> None:
         """The worker is to leave the run after its step. A signal handler calls this."""

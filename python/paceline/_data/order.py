@@ -164,7 +164,7 @@ class Order(Seeds):
 
     def watch_set_epoch(self) -> None:
         """The script calls `set_epoch` of a DistributedSampler by itself. If it does not, all epochs have the same order."""
-        for sampler in (each for each in self._samplers if type(each) is DistributedSampler and each.shuffle):
+        for sampler in (each for each in self._samplers if type(each).__module__ == DistributedSampler.__module__ and each.shuffle):
             self._script_epochs = []
             _compat.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch))
 
@@ -250,6 +250,21 @@ class Order(Seeds):
 
     def _repeat_or_cut(self, batches: list[Any]) -> None:
         batches[:] = list(itertools.islice(itertools.cycle(batches), self.length))
+
+    def move_script_generators(self, epoch: int) -> None:
+        """Lets the script's own generators make the epoch's draws, if they are level with the copy.
+
+        Then a model that the script makes later, as for the next fold, begins with the same weights as alone.
+        """
+        self.batches(epoch)
+        assert self._drawn
+        own = self._generators.states()
+        self._generators.load(self._states)
+        self.skip_seeds(self.foreign_seeds)
+        pairs = zip(own, self._generators.states())
+        are_level = [torch.equal(one, other) if torch.is_tensor(one) else one == other for one, other in pairs]
+        self._generators.load([new if is_level else old for old, new, is_level in zip(own, self._drawn.states, are_level)])
+        self._mark = self._generator.get_state()
 
     def any_batch(self, epoch: int) -> Any:
         """Returns a batch for a dummy step, without drawing an order if there is one."""

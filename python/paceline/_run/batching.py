@@ -71,7 +71,7 @@ class Batching:
         return None
 
 
-def ask_run(settings: Settings) -> tuple[Batching | None, int]:
+def ask_run(settings: Settings, training: int = 0) -> tuple[Batching | None, int]:
     """Returns the batching of the run's first worker, and how many samples this worker's memory holds at once, or 0.
 
     A worker of another machine waits for the first worker, at most until the run gives up its start. A worker of the first machine
@@ -89,6 +89,8 @@ def ask_run(settings: Settings) -> tuple[Batching | None, int]:
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
             if batching or not is_remote or status.get("phase") != "starting":
                 limits = (each.get("limit") for each in status.get("workers", []) if each.get("rank") == settings.rank)
+                if batching and status["batching"].get("phase", {}).get("training", 0) != training:
+                    batching = None
                 return batching, next(limits, None) or 0
         time.sleep(0.1)  # The run does not announce its first worker.
     return None, 0

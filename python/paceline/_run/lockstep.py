@@ -28,6 +28,7 @@ _SIGNATURES: Signatures = {
     "vector": (c_void_p, []),
     "next": (c_int, [c_uint64, c_uint64]),
     "flush": (c_int, []),
+    "linger": (c_int, [c_int]),
     "finish": (c_int, [c_int, c_int]),
     "done": (None, [c_void_p]),
     "turn": (c_char_p, []),
@@ -64,18 +65,20 @@ class LockstepBackend:
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         self._library = declare("paceline_lockstep", _SIGNATURES)
         self._settings = settings
-        self._units = enrollment.units
-        self._replica = replica
         self._create_parcel = functools.partial(Parcel.create, settings.folder)
         self._is_over = False
+        self.begin_phase(enrollment, replica)
+
+    def begin_phase(self, enrollment: Enrollment, replica: Replica) -> None:
         self._stride = 1  # Distance between this worker's last two steps, with whole batches.
         self._last_step = -1
         model = replica.model
-        description = dataclasses.asdict(settings) | dataclasses.asdict(enrollment)
+        description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
         description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": replica.scales_loss}
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_lockstep_join(json.dumps(description).encode(), problem, len(problem)):
             raise InvalidArgument(problem.value.decode(errors="replace"))
+        self._units, self._replica = enrollment.units, replica
         header = len(model.names) + 1
         memory = (c_float * (header + model.size)).from_address(self._library.paceline_lockstep_vector())
         self.vector = torch.frombuffer(memory, dtype=torch.float32)
@@ -118,6 +121,10 @@ class LockstepBackend:
 
     def flush(self) -> Pause:
         return self._pause(self._ask(self._library.paceline_lockstep_flush))
+
+    def linger(self) -> None:
+        is_sound = self._replica.is_as_trained()
+        self._pause(self._ask(lambda: _Action.RETURN if self._settings.is_main_now else self._library.paceline_lockstep_linger(is_sound)))
 
     def drain(self) -> None:
         self._library.paceline_lockstep_drain()

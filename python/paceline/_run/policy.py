@@ -187,6 +187,15 @@ class PolicyBackend:
         """The script's next loop goes on where the stream is."""
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
 
+    def begin_phase(self, enrollment: Enrollment, replica: Replica) -> None:
+        raise InvalidArgument(
+            "the script trains a second time, or trains further parameters, but under --sync the servers hold one fixed model",
+            "leave --sync out, or start a run for each phase",
+        )
+
+    def linger(self) -> None:
+        raise SystemExit(0)
+
     def drain(self) -> None:
         self._library.paceline_policy_drain()
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
+from torch.nn.parameter import is_lazy
 from torch.optim import Optimizer
 
 from paceline import _compat
@@ -33,7 +34,9 @@ class Averages:
         self.registered = registered
         self._came_unmoved = False  # Whether the source of the last replica had never updated its averages.
         self._copies = copies
-        self._trained = [each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]]
+        self._trained = [
+            each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"] if not is_lazy(each)
+        ]
         self._probe = max((each for each in self._trained[::-1] if each.requires_grad), key=_merit, default=torch.zeros(1))
         self._start = _sample(self._probe).cpu()
         self._history: list[torch.Tensor] = []  # Values of the probe since the last search.

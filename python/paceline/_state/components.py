@@ -51,6 +51,15 @@ class Components:
             for each in self._find():
                 self.add(each)
 
+    def add_newer(self) -> None:
+        """Adds the optimizers that the script has made since, with their schedulers. A wrapper shares the groups of its optimizer."""
+        found = Components(self.models)
+        found.complete()
+        known = {id(group) for each in self.optimizers for group in each.param_groups}
+        newer = [each for each in found.optimizers if id(each.param_groups[0]) not in known]
+        self.optimizers += newer
+        self.schedulers += [each for each in found.schedulers if getattr(each, "optimizer", None) in newer]
+
     def _find(self) -> list[Any]:
         found = _compat.find_instances(Optimizer, torch.amp.GradScaler, *_SCHEDULERS)
         numbers = {each: number for number, each in enumerate(each for model in self.models for each in model.parameters())}

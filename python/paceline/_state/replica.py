@@ -28,7 +28,7 @@ class Progress:
     step: int = 0  # The next step.
     epoch: int = 0
     epoch_start: int = 0  # First step of the epoch.
-    run_start: int = 0  # First step of the run. A script may resume from a file of its own.
+    run_start: int = 0  # First step of the run. A script's own checkpoint raises it, and earlier trainings lower it.
     updates: int = 0  # Optimizer steps of all workers.
     calls: int = 0  # Calls of all optimizers, each counted by itself. It is an estimate for skipped steps.
     open_steps: int = 0  # Steps that have accumulated gradients since the last update.
@@ -73,6 +73,15 @@ class Replica:
     def __post_init__(self) -> None:
         self._copies = WeightCopies(self.optimizers)
         self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
+
+    def grow(self, model: FlatModel) -> None:
+        """Further parameters train from now on, perhaps with further optimizers."""
+        places = self._copies.state_dict()
+        self.model, self._copies = model, WeightCopies(self.optimizers)
+        self._copies.load_state_dict(places)
+        if not self.averages.has_unregistered:
+            self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
+        self.mark_trained()
 
     def read_model(self, flat: FlatView) -> None:
         """Copies the model out for a merge."""

@@ -21,7 +21,8 @@ class Savepoint:
     @torch.no_grad()
     def roll_back(self) -> None:
         _compat.copy_all(list(self._model.all_buffers().values()), list(self.buffers.values()))
-        self.restore_generators()
+        if not self._model.added:  # A new layer keeps the weights that it has drawn.
+            self.restore_generators()
         for each, had_gradient in zip(self._model.parameters, self._had_gradient):  # An optimizer skips None, but not zeros.
             each.grad = each.grad.zero_() if had_gradient and each.grad is not None else None
 

@@ -44,7 +44,7 @@ class Schedule:
         self._in_step = 0  # Calls that the open step has made or used up.
         self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
         self._is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
-        _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
+        self.release = _compat.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
 
     def expect(self, interval: str) -> None:
         """A framework will call the scheduler after each "step" or "epoch". So it can catch up before its first call."""

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 import torch
+from torch.nn.parameter import is_lazy
 from torch.optim import Optimizer
 
 from paceline import _compat
@@ -63,7 +64,7 @@ class FlatModel:
     """The tensors that travel: first the floating-point buffers, then the parameters that train.
 
     A backward pass completes the vector from its end. `key` sorts the parameters in another way. The optimizers may train parameters
-    that no model has, such as the temperature of a loss. These travel too.
+    that no model has, such as the temperature of a loss. These travel too, and so do the frozen parameters in `trained`.
 
     Raises
     ------
@@ -72,10 +73,17 @@ class FlatModel:
     """
 
     def __init__(
-        self, models: Sequence[torch.nn.Module], optimizers: Sequence[Optimizer] = (), key: Callable[[torch.Tensor], int] | None = None
+        self,
+        models: Sequence[torch.nn.Module],
+        optimizers: Sequence[Optimizer] = (),
+        key: Callable[[torch.Tensor], int] | None = None,
+        trained: Collection[torch.Tensor] = (),
     ) -> None:
         self.modules = [_compat.unwrap(each) for each in models]
         self._aliases: dict[torch.Tensor, list[str]] = {}
+        self._optimizers = optimizers
+        self._lazy = [each for model in self.modules for each in model.parameters() if is_lazy(each)]
+        self.added: set[torch.Tensor] = set()  # Parameters that have begun to train, and do not travel.
         buffers: dict[torch.Tensor, tuple[str, torch.nn.Module, str]] = {}
         for number, model in enumerate(self.modules):
             prefix = f"{number}." if len(models) > 1 else ""
@@ -83,17 +91,22 @@ class FlatModel:
                 self._aliases.setdefault(parameter, []).append(prefix + _compat.plain_name(name))
             saved = model.state_dict(keep_vars=True).keys()
             for name, buffer in model.named_buffers():
-                if name in saved and buffer.numel() > 0:
+                if name in saved and not is_lazy(buffer) and buffer.numel() > 0:
                     path, _, attribute = name.rpartition(".")
                     buffers.setdefault(buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute))
         listed = [each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]]
-        self.optimized = [each for each in listed if each.requires_grad]
+        self.optimized = [each for each in listed if each.requires_grad and not is_lazy(each)]
+        self._listed = len(listed)
         for number, each in enumerate(listed):
             self._aliases.setdefault(each, [f"optimizer.{number}"])
         # A module may replace a buffer, so this keeps its owner.
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
-        self.parameters = [each for each in self._aliases if each.requires_grad and each.numel() > 0]
-        self._frozen = [each for each in self._aliases if not each.requires_grad and each.numel() > 0]
+        known = [each for each in self._aliases if not is_lazy(each) and each.numel() > 0]
+        self.parameters = [each for each in known if each.requires_grad or each in trained]
+        self._frozen = [each for each in known if not each.requires_grad and each not in trained]
+        if self._lazy and not self.parameters:  # The run needs a tensor until the first forward pass.
+            self.parameters = [torch.zeros(1, requires_grad=True)]
+            self._aliases[self.parameters[0]] = ["placeholder"]
         if key:
             self.parameters.sort(key=key)
         if not self.parameters:
@@ -188,13 +201,13 @@ class FlatModel:
             if earlier is not None:
                 earlier.synchronize()
 
-    def check_frozen(self) -> None:
-        """Raises InvalidArgument if a parameter has begun to train that does not travel."""
-        if thawed := [self._aliases[each][0] for each in self._frozen if each.requires_grad]:
-            raise InvalidArgument(
-                f"the model has changed since the first batch: {', '.join(thawed[:5])}",
-                "make its layers, and set requires_grad, before the training loop",
-            )
+    def has_grown(self) -> bool:
+        """Updates `added`, and says whether it has a parameter."""
+        self.added.update(each for each in (*self._frozen, *self._lazy) if each.requires_grad and not is_lazy(each))
+        groups = [group["params"] for optimizer in self._optimizers for group in optimizer.param_groups]
+        if sum(map(len, groups)) != self._listed:
+            self.added.update(each for group in groups for each in group if each.requires_grad and each not in self._aliases)
+        return bool(self.added)
 
     def sample(self, tensors: int = _SAMPLED_TENSORS) -> list[torch.Tensor]:
         """Returns copies of a few fixed weights, without waiting for their device."""

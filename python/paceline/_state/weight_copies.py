@@ -13,6 +13,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from typing import Any
 
 import torch
+from torch.nn.parameter import is_lazy
 from torch.optim import Optimizer
 
 _COMPARED = 256  # Values of each tensor that decide whether it is a copy.
@@ -94,7 +95,7 @@ class WeightCopies:
         return [tensor for pairs in self._candidates().values() for tensor, _ in pairs]
 
     def _parameters(self) -> list[torch.Tensor]:
-        return [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"]]
+        return [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"] if not is_lazy(each)]
 
     def _copies(self) -> list[_Pair]:
         found = self._candidates() if self._places else {}

@@ -95,8 +95,10 @@ class Cursor:
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica, check: SliceCheck) -> None:
+        if not self._is_attached:
+            self._vote = SeedVote(backend)
         self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
-        self._vote, self._check = SeedVote(backend), check
+        self._check, self.rule, self.awaited = check, PartRule(), None
 
     @property
     def is_behind(self) -> bool:
@@ -118,12 +120,16 @@ class Cursor:
 
     def leave_epoch(self) -> None:
         if self.is_in_epoch and self._is_attached:
-            while (answer := self._backend.flush()).reason is Reason.RESTORED:
-                self._take(answer)
-            self._take(answer)
+            self.flush()
             if self._setup.reader:
                 self._setup.reader.end_epoch()
         self.stop()
+
+    def flush(self) -> None:
+        """Withdraws a step that has not begun, and merges the local steps."""
+        while (answer := self._backend.flush()).reason is Reason.RESTORED:
+            self._take(answer)
+        self._take(answer)
 
     def stop(self) -> None:
         """Ends the epoch without a word to the run."""
@@ -293,7 +299,6 @@ class Cursor:
     def _turn(self, assignment: Assignment) -> Turn | None:
         """Returns None if the step aborts before the script has seen it."""
         progress, order = self.progress, self._setup.order
-        self._replica.model.check_frozen()
         step = progress.run_start + assignment.step
         self._replica.skip_to(step)
         # A script with its own data cannot draw them again, and one without an optimizer changes its weights out of sight.
@@ -304,6 +309,8 @@ class Cursor:
         if is_void and is_repeatable:
             self._backend.abort_step()
             return None
+        if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
+            order.move_script_generators(progress.epoch)
         turn = Turn(step, progress.epoch, step - progress.epoch_start, [], assignment, is_void, is_repeatable)
         turn = self.partition(turn, 0) if assignment.mode == "coded" else dataclasses.replace(turn, passes=self._passes(assignment))
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:

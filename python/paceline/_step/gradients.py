@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import functools
 import math
 import threading
 from collections.abc import Callable, Sequence
 
 import torch
+from torch.utils.hooks import RemovableHandle
 
 from paceline import _compat
 from paceline._base.backend import Exchange
@@ -76,14 +78,15 @@ class GradientAverager:
         self.vote: SkipVote | None = None
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = False
+        self.hooks = contextlib.ExitStack()
         for index, parameter in enumerate(model.parameters, model.buffer_count):
-            parameter.register_post_accumulate_grad_hook(functools.partial(self._on_gradient, index))
+            self._hook(parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index))
         self._scales = False
         if scales:
             self.apply_factors()
         self._was_kept: dict[torch.Tensor, bool] = {}  # Whether each backward pass since `begin` has found a gradient there.
         for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
-            parameter.register_hook(functools.partial(self._before_gradient, parameter))
+            self._hook(parameter, parameter.register_hook, functools.partial(self._before_gradient, parameter))
 
     @property
     def weight(self) -> float:
@@ -103,9 +106,7 @@ class GradientAverager:
     def apply_factors(self) -> None:
         """Multiplies new gradients by `factor` from now on."""
         for parameter in () if self._scales else self._model.parameters:
-            is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
-            parameter.requires_grad_().register_hook(lambda gradient: gradient * self.factor)
-            parameter.requires_grad_(is_trained)
+            self._hook(parameter, parameter.register_hook, lambda gradient: gradient * self.factor)
         self._scales = True
 
     def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
@@ -123,6 +124,8 @@ class GradientAverager:
     def average(self) -> None:
         """Exchanges the gradients now. All workers of the step must do so equally often."""
         self.is_pending = False
+        if self._model.has_grown() and self._exchange:  # The next phase repeats the step.
+            self.is_void = True
         if self._exchange and not self.is_void:
             self.send()
             self.receive()
@@ -205,6 +208,12 @@ class GradientAverager:
             flat.store(bucket, [self._target(index, flags[index] > 0) for index in bucket])
         if model.buffer_count:
             self._store_buffers(flat)
+
+    def _hook(self, parameter: torch.Tensor, register: Callable[..., RemovableHandle], hook: Callable[..., object]) -> None:
+        is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
+        parameter.requires_grad_()
+        self.hooks.enter_context(register(hook))
+        parameter.requires_grad_(is_trained)
 
     def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
         if self._exchange and self._was_kept.get(parameter, True):

@@ -23,6 +23,7 @@ import contextlib
 import dataclasses
 import functools
 import sys
+import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -31,7 +32,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline._base import environment, process, watchdog
-from paceline._base.backend import ENDLESS, Backend, Effect, Enrollment
+from paceline._base.backend import ENDLESS, Backend, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Pass
@@ -40,7 +41,7 @@ from paceline._run import facts, files, rates, saving, torchrun
 from paceline._run.samples import AUGMENTED
 from paceline._state.components import Components
 from paceline._state.replica import Progress, Replica
-from paceline._state.schedules import Schedule
+from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry, updates
 from paceline._step.check import SliceCheck
@@ -85,15 +86,21 @@ class Session:
     def __init__(self, settings: Settings, connect: Callable[[Setup, Enrollment, Replica], Backend] = connect) -> None:
         self.settings = settings
         self.setup = Setup(settings)
+        self.recorder = telemetry.Recorder(self)
+        self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
+        self._connect = connect
+        self._guarded: weakref.WeakSet[Optimizer] = weakref.WeakSet()
+        self._enrolled: tuple[Backend, Replica] | None = None  # The run has this replica until the next phase begins.
+        self._profile: dict[str, Any] = {}
+        self._reset()
+
+    def _reset(self) -> None:
         self.cursor = Cursor(Progress())
         self.step: Step | None = None
         self.components = Components()
-        self.recorder = telemetry.Recorder(self)
-        self._connect = connect
         self._failures = FailureWatch()
         self._joined: tuple[Backend, Replica, GradientAverager] | None = None
         self._on_update: Callable[[Optimizer, bool], bool] | None = None
-        self._guarded: list[Optimizer] = []
         self._paused: Step | None = None  # Step that is between two turns, or has given way to a dummy.
         self._has_committed = True  # Whether the last turn has moved the replica.
         self._untrained: Step | None = None  # Step that the script has left before its backward pass, perhaps by an exception.
@@ -104,6 +111,21 @@ class Session:
         return current() if environment.settings else None
 
     # ---- before the first turn ----
+
+    def begin_training(self) -> None:
+        """Ends the last training, if there is one. Afterwards the session takes other objects, and counts its steps from 0."""
+        if not self.has_joined:
+            return
+        self.leave_epoch()
+        self.counters.finish(is_early=False)
+        self._end_phase()
+        for each in self.replica.schedules:
+            each.release()
+        self.cleanup.close()
+        self.recorder = self.recorder.successor()
+        step = self.progress.step - self.progress.run_start
+        self.setup = Setup(self.settings, Phase(self.setup.phase.training + 1, first_step=step, step=step))
+        self._reset()
 
     def add(self, *objects: object) -> None:
         """Adds models, optimizers, schedulers and gradient scalers. Of several optimizers, add the one last that steps last.
@@ -158,6 +180,7 @@ class Session:
         epochs, rest = divmod(step, self.setup.epoch_steps or ENDLESS)
         index = rest if index is None else min(index, step)
         self.cursor = Cursor(Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step, calls=calls))
+        self.recorder.start_at(step)
 
     # ---- where the run is ----
 
@@ -176,9 +199,10 @@ class Session:
     @property
     def moment(self) -> saving.Moment:
         """The script's position, for `paceline.save`."""
+        epoch = self.setup.phase.training * ENDLESS + self.cursor.epoch
         if self.turn:
-            return saving.Moment(self.cursor.epoch, self.turn.step)
-        return saving.Moment(self.cursor.epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
+            return saving.Moment(epoch, self.turn.step)
+        return saving.Moment(epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
 
     @property
     def has_trained(self) -> bool:
@@ -202,7 +226,7 @@ class Session:
         """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
         self.leave_epoch()
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
-        saving.show(self.cursor.epoch, -1)
+        saving.show(self.moment.epoch, -1)
 
     def await_turn(self) -> bool:
         """Waits until `next_turn` would return at once, and says whether the run has a step for this worker.
@@ -210,7 +234,10 @@ class Session:
         It does not read from a stream, so the script can still call `set_epoch`.
         """
         self._join()
-        return self._paused is not None or self.cursor.await_turn()
+        if self._paused:
+            return True
+        self._follow_growth()
+        return self.cursor.await_turn()
 
     def next_turn(self, or_dummy: bool = False) -> Turn | None:
         """Ends the open turn, and waits for the next one. Returns None at the end of the epoch.
@@ -224,6 +251,7 @@ class Session:
             self._paused = None
             return self._open(step)
         try:
+            self._follow_growth()
             turn = self.cursor.next_turn()
         except process.Preempted:  # The loop gets one more turn, in which it can see its handler's flag and save.
             return self.dummy_turn()
@@ -337,6 +365,8 @@ class Session:
     def finish(self, has_failed: bool = False) -> None:
         """Leaves the run. The process calls this at exit."""
         if self._joined is None:
+            if self._enrolled:
+                self._enrolled[0].finish(not has_failed and self._enrolled[1].is_as_trained(), has_failed)
             return
         backend, replica, _ = self._joined
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
@@ -410,26 +440,25 @@ class Session:
             raise InvalidArgument("paceline.prepare() was called before", "call it once, with everything")
 
     def _guard_optimizers(self) -> None:
-        for each in self.components.optimizers[len(self._guarded) :]:
-            updates.guard(each, self)
-            self._guarded.append(each)
+        for each in self.components.optimizers:
+            if each not in self._guarded:
+                updates.guard(each, self)
+                self._guarded.add(each)
 
     def _join(self) -> tuple[Backend, Replica, GradientAverager]:
         if self._joined:
             return self._joined
         components = self.components
         components.complete()
-        profile = self.setup.profile(components, self.progress.epoch)
+        self.progress.run_start -= self.setup.phase.first_step
+        profile = self._profile = self.setup.profile(components, self.progress.epoch)
         self._guard_optimizers()
         model = FlatModel(components.models, components.optimizers)
         setup = self.setup = self.setup.with_model(model, components.optimizers)
-        schedules = [
-            Schedule(each, self._holds_schedulers, lambda: self.turn is not None, self._scheduling) for each in components.schedulers
-        ]
         replica = Replica(
             model,
             components.optimizers,
-            schedules,
+            [self._schedule(each) for each in components.schedulers],
             components.scalers,
             setup.order,
             self.progress,
@@ -443,21 +472,58 @@ class Session:
             if self.settings.rank:
                 seed_apart(self.settings.rank)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
-        backend = self._connect(setup, setup.enrollment(components, profile, replica), replica)
+        backend = self._enroll(replica)
         torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
         if run := setup.run_batching:
             rates.follow(run.schedule, components.optimizers, components.schedulers)
         if setup.order and not backend.replicates:
             setup.order.run_seed = self.settings.seed
-        is_coded = bool(self.settings.code)
         for scaler in components.scalers:
             updates.guard_scaler(scaler, self._may_update_scale)
+        self.counters = CounterWatch(setup, backend, replica)
+        return self._begin_phase(backend, replica)
+
+    def _schedule(self, scheduler: Scheduler) -> Schedule:
+        return Schedule(scheduler, self._holds_schedulers, lambda: self.turn is not None, self._scheduling)
+
+    def _enroll(self, replica: Replica) -> Backend:
+        enrollment = self.setup.enrollment(self.components, self._profile, replica)
+        if self._enrolled:
+            (backend := self._enrolled[0]).begin_phase(enrollment, replica)
+        else:
+            backend = self._connect(self.setup, enrollment, replica)
+        self._enrolled = backend, replica
+        return backend
+
+    def _follow_growth(self) -> None:
+        """Begins a phase if further parameters train. The training goes on, and no parameter stops travelling."""
+        replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
+        if not old.has_grown():
+            return
+        self.cursor.flush()
+        self._end_phase()
+        for each in () if self._has_committed else old.added:  # The step that was undone did not know them.
+            each.grad = None
+        components.add_newer()
+        self._guard_optimizers()
+        replica.schedules += map(self._schedule, components.schedulers[len(replica.schedules) :])
+        replica.grow(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
+        growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
+        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch)
+        self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
+        self._begin_phase(self._enroll(replica), replica)
+
+    def _end_phase(self) -> None:
+        self._check.cancel()
+        self.gradients.hooks.close()
+
+    def _begin_phase(self, backend: Backend, replica: Replica) -> tuple[Backend, Replica, GradientAverager]:
+        setup, components, is_coded = self.setup, self.components, bool(self.settings.code)
         scales = setup.loss_reduction == "sum" or (is_coded and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_passes
-        self.counters = CounterWatch(setup, backend, replica)
         self._joined = backend, replica, GradientAverager(replica.model, components.scalers, scales, overlaps=not is_coded)
         self.losses = LossWeigher(setup, backend, replica)
-        self._noise = NoiseWatch(setup, backend, replica, any(each["name"].startswith(AUGMENTED) for each in profile["facts"]))
+        self._noise = NoiseWatch(setup, backend, replica, any(each["name"].startswith(AUGMENTED) for each in self._profile["facts"]))
         self._check = SliceCheck(setup, *self._joined)
         self.cursor.attach(setup, backend, replica, self._check)
         return self._joined

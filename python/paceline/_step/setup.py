@@ -9,7 +9,7 @@ from typing import Any, Literal
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline._base.backend import ENDLESS, Enrollment
+from paceline._base.backend import ENDLESS, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._data.division import Division
@@ -32,6 +32,7 @@ class Setup:
     """The options and the data of one worker. The session replaces it with a more complete one until it joins the run."""
 
     settings: Settings
+    phase: Phase = Phase()
     local_steps: int | None = None  # None keeps the setting of `paceline run`. With 0 the run chooses.
     split_batches: bool | None = None
     loss_reduction: Literal["mean", "sum"] = "mean"
@@ -148,9 +149,9 @@ class Setup:
             grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
             capacity=self._capacity(),
             has_passes=self.can_cut,
-            batching=(self.run_batching or self._batching(components)).to_json(),
+            batching=(self.run_batching or self._batching(components)).to_json() | {"phase": self.phase._asdict()},
             epoch_steps=0 if self.stream else self.epoch_steps,
-            last_step=max(0, self.last_step - replica.progress.run_start),
+            last_step=max(0, self.last_step - replica.progress.run_start) if self.last_step else 0,
             samples=division.batch_size * division.accumulation if is_even else 0,
             local_steps=self.local_steps,
             must_split=self.is_indivisible or self.split_batches is True,  # A user who names a way gets all workers.
@@ -166,7 +167,7 @@ class Setup:
 
     def _meet_run(self, own: Batching, window: int, can_follow: bool = True) -> Setup:
         """Learns the run's batches, and how many samples this worker takes at once. `Cutter` explains `window`."""
-        run, limit = ask_run(self.settings)
+        run, limit = ask_run(self.settings, self.phase.training)
         if run and can_follow and run.can_replace(own):
             limit = min(limit or own.batch_size, own.batch_size)
             logger.warning(

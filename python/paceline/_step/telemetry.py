@@ -118,11 +118,23 @@ class Recorder:
         self._before: tuple[_Weight, int | None] | None = None  # Weight and optimizer step of the turn before.
         self._first_epoch: tuple[int, int] | None = None  # The epoch and its first step.
         self._due = 0.0
+        self._offset = 0  # Optimizer steps of earlier trainings.
 
     def start(self, sender: Sender) -> None:
         """The session has joined the run."""
         self._sender = sender
         self._describe()
+
+    def successor(self) -> Recorder:
+        """Returns the recorder for the next training. The page counts steps on."""
+        self.finish()
+        following = Recorder(self._session)
+        following._sender, following._offset = self._sender, self._offset + self._session.progress.updates
+        return following
+
+    def start_at(self, step: int) -> None:
+        """A further fit() may count on by itself."""
+        self._offset = max(0, self._offset - step)
 
     def expect_epochs(self, end: int) -> None:
         self._last_epoch = end
@@ -229,7 +241,7 @@ class Recorder:
             self._ready = []
             for name, step, value, weight in ready:
                 if weight or math.isfinite(value):  # A dummy's batch does not count, whatever its loss is.
-                    self._sender.add(name, step, float(value), weight or _NO_SAMPLES)
+                    self._sender.add(name, self._offset + step, float(value), weight or _NO_SAMPLES)
         return True
 
     def _describe(self) -> None:
@@ -237,7 +249,9 @@ class Recorder:
         progress = self._session.progress
         parameters = (each for model in self._session.components.models for each in model.parameters())
         name, used, total = _device(next(parameters, torch.empty(0)).device)
-        self._sender.describe(name.encode()[:_MAX_NAME], used, total, *self._lengths(), progress.run_start, progress.period)
+        steps, epoch_steps = self._lengths()
+        first = max(0, self._offset + progress.run_start // max(1, progress.period)) if self._offset else max(0, progress.run_start)
+        self._sender.describe(name.encode()[:_MAX_NAME], used, total, steps and self._offset + steps, epoch_steps, first, progress.period)
 
     def _lengths(self) -> tuple[int, int]:
         """Returns the optimizer steps of the training and of an epoch. Each is 0 if it is unknown."""
