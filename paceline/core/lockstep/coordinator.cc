@@ -193,7 +193,6 @@ void Coordinator::enroll(WorkerId worker, const Presence& held) {
 void Coordinator::follow_phases() {
   if (ending_ && ending_->is_saved) return;
   if (const std::optional<WorkerId> pioneer = phases_.pioneer()) {
-    const bool is_writing = training_ && training_->snapshots().is_writing();
     if (training_) training_->wind_down(Training::StopMode::Cancel);
     std::map<WorkerId, Presence> arrived = phases_.follow(*pioneer);
     stats_.version = phases_.current().step;
@@ -205,7 +204,6 @@ void Coordinator::follow_phases() {
     enroll(*pioneer, arrived.extract(*pioneer).mapped());
     if (!script_) return finish({ExitCode::Failed, "the run has refused the script's new phase"});
     for (const auto& [worker, held] : arrived) enroll(worker, held);
-    if (is_writing) training_->snapshots().inherit_write();
     training_->snapshots().want_checkpoint();
   }
   phases_.guide(training_ ? training_->epoch() : 0,
@@ -246,7 +244,11 @@ Status Coordinator::admit(const protocol::Enroll& script) {
   }
   script_ = script;
   stats_.start = start_of(script).dump();
+  const bool is_writing = training_ && training_->snapshots().is_writing();
+  Findings::Seen seen = training_ ? training_->findings().seen() : Findings::Seen{};
   training_.emplace(options_, script, std::move(first), members_, out_, stats_, pool_);
+  training_->findings().inherit(std::move(seen));
+  if (is_writing) training_->snapshots().inherit_write();
   if (ending_) training_->wind_down(Training::StopMode::Cancel);
   return {};
 }

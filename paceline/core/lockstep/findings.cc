@@ -39,6 +39,12 @@ void Findings::take(const protocol::Finding& finding) {
   }
 }
 
+void Findings::inherit(Seen seen) {
+  seen_ = std::move(seen);
+  std::erase_if(seen_,
+                [](const auto& each) { return each.first == protocol::Finding::Effect::Waits; });
+}
+
 bool Findings::allow_taking_over() {
   if (waits_ && !waits_->empty()) out_.log(Level::Warning, std::exchange(*waits_, {}));
   return !waits_;

@@ -19,6 +19,8 @@ inline constexpr std::size_t kMaxFindings = 64;
 // Keeps what the workers have found out about their script, and says whether the run is exact.
 class Findings {
  public:
+  using Seen = std::set<std::pair<protocol::Finding::Effect, std::string>>;
+
   Findings(Outbox& out, SplitStats& stats) : out_(out), stats_(stats) {}
 
   void take(const protocol::Finding& finding);
@@ -28,11 +30,13 @@ class Findings {
   // The run has this replica now, and has trained it in this mode.
   void judge(const protocol::Position& position, protocol::Mode mode);
   void add(Difference difference);
+  const Seen& seen() const { return seen_; }
+  void inherit(Seen seen);  // An earlier phase has shown these texts.
 
  private:
   Outbox& out_;
   SplitStats& stats_;
-  std::set<std::pair<protocol::Finding::Effect, std::string>> seen_;
+  Seen seen_;
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
 };
 

@@ -86,6 +86,7 @@ class Training {
   const std::optional<std::string>& divergence() const { return divergence_; }
   std::uint64_t epoch() const { return epoch_; }
   double step_seconds() const { return plan_.step_seconds; }
+  Findings& findings() { return findings_; }
   Snapshots& snapshots() { return snapshots_; }
 
  private:

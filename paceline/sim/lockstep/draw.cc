@@ -277,7 +277,9 @@ class SetupDrawer {
 
 Setup draw_setup(std::uint64_t seed) {
   Setup setup = SetupDrawer(seed).draw();
-  if (seed % 3 == 0 && setup.program.epoch_steps > 0) setup.second_phase = {1, seed % 2 == 0};
+  // Workers that have sat out miss a second training, so garbage could leave no healthy one.
+  const bool trains_twice = seed % 2 == 0 && !setup.program.garbage;
+  if (seed % 3 == 0 && setup.program.epoch_steps > 0) setup.second_phase = {1, trains_twice};
   return setup;
 }
 

@@ -123,6 +123,9 @@ void Script::begin_phase() {
                                : R"("growth": 1)";
   script_.batching =
       cat(R"({"phase": {)", kind, R"(, "step": )", step, R"(, "epoch": )", loop_.epoch, "}}");
+  // Nobody can train what is owed when a script ends a training without notice.
+  if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
+    learner_.skipped(core::lockstep::gaps(worker_->position().trained, step * program_.units));
   script_.process_id = ~script_.process_id;
   listener_.note(cat("begins ", script_.batching));
   core::lockstep::Worker::begin_phase(worker_, now_, script_);
