@@ -196,7 +196,9 @@ void Coordinator::follow_phases() {
     if (training_) training_->wind_down(Training::StopMode::Cancel);
     std::map<WorkerId, Presence> arrived = phases_.follow(*pioneer);
     stats_.version = phases_.current().step;
-    stats_.split->rule = {};
+    // A script that fails on a part must start again, so the run keeps its limits for parts.
+    if (arrived.at(*pioneer).script.units != stats_.split->units) stats_.split->rule = {};
+    stats_.split->rule.verdict = protocol::Verdict::None;
     stats_.split->doubt.clear();
     stats_.split->has_sliced = false;
     out_.log(Level::Info, cat("the script begins a new phase at step ", stats_.version));
