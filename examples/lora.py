@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fine-tunes a small GPT-2 with LoRA adapters, Hugging Face's Trainer and peft.
+"""Fine-tunes a small GPT-2 with LoRA adapters, Hugging Face's Trainer and peft. It needs no line for Paceline.
 
     python examples/lora.py                          alone
     paceline run -np 2 examples/lora.py              with two workers on this machine
@@ -13,7 +13,6 @@ import argparse
 import pathlib
 import random
 
-import paceline
 import peft
 import torch
 import transformers
@@ -48,7 +47,6 @@ def main():
         gradient_accumulation_steps=args.accumulation,
         logging_steps=10, save_strategy="epoch", report_to=[], disable_tqdm=True)
     trainer = transformers.Trainer(model, settings, train_dataset=letters(args.samples))
-    trainer = paceline.prepare(trainer)
     trainer.train(resume_from_checkpoint=args.resume)
     model.save_pretrained("lora")  # Only worker 0 comes here.
     print("the adapters are in lora/")

@@ -27,7 +27,7 @@ def _around(owner: type, name: str) -> Callable[[Callable[..., Any]], None]:
 
 
 def _is_explicit() -> bool:
-    return any(bytecode.mentions(sys._getframe(), each) for each in ("prepare", "Optimizer", "Session", "TrainerCallback", "lightning"))
+    return any(bytecode.mentions(sys._getframe(), each) for each in ("prepare", "Optimizer", "Session"))
 
 
 @functools.cache

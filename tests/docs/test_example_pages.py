@@ -19,4 +19,4 @@ def test_the_lines_that_a_diff_adds_are_in_the_script(script, diff):
 
 
 def test_each_script_is_there():
-    assert len(SECTIONS) == 6
+    assert len(SECTIONS) == 5 and "import paceline" not in (docs.ROOT / "examples/lora.py").read_text()

@@ -83,10 +83,10 @@ class Stream(IterableDataset):
 ACCUMULATES = dict(accumulate_grad_batches=3, gradient_clip_val=0.5)
 
 
-def fit(module, loader=None, checkpoint=None, **options):
+def fit(module, loader=None, checkpoint=None, strategy=None, **options):
     usual = dict(max_epochs=3, accelerator="cpu", logger=False, enable_progress_bar=False, enable_model_summary=False)
     usual |= dict(enable_checkpointing="callbacks" in options, num_sanity_val_steps=0)
-    trainer = Trainer(strategy=paceline.lightning.Strategy(), **usual | options)
+    trainer = Trainer(strategy=strategy or paceline.lightning.Strategy(), **usual | options)
     points = torch.randn(41, 3)
     loader = DataLoader(points, batch_size=4, shuffle=True) if loader is None else loader
     trainer.fit(module, loader, DataLoader(points[:1]), ckpt_path=checkpoint)
@@ -297,5 +297,5 @@ def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_p
 
 
 if __name__ == "__main__":
-    fit(Module(), max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
+    fit(Module(), strategy="auto", max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
     print("saved")

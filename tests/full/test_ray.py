@@ -24,8 +24,7 @@ def train(folder):
 
     torch.manual_seed(0)
     x = torch.randn(960, 8)
-    loader = torch.utils.data.DataLoader(
-        torch.utils.data.TensorDataset(x, (x.sum(1) > 0).long()), batch_size=8, shuffle=True)
+    loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, (x.sum(1) > 0).long()), batch_size=8, shuffle=True)
     model = torch.nn.Linear(8, 2)
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
     model, optimizer, loader = paceline.prepare(model, optimizer, loader)
@@ -56,8 +55,13 @@ def test_the_first_machine_is_removed_and_another_one_comes(tmp_path, monkeypatc
             node = cluster.add_node(num_cpus=1)
             nodes[str(node.all_processes["raylet"][0].process.pid)] = node
         ray.init(address=cluster.address)
-        trainer = paceline.ray.Trainer(train, workers=(2, 3), config=str(tmp_path), storage_path=tmp_path / "runs",
-                                       options=["--local-steps", "1", "--split-batches", "on"])
+        trainer = paceline.ray.Trainer(
+            train,
+            workers=(2, 3),
+            config=str(tmp_path),
+            storage_path=tmp_path / "runs",
+            options=["--local-steps", "1", "--split-batches", "on"],
+        )
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             fitted = pool.submit(trainer.fit)
             try:

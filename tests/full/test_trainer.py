@@ -7,7 +7,6 @@ import pathlib
 import signal
 
 import accelerate
-import paceline
 import peft
 import pytest
 import safetensors.torch
@@ -248,7 +247,7 @@ def test_three_unequal_workers_end_with_the_weights_of_one_trainer(tmp_path):
 
     done = run_script(pathlib.Path(__file__), options=["-np", 3, "--local-steps", 1, "--step-floor-ms", "60,90,150"], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.count("saved after 150 steps") == 1
+    assert done.stdout.count("saved after 150 steps") == 1 and done.stderr.count("attached to Trainer") == 1
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 150 and all(summary["steps"])
     alone = make_trainer(tmp_path / "alone", **LIVE)
@@ -269,7 +268,7 @@ class Stop(transformers.TrainerCallback):
         control.should_training_stop |= paceline.is_main() and os.path.exists("../enough")
 
 open("started", "x")  # A second start fails.
-trainer = paceline.prepare(make_trainer("saved", callbacks=[Stop()], **ENDLESS))
+trainer = paceline.prepare(make_trainer("saved", callbacks=[Stop(), paceline.TrainerCallback()], **ENDLESS))  # Either would do.
 trainer.train()
 trainer.save_model("..")
 trainer.state.save_to_json("../state.json")
@@ -309,7 +308,7 @@ def test_a_frozen_host_a_killed_host_and_a_lost_leader_leave_the_weights_of_one_
 
 
 if __name__ == "__main__":
-    worker = make_trainer("out", callbacks=[paceline.TrainerCallback()], **LIVE)
-    steps = paceline.prepare(worker).train().global_step  # Either line would do, and both together do no harm.
+    worker = make_trainer("out", **LIVE)
+    steps = worker.train().global_step
     worker.model.save_pretrained(".")
     print(f"saved after {steps} steps")

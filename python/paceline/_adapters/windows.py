@@ -41,7 +41,9 @@ class MicroBatchLoop(LoaderLoop):
 
     def _turns(self) -> Iterator[Turn]:
         turn = self._begin()
-        if bytecode.is_loop_limited(sys._getframe()):
+        limits = bytecode.loop_limits(sys._getframe())
+        self._session.counters.ends_by_steps = "steps" in limits
+        if "iterations" in limits:
             self._session.counters.on_limited_loop()
         while turn:
             yield turn

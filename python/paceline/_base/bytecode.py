@@ -10,7 +10,9 @@ import linecache
 import traceback
 from collections.abc import Iterator, Mapping
 from types import CodeType, FrameType, FunctionType, ModuleType
+from typing import Literal
 
+_Limit = Literal["iterations", "steps", None]
 _FOR_ITER = dis.opmap["FOR_ITER"]
 _STORES = ("STORE_FAST", "STORE_NAME", "STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR")
 
@@ -37,28 +39,33 @@ def keeps_or_compares(code: CodeType, offset: int) -> bool:
     return is_kept or any(each.opname == "COMPARE_OP" and each.argval[0] in "<>" for each in rest)
 
 
-def is_loop_limited(frame: FrameType) -> bool:
-    """Says whether a `for` loop that now waits for an item, in this frame or a caller, ends by a count of its iterations."""
+def loop_limits(frame: FrameType) -> set[_Limit]:
+    """Says which count ends each `for` loop that now waits for an item, in this frame or a caller."""
     frames = (each for each in traceback.walk_stack(frame) if not str(each[0].f_globals.get("__name__")).startswith("paceline."))
-    return any(_is_limited(each.f_code.co_filename, line) for each, line in frames if each.f_code.co_code[each.f_lasti] == _FOR_ITER)
+    return {_limit_of(each.f_code.co_filename, line) for each, line in frames if each.f_code.co_code[each.f_lasti] == _FOR_ITER}
 
 
 @functools.lru_cache(maxsize=256)
-def _is_limited(file: str, line: int) -> bool:
+def _limit_of(file: str, line: int) -> _Limit:
     try:
         nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
         loop = next(each for each in nodes if isinstance(each, ast.For) and each.lineno <= line < each.body[0].lineno)
     except (SyntaxError, StopIteration):  # The source is missing, or has changed.
-        return False
+        return None
     counters = {ast.unparse(loop.target.elts[0])} if isinstance(loop.target, ast.Tuple) and "enumerate" in _names(loop.iter) else set()
+    steps: set[str] = set()
     for each in loop.body:
         if isinstance(each, ast.AugAssign) and isinstance(each.op, ast.Add):
             counters.add(ast.unparse(each.target))
         elif isinstance(each, ast.Assign) and isinstance(each.value, ast.BinOp) and counters & _names(each.value):
             counters.add(ast.unparse(each.targets[0]))
+        elif isinstance(each, ast.If) and ast.unparse(each.test).endswith((".sync_gradients", "should_step()")):
+            steps |= {ast.unparse(inner.target) for inner in each.body if isinstance(inner, ast.AugAssign)}
     branches = (each for each in ast.walk(loop) if isinstance(each, ast.If))
-    exits = (each.test for each in branches if isinstance(each.body[-1], (ast.Break, ast.Return)))
-    return bool(_names(loop.iter) & {"islice", "itertools.islice", "range"}) or any(counters & _names(each) for each in exits)
+    exits = [_names(each.test) for each in branches if isinstance(each.body[-1], (ast.Break, ast.Return))]
+    if _names(loop.iter) & {"islice", "itertools.islice", "range"} or any(counters & each for each in exits):
+        return "iterations"
+    return "steps" if exits and all(steps & each for each in exits) else None
 
 
 def _names(node: ast.AST) -> set[str]:

@@ -52,6 +52,7 @@ _GRADIENTS = Dependency(
     frozenset({Shift.REPEAT, Shift.SKIP}),
 )
 _LENGTH = Dependency("left_loop", "the script seems to end its loop by its own counter", "End it when `paceline.steps() >= limit`")
+_STEP_LIMIT = _LENGTH._replace(shifts=frozenset(Shift) - {Shift.MICRO_BATCHES})
 _LIMIT = _LENGTH._replace(shifts=frozenset({Shift.MICRO_BATCHES}))
 _AVERAGE_OF_PASSES = Dependency(
     "averaged_weights",
@@ -88,6 +89,7 @@ class CounterWatch:
         self._has_trained_epoch = False
         self._has_asked = False  # Whether the script has called `should_step` in this pass.
         self.uses_should_step = False
+        self.ends_by_steps = False  # Whether the loop's limit counts whole windows.
 
     # ---- the script ----
 
@@ -222,7 +224,7 @@ class CounterWatch:
             self._shifts.add(Shift.SKIP)  # The average lacks the weights of those steps.
         is_unwatched = averages.has_unregistered or (bool(averages.registered) and not setup.order)
         implied = {
-            _LENGTH: self._has_left,
+            _STEP_LIMIT if self.ends_by_steps else _LENGTH: self._has_left,
             _UNREGISTERED_AVERAGE: averages.has_unregistered,
             _AVERAGE_OF_UPDATES: is_unwatched and not self.uses_should_step,
             _STALE_AVERAGE: averages.is_stale and Shift.SKIP in self._shifts,
