@@ -42,7 +42,7 @@ def await_first_batch(accelerator: Any, prepared: Sequence[Any], prepare: Callab
 
     def start(usual: Callable[[Any], Iterator[Any]], loader: Any) -> Iterator[Any]:
         optimizers = [each for each in waiting if isinstance(each, torch.optim.Optimizer)]
-        loaders = [each for each in waiting if isinstance(each, DataLoader)] or [loader]
+        loaders = [each for each in waiting if isinstance(each, DataLoader)] or _compat.loaders_of(accelerator) or [loader]
         if not (torch.is_grad_enabled() and optimizers and loader is min(loaders, key=_is_in_order)):
             return usual(loader)
         trained = {each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]}
@@ -50,11 +50,16 @@ def await_first_batch(accelerator: Any, prepared: Sequence[Any], prepare: Callab
         schedulers = [each for each in waiting if hasattr(each, "scheduler") and not isinstance(each, torch.nn.Module)]
         waiting.clear()
         prepare(*models, *optimizers, *schedulers, *filter(None, [accelerator.scaler]), loader)
+        watch(loader)  # A sweep prepares another optimizer for the same loader.
         return iter(loader)
+
+    def watch(loader: Any) -> None:
+        usual = type(loader).__iter__
+        _compat.override(loader, "__iter__", lambda own: start(usual, own))
 
     for each in prepared:
         if isinstance(each, DataLoader):
-            _compat.override(each, "__iter__", lambda loader, usual=type(each).__iter__: start(usual, loader))
+            watch(each)
 
 
 def _is_in_order(loader: Any) -> bool:
