@@ -91,7 +91,7 @@ std::map<WorkerId, Presence> Phases::follow(WorkerId pioneer) {
     if (presence.delivery || presence.standing == Standing::Follows) {
       out_.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
     } else {
-      outsiders_.emplace(worker, Outsider{presence, current_});
+      outsiders_.emplace(worker, Outsider{presence, phase_of(presence.script)});
     }
     members_.remove(worker, std::nullopt);
   }
