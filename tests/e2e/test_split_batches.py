@@ -62,6 +62,29 @@ def test_local_steps_keep_the_steps_and_the_schedule(tmp_path):
     assert float(printed[2]) < 2 * runpy.run_path(str(tmp_path / "train.py"))["loss"]
 
 
+# A mean over the known labels of each micro-batch. A slice of one has another share of them.
+MASKED = """
+import torch, paceline
+
+torch.manual_seed(0)
+loader = torch.utils.data.DataLoader(torch.randn(950, 4), batch_size=8)
+model = torch.nn.Linear(4, 4)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=4)
+for x in loader:
+    (model(x) - x.square())[x > 0.5].square().mean().div(4).backward()
+    if paceline.should_step():
+        optimizer.step()
+        optimizer.zero_grad()
+"""
+
+
+def test_a_loss_whose_parts_do_not_add_up_gets_whole_micro_batches(tmp_path):
+    _, summary, weights = run(tmp_path, MASKED, "-n", 2, "--step-floor-ms", "40,60", engine=["--local-steps", 1])
+    torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
+    assert summary["exact"] and all(summary["steps"])
+
+
 WHOLE = """
 import os, signal, torch, paceline
 
@@ -99,7 +122,7 @@ for epoch in paceline.epochs(10**6):
     for samples in loader:
         if paceline.rank() == 1 and killed.exists():
             joined.touch()
-        elif paceline.rank() == 1:
+        elif paceline.rank() == 1 and paceline.steps():
             killed.touch()
             os.kill(os.getpid(), signal.SIGKILL)
         optimizer.zero_grad()

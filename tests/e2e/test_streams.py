@@ -30,7 +30,7 @@ for epoch in paceline.epochs(3):
         model(batch[:, None].float().sin()).square().mean().backward()
         optimizer.step()
         optimizer.zero_grad()
-        if session.turn.weight and not session.step.is_aborted:
+        if session.turn.parts and not session.step.is_aborted:
             with open("seen", "a") as file:
                 file.write("".join(f"{each}\\n" for each in batch.tolist()))
     paceline.save(epoch, "epoch.pt")

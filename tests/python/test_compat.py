@@ -84,3 +84,10 @@ def test_a_loader_takes_another_sampler():
 def test_rendezvous_handlers(monkeypatch):
     monkeypatch.setitem(_compat.rendezvous_handlers(), "env", lambda url, **_: url)
     assert torch.distributed.rendezvous("env://").startswith("env:")
+
+
+@pytest.mark.skipif(not hasattr(torch.compiler, "set_stance"), reason="it needs PyTorch 2.6")
+def test_compiling_can_be_switched_off():
+    compiled = torch.compile(lambda x: x + 1, backend=lambda *_: pytest.fail("it compiles"))
+    with _compat.without_compiling():
+        assert compiled(torch.zeros(())) == 1

@@ -96,7 +96,7 @@ class LockstepBackend:
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
         exchange = self if turn["mode"] in ("exact", "coded") else None
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
-        rule = PartRule(*turn.get("rule", ()))
+        rule = PartRule(*turn["rule"])
         return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, turn["is_replay"], screen, rule)
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:

@@ -53,6 +53,8 @@ class SliceCheck:
         self._reader: Reader | None = None
         self._open: contextlib.ExitStack | None = None
         self._tolerance = _FLOAT32 if replica.model.parameters[0].is_cpu else _TF32
+        if setup.checked_batch and not (setup.order and replica.optimizers):
+            self._give_up(f"paceline.prepare() got no {'optimizer' if setup.order else 'DataLoader'}")
 
     @property
     def passes(self) -> list[Pass]:

@@ -149,6 +149,7 @@ class Setup:
             grain=1 if division.keeps_passes or division.accumulation == 1 else max(1, division.batch_size),
             capacity=self._capacity(),
             has_passes=self.can_cut,
+            checked_batch=self.checked_batch,
             batching=(self.run_batching or self._batching(components)).to_json() | {"phase": self.phase._asdict()},
             epoch_steps=0 if self.stream else self.epoch_steps,
             last_step=max(0, self.last_step - replica.progress.run_start) if self.last_step else 0,
