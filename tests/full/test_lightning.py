@@ -131,6 +131,17 @@ def test_a_cross_entropy_may_have_class_weights(fit_in, window, shares):
     assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
 
 
+@pytest.mark.parametrize("kind, options, shares", [(Module, ACCUMULATES, [7, 5]), (Gan, {}, [3, 1])])
+def test_the_check_lets_lightning_slice(fit_in, kind, options, shares):
+    from fake_run import FakeRun
+
+    alone = fit(kind(), **options)
+    run = FakeRun(lambda step: [sum(shares)] if step < 3 else shares, checks=True)
+    for each in run.train(lambda session: fit_in(session, kind(), **options), 2):
+        assert distance(each.state_dict(), alone.state_dict()) < 1e-5
+    assert run.rule.verdict.name == "MEAN" and not run.findings
+
+
 def test_a_run_notices_a_callback_that_averages_weights(fit_in):
     from fake_run import FakeRun
 

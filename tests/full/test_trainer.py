@@ -136,6 +136,22 @@ def test_a_subclass_may_take_its_own_cross_entropy(tmp_path, takes_count, window
     assert [effect.name for effect, _ in run.findings] == ["MULTIPLE"] * (window > 1)
 
 
+@pytest.mark.parametrize("loss, verdict", [("counted", "MEAN"), ("uncounted", "MEAN"), ("summed", "SUM")])
+def test_the_check_finds_how_the_parts_of_a_trainers_loss_add_up(tmp_path, loss, verdict):
+    def make():
+        trainer = make_trainer(tmp_path, eval_strategy="no", save_strategy="no", gradient_checkpointing=True, max_steps=6)
+        trainer.model_accepts_loss_kwargs = loss == "counted"
+        if loss == "summed":
+            trainer.compute_loss_func = lambda outputs, labels, **_: outputs.logits[labels >= 0].square().sum() / 1000
+        return trainer
+
+    (alone := make()).train()
+    run = fake_run(lambda step: [12] if step < 3 else [7, 5], checks=True)
+    for each in run.train(lambda session: train(make(), session), 2):
+        assert distance(each.model.state_dict(), alone.model.state_dict()) < 1e-5
+    assert run.rule.verdict.name == verdict and not run.findings
+
+
 @pytest.mark.parametrize("is_registered", [False, True])
 def test_a_run_waits_for_a_callbacks_average_unless_it_is_registered(tmp_path, is_registered):
     def script(session):
