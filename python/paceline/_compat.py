@@ -183,7 +183,7 @@ def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: objec
 
 def without_compiling() -> contextlib.AbstractContextManager[object]:
     """Compiled functions run as plain Python in the block, from PyTorch 2.6 on."""
-    can_switch = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
+    can_switch = "torch._dynamo.eval_frame" in sys.modules and hasattr(torch.compiler, "set_stance")
     return torch.compiler.set_stance("force_eager") if can_switch else contextlib.nullcontext()
 
 
