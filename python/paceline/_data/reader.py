@@ -76,6 +76,7 @@ def repeatable(loader: DataLoader[Any]) -> DataLoader[Any]:
     result = copy.copy(loader)
     collate = functools.partial(_collate_alike, loader.collate_fn)
     vars(result).update(dataset=_CachedDataset(loader.dataset), collate_fn=collate, num_workers=min(1, loader.num_workers))
+    vars(result).update(persistent_workers=False)
     return result
 
 

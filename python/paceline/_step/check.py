@@ -77,6 +77,8 @@ class SliceCheck:
 
     def cancel(self) -> None:
         self.end_pass()
+        if self._reader:
+            self._reader.end_epoch()
         self._passes, self._readings, self._buffers, self._reader = [], [], [], None
 
     def read(self, one: Pass) -> Any:
