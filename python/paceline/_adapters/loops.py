@@ -94,7 +94,7 @@ class LoaderLoop(EpochLoop):
             session.configure(prefetcher=Prefetcher(inner))
         session.use_loader(shared, accumulation, keeps_passes)
         if inner is loader and isinstance(order := session.setup.order, Order):
-            order.watch_set_epoch()
+            order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
         self._stream_length = operator.length_hint(loader) if session.setup.stream else 0

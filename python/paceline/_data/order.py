@@ -162,11 +162,11 @@ class Order(Seeds):
         if repeats_epochs and type(inner) is BatchSampler:  # Such a loader makes one iterator, so it draws one seed.
             self._sampler, self._limit, self._draws_seed_again = inner, self.length + 1, False
 
-    def watch_set_epoch(self) -> None:
+    def watch_set_epoch(self, cleanup: contextlib.ExitStack) -> None:
         """The script calls `set_epoch` of a DistributedSampler by itself. If it does not, all epochs have the same order."""
         for sampler in (each for each in self._samplers if type(each).__module__ == DistributedSampler.__module__ and each.shuffle):
             self._script_epochs = []
-            _compat.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch))
+            cleanup.callback(_compat.override(sampler, "set_epoch", lambda own, epoch: self._on_set_epoch(own, epoch)))
 
     def _on_set_epoch(self, sampler: DistributedSampler[Any], epoch: int) -> None:
         sampler.epoch, self._script_epochs = epoch, [epoch]
