@@ -287,6 +287,8 @@ std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estim
     if (situation.local_steps == 1 || situation.keeps_exact) continue;
     offer(estimator.split(workers, Mode::Local, is_fixed));
     const bool is_indivisible = situation.batch.samples < 2 * situation.batch.least;
+    // Two workers gain so little from whole batches that a rule is no reason to give up exactness.
+    if (!is_fixed && count == 2 && situation.batch.multiple > 1) continue;
     if (!is_fixed || is_indivisible) offer(estimator.whole(workers));
   }
   return plans;
