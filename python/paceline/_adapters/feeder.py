@@ -7,6 +7,7 @@ import itertools
 from collections.abc import Iterator
 from typing import Any
 
+import torch
 from torch.utils.data import DataLoader
 
 from paceline import _compat
@@ -56,6 +57,7 @@ class Feeder:
         self, session: Session, loader: DataLoader[Any] | None, accumulation: int, limit: int | None = None, is_manual: bool = False
     ) -> None:
         self.session = session
+        self._seed = torch.initial_seed()  # before `seed_apart`
         self.accumulation = accumulation
         self.is_shared = loader is not None
         session.configure(phase=session.setup.phase._replace(lingers=True))
@@ -63,7 +65,7 @@ class Feeder:
             session.use_loader(loader, accumulation, keeps_passes=is_manual, limit=limit)
             self.accumulation = session.setup.division.accumulation
         elif session.settings.rank:
-            seed_apart(session.settings.rank)
+            seed_apart(session.setup.seed_offset)
         else:
             logger.warning(
                 "paceline: the workers cannot share this data, so each one trains whole batches of what it reads. Give each worker "
@@ -111,6 +113,7 @@ class Feeder:
             session.leave_epoch()
             session.recorder.flush()
             session.backend.linger()
+            torch.manual_seed(self._seed)  # The next training's sampler may take its order from this seed.
             hub.restrict_to_main(session.settings)
 
     def next_work(self, own_data: Iterator[Any]) -> Work | None:

@@ -159,7 +159,7 @@ class SliceCheck:
     def _on_forward(self, layer: torch.nn.Module, _: object) -> None:
         for each in layer.parameters(recurse=False):
             self._replica.averages.note_use(each)
-            if each.element_size() < 4 or (not each.is_meta and torch.is_autocast_enabled(each.device.type)):
+            if each.dtype.itemsize < 4 or (not each.is_meta and torch.is_autocast_enabled(each.device.type)):
                 self._tolerance = _HALF
 
     def _on_gradient(self, number: int, gradient: torch.Tensor | None) -> None:

@@ -470,7 +470,7 @@ class Session:
             if setup.stream and "data" not in profile["accepted"]:
                 profile["facts"] += facts.of_stream(setup.stream)
             if self.settings.rank:
-                seed_apart(self.settings.rank)
+                seed_apart(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
         backend = self._enroll(replica)
         torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)

@@ -79,6 +79,11 @@ class Setup:
         return size if size >= 2 * self.division.least and not self.settings.policy else 0
 
     @property
+    def seed_offset(self) -> int:
+        """A number that differs between workers, and between their trainings."""
+        return self.settings.rank + (self.phase.training << 20)
+
+    @property
     def stream(self) -> Stream | None:
         return self.order if isinstance(self.order, Stream) else None
 
