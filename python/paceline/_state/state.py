@@ -157,7 +157,7 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
         reused.add(replaced.data_ptr())
         tensor = replaced
     else:
-        tensor = torch.empty_like(tree.like, device="cpu")
+        tensor = torch.empty(tree.like.shape, dtype=tree.like.dtype, device="cpu")  # `empty_like` would import SymPy.
     tree.file.seek(tree.offset)
     for piece, buffer, data in _pieces(tensor):
         tree.file.readinto(data)
