@@ -19,4 +19,5 @@ def test_the_lines_that_a_diff_adds_are_in_the_script(script, diff):
 
 
 def test_each_script_is_there():
-    assert len(SECTIONS) == 5 and "import paceline" not in (docs.ROOT / "examples/lora.py").read_text()
+    assert len(SECTIONS) == 4
+    assert not any("import paceline" in (docs.ROOT / "examples" / each).read_text() for each in ("lora.py", "with_lightning.py"))
