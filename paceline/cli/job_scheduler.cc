@@ -7,6 +7,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/environment.h"
+#include "paceline/cli/python.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/process.h"
 
@@ -118,9 +119,9 @@ Result<std::optional<JobScheduler>> find_job_scheduler() {
 }
 
 void hide_job_scheduler(const JobScheduler& scheduler) {
-  if (const std::string gpu = os::gpu_of(scheduler.local); scheduler.locals > 1 && !gpu.empty()) {
-    setenv("CUDA_VISIBLE_DEVICES", gpu.c_str(), 1);
-  }
+  if (scheduler.locals > 1) list_gpus();
+  const std::string gpus = os::gpus_of(scheduler.local, scheduler.locals);
+  if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);
   constexpr std::array<std::string_view, 14> kNames{
       "RANK",        "WORLD_SIZE",   "LOCAL_RANK",   "LOCAL_WORLD_SIZE",    "MASTER_ADDR",
       "MASTER_PORT", "GROUP_",       "ROLE_",        "TORCHELASTIC_",       "OMPI_COMM_WORLD_",

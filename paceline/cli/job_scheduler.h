@@ -27,7 +27,7 @@ struct JobScheduler {
 Result<std::optional<JobScheduler>> find_job_scheduler();
 
 // Removes the scheduler's variables, so that the script does not start its own distributed
-// training. It also gives each process of a host its own GPU.
+// training. It also gives each process of a host its own GPUs.
 void hide_job_scheduler(const JobScheduler& scheduler);
 
 }  // namespace paceline::cli

@@ -14,6 +14,17 @@ namespace fs = std::filesystem;
 
 namespace {
 
+// ROCm obeys CUDA_VISIBLE_DEVICES too, but only if HIP_VISIBLE_DEVICES is not set.
+constexpr const char* kListGpus = R"(
+import os, signal, sys
+signal.alarm(120)
+answer, sys.stdout, sys.tracebacklimit = sys.stdout, sys.stderr, 0
+import torch
+count = torch.cuda.device_count()
+named = (torch.version.hip and os.getenv("HIP_VISIBLE_DEVICES")) or os.getenv("CUDA_VISIBLE_DEVICES")
+print(*(named.split(",")[:count] if named else range(count)), sep=",", file=answer)
+)";
+
 // `relative` starts at the program's folder. It is left out unless it has `content`.
 void add_python_path(const char* relative, const char* content) {
   const fs::path folder = fs::path(os::program_folder()) / relative;
@@ -61,6 +72,19 @@ std::optional<std::string> run_python(const std::string& python, const std::stri
   for (int c = std::fgetc(output); c != EOF; c = std::fgetc(output)) text += static_cast<char>(c);
   if (pclose(output) != 0) return std::nullopt;
   return text;
+}
+
+void list_gpus() {
+  const bool is_known = !os::visible_gpus().empty() || !os::may_have_gpus();
+  if (is_known && std::getenv("HIP_VISIBLE_DEVICES") == nullptr) return;
+  const auto gpus = run_python(find_python().value_or("python3"), kListGpus, "");
+  if (!gpus) {
+    std::fputs("paceline: PyTorch cannot count the GPUs. Name them in CUDA_VISIBLE_DEVICES\n",
+               stderr);
+  } else if (!trim(*gpus).empty()) {
+    setenv("CUDA_VISIBLE_DEVICES", std::string(trim(*gpus)).c_str(), 1);
+    unsetenv("HIP_VISIBLE_DEVICES");
+  }
 }
 
 void set_package_path() { add_python_path("../python", "paceline"); }

@@ -27,4 +27,8 @@ std::string find_in_path(const std::string& name);
 std::optional<std::string> run_python(const std::string& python, const std::string& code,
                                       const std::string& argument);
 
+// Sets CUDA_VISIBLE_DEVICES to the GPUs that PyTorch can use, unless the user has set it. That
+// takes seconds, but no time on a machine without GPUs.
+void list_gpus();
+
 }  // namespace paceline::cli

@@ -119,6 +119,7 @@ Result<Script> no_script(const ScriptArgs& args) {
   if (args.workers == 0U) {
     return fail(Code::InvalidArgument, "nobody trains with 0 workers", "take 1 or more", "-np");
   }
+  if (args.workers != 1U) list_gpus();
   const auto gpus = static_cast<std::uint32_t>(os::visible_gpus().size());
   return Script{.workers = args.workers.value_or(std::max(1U, gpus))};
 }

@@ -170,23 +170,26 @@ Result<Child> Child::start(const ProcessSpec& command) {
   return Child{pid, std::move(in_write), std::move(out_read)};
 }
 
-std::vector<std::string> visible_gpus() {
-  std::vector<std::string> gpus;
-  if (const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES")) {
-    for (const std::string_view gpu : split(visible, ',')) gpus.emplace_back(gpu);
-    return gpus;
-  }
-  std::error_code none;
-  for (fs::directory_iterator each("/proc/driver/nvidia/gpus", none), end; !none && each != end;
-       each.increment(none)) {
-    gpus.push_back(cat(gpus.size()));
-  }
-  return gpus;
+bool may_have_gpus() {
+  // The last two belong to AMD and to WSL2.
+  const auto files = {"/proc/driver/nvidia", "/dev/nvidiactl", "/dev/kfd", "/dev/dxg"};
+  return std::ranges::any_of(files, [](const char* each) { return access(each, F_OK) == 0; });
 }
 
-std::string gpu_of(std::uint32_t local) {
+std::vector<std::string> visible_gpus() {
+  const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES");
+  if (visible == nullptr) return {};
+  const auto gpus = split(visible, ',');
+  return {gpus.begin(), gpus.end()};
+}
+
+std::string gpus_of(std::uint32_t local, std::uint32_t workers) {
   const std::vector<std::string> gpus = visible_gpus();
-  return gpus.size() > 1 ? gpus[local % gpus.size()] : "";
+  if (gpus.size() <= 1 || workers <= 1) return "";
+  std::vector<std::string> own(std::max<std::size_t>(gpus.size() / workers, 1));
+  for (std::size_t i = 0; i < own.size(); ++i)
+    own[i] = gpus[(local * own.size() + i) % gpus.size()];
+  return join(own, ",");
 }
 
 std::optional<Ended> reap() {

@@ -34,11 +34,13 @@ class LineReader {
 // Writes the whole line or fails. It waits up to timeout_ms for a slow reader.
 bool write_line(int fd, std::string_view line, int timeout_ms);
 
-// Returns the visible GPUs, as CUDA_VISIBLE_DEVICES names them.
+// A quick test without a driver's library. False: this machine has no GPU of NVIDIA or AMD.
+bool may_have_gpus();
+// Returns the entries of CUDA_VISIBLE_DEVICES.
 std::vector<std::string> visible_gpus();
-// Returns the GPU of a host's nth worker, or nothing if there is no choice. Most scripts just say
-// "cuda", so each worker sees only one GPU.
-std::string gpu_of(std::uint32_t local);
+// Returns the GPUs of a host's nth worker, or nothing if there is no choice. Most scripts just say
+// "cuda", so each worker sees only its equal share of the GPUs.
+std::string gpus_of(std::uint32_t local, std::uint32_t workers);
 
 struct ProcessSpec {
   std::string program;  // A path; PATH is not searched.

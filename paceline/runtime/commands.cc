@@ -46,7 +46,7 @@ os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec
           .arguments = spec.model.arguments,
           .log = log,
           .embedded = settings_of(spawn, spec, folder, programs),
-          .gpu = os::gpu_of(spawn.local),
+          .gpu = os::gpus_of(spawn.local, spec.cluster.workers),
           .is_shown = spawn.is_main};
 }
 
