@@ -109,6 +109,7 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
     overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
   if (args.local_steps)
     overrides.push_back({"sync.local_steps", *args.local_steps, "--local-steps"});
+  if (args.exact) overrides.push_back({"sync.exact", "true", "--exact"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
   Result<store::RunSpec> config = parse(overrides);
   if (!config || !config->model.program.empty()) return config;

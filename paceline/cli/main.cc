@@ -164,6 +164,7 @@ int main(int argc, char** argv) {
       run_options.begin() + 1,
       {{"--split-batches auto|on|off",
         "The workers divide each batch; off: whole batches with merges (auto)", &run.split_batches},
+       {"--exact", "Keeps the result of one machine: no merges, no lossy compression", &run.exact},
        {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &run.local_steps},
        {"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
         &run.sync},

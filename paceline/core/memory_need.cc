@@ -17,7 +17,7 @@ struct Copies {
 };
 
 // Every worker has the vector that the script reads and writes. An exchange adds the pieces that go
-// up and the means that come down. Local steps add the model of the last merge.
+// up and the means that come down. Merges add their base.
 Copies lockstep_copies(const HostLoad& load) {
   const double workers = load.workers;
   if (load.all_workers == 1) return {4, 4};

@@ -139,7 +139,7 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       CommitMarker{1, {20, 0, {{0, 10}, {0, 10}}}},
       CommitMarker{1, {0, 11, {{0, 10}}}},
       Push{.rates = {std::numeric_limits<float>::infinity()}},
-      Assign{.compression = static_cast<Compression>(3)},
+      Assign{.encoding = {static_cast<Compression>(5)}},
       Configure{.optimizer_configs = {{"sgd"}}, .tensors = {{0, 1}}},
       Welcome{.shards = {{kMaxIndex, "", 0, 1}}},
       Welcome{.shards = {{0, "", kMaxFloats, 1}}},

@@ -589,6 +589,7 @@ struct Enroll {
   std::string batching = {};
   // Positions in a batch whose parts may not add up to the whole. With 0 nothing needs a Check.
   std::uint64_t checked_batch = 0;
+  double bf16_share = 0;  // Share of the trained weights that are bfloat16.
   bool operator==(const Enroll&) const = default;
 };
 
@@ -603,8 +604,8 @@ enum class Mode : std::uint8_t {
   Alone,  // One worker trains whole batches, and nothing travels.
   Exact,  // The workers add their gradients after each backward pass.
   Coded,  // The same, with redundant partitions under a gradient code.
-  Local,  // Each worker makes every step on its part. They merge at the end of the round.
-  Whole,  // Each step belongs to one worker. They merge at the end of the round.
+  Local,  // Each worker makes every step on its part. A merge follows each round.
+  Whole,  // Each step belongs to one worker. A merge follows each round.
 };
 
 // A worker computes these positions in that step. Under a code each part is one partition.
@@ -621,6 +622,22 @@ struct Slicing {
   std::uint32_t stripes = 1;
   std::uint32_t window = 1;  // Most stripes whose means a worker awaits at once.
   bool operator==(const Slicing&) const = default;
+};
+
+// How the vectors of a round travel, in both directions.
+struct Encoding {
+  Compression compression = Compression::Float32;
+  double bits = 0;  // Target of Compression::Sparse, for each float.
+  bool operator==(const Encoding&) const = default;
+};
+
+// Describes the payload of one piece of a vector.
+struct PieceFormat {
+  std::uint64_t begin = 0;
+  std::uint32_t floats = 0;
+  std::uint32_t lossless = 0;  // The first floats are header and buffers, which must stay exact.
+  Compression compression = Compression::Float32;
+  auto operator<=>(const PieceFormat&) const = default;
 };
 
 // A route says who takes part in the exchanges of a round. Each change is a new attempt.
@@ -664,7 +681,7 @@ struct Assign {
   bool is_extra = false;      // Its one step trains owed positions, and does not count as a step.
   std::vector<Part> parts;    // Sorted by step.
   std::vector<Range> covers;  // Positions that all workers together compute.
-  Compression compression = Compression::Float32;
+  Encoding encoding = {};
   Coding coding = {};
   std::uint32_t slot = 0;  // The worker's number in the code.
   std::vector<Ranks> ranks = {};
@@ -700,9 +717,10 @@ struct Piece {
   double norm = 0;            // In the last piece, the vector's norm without header and buffers.
   std::uint32_t attempt = 0;  // From the route, like the next field.
   std::uint32_t workers = 1;
-  std::uint32_t floats = 0;  // Size of the piece. Not set for a code word.
-  Compression compression = Compression::Float32;
-  bool is_pinned = false;  // The worker cannot abort its step.
+  PieceFormat format = {};      // Not set for a code word.
+  bool is_pinned = false;       // The worker cannot abort its step.
+  std::uint64_t base = 0;       // In a merge, the id of the weights from which the change counts.
+  std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
   bool operator==(const Piece&) const = default;
 };
 
@@ -722,6 +740,7 @@ struct Offer {
   std::uint64_t steps = 0;
   double norm = 0;
   bool is_pinned = false;
+  std::uint64_t base = 0;
   bool operator==(const Offer&) const = default;
 };
 
@@ -754,6 +773,15 @@ struct Commit {
   bool operator==(const Commit&) const = default;
 };
 
+// The coordinator sends one piece of the mean of a merge that the worker has missed, as the
+// payload. It leads from one base to the next (core/lockstep/merger.h).
+struct Merged {
+  std::uint64_t from = 0;
+  std::uint64_t to = 0;
+  PieceFormat format;
+  bool operator==(const Merged&) const = default;
+};
+
 // The coordinator asks a worker to end this round after the step that it is in.
 struct Flush {
   std::uint64_t round = 0;
@@ -783,6 +811,7 @@ struct Finding {
     Least,       // A part needs `number` positions or more. The run shows the text once.
     Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
     Checked,     // `number` is a Verdict. The text is the difference that slicing then makes.
+    NoMerges,    // Merges would harm the script. The text is the difference that they make.
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".
@@ -811,6 +840,9 @@ struct Report {
   std::uint64_t round_nanoseconds = 0;  // Duration of all steps of the round, without waiting.
   // Total time that this process has spent on other work than steps, such as validation.
   std::uint64_t side_nanoseconds = 0;
+  // Time in which the script has copied and encoded for the round. It is no part of a step.
+  std::uint64_t overhead_nanoseconds = 0;
+  std::uint64_t base = 0;  // Id of the worker's base for merges, or 0.
   bool operator==(const Report&) const = default;
 };
 
@@ -836,6 +868,9 @@ struct ReplicaOffer {
   std::uint64_t state_bytes = 0;
   // The round that loading the replica counts as. With 0 the worker keeps the replica as its spare.
   std::uint64_t round = 0;
+  std::uint64_t essential_bytes = 0;  // As in core::lockstep::Replica, like the next field.
+  std::uint64_t base = 0;
+  bool has_model = true;  // Otherwise the worker has it already, as its base.
   bool operator==(const ReplicaOffer&) const = default;
 };
 // A spare is a replica that a worker keeps without loading it, in case the hosts that train are
@@ -861,14 +896,13 @@ struct ChunksTaken {
 };
 
 // A message's position in this list, from 1, is its type number on the wire.
-using MessageVariant =
-    std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
-                 Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
-                 Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
-                 Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
-                 Assign, Piece, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
-                 ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
-                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check>;
+using MessageVariant = std::variant<
+    Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready, Lease, Parameters,
+    Pull, Push, PushAck, PushQuery, PushMissing, PushRefused, Dropped, Held, Decide, Decided,
+    Progress, Ask, Evaluate, Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
+    Copy, CommitMarker, Enroll, Probe, Assign, Piece, Mean, Commit, Abandon, Report, EpochOver,
+    FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
+    Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Check, Merged>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -48,7 +48,7 @@ inline std::string_view validate(TensorKind kind) {
   return require(kind <= TensorKind::Frozen, "an unknown kind of tensor");
 }
 inline std::string_view validate(Compression compression) {
-  return require(compression <= Compression::Int8, "an unknown compression");
+  return require(compression <= Compression::Sparse, "an unknown compression");
 }
 inline std::string_view validate(Mode mode) {
   return require(mode <= Mode::Whole, "an unknown mode");
@@ -57,7 +57,7 @@ inline std::string_view validate(Activity::Kind kind) {
   return require(kind <= Activity::Kind::Computing, "an unknown activity");
 }
 inline std::string_view validate(Finding::Effect effect) {
-  return require(effect <= Finding::Effect::Checked, "an unknown effect");
+  return require(effect <= Finding::Effect::NoMerges, "an unknown effect");
 }
 inline std::string_view validate(Verdict verdict) {
   return require(verdict <= Verdict::Differs, "an unknown verdict");
@@ -176,7 +176,7 @@ inline std::string_view validate(const Enroll& enroll) {
   for (const std::uint64_t size : {enroll.units, enroll.least, enroll.grain, enroll.capacity}) {
     if (size == 0 || size > kMaxUnits) return "a batch that is empty or too large";
   }
-  return {};
+  return require(enroll.bf16_share >= 0 && enroll.bf16_share <= 1, "a share outside 0 to 1");
 }
 inline std::string_view validate(const Finding& finding) {
   return require(finding.kind.size() <= 64 && finding.text.size() <= 2000,
@@ -201,8 +201,12 @@ inline std::string_view validate(const Assign& assign) {
   return require(assign.step <= kMaxSteps && assign.steps > 0 && assign.steps <= kMaxRoundSteps,
                  "a round that is empty or too long");
 }
+inline std::string_view validate(const PieceFormat& format) {
+  return require(format.begin <= kMaxFloats && format.floats <= kMaxPieceFloats &&
+                     format.lossless <= format.floats,
+                 "a piece that is too large");
+}
 inline std::string_view validate(const Piece& piece) {
-  if (piece.floats > kMaxPieceFloats) return "a piece that is too large";
   return require(piece.weight >= 0 && piece.weight < 1e18, "a weight out of range");
 }
 inline std::string_view validate(const Offer& offer) {

@@ -400,6 +400,7 @@ void Host::carry_out(const agent::Spawn& spawn) {
           .is_main = spawn.is_main,
           .caches_model = spawn.node.role == Role::Worker && spawn.local == 0 &&
                           (membership_.is_open || options_.config.is_script())};
+  job.is_open = membership_.is_open;
   job.all_workers = job.hosts = 0;
   for (const core::Machine& machine : view_.map->machines(view_.self)) {
     if (machine.is_local) job.workers = machine.workers;

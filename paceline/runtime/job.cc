@@ -133,8 +133,8 @@ namespace paceline::runtime {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(HostNames, of_workers)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, id, secret, run, folder, link, sockets, epoch, generation,
-                                   local, is_main, caches_model, workers, all_workers, hosts, start,
-                                   before, frame, names)
+                                   local, is_main, caches_model, workers, all_workers, hosts,
+                                   is_open, start, before, frame, names)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ShowOutput, name)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ScriptProcess, pid)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NewFrame, json)

@@ -39,6 +39,7 @@ struct Job {
   std::uint32_t workers = 1;      // On this host.
   std::uint32_t all_workers = 1;  // Workers in the whole run.
   std::uint32_t hosts = 1;        // Hosts in the run.
+  bool is_open = false;           // Other hosts may join.
 
   // Only a coordinator gets the rest. A later one learns what the former one has reported last.
   core::agent::CoordinatorStart start = {};

@@ -222,6 +222,7 @@ Result<int> coordinate(RunProcess& process) {
                                 .local_steps = config.sync.local_steps.count,
                                 .must_split = config.sync.split_batches == store::SplitBatches::On,
                                 .takes_over = config.sync.take_over,
+                                .is_exact = config.sync.exact,
                                 .compression = config.sync.compression,
                                 .code = options.code,
                                 .timeouts = options.timeouts,

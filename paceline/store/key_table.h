@@ -122,11 +122,13 @@ void each_key(C& config, const Visit& visit) {
             {1, 1e6}},
         sync.local_steps);
   visit(Key{"sync.compression",
-            "Lockstep: merges travel as float32, bf16 or int8. Not set: the run chooses."},
+            "Lockstep. `float32` and `bf16` lose nothing. `int8` and `int4` round the gradients. "
+            "`sparse` merges in as few bits as the link needs. Not set: the run chooses."},
         sync.compression);
   visit(Key{"sync.take_over",
             "Lockstep: other workers take the part of a late one. `false`: they wait for it."},
         sync.take_over);
+  visit(Key{"sync.exact", "Lockstep: no merges and no lossy compression."}, sync.exact);
   visit(Key{"code.scheme", "Gradient code: `none`, or one of `paceline list codes`."}, code.scheme);
   visit(Key{"cluster.workers", "Processes that compute gradients.", {1, 10'000}}, cluster.workers);
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},

@@ -435,6 +435,7 @@ Status Reader::check_parameter_server() const {
   if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
   if (given.split_batches == SplitBatches::On) return lacks("split batches", "sync.split_batches");
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
+  if (given.exact) return lacks("exact steps", "sync.exact");
   if (compresses(given)) return lacks("compression", "sync.compression");
   if (config_.code.scheme == "none" || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
@@ -449,6 +450,17 @@ Status Reader::check_lockstep() const {
         cat(has_code ? "a gradient code" : "--local-steps 1", " needs split batches"),
         "leave this setting out, or add --sync bsp to average the gradients of whole batches",
         "sync.split_batches");
+  }
+  const bool merges = given.local_steps.count > 1 || given.split_batches == SplitBatches::Off;
+  if (given.exact && (merges || (compresses(given) && compression::is_lossy(*given.compression)))) {
+    return wrong(cat("--exact allows no ", merges ? "merges" : "lossy compression"),
+                 cat("leave out --exact, or ",
+                     merges ? "--local-steps and --split-batches off" : "sync.compression"),
+                 "sync.exact");
+  }
+  if (given.compression == Compression::Sparse && given.local_steps.count == 1) {
+    return wrong("only merges are sparse, and --local-steps 1 asks for exact steps",
+                 "use int8 or int4", "sync.compression");
   }
   if (has_code && compresses(given)) {
     return wrong("a gradient code sends float32", "set sync.compression = \"float32\"",

@@ -107,6 +107,7 @@ struct RunSpec {
     LocalSteps local_steps;
     std::optional<Compression> compression;
     bool take_over = true;
+    bool exact = false;
     bool operator==(const Sync&) const = default;
   } sync;
   struct GradientCode {

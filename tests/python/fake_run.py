@@ -156,6 +156,11 @@ class FakeBackend:
     def flush(self):
         return Pause(Reason.COMPLETE, self.step)
 
+    compression = "float32"
+
+    def count_overhead(self, seconds):
+        pass
+
     def ready(self, offset, weight):
         self.run.offsets.append(offset)
         self.sent[offset : self.unsent] = self.vector[offset : self.unsent]

@@ -1,102 +1,159 @@
 #include "paceline/algo/compression/compressor.h"
 
-#include <algorithm>
-#include <bit>
-#include <cmath>
-#include <cstdint>
+#include <array>
+#include <cstring>
 
-#include "paceline/base/check.h"
+#include "paceline/algo/compression/bits.h"
 #include "paceline/base/text.h"
 #include "paceline/base/vector_clones.h"
 
 namespace paceline::compression {
 namespace {
 
-constexpr std::string_view kNames[] = {"float32", "bf16", "int8"};
-constexpr std::size_t kBlock = 256;  // Number of int8 values that share a scale.
+constexpr std::string_view kNames[] = {"float32", "bf16", "int8", "int4", "sparse"};
 
-std::size_t blocks_of(std::size_t count) { return (count + kBlock - 1) / kBlock; }
+using Bytes = std::span<const std::byte>;
 
+template <typename T>
+void append(std::vector<std::byte>& bytes, const T* from, std::size_t count) {
+  const Bytes added = std::as_bytes(std::span(from, count));
+  bytes.insert(bytes.end(), added.begin(), added.end());
+}
+
+// Missing bytes leave their targets as they are.
+template <typename T>
+void consume(Bytes& bytes, T* to, std::size_t count) {
+  const std::size_t size = std::min(bytes.size(), count * sizeof(T));
+  if (size > 0) std::memcpy(to, bytes.data(), size);
+  bytes = bytes.subspan(size);
+}
+
+// Rounds to the nearest value, and ties to even. The carry must not turn a NaN into 0.
+inline float nearest_bfloat16(float value) {
+  const std::uint32_t bits = bits_of(value);
+  const std::uint32_t rounded = (bits + 0x7fffU + ((bits >> 16U) & 1U)) & 0xffff0000U;
+  return float_of((bits & 0x7fffffffU) > 0x7f800000U ? 0x7fc00000U : rounded);
+}
+
+inline std::uint32_t used_bits(std::span<const float> values) {
+  std::uint32_t used = 0;
+  for (const float value : values) used |= bits_of(value);
+  return used;
+}
+
+// A block begins with the number of bytes for each value.
 PACELINE_VECTOR_CLONES
-void to_bf16(const float* __restrict values, std::uint16_t* __restrict out, std::size_t size) {
-  for (std::size_t i = 0; i < size; ++i) {
-    const auto bits = std::bit_cast<std::uint32_t>(values[i]);
-    out[i] = static_cast<std::uint16_t>((bits + 0x7fffU + ((bits >> 16U) & 1U)) >> 16U);
-  }
+void shorten(std::span<const float> block, std::vector<std::byte>& bytes) {
+  const std::uint32_t used = used_bits(block);
+  const std::uint8_t width = used == 0 ? 0 : (used & 0xffffU) == 0 ? 2 : 4;
+  append(bytes, &width, 1);
+  if (width == 4) append(bytes, block.data(), block.size());
+  if (width != 2) return;
+  std::array<std::uint16_t, kBlock> halves{};
+  for (std::size_t i = 0; i < block.size(); ++i)
+    halves[i] = static_cast<std::uint16_t>(bits_of(block[i]) >> 16U);
+  append(bytes, halves.data(), block.size());
 }
 
 PACELINE_VECTOR_CLONES
-void from_bf16(const std::uint16_t* __restrict in, float* __restrict values, std::size_t size) {
-  for (std::size_t i = 0; i < size; ++i) {
-    values[i] = std::bit_cast<float>(static_cast<std::uint32_t>(in[i]) << 16U);
+void add_shortened(Bytes& bytes, std::uint8_t width, float factor, std::span<float> sums) {
+  if (width == 4) {
+    std::array<float, kBlock> values{};
+    consume(bytes, values.data(), sums.size());
+    for (std::size_t i = 0; i < sums.size(); ++i) sums[i] += factor * values[i];
+  } else if (width == 2) {
+    std::array<std::uint16_t, kBlock> halves{};
+    consume(bytes, halves.data(), sums.size());
+    for (std::size_t i = 0; i < sums.size(); ++i)
+      sums[i] += factor * float_of(std::uint32_t{halves[i]} << 16U);
   }
 }
 
-// Converts at most kBlock values, and returns their scale.
+// Levels go from 0 to twice `top`. With 4 bits, the second half of a block has the upper nibbles.
 PACELINE_VECTOR_CLONES
-float to_int8(const float* __restrict values, std::int8_t* __restrict out, std::size_t size) {
-  float largest = 0;
-  for (std::size_t i = 0; i < size; ++i) largest = std::max(largest, std::abs(values[i]));
-  const float inverse = largest > 1e-30F ? 127 / largest : 0;  // Tiny values become 0.
-  for (std::size_t i = 0; i < size; ++i) {
-    const float scaled = values[i] * inverse;
-    out[i] = static_cast<std::int8_t>(scaled + (scaled < 0 ? -0.5F : 0.5F));
+void quantize(bool has_nibbles, std::span<const float> block, std::vector<std::byte>& bytes) {
+  const float top = has_nibbles ? 7 : 127;
+  const float largest = largest_magnitude(block);
+  const float scale = !std::isfinite(largest) ? NAN : largest > 1e-30F ? largest / top : 0;
+  std::array<std::uint8_t, kBlock> levels{};
+  if (scale > 0) {
+    const float inverse = 1 / scale;
+    for (std::size_t i = 0; i < block.size(); ++i)
+      levels[i] = static_cast<std::uint8_t>(block[i] * inverse + (top + 0.5F));
   }
-  return largest / 127;
+  if (has_nibbles) {
+    for (std::size_t i = 0; i < kBlock / 2; ++i)
+      levels[i] = static_cast<std::uint8_t>(levels[i] + 16 * levels[kBlock / 2 + i]);
+  }
+  append(bytes, &scale, 1);
+  append(bytes, levels.data(), std::min(block.size(), has_nibbles ? kBlock / 2 : kBlock));
 }
 
 PACELINE_VECTOR_CLONES
-void from_int8(const std::int8_t* __restrict in, float scale, float* __restrict values,
-               std::size_t size) {
-  for (std::size_t i = 0; i < size; ++i) values[i] = scale * static_cast<float>(in[i]);
+void add_quantized(bool has_nibbles, Bytes& bytes, float factor, std::span<float> sums) {
+  const float top = has_nibbles ? 7 : 127;
+  float stored = 0;
+  std::array<std::uint8_t, kBlock> levels{};
+  consume(bytes, &stored, 1);
+  consume(bytes, levels.data(), std::min(sums.size(), has_nibbles ? kBlock / 2 : kBlock));
+  if (has_nibbles) {
+    for (std::size_t i = 0; i < kBlock / 2; ++i) {
+      levels[kBlock / 2 + i] = levels[i] / 16;
+      levels[i] %= 16;
+    }
+  }
+  const float scale = stored;
+  for (std::size_t i = 0; i < sums.size(); ++i)
+    sums[i] += factor * nearest_bfloat16(scale * (static_cast<float>(levels[i]) - top));
 }
 
 }  // namespace
 
-std::size_t compressed_size(Compression compression, std::size_t count) {
-  if (compression == Compression::Float32) return count * sizeof(float);
-  if (compression == Compression::BFloat16) return count * sizeof(std::uint16_t);
-  return blocks_of(count) * sizeof(float) + count;
-}
-
-void compress(Compression compression, std::span<const float> values, std::span<std::byte> bytes) {
-  const std::size_t count = values.size();
-  PACELINE_CHECK(bytes.size() >= compressed_size(compression, count), "room for the numbers");
-  if (compression == Compression::Float32) {
-    std::copy_n(values.data(), count, reinterpret_cast<float*>(bytes.data()));
-  } else if (compression == Compression::BFloat16) {
-    to_bf16(values.data(), reinterpret_cast<std::uint16_t*>(bytes.data()), count);
-  } else {
-    auto* const scales = reinterpret_cast<float*>(bytes.data());
-    auto* const out = reinterpret_cast<std::int8_t*>(scales + blocks_of(count));
-    for (std::size_t i = 0; i < count; i += kBlock) {
-      scales[i / kBlock] = to_int8(&values[i], out + i, std::min(kBlock, count - i));
-    }
+void compress(Compression compression, float step, std::span<const float> values,
+              std::vector<std::byte>& bytes) {
+  if (compression == Compression::Float32) return append(bytes, values.data(), values.size());
+  if (compression == Compression::Sparse) return compress_sparse(step, values, bytes);
+  bytes.reserve(bytes.size() + values.size() * (is_lossy(compression) ? 9 : 17) / 8);
+  for (std::size_t at = 0; at < values.size(); at += kBlock) {
+    const auto block = values.subspan(at, std::min(kBlock, values.size() - at));
+    is_lossy(compression) ? quantize(compression == Compression::Int4, block, bytes)
+                          : shorten(block, bytes);
   }
 }
 
-void decompress(Compression compression, std::span<const std::byte> bytes,
-                std::span<float> values) {
-  const std::size_t count = values.size();
-  PACELINE_CHECK(bytes.size() >= compressed_size(compression, count), "all numbers are there");
-  if (compression == Compression::Float32) {
-    std::copy_n(reinterpret_cast<const float*>(bytes.data()), count, values.data());
-  } else if (compression == Compression::BFloat16) {
-    from_bf16(reinterpret_cast<const std::uint16_t*>(bytes.data()), values.data(), count);
-  } else {
-    const auto* const scales = reinterpret_cast<const float*>(bytes.data());
-    const auto* const in = reinterpret_cast<const std::int8_t*>(scales + blocks_of(count));
-    for (std::size_t i = 0; i < count; i += kBlock) {
-      from_int8(in + i, scales[i / kBlock], &values[i], std::min(kBlock, count - i));
-    }
+Bytes add_decompressed(Compression compression, Bytes bytes, float factor, std::span<float> sums) {
+  if (compression == Compression::Sparse) {
+    add_sparse(bytes, factor, sums);
+    return {};
   }
+  for (std::size_t at = 0; at < sums.size(); at += kBlock) {
+    const auto block = sums.subspan(at, std::min(kBlock, sums.size() - at));
+    std::uint8_t width = 4;
+    if (compression == Compression::BFloat16) consume(bytes, &width, 1);
+    is_lossy(compression) ? add_quantized(compression == Compression::Int4, bytes, factor, block)
+                          : add_shortened(bytes, width, factor, block);
+  }
+  return bytes;
+}
+
+void subtract(std::span<const float> base, std::span<float> values) {
+  for (std::size_t i = 0; i < values.size(); ++i) {
+    const std::uint32_t kept = bits_of(values[i]) == bits_of(base[i]) ? 0 : ~0U;
+    values[i] = float_of(bits_of(values[i] - base[i]) & kept);
+  }
+}
+
+bool is_bfloat16(std::span<const float> values) { return (used_bits(values) & 0xffffU) == 0; }
+
+void round_to_bfloat16(std::span<float> values) {
+  for (float& value : values) value = nearest_bfloat16(value);
 }
 
 Result<Compression> parse_compression(std::string_view name) {
   const auto found = std::ranges::find(kNames, name);
   if (found != std::end(kNames)) return static_cast<Compression>(found - std::begin(kNames));
   return fail(Code::InvalidArgument, cat("\"", name, "\" is not a known compression"),
-              "use float32, bf16 or int8");
+              "use float32, bf16, int8, int4 or sparse");
 }
 
 std::string_view to_string(Compression compression) {

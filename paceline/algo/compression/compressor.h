@@ -3,23 +3,45 @@
 #include <cstddef>
 #include <span>
 #include <string_view>
+#include <vector>
 
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 
+// BFloat16 loses nothing. A block of bfloat16 values takes 16 bits for each, and a block of zeros
+// takes none. Any other block stays in float32.
+//
+// Int8 and Int4 have a scale for each block, and integers up to 127 or 7. They decompress to
+// bfloat16 values. One value that is not finite turns its block into NaN.
+//
+// Sparse rounds finite values to multiples of a step, and entropy codes them. So the step sets the
+// size, down to a small fraction of a bit for each value (QSGD, Alistarh et al. 2017).
 namespace paceline::compression {
 
-// BFloat16 keeps the upper 2 bytes of each float. It rounds to the nearest value, and ties to even.
-// Int8 has one scale for each block of 256 floats, and then integers from -127 to 127. That
-// makes 1.016 bytes for each float. The error is at most 1/254 of the largest value in the block.
+inline constexpr std::size_t kBlock = 128;  // values
 
-// Returns the bytes that `count` floats need.
-std::size_t compressed_size(Compression compression, std::size_t count);
-// `bytes` has that size and is aligned for floats. A lossy compression needs finite values.
-void compress(Compression compression, std::span<const float> values, std::span<std::byte> bytes);
-void decompress(Compression compression, std::span<const std::byte> bytes, std::span<float> values);
+constexpr bool is_lossy(Compression compression) { return compression > Compression::BFloat16; }
+// No compression of `count` values needs more bytes.
+constexpr std::size_t max_size(std::size_t count) { return 5 * count + 32; }
 
-// The names are "float32", "bf16" and "int8".
+// Returns the step with which Sparse needs about `bits` for each value. It reads only a sample.
+float step_for(std::span<const float> values, double bits);
+
+// Appends to `bytes`. Only Sparse uses `step`.
+void compress(Compression compression, float step, std::span<const float> values,
+              std::vector<std::byte>& bytes);
+// Adds the values times `factor` to `sums`, and returns the bytes that follow them. It accepts any
+// bytes, and all machines get the same result. Sparse does not touch a sum whose value is 0.
+std::span<const std::byte> add_decompressed(Compression compression,
+                                            std::span<const std::byte> bytes, float factor,
+                                            std::span<float> sums);
+
+// Subtracts `base` from the values. A mask may be infinite, so equal numbers always give 0.
+void subtract(std::span<const float> base, std::span<float> values);
+bool is_bfloat16(std::span<const float> values);
+void round_to_bfloat16(std::span<float> values);
+
+// The names are "float32", "bf16", "int8", "int4" and "sparse".
 Result<Compression> parse_compression(std::string_view name);
 std::string_view to_string(Compression compression);
 

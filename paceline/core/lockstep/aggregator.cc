@@ -1,30 +1,46 @@
 #include "paceline/core/lockstep/aggregator.h"
 
 #include <algorithm>
+#include <utility>
 #include <vector>
 
 #include "paceline/algo/optim/mean.h"
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/exchange.h"
 
 namespace paceline::core::lockstep {
+namespace {
+
+// A block that all workers have sent in bfloat16 goes back in bfloat16.
+void round_like(std::span<const optim::Weighted> terms, std::size_t begin, std::span<float> mean) {
+  for (std::size_t at = begin; at < mean.size(); at += compression::kBlock) {
+    const std::size_t size = std::min(compression::kBlock, mean.size() - at);
+    const auto is_short = [&](const optim::Weighted& term) {
+      const auto& [values, weight] = term;
+      return compression::is_bfloat16(values.subspan(at, size));
+    };
+    if (std::ranges::all_of(terms, is_short))
+      compression::round_to_bfloat16(mean.subspan(at, size));
+  }
+}
+
+}  // namespace
 
 Averager::Taken Averager::take(WorkerId worker, const protocol::Piece& piece,
                                const Payload& payload, Payload* sent) {
-  if (piece.floats == 0) return Taken::Broken;
-  const std::size_t bytes = Layout::packed_size(piece.floats, piece.compression);
-  if (size_of(payload) != (piece.weight > 0 ? bytes : 0)) return Taken::Broken;
+  const bool is_sized = piece.weight > 0 ? fits(piece.format, payload) : size_of(payload) == 0;
+  if (piece.format.floats == 0 || !is_sized) return Taken::Broken;
   const Attempt attempt{piece.exchange, piece.attempt};
   if (senders_[worker].attempt != attempt) forget(worker);
   Sender& sender = senders_[worker];
   sender.attempt = attempt;
 
-  const Key key{attempt, piece.index, piece.workers, piece.floats, piece.compression};
+  const Key key{attempt, piece.index, piece.workers, piece.format};
   Terms& terms = open_[key];
   if (!terms.try_emplace(worker, Term{piece.weight, payload}).second) return Taken::Broken;
   ++sender.kept;
   if (terms.size() < piece.workers) return Taken::Kept;
-  const Payload mean = average(terms, piece.floats, piece.compression);
+  feedback_.begin(ErrorFeedback::id_of(piece.exchange, piece.attempt), piece.committed);
+  const Payload mean = average(terms, piece.format);
   for (const auto& [each, term] : terms) {
     out_.send(worker_node(each), protocol::Mean{piece.exchange, piece.index, piece.attempt}, mean);
     --senders_[each].kept;
@@ -41,29 +57,38 @@ void Averager::forget(WorkerId worker) {
   std::erase_if(open_, [](const auto& each) { return each.second.empty(); });
 }
 
-Payload Averager::average(const Terms& terms, std::size_t count, Compression compression) {
+Payload Averager::average(const Terms& terms, const PieceFormat& format) {
+  std::vector<Term> sent;
   double total = 0;
-  for (const auto& [worker, term] : terms) total += term.weight;
-  std::vector<MutablePayload> unpacked;
-  std::vector<optim::Weighted> weighted;
+  std::size_t bytes = 0;
   for (const auto& [worker, term] : terms) {
-    if (term.weight == 0) continue;
-    Payload values = term.values;
-    if (compression != Compression::Float32) {
-      Layout::unpack(values, compression,
-                     floats(unpacked.emplace_back(pool_.take(count * sizeof(float)))));
-      values = unpacked.back();
+    if (term.weight > 0) sent.push_back(term);
+    total += term.weight;
+    bytes += size_of(term.values);
+  }
+  const bool is_lossy = compression::is_lossy(format.compression);
+  if (is_lossy && sent.size() == 1) return sent.front().values;
+  const MutablePayload payload = pool_.take(format.floats * sizeof(float));
+  const std::span<float> mean = floats(payload);
+  if (is_lossy || sent.empty()) std::ranges::fill(mean, 0.0F);
+  if (sent.empty()) return pack(format, mean, pool_);
+  if (is_lossy) {
+    for (const Term& term : sent)
+      add_unpacked(format, term.values, static_cast<float>(term.weight / total), mean);
+    return feedback_.pack(format, mean, 1, pool_, bytes / sent.size());
+  }
+  std::vector<optim::Weighted> weighted;
+  for (Term& term : sent) {
+    if (format.compression == Compression::BFloat16) {
+      const MutablePayload unpacked = pool_.take(size_of(payload));
+      unpack(format, std::exchange(term.values, unpacked), floats(unpacked));
     }
-    weighted.push_back({floats(values), static_cast<float>(term.weight / total)});
+    weighted.push_back({floats(term.values), static_cast<float>(term.weight / total)});
   }
-  const MutablePayload mean = pool_.take(count * sizeof(float));
-  if (weighted.empty()) {
-    std::ranges::fill(floats(mean), 0.0F);
-  } else {
-    optim::mean_into(floats(mean), weighted, 1);
-  }
-  if (compression == Compression::Float32) return mean;
-  return Layout::pack(floats(mean), compression, pool_);
+  optim::mean_into(mean, weighted, 1);
+  if (format.compression == Compression::Float32) return payload;
+  round_like(weighted, format.lossless, mean);
+  return pack(format, mean, pool_);
 }
 
 Outputs Aggregator::step(Time now, const Input& input) {

@@ -4,7 +4,7 @@
 #include <map>
 #include <tuple>
 
-#include "paceline/base/bytes.h"
+#include "paceline/core/lockstep/packing.h"
 #include "paceline/core/outbox.h"
 
 namespace paceline::core::lockstep {
@@ -33,7 +33,7 @@ class Averager {
  private:
   using Attempt = std::tuple<protocol::ExchangeId, std::uint32_t>;
   // Pieces that disagree about their number or their size never meet.
-  using Key = std::tuple<Attempt, std::uint32_t, std::uint32_t, std::uint32_t, Compression>;
+  using Key = std::tuple<Attempt, std::uint32_t, std::uint32_t, PieceFormat>;
   struct Term {
     double weight = 0;
     Payload values;
@@ -44,16 +44,17 @@ class Averager {
     std::size_t kept = 0;  // pieces
   };
 
-  Payload average(const Terms& terms, std::size_t count, Compression compression);
+  Payload average(const Terms& terms, const PieceFormat& format);
 
   Outbox& out_;
   BufferPool& pool_;
   std::map<Key, Terms> open_;
   std::map<WorkerId, Sender> senders_;
+  ErrorFeedback feedback_;
 };
 
 // This role runs an Averager on one host, as server_node(i). Workers dial it, and it dials nobody.
-// It has no state that outlives an exchange, so it may start and end at any time. It ends only on
+// Only a rounding error outlives an exchange, so it may start and end at any time. It ends only on
 // StopRequested.
 class Aggregator {
  public:

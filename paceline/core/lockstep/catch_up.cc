@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/stepper.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -30,18 +31,22 @@ CatchUp::CatchUp(const Situation& situation, const Plan& plan, Journal& journal,
       out_(out),
       stats_(stats) {}
 
+bool CatchUp::is_merging() const { return merges(stats_.split->mode); }
+
 // ---- estimates ----
 
+// A worker that has missed merges needs one large message at most.
 double CatchUp::copy_seconds(WorkerId worker) const {
-  return kFixedCopySeconds + to_seconds(snapshots_.cost()) +
-         members_.link(worker).seconds(kReplicaOverModel * situation_.float32_bytes);
+  const double bytes = is_merging() ? situation_.bytes({Compression::Sparse, kClosingBits})
+                                    : kReplicaOverModel * situation_.float32_bytes;
+  return kFixedCopySeconds + to_seconds(snapshots_.cost()) + members_.link(worker).seconds(bytes);
 }
 
 // The next mean travels while the script runs its loop's body on the least part.
 double CatchUp::replay_seconds(WorkerId worker) const {
   const sync::StepTime time = members_.step_time(worker).value_or(sync::StepTime{});
   return std::max(time.of(situation_.batch.least),
-                  members_.link(worker).seconds(situation_.float32_bytes));
+                  members_.link(worker).seconds(situation_.bytes(plan_.encoding)));
 }
 
 bool CatchUp::can_outrun(WorkerId worker) const {
@@ -54,7 +59,8 @@ bool CatchUp::prefers_replay(WorkerId worker, std::uint64_t steps) const {
 }
 
 double CatchUp::price(WorkerId worker) const {
-  if (can_outrun(worker)) return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
+  if (!is_merging() && can_outrun(worker))
+    return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
   return worker == members_.main() ? HUGE_VAL : copy_seconds(worker);
 }
 
@@ -82,7 +88,7 @@ bool CatchUp::is_out_of_room(WorkerId worker) const {
 }
 
 bool CatchUp::needs_means() const {
-  return std::ranges::any_of(members_.behind(), [&](WorkerId worker) {
+  return !is_merging() && std::ranges::any_of(members_.behind(), [&](WorkerId worker) {
     const std::uint64_t steps = missed_steps(worker) + 1;
     return followers_.contains(worker) ||
            (steps <= journal_.capacity() && prefers_replay(worker, steps));
@@ -93,7 +99,7 @@ bool CatchUp::needs_means() const {
 
 bool CatchUp::begin(WorkerId worker) {
   Presence& presence = *members_.find(worker);
-  if (presence.standing == Standing::NeedsCopy) return false;
+  if (is_merging() || presence.standing == Standing::NeedsCopy) return false;
   const ReplicaId own = id_of(presence.report->position);
   const std::optional<std::size_t> steps =
       presence.has_sound_replica() ? journal_.lag(own) : std::nullopt;

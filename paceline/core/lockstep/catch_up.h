@@ -37,6 +37,7 @@ class CatchUp {
   double seconds_left(WorkerId follower) const;
   // The time for which the others would stand still, if the worker had to catch up.
   double price(WorkerId worker) const;
+  bool is_merging() const;  // The workers merge, or will do so again when a late one is back.
 
  private:
   struct Follower {

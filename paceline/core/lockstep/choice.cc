@@ -22,25 +22,36 @@ constexpr double kFirstGuess = 0.1;   // seconds of a batch, before anybody is m
 constexpr double kAloneRound = 0.25;  // seconds
 constexpr double kLeastCorrection = 0.25;
 constexpr double kFarFaster = 3;
-constexpr std::uint64_t kMaxLocalSteps = 64;
-constexpr std::uint64_t kMinWholeSteps = 6;
+constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
+constexpr double kLeastBits = 0.05;
+constexpr double kMostBits = 8;
+constexpr double kLinkShare = 0.8;   // Share of a round for which its merge should travel.
+constexpr double kRoundBytes = 400;  // The other messages of a round, with their packets' headers.
+// Seconds of copying and encoding for each float, by Way, until a worker has measured them.
+constexpr double kFirstOverhead[] = {0, 0, 3e-9, 6e-9};
 constexpr std::uint64_t kTrialSteps = 3;
 constexpr std::size_t kTriedCounts = 32;
 
 double real(std::uint64_t number) { return static_cast<double>(number); }
 
 // Returns the speed-up of learning if the steps come `speedup` times as fast. The constants fit the
-// worst task of the measurements, with merges that come almost a round late. Whole batches keep
-// least, because the model makes fewer steps one after the other.
+// worst task of bench/merge_rules.py. Whole batches keep least, because the model makes fewer steps
+// one after the other.
 double learning_speedup(const Plan& plan, double speedup) {
-  if (plan.mode == Mode::Local && speedup > 1) {
-    return speedup / (1 + 0.34 * std::sqrt(real(plan.steps)) * (1 - 1 / speedup));
+  const auto [compression, bits] = plan.encoding;
+  if (!merges(plan.mode)) return speedup * (compression == Compression::Int4 ? 0.95 : 1);
+  if (speedup <= 1) return speedup;
+  const double rounding = compression == Compression::Sparse ? 0.12 / std::sqrt(bits) : 0;
+  if (plan.mode == Mode::Local) {
+    const double loss = (0.16 + rounding) * std::pow(real(plan.steps), 0.8);
+    return speedup / (1 + loss * (1 - 1 / speedup));
   }
-  if (plan.mode != Mode::Whole) return speedup;
-  std::uint64_t steps = kMinWholeSteps;
+  std::uint64_t steps = 1;
   for (const auto& [worker, share] : plan.shares) steps = std::max(steps, share);
-  return std::min(speedup, 0.95 + 0.25 * (speedup - 1)) / (1 + real(steps - kMinWholeSteps) / 35);
+  return (0.95 + 0.25 * (speedup - 1)) / (1 + (real(steps) * (1 + rounding) - 1) / 70);
 }
+
+bool is_lossy(const Plan& plan) { return way_of(plan.mode, plan.encoding) > Way::Gradients; }
 
 bool includes_trusted(const Plan& plan, std::span<const Candidate> workers) {
   return std::ranges::any_of(workers, [&](const Candidate& each) {
@@ -79,33 +90,53 @@ class Estimator {
     std::erase_if(found, [&](const Candidate& each) { return !plan.shares.contains(each.id); });
     return found;
   }
-  double exchange(const Plan& plan, Compression compression) const {
+  bool is_remote(const Plan& plan) const {
+    return std::ranges::any_of(all_, [&](const Candidate& each) {
+      return each.is_remote && plan.shares.contains(each.id);
+    });
+  }
+  double exchange(const Plan& plan, Encoding encoding) const {
+    return situation_.corrections.seconds(situation_, members(plan), plan.mode, encoding);
+  }
+  // Returns the seconds in which the worker's script copies and encodes for one round.
+  double overhead(const Candidate& worker, Way way) const {
+    if (way == Way::Nothing) return 0;
+    if (const auto own = worker.overheads.find(way); own != worker.overheads.end())
+      return own->second;
+    return (way == Way::Gradients ? 0 : overhead(worker, Way::Gradients)) +
+           kFirstOverhead[static_cast<int>(way)] * situation_.float32_bytes / sizeof(float);
+  }
+  // Returns the seconds by which an exact exchange would lengthen a step of these workers.
+  double exact_exchange(const Plan& plan) const {
     const Candidates workers = members(plan);
-    return exchange_seconds(situation_, workers, compression) *
-           situation_.corrections.of(merges(plan.mode),
-                                     std::ranges::any_of(workers, &Candidate::is_remote));
+    double copies = 0;
+    for (const Candidate& each : workers) copies = std::max(copies, overhead(each, Way::Gradients));
+    return copies +
+           situation_.corrections.seconds(situation_, workers, Mode::Exact, situation_.lossless());
   }
 
   // Returns the seconds of one step without the network.
-  double compute(const Plan& plan) const {
+  double compute(const Plan& plan, Way way = Way::Nothing) const {
     double seconds = 0;
     for (const Candidate& worker : members(plan)) {
       const std::uint64_t share = plan.shares.at(worker.id);
       const sync::StepTime time = time_of(worker);
-      seconds = std::max(seconds, plan.mode == Mode::Whole
-                                      ? time.of(units_) * real(share) / real(plan.steps)
-                                      : time.of(share));
+      const double own = plan.mode == Mode::Whole ? time.of(units_) * real(share) / real(plan.steps)
+                                                  : time.of(share);
+      seconds = std::max(seconds, own + overhead(worker, way) / real(plan.steps));
     }
     return seconds;
   }
 
   double step_seconds(const Plan& plan) const {
     if (plan.mode == Mode::Alone) return compute(plan);
-    const double network = exchange(plan, plan.compression);
-    if (!merges(plan.mode)) return compute(plan) + network;
+    const double own = compute(plan, way_of(plan.mode, plan.encoding));
+    const double network = exchange(plan, plan.encoding);
+    // Within one host the same cores do the exchange, so nothing hides it.
+    if (!merges(plan.mode) || !is_remote(plan)) return own + network / real(plan.steps);
     const double at_epoch_end =
         situation_.epoch_steps > 0 ? network / real(situation_.epoch_steps) : 0;
-    return std::max(compute(plan), network / real(plan.steps)) + at_epoch_end;
+    return std::max(own, network / real(plan.steps)) + at_epoch_end;
   }
 
   // The score is the expected speed-up of learning, less the time for copies and new sizes. The
@@ -119,10 +150,13 @@ class Estimator {
       resizing = std::max(
           resizing, worker.seconds_to_take(size) * std::max(1.0, real(worker.sizes.size()) - 2));
       if (worker.has_weights && (worker.has_optimizer || merges(plan.mode))) continue;
-      copies += worker.link.seconds(kReplicaOverModel * situation_.float32_bytes);
+      const double models = !merges(plan.mode) ? kReplicaOverModel
+                            : worker.has_base  ? kClosingBits / 32
+                                               : 1;
+      copies += worker.link.seconds(models * situation_.float32_bytes);
     }
     const double left = alone_ * std::max(situation_.steps_left, 1.0);
-    return left / (left / speedup + copies + resizing) * (merges(plan.mode) ? kInexact : 1);
+    return left / (left / speedup + copies + resizing) * (is_lossy(plan) ? kInexact : 1);
   }
 
   // The main worker wins a close race, because it validates and saves.
@@ -143,7 +177,11 @@ class Estimator {
   // It is null unless at least two of the workers get a part.
   std::optional<Plan> split(std::span<const Candidate> workers, Mode mode, bool keeps_all) const {
     std::vector<sync::Capability> abilities;
-    for (const Candidate& each : workers) abilities.push_back({time_of(each), each.capacity});
+    for (const Candidate& each : workers) {
+      sync::StepTime time = time_of(each);
+      if (mode == Mode::Exact) time.fixed += overhead(each, Way::Gradients);
+      abilities.push_back({time, each.capacity});
+    }
     std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
     // The trusted workers come first. One of them gets the least part, however slow it is.
     const auto trusted = std::ranges::count_if(workers, &Candidate::is_trusted);
@@ -153,7 +191,7 @@ class Estimator {
       shares = sync::divide(situation_.batch, abilities);
     }
     if (!shares) return std::nullopt;
-    Plan plan{.mode = mode};
+    Plan plan{.mode = mode, .encoding = situation_.lossless()};
     for (std::size_t w = 0; w < workers.size(); ++w) {
       if (shares->samples[w] > 0) plan.shares[workers[w].id] = shares->samples[w];
     }
@@ -162,28 +200,29 @@ class Estimator {
       if (keeps_all && least <= 1.1 * shares->seconds + 0.02) include(plan, each.id);
     }
     if (plan.shares.size() < 2) return std::nullopt;
-    if (mode == Mode::Local) set_round(plan, compute(plan), 2);
+    if (mode == Mode::Local)
+      plan = *best_round([&](std::uint64_t steps) {
+        plan.steps = steps;
+        return std::optional(plan);
+      });
     return with_old_sizes(std::move(plan));
   }
 
   // Each worker makes as many steps as fit into those of the fastest one.
   std::optional<Plan> whole(std::span<const Candidate> workers) const {
-    Plan plan{.mode = Mode::Whole};
     double fastest = HUGE_VAL;
     for (const Candidate& each : workers) {
-      if (each.capacity < units_) continue;
-      plan.shares[each.id] = 1;
-      fastest = std::min(fastest, time_of(each).of(units_));
+      if (each.capacity >= units_) fastest = std::min(fastest, time_of(each).of(units_));
     }
-    if (plan.shares.size() < 2) return std::nullopt;
-    set_round(plan, fastest, kMinWholeSteps);
-    const double round = fastest * real(std::exchange(plan.steps, 0));
-    for (const Candidate& each : members(plan)) {
-      const auto steps = static_cast<std::uint64_t>(round / time_of(each).of(units_) + 0.25);
-      plan.steps += plan.shares[each.id] = steps;
-      if (steps == 0) plan.shares.erase(each.id);
-    }
-    return plan.shares.size() < 2 ? std::nullopt : std::optional(plan);
+    return best_round([&](std::uint64_t most) {
+      Plan plan{.mode = Mode::Whole, .steps = 0};
+      for (const Candidate& each : workers) {
+        const double steps = real(most) * fastest / time_of(each).of(units_) + 0.25;
+        if (each.capacity >= units_ && steps >= 1)
+          plan.steps += plan.shares[each.id] = static_cast<std::uint64_t>(steps);
+      }
+      return plan.shares.size() < 2 ? std::nullopt : std::optional(plan);
+    });
   }
 
   // A new worker may be very slow, so it begins with the least part.
@@ -215,6 +254,23 @@ class Estimator {
     if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
     for (auto& [id, share] : plan.shares) share = least;
     for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
+  }
+
+  // A merge must be back before the next one is due. Within one host, encoding would save nothing.
+  Encoding fitting_encoding(const Plan& plan) const {
+    const Compression wanted = situation_.compression.value_or(
+        is_remote(plan) ? Compression::Sparse : Compression::Float32);
+    if (!compression::is_lossy(wanted)) return {};
+    if (wanted != Compression::Sparse)
+      return {Compression::Sparse, wanted == Compression::Int8 ? 8.0 : 4.0};
+    const double seconds = kLinkShare * compute(plan, Way::Merges) * real(plan.steps);
+    const double latency = exchange(plan, {wanted, 0});
+    double bits = 1;
+    for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
+      const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);
+      bits = std::clamp(bits * (seconds - latency) / transfer, kLeastBits, kMostBits);
+    }
+    return {wanted, bits};
   }
 
  private:
@@ -249,17 +305,22 @@ class Estimator {
     plan.shares[worker] = least;
   }
 
-  // A merge must be back before the next one is due. Fewer bits serve if they allow fewer steps.
-  void set_round(Plan& plan, double step, std::uint64_t fewest) const {
-    const auto needed = [&](Compression compression) {
-      const double steps = std::ceil(1.25 * exchange(plan, compression) / step);
-      return static_cast<std::uint64_t>(std::clamp(steps, real(fewest), real(kMaxLocalSteps)));
-    };
-    const std::uint64_t wanted = situation_.local_steps > 1 ? situation_.local_steps : fewest;
-    plan.compression = situation_.compression.value_or(
-        needed(Compression::Float32) <= std::max(wanted, fewest) ? Compression::Float32
-                                                                 : Compression::Int8);
-    plan.steps = situation_.local_steps > 1 ? wanted : needed(plan.compression);
+  // Returns the best of the plans with some steps between two messages. Scores fall after the best
+  // one, apart from the rounding of whole batches.
+  template <typename Make>
+  std::optional<Plan> best_round(const Make& make) const {
+    const bool is_given = situation_.local_steps > 1;
+    std::optional<std::pair<double, Plan>> best;
+    for (const std::uint64_t steps :
+         is_given ? std::span(&situation_.local_steps, 1) : kLocalSteps) {
+      std::optional<Plan> plan = make(steps);
+      if (!plan) continue;
+      plan->encoding = fitting_encoding(*plan);
+      const double merit = score(*plan);
+      if (best && merit <= best->first && (plan->mode == Mode::Local || steps > 6)) break;
+      if (!best || merit > best->first) best = {merit, std::move(*plan)};
+    }
+    return best ? std::optional(best->second) : std::nullopt;
   }
 
   const Situation& situation_;
@@ -273,6 +334,18 @@ std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estim
                               const Plan& current) {
   const Candidates& all = estimator.all();
   const bool is_fixed = situation.is_forced();
+  const bool is_indivisible = situation.batch.samples < 2 * situation.batch.least;
+  const bool asks_for_merges = situation.local_steps > 1 ||
+                               situation.compression == Compression::Sparse ||
+                               (is_fixed && is_indivisible);
+  const bool asks_for_rounding = situation.compression > Compression::BFloat16;
+  // A guess is no reason to give up exactness.
+  const bool may_lose =
+      !situation.is_exact && !situation.keeps_exact && situation.local_steps != 1 &&
+      std::ranges::any_of(all, [](const Candidate& each) { return each.time.has_value(); });
+  const bool may_merge = asks_for_merges
+                             ? !situation.is_exact && situation.local_steps != 1
+                             : may_lose && !situation.avoids_merges && !asks_for_rounding;
   std::vector<Plan> plans;
   const auto offer = [&](std::optional<Plan> plan) {
     if (plan && includes_trusted(*plan, all)) plans.push_back(std::move(*plan));
@@ -283,10 +356,18 @@ std::vector<Plan> joint_plans(const Situation& situation, const Estimator& estim
                           (all.size() - count) % (1 + all.size() / kTriedCounts) == 0;
     if (!is_tried) continue;
     const auto workers = std::span(all).first(count);
-    if (situation.local_steps <= 1) offer(estimator.split(workers, Mode::Exact, is_fixed));
-    if (situation.local_steps == 1 || situation.keeps_exact) continue;
+    std::optional<Plan> exact =
+        asks_for_merges ? std::nullopt : estimator.split(workers, Mode::Exact, is_fixed);
+    if (!asks_for_rounding) offer(exact);
+    for (const Compression each : {Compression::Int8, Compression::Int4}) {
+      if (!exact || (situation.compression ? situation.compression != each
+                                           : !may_lose || !estimator.is_remote(*exact)))
+        continue;
+      exact->encoding = {each};
+      offer(exact);
+    }
+    if (!may_merge) continue;
     offer(estimator.split(workers, Mode::Local, is_fixed));
-    const bool is_indivisible = situation.batch.samples < 2 * situation.batch.least;
     // Two workers gain so little from whole batches that a rule is no reason to give up exactness.
     if (!is_fixed && count == 2 && situation.batch.multiple > 1) continue;
     if (!is_fixed || is_indivisible) offer(estimator.whole(workers));
@@ -409,7 +490,7 @@ std::string obstacle(const Situation& situation, const Estimator& estimator) {
            "or "
            "faster machines would help";
   }
-  const double network = estimator.exchange(*plan, Compression::Float32);
+  const double network = estimator.exact_exchange(*plan);
   if (estimator.compute(*plan) * kNewWorkers > estimator.alone()) {
     return "a part of a batch is hardly faster than the whole; a larger batch would help";
   }
@@ -431,23 +512,55 @@ double Candidate::seconds_to_take(std::uint64_t size) const {
 }
 
 bool Plan::continues(const Plan& other) const {
-  return mode == other.mode && code.coding == other.code.coding &&
+  return mode == other.mode && is_lossy(*this) == is_lossy(other) &&
+         code.coding == other.code.coding &&
          std::ranges::equal(shares, other.shares,
                             [](const auto& a, const auto& b) { return a.first == b.first; });
 }
 
-void Corrections::observe(bool is_merge, bool is_remote, double ratio) {
-  std::vector<double>& recent = recent_[is_merge][is_remote];
+Way way_of(Mode mode, Encoding encoding) {
+  if (!exchanges_gradients(mode)) return merges(mode) ? Way::Merges : Way::Nothing;
+  return compression::is_lossy(encoding.compression) ? Way::RoundedGradients : Way::Gradients;
+}
+
+Encoding closing(const Plan& plan, std::uint64_t steps) {
+  const auto [compression, bits] = plan.encoding;
+  return {
+      compression,
+      std::max(bits, std::min(kClosingBits, bits * (1 + 0.01 * real(steps) / real(plan.steps))))};
+}
+
+// If a slow worker of this host comes last, it sees nothing of the others' links. So a short merge
+// proves little, and its correction falls only slowly, like the window of TCP grows.
+void Corrections::observe(const Situation& situation, std::span<const Candidate> workers, Mode mode,
+                          Encoding encoding, double seconds) {
+  const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
+  const double expected = exchange_seconds(situation, workers, encoding);
+  double ratio = seconds / expected;
+  if (merges(mode)) {
+    if (is_remote)
+      merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 0.5)));
+    return;
+  }
+  if (ratio > 1)
+    ratio = 1 + (seconds - expected) / exchange_seconds(situation, workers, situation.lossless());
+  std::vector<double>& recent = gradients_[is_remote];
   if (recent.size() == 9) recent.erase(recent.begin());
-  // If a slow worker of this host comes last, it sees nothing of the others' links.
   recent.push_back(is_remote ? std::max(ratio, kLeastCorrection) : ratio);
 }
 
-double Corrections::of(bool is_merge, bool is_remote) const {
-  std::vector<double> recent = recent_[is_merge][is_remote];
-  if (recent.size() < 3) return 1;
+// Fewer bits do not shorten a delay that the links cannot explain.
+double Corrections::seconds(const Situation& situation, std::span<const Candidate> workers,
+                            Mode mode, Encoding encoding) const {
+  const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
+  const double expected = exchange_seconds(situation, workers, encoding);
+  if (merges(mode) && is_remote) return merges_ * expected;
+  std::vector<double> recent = gradients_[is_remote];
+  if (recent.size() < 3) return expected;
   std::ranges::sort(recent);
-  return recent[(recent.size() - 1) / 2];
+  const double ratio = recent[(recent.size() - 1) / 2];
+  if (ratio <= 1 || encoding == situation.lossless()) return ratio * expected;
+  return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
 }
 
 // Small parts say little about a whole batch. So the worker with the largest parts gives the time
@@ -466,22 +579,30 @@ std::optional<double> seconds_alone(const Situation& situation,
   return ratio * reference->time->of(situation.batch.samples);
 }
 
-double Situation::bytes(Compression bits) const {
-  return bits == Compression::Float32    ? float32_bytes
-         : bits == Compression::BFloat16 ? float32_bytes / 2
-                                         : int8_bytes;
+// Large buffers are mostly constant, so a merge sends little of them.
+double Situation::bytes(Encoding encoding) const {
+  const double bits[] = {32, 32 - 16 * bf16_share, 8.25, 4.25, encoding.bits};
+  const double trained = float32_bytes - lossless_bytes;
+  const bool is_sparse = encoding.compression == Compression::Sparse;
+  return trained * bits[static_cast<int>(encoding.compression)] / 32 +
+         (is_sparse ? kRoundBytes + std::min(lossless_bytes, trained / 320) : lossless_bytes);
+}
+
+Encoding Situation::lossless() const {
+  const bool is_short = bf16_share > 0 && compression != Compression::Float32;
+  return {is_short ? Compression::BFloat16 : Compression::Float32};
 }
 
 // Without aggregators all bytes pass the coordinator's link, up and down at the same time.
 double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
-                        Compression compression) {
-  if (const auto found = spread(situation, workers, compression)) return found->seconds;
+                        Encoding encoding) {
+  if (const auto found = spread(situation, workers, encoding)) return found->seconds;
   Link all{0, 0};
   for (const Candidate& worker : workers) {
     all.round_trip = std::max(all.round_trip, worker.link.round_trip);
     all.seconds_per_byte += worker.link.seconds_per_byte;
   }
-  return all.seconds(situation.bytes(compression) * (1 + 1 / situation.pieces));
+  return all.seconds(situation.bytes(encoding) * (1 + 1 / situation.pieces));
 }
 
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
@@ -514,7 +635,9 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
       has_newcomer(current) &&
       std::ranges::any_of(plans, [&](const Plan& plan) { return plan.continues(current); });
   if (is_measuring)
-    std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
+    std::erase_if(plans, [&](const Plan& plan) {
+      return plan.mode != current.mode || is_lossy(plan) != is_lossy(current);
+    });
   if (plans.empty() || !(situation.is_forced() || is_measuring)) {
     if (auto alone = estimator.one_worker()) plans.insert(plans.begin(), std::move(*alone));
   }
@@ -527,11 +650,13 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
     return score * (stays ? kNewWorkers : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
+  Plan kept = current;
+  if (merges(kept.mode) && best.continues(kept)) kept.encoding = estimator.fitting_encoding(kept);
   const bool keeps_shares = best.continues(current) &&
                             (!current.is_trial || best.mode == Mode::Exact) &&
                             best.mode != Mode::Alone && covers_its_steps(situation, current) &&
-                            estimator.score(best) < kNewShares * estimator.score(current);
-  if (keeps_shares) best = current;
+                            estimator.score(best) < kNewShares * estimator.score(kept);
+  if (keeps_shares) best = kept;
   best.is_trial = false;
   if (has_newcomer(best)) estimator.make_trial(best);
   best.step_seconds = estimator.step_seconds(best);
@@ -554,16 +679,15 @@ std::string explain(const Situation& situation, std::span<const Candidate> candi
     if (!plan.shares.contains(each.id)) out.push_back(cat(each.id));
   }
   const std::string step = time_text(estimator.compute(plan));
-  const std::string network = time_text(
-      exchange_seconds(situation, estimator.members(plan), Compression::Float32) *
-      situation.corrections.of(
-          merges(plan.mode), std::ranges::any_of(estimator.members(plan), &Candidate::is_remote)));
-  const std::string bits = plan.compression == Compression::Float32    ? ""
-                           : plan.compression == Compression::BFloat16 ? " in 16 bits"
-                                                                       : " in 8 bits";
-  const std::string why = situation.local_steps > 0 ? "as you have asked"
-                                                    : cat("because an exchange takes ", network,
-                                                          " beside a step of ", step);
+  const std::string network = time_text(estimator.exact_exchange(plan));
+  const auto [compression, size] = plan.encoding;
+  const std::string bits = compression == Compression::Sparse
+                               ? cat(" in ", fixed(size, size < 1 ? 2 : 1), " bits a weight")
+                               : "";
+  const std::string why =
+      situation.local_steps > 0 || situation.compression > Compression::BFloat16
+          ? "as you have asked"
+          : cat("because an exchange takes ", network, " beside a step of ", step);
   std::string text = cat(plan.shares.size(), " workers ");
   if (plan.mode == Mode::Whole) {
     text += cat(
@@ -571,8 +695,12 @@ std::string explain(const Situation& situation, std::span<const Candidate> candi
         situation.batch.samples < 2 * situation.batch.least ? "a batch must stay whole"
                                                             : "a smaller batch is hardly faster");
   } else if (plan.mode == Mode::Local) {
-    text += cat("split each batch (", join(shares, " + "), ") and merge", bits, " after ",
-                plan.steps, " local steps, ", why);
+    text += cat("split each batch (", join(shares, " + "), ") and merge", bits,
+                plan.steps == 1 ? " at every step, " : cat(" after ", plan.steps, " local steps, "),
+                why);
+  } else if (is_lossy(plan)) {
+    text += cat("split each batch (", join(shares, " + "), ") and send gradients in ",
+                compression == Compression::Int8 ? 8 : 4, " bits, ", why);
   } else {
     text += cat("split each batch (", join(shares, " + "), ") and make exact steps, ", why);
   }

@@ -12,8 +12,8 @@
 #include "paceline/algo/sync/shares.h"
 #include "paceline/base/ids.h"
 #include "paceline/core/lockstep/coded.h"
+#include "paceline/core/lockstep/packing.h"
 #include "paceline/core/machine.h"
-#include "paceline/protocol/messages.h"
 
 // This file chooses how a script trains: with which workers, in which mode, and with which shares.
 // It estimates for each way how much sooner the run would reach the result of the fastest worker
@@ -21,6 +21,13 @@
 namespace paceline::core::lockstep {
 
 inline constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
+
+// Bits of a message after which the workers must have a good model.
+inline constexpr double kClosingBits = 4;
+
+// What travels. Each way costs a script another time for copying and encoding.
+enum class Way : std::uint8_t { Nothing, Gradients, RoundedGradients, Merges };
+Way way_of(protocol::Mode mode, Encoding encoding);
 
 // The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
@@ -40,10 +47,12 @@ struct Candidate {
   bool is_trusted = true;    // Each plan needs one such worker, whose replica is the run's.
   bool has_weights = false;  // It has the run's weights, and needs no copy.
   bool has_optimizer = false;
+  bool has_base = false;                       // Merges can bring it the run's weights.
   std::uint64_t largest_part = 0;              // Most positions on which it has made a few steps.
   std::optional<double> last_per_sample = {};  // seconds in its last step, with the fixed part
   double resize_seconds = 0;              // Extra time of its first step on a part of a new size.
   std::vector<std::uint64_t> sizes = {};  // The sizes of its parts so far.
+  std::map<Way, double> overheads = {};   // Seconds of copying and encoding in a round.
 
   double seconds_to_take(std::uint64_t size) const;  // 0 for a size that it has had.
 };
@@ -53,7 +62,7 @@ struct Plan {
   // Each worker's positions in a step. With whole batches, its steps in a round.
   std::map<WorkerId, std::uint64_t> shares;
   std::uint64_t steps = 1;  // in a round
-  Compression compression = Compression::Float32;
+  Encoding encoding = {};
   bool is_trial = false;  // The plan serves to measure new workers.
   double step_seconds = 0;
   CodeChoice code = {};              // Set if the user names a code.
@@ -63,38 +72,53 @@ struct Plan {
   bool continues(const Plan& other) const;
 };
 
+// Returns the encoding of the last round of an epoch with `steps` steps. Its merge may take a
+// hundredth of the epoch longer, because the script validates or saves the result.
+Encoding closing(const Plan& plan, std::uint64_t steps);
+
+struct Situation;
+
 // Remembers how much longer real exchanges took than their links suggest. Gradients overlap with
 // the backward pass, and a busy host is slower than a probe.
 class Corrections {
  public:
-  void observe(bool is_merge, bool is_remote, double ratio);
-  double of(bool is_merge, bool is_remote) const;
+  void observe(const Situation& situation, std::span<const Candidate> workers, protocol::Mode mode,
+               Encoding encoding, double seconds);
+  double seconds(const Situation& situation, std::span<const Candidate> workers,
+                 protocol::Mode mode, Encoding encoding) const;
 
  private:
-  std::vector<double> recent_[2][2];
+  std::vector<double> gradients_[2];  // Recent ratios within one host, and between hosts.
+  double merges_ = 1;
 };
 
 struct Situation {
   sync::Batching batch;
-  double float32_bytes = 0;  // Size of an exchange without compression.
-  double int8_bytes = 0;     // Size of an exchange with compression.
+  double float32_bytes = 0;   // Size of an exchange without compression.
+  double lossless_bytes = 0;  // Size of the buffers in it.
+  double bf16_share = 0;
   double pieces = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
   double steps_left = 0;          // A guess, unless the script names its last step.
   std::uint64_t local_steps = 0;  // The user's choice. With 0 the run chooses.
   bool must_split = false;
+  bool is_exact = false;  // The user allows no way that changes the result.
   std::optional<Compression> compression = {};
   std::string code = {};   // The gradient code that the user asks for.
   std::uint64_t seed = 1;  // Seed of the code's coefficients.
   Corrections corrections = {};
   std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
   std::set<WorkerId> late = {};        // Workers that are expected back.
-  bool keeps_exact = false;            // Somebody is behind, which is no reason to begin merging.
+  bool keeps_exact = false;    // Somebody is behind, which is no reason to give up exactness.
+  bool avoids_merges = false;  // It merges only if the user asks for that.
   // The measured speed-up of the workers together, while one trains alone because of it.
   std::optional<double> failed_speedup = {};
 
-  double bytes(Compression bits) const;  // of an exchange
-  bool is_forced() const { return must_split || local_steps > 0; }
+  double bytes(Encoding encoding) const;  // of an exchange
+  Encoding lossless() const;              // The smallest such encoding of the gradients.
+  bool is_forced() const {
+    return must_split || local_steps > 0 || compression > Compression::BFloat16;
+  }
 };
 
 // Returns the parts that both the script and the rule allow.
@@ -119,6 +143,6 @@ std::optional<double> seconds_alone(const Situation& situation,
 
 // Returns the seconds of one exchange as the links suggest them, without the correction.
 double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
-                        Compression compression);
+                        Encoding encoding);
 
 }  // namespace paceline::core::lockstep

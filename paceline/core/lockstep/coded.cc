@@ -347,7 +347,7 @@ class CodedReducer final : public Reducer {
       for (float& value : std::span(sum_).subspan(layout.header() - 1)) value /= weight;
     }
     for (std::uint32_t i = 0; i < layout.pieces(); ++i) {
-      means.emplace_back(i, Layout::pack(part(layout.piece(i)), Compression::Float32, pool_));
+      means.emplace_back(i, pack(layout.format(i), part(layout.piece(i)), pool_));
     }
     sum_ = std::vector<float>();
     return {.weight = static_cast<double>(weight)};

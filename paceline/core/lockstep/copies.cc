@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/stepper.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -16,20 +17,30 @@ std::uint64_t trained_by(const std::optional<protocol::Position>& position) {
 
 }  // namespace
 
-std::uint64_t Copies::restore(WorkerId worker) {
+std::uint64_t Copies::restore(WorkerId worker, bool is_for_merges) {
   Presence& presence = *members_.find(worker);
+  const std::uint64_t round = members_.assign_round(worker);
+  Replica replica = *snapshots_.replica();
+  if (presence.health < Health::Spoiled) {
+    if (replica.base != 0 && replica.base == presence.base) replica.model = nullptr;
+    if (is_for_merges && members_.is_remote(worker) && worker != members_.main() &&
+        replica.essential_bytes < size_of(replica.state)) {
+      replica.state = slice(replica.state, 0, replica.essential_bytes);
+      replica.position.optimizer = common_id(round, 0);
+    }
+  }
   presence.health = Health::Sound;
   presence.told.reset();
   if (presence.standing != Standing::Current) ++stats_.workers[worker.value].late.copies;
-  deliver(worker, members_.assign_round(worker));
-  out_.log(Level::Info, cat("worker ", worker, " gets the replica of step ",
-                            snapshots_.replica()->position.step));
-  return presence.assigned;
+  deliver(worker, replica, round);
+  out_.log(Level::Info, cat("worker ", worker, " gets the replica of step ", replica.position.step,
+                            " in ", size_of(replica.model) + size_of(replica.state), " bytes"));
+  return round;
 }
 
-void Copies::deliver(WorkerId worker, std::uint64_t round) {
+void Copies::deliver(WorkerId worker, const Replica& replica, std::uint64_t round) {
   members_.find(worker)->delivery =
-      send_replica(worker_node(worker), ++deliveries_, round, *snapshots_.replica(), out_);
+      send_replica(worker_node(worker), ++deliveries_, round, replica, out_);
 }
 
 void Copies::take(WorkerId worker, const protocol::ChunksTaken& taken) {
@@ -70,19 +81,27 @@ void Copies::renew(const Plan& plan) {
   std::size_t holders = 0;
   for (const auto& [worker, share] : plan.shares) {
     if (!members_.is_trusted(worker)) continue;
-    if (!members_.share_a_host(worker, source)) return;
+    if (!members_.share_a_host(worker, source)) {
+      spread_at_ = out_.now();
+      return;
+    }
     ++holders;
   }
   const bool is_remote = members_.is_remote(source);
   const std::optional<WorkerId> keeper = is_remote ? std::nullopt : find_keeper();
   if (keeper && members_.find(*keeper)->delivery) return;
+  // Even the first spare must not fill a slow link that the workers may soon need.
+  const double bytes =
+      kReplicaOverModel * sizeof(float) * static_cast<double>(stats_.model.parameter_count);
+  const Duration transfer = from_seconds(members_.link(keeper.value_or(source)).seconds(bytes));
+  if (out_.now() - spread_at_ < kIntervalOverSpare * transfer) return;
   const bool is_cheap = keeper || is_remote ? snapshots_.is_cheap(kIntervalOverSpare)
                                             : holders == 1 && snapshots_.is_cheap();
   if (is_cheap && snapshots_.age() >= kLeastCopyInterval) return snapshots_.fetch(source);
   const std::optional<Replica>& copy = snapshots_.replica();
   if (keeper && copy && trained_by(copy->position) > trained_by(members_.find(*keeper)->spare)) {
     began_ = out_.now();
-    deliver(*keeper, 0);
+    deliver(*keeper, *copy, 0);
   }
 }
 

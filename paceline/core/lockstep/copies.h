@@ -21,8 +21,9 @@ class Copies {
   Copies(Snapshots& snapshots, Members& members, Outbox& out, RunStats& stats)
       : snapshots_(snapshots), members_(members), out_(out), stats_(stats) {}
 
-  // The worker is to load the snapshot. Returns the round that this counts as.
-  std::uint64_t restore(WorkerId worker);
+  // The worker is to load the snapshot. Returns the round that this counts as. The weights do not
+  // travel if they are its base. For merges, a remote worker keeps its own optimizer.
+  std::uint64_t restore(WorkerId worker, bool is_for_merges = false);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
   void take(WorkerId worker, const protocol::Spare& spare);
 
@@ -35,7 +36,7 @@ class Copies {
   void distrust(WorkerId worker);  // Its replica is wrong, and so are the copies of it.
 
  private:
-  void deliver(WorkerId worker, std::uint64_t round);  // With 0 the snapshot is a spare.
+  void deliver(WorkerId worker, const Replica& replica, std::uint64_t round);  // 0: a spare
   std::optional<WorkerId> find_keeper();
 
   Snapshots& snapshots_;
@@ -43,6 +44,7 @@ class Copies {
   Outbox& out_;
   RunStats& stats_;
   std::uint64_t deliveries_ = 0;
+  Time spread_at_ = out_.now();    // Last time at which several hosts trained.
   std::optional<Time> due_;        // Earliest time to renew a copy.
   std::optional<Time> began_;      // Start of the last spare's delivery.
   std::optional<WorkerId> asked_;  // The worker whose spare the coordinator is fetching.

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/stepper.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -63,7 +64,7 @@ std::optional<double> ElasticBarrier::predicted(WorkerId worker) const {
   const std::optional<sync::StepTime> time = members_.step_time(worker);
   const auto share = plan_.shares.find(worker);
   if (!time || share == plan_.shares.end()) return std::nullopt;
-  return time->of(share->second) + members_.link(worker).seconds(situation_.float32_bytes);
+  return time->of(share->second) + members_.link(worker).seconds(situation_.bytes(plan_.encoding));
 }
 
 // Returns the seconds that a healthy worker may still need.
@@ -80,6 +81,10 @@ double ElasticBarrier::expected(WorkerId worker, const Holdup& holdup, double st
   const double worked = longest_work(holdup);
   if (!members_.step_time(worker)) return kWarmUpSeconds + kUnknownSlowdown * worked;
   if (presence.standing == Standing::Follows) return catch_up_.seconds_left(worker);
+  // The others have a round of work left while they wait for a merge.
+  if (merges(plan_.mode))
+    return 2 * static_cast<double>(plan_.steps) * plan_.step_seconds +
+           catch_up_.copy_seconds(worker);
   const double step = std::max(predicted(worker).value_or(0), plan_.step_seconds);
   if (!holdup.is_in_step) return std::max(step, catch_up_.copy_seconds(worker));
   const std::optional<Candidate> own = members_.candidate(worker, situation_.batch);

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/compression/compressor.h"
 #include "paceline/base/finite.h"
 #include "paceline/protocol/validate.h"
 
@@ -53,33 +52,16 @@ protocol::Range Layout::piece(std::uint32_t index) const {
   return {begin + cut(slice), cut(slice + 1) - cut(slice)};
 }
 
-std::size_t Layout::bytes(std::uint32_t index, Compression compression) const {
-  return packed_size(piece(index).count, compression);
-}
-
-std::size_t Layout::packed_size(std::size_t floats, Compression compression) {
-  return compression::compressed_size(compression, floats);
-}
-
-std::size_t Layout::bytes(Compression compression) const {
-  std::size_t sum = 0;
-  for (std::uint32_t p = 0; p < pieces(); ++p) sum += bytes(p, compression);
-  return sum;
+PieceFormat Layout::format(std::uint32_t index, Compression compression) const {
+  const auto [begin, count] = piece(index);
+  const std::size_t lossless = std::clamp(trained_, begin, begin + count) - begin;
+  return {begin, static_cast<std::uint32_t>(count), static_cast<std::uint32_t>(lossless),
+          compression};
 }
 
 double Layout::squares(std::span<const float> vector, std::size_t begin, std::size_t end) const {
   begin = std::max(begin, trained_);
   return begin < end ? sum_of_squares(vector.subspan(begin, end - begin)) : 0;
-}
-
-Payload Layout::pack(std::span<const float> values, Compression compression, BufferPool& pool) {
-  const MutablePayload payload = pool.take(packed_size(values.size(), compression));
-  compression::compress(compression, values, payload->bytes());
-  return payload;
-}
-
-void Layout::unpack(const Payload& payload, Compression compression, std::span<float> values) {
-  if (!values.empty()) compression::decompress(compression, payload->bytes(), values);
 }
 
 // ---- links ----
@@ -118,14 +100,16 @@ std::vector<NodeId> AggregatorLinks::overdue() const {
 
 // ---- sending ----
 
-PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, std::uint32_t exchange,
-                           std::uint64_t steps, const AggregatorLinks& links, BufferPool& pool)
+PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
+                           ErrorFeedback* feedback, const AggregatorLinks& links, BufferPool& pool)
     : layout_(std::move(layout)),
       route_(round.route),
       window_(is_spread(route_)
                   ? std::min(round.slicing.window, round.slicing.stripes) * layout_.slices()
                   : layout_.pieces()),
-      head_{.exchange = {round.round, exchange}, .steps = steps, .compression = round.compression},
+      head_(head),
+      encoding_(round.encoding),
+      feedback_(feedback),
       links_(links),
       pool_(pool),
       pieces_(layout_.pieces()),
@@ -140,12 +124,24 @@ void PlainEncoder::ready(std::span<const float> vector, std::size_t offset, doub
   head_.weight = weight;
   head_.norm = norm;
   head_.is_pinned = is_pinned;
+  // One step for all pieces spends the bits where the largest changes are.
+  const float step = encoding_.compression == Compression::Sparse
+                         ? compression::step_for(vector.subspan(layout_.lossless()), encoding_.bits)
+                         : 0;
+  std::vector<float> copy;
   while (packed_ > 0 && layout_.piece(packed_ - 1).begin >= offset) {
-    const auto [begin, count] = layout_.piece(--packed_);
-    pieces_[packed_] = Layout::pack(vector.subspan(begin, count), head_.compression, pool_);
+    const PieceFormat format = layout_.format(--packed_, encoding_.compression);
+    const std::span<const float> values = vector.subspan(format.begin, format.floats);
+    if (feedback_ != nullptr && weight > 0 && compression::is_lossy(format.compression)) {
+      copy.assign(values.begin(), values.end());
+      pieces_[packed_] = feedback_->pack(format, copy, weight, pool_);
+    } else {
+      pieces_[packed_] = pack(format, values, pool_, step);
+    }
   }
   if (packed_ == 0 && is_spread(route_)) {
-    out.send(kCoordinator, protocol::Offer{head_.exchange, weight, head_.steps, norm, is_pinned});
+    out.send(kCoordinator,
+             protocol::Offer{head_.exchange, weight, head_.steps, norm, is_pinned, head_.base});
   }
   send(out);
 }
@@ -158,7 +154,7 @@ void PlainEncoder::send(Outbox& out) {
     const NodeId owner = owner_of(route_, sent_ - 1);
     if (!links_.is_up(owner)) return;
     head_.index = --sent_;
-    head_.floats = static_cast<std::uint32_t>(layout_.piece(sent_).count);
+    head_.format = layout_.format(sent_, encoding_.compression);
     out.send(owner, head_, head_.weight > 0 ? pieces_[sent_] : nullptr);
   }
 }

@@ -7,7 +7,7 @@
 #include <span>
 #include <vector>
 
-#include "paceline/base/bytes.h"
+#include "paceline/core/lockstep/packing.h"
 #include "paceline/core/outbox.h"
 
 // An exchange averages one float32 vector over the workers of a round (ADR 15):
@@ -34,17 +34,11 @@ class Layout {
   std::uint32_t slices() const { return static_cast<std::uint32_t>(cuts_.size() - 1); }
   std::uint32_t pieces() const { return stripes_ * slices(); }
   protocol::Range piece(std::uint32_t index) const;
-  std::size_t bytes(std::uint32_t piece, Compression compression) const;
-  std::size_t bytes(Compression compression) const;  // of all pieces
+  PieceFormat format(std::uint32_t piece, Compression compression = Compression::Float32) const;
+  std::size_t lossless() const { return trained_; }  // floats of the header and the buffers
 
   // Adds up the squares from `begin` to `end`, without the header and the buffers before the model.
   double squares(std::span<const float> vector, std::size_t begin, std::size_t end) const;
-
-  static std::size_t packed_size(std::size_t floats, Compression compression);  // bytes
-  // `values` are those of one piece. A piece is compressed by itself.
-  static Payload pack(std::span<const float> values, Compression compression, BufferPool& pool);
-  // The payload must have the size that bytes() gives.
-  static void unpack(const Payload& payload, Compression compression, std::span<float> values);
 
  private:
   std::size_t header_ = 0;
@@ -101,9 +95,10 @@ class Encoder {
 // Invariant: at most a window of pieces is sent and has no mean yet.
 class PlainEncoder final : public Encoder {
  public:
-  // `layout` is sliced for the round. `links` and `pool` must outlive the encoder.
-  PlainEncoder(const protocol::Assign& round, Layout layout, std::uint32_t exchange,
-               std::uint64_t steps, const AggregatorLinks& links, BufferPool& pool);
+  // `layout` is sliced for the round. `head` has the fields that the round does not give. Without
+  // `feedback`, the caller keeps what compression drops. The last three must outlive the encoder.
+  PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Piece head,
+               ErrorFeedback* feedback, const AggregatorLinks& links, BufferPool& pool);
 
   void ready(std::span<const float> vector, std::size_t offset, double weight,
              Outbox& out) override;
@@ -120,6 +115,8 @@ class PlainEncoder final : public Encoder {
   protocol::Route route_;
   std::uint32_t window_;  // pieces
   protocol::Piece head_;
+  Encoding encoding_;
+  ErrorFeedback* feedback_;
   const AggregatorLinks& links_;
   BufferPool& pool_;
   std::vector<Payload> pieces_;

@@ -3,13 +3,13 @@
 #include <algorithm>
 #include <numeric>
 
-#include "paceline/core/lockstep/stepper.h"
-
 namespace paceline::core::lockstep {
 namespace {
 
-// The position shows these two kinds. So they end if the run goes back to an exact replica.
+// The position shows these kinds. So they end if the run goes back to an exact replica.
 constexpr const char* kMerged = "local_steps";
+constexpr const char* kRounded = "compression";
+constexpr const char* kLostChange = "lost_change";
 constexpr const char* kIncomplete = "incomplete_step";
 
 bool can_explain_position(const Difference& difference) {
@@ -29,7 +29,8 @@ void Findings::take(const protocol::Finding& finding) {
   if (finding.effect == Least) rule.least = std::max(rule.least, number);
   if (finding.effect == Multiple)
     rule.multiple = std::min(std::lcm(rule.multiple, number), stats_.units);
-  if (finding.effect == Checked) return;
+  if (finding.effect == NoMerges) harm_of_merges_ = finding;
+  if (finding.effect == Checked || finding.effect == NoMerges) return;
   if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
   if (finding.effect == Difference) add({finding.kind, finding.text});
   if (finding.effect == Waits) {
@@ -56,15 +57,30 @@ void Findings::add(Difference difference) {
   stats_.differences.push_back(std::move(difference));
 }
 
-void Findings::judge(const protocol::Position& position, protocol::Mode mode) {
+void Findings::note(Way way) {
+  has_merged_ |= way == Way::Merges;
+  has_rounded_ |= way == Way::RoundedGradients;
+  if (way == Way::Merges && harm_of_merges_)
+    take({protocol::Finding::Effect::Difference, harm_of_merges_->kind, harm_of_merges_->text});
+}
+
+void Findings::note_lost_change() {
+  add({kLostChange,
+       "a worker was lost or late, so the model lacks the change that it had not sent yet"});
+}
+
+void Findings::judge(const protocol::Position& position) {
   if (position.is_exact) {
     std::erase_if(stats_.differences, [](const Difference& each) {
-      return each.kind == kMerged || each.kind == kIncomplete;
+      return each.kind == kMerged || each.kind == kRounded || each.kind == kLostChange ||
+             each.kind == kIncomplete;
     });
-  } else if (merges(mode)) {
-    add({kMerged, "the workers have made steps of their own, and merged their models"});
-  } else if (std::ranges::none_of(stats_.differences, can_explain_position)) {
-    add({kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
+  } else {
+    if (has_merged_)
+      add({kMerged, "the workers have made steps of their own, and merged their models"});
+    if (has_rounded_) add({kRounded, "gradients have travelled in 8 or 4 bits"});
+    if (std::ranges::none_of(stats_.differences, can_explain_position))
+      add({kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
   }
   stats_.is_exact = stats_.differences.empty();
 }

@@ -6,6 +6,7 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/core/lockstep/choice.h"
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
 
@@ -27,8 +28,11 @@ class Findings {
   // Call it when the run would go on without a late worker. The first refusal says why.
   bool allow_taking_over();
   bool must_wait() const { return waits_.has_value(); }
-  // The run has this replica now, and has trained it in this mode.
-  void judge(const protocol::Position& position, protocol::Mode mode);
+  bool forbids_merges() const { return harm_of_merges_.has_value(); }
+  void note(Way way);  // The run trains a round in this way.
+  void note_lost_change();
+  bool has_lost_bits() const { return has_merged_ || has_rounded_; }
+  void judge(const protocol::Position& position);  // The run has this replica now.
   void add(Difference difference);
   const Seen& seen() const { return seen_; }
   void inherit(Seen seen);  // An earlier phase has shown these texts.
@@ -38,6 +42,9 @@ class Findings {
   SplitStats& stats_;
   Seen seen_;
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
+  std::optional<protocol::Finding> harm_of_merges_;
+  bool has_merged_ = false;
+  bool has_rounded_ = false;
 };
 
 }  // namespace paceline::core::lockstep

@@ -318,7 +318,8 @@ void Members::take(WorkerId worker, const protocol::Probe& answer, std::size_t m
   start_probes();
 }
 
-void Members::observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps) {
+void Members::observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps,
+                      Way way) {
   Member& member = members_[worker.value];
   const double seconds = std::min(1e-9 * static_cast<double>(report.step_nanoseconds), 1e6);
   WorkerStats& stats = stats_.workers[worker.value];
@@ -326,6 +327,7 @@ void Members::observe(WorkerId worker, const protocol::Report& report, std::uint
   stats.compute = from_seconds(seconds);
   stats.busy += from_seconds(seconds * static_cast<double>(std::min<std::uint64_t>(steps, 1000)));
   if (report.units == 0) return;
+  member.overheads[way].add(to_seconds(duration_of(report.overhead_nanoseconds)));
   for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i) {
     member.timer.observe(report.units, std::max(seconds, 1e-6));
   }
@@ -340,6 +342,7 @@ void Members::observe(WorkerId worker, const protocol::Report& report, std::uint
 void Members::forget_step_times() {
   for (Member& member : members_) {
     member.timer = {};
+    member.overheads.clear();
     member.steps = member.units = member.largest_part = member.trials = 0;
     member.out_since.reset();
   }
@@ -356,6 +359,7 @@ std::optional<Candidate> Members::candidate(WorkerId worker, const sync::Batchin
                       .is_remote = is_remote(worker),
                       .largest_part = member.largest_part};
   candidate.is_trusted = is_trusted(worker);
+  for (const auto& [way, seconds] : member.overheads) candidate.overheads[way] = seconds.value();
   candidate.resize_seconds = member.presence->resizes.seconds();
   candidate.sizes = member.presence->resizes.sizes();
   // Several passes run the script's loop more often than alone, so they are the last resort.
@@ -392,6 +396,7 @@ bool Members::renew_trials(const Plan& plan, const Situation& situation) {
     const double pause = std::max(kLeastPause, kPauseOverTrial * trial) * (1U << member.trials);
     if (to_seconds(out_.now() - *member.out_since) < pause) continue;
     member.timer = {};
+    member.overheads.clear();
     member.steps = member.largest_part = 0;
     member.out_since = out_.now();
     member.trials = std::min(member.trials + 1, kMaxDoublings);

@@ -51,6 +51,7 @@ struct Presence {
   std::optional<protocol::Position> spare = {};  // Position of the worker's spare (copies.h).
   std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
   sync::ResizeTimer resizes = {};
+  std::uint64_t base = 0;  // Id of its base for merges, once it has all that was sent to it.
   bool is_leaving = false;
   bool is_checking = false;  // It owes the answer to a Check.
   Health health = Health::Sound;
@@ -132,7 +133,7 @@ class Members {
   void start_probes();   // Call it on each tick.
   void repeat_probes();  // The coordinator was frozen, so the open probes measure nothing.
   // Records `steps` steps like the one that the worker reports.
-  void observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps);
+  void observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps, Way way);
   void forget_step_times();
   bool has_link(WorkerId worker) const { return members_[worker.value].link.has_value(); }
   Link link(WorkerId worker) const { return members_[worker.value].link.value_or(Link{}); }
@@ -168,8 +169,9 @@ class Members {
     std::optional<Time> probe_by;  // Deadline of the wait for its turn to be probed.
     std::optional<Probing> probing;
     sync::StepTimer timer;
-    std::uint64_t steps = 0;  // Steps that the timer has seen.
-    std::uint64_t units = 0;  // Positions in the last step.
+    std::map<Way, sync::MovingMedian> overheads;  // seconds
+    std::uint64_t steps = 0;                      // Steps that the timer has seen.
+    std::uint64_t units = 0;                      // Positions in the last step.
     std::uint64_t largest_part = 0;
     std::optional<Time> out_since;
     std::uint32_t trials = 0;  // Consecutive trials after which it sat out.

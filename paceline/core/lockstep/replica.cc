@@ -63,7 +63,9 @@ std::uint64_t model_bytes_of(const protocol::Enroll& script) {
 
 Sender send_replica(NodeId to, std::uint64_t number, std::uint64_t round, const Replica& replica,
                     Outbox& out) {
-  out.send(to, protocol::ReplicaOffer{number, replica.position, size_of(replica.state), round});
+  out.send(to,
+           protocol::ReplicaOffer{number, replica.position, size_of(replica.state), round,
+                                  replica.essential_bytes, replica.base, replica.model != nullptr});
   return {to, number, {replica.model, replica.state}, out};
 }
 
@@ -72,14 +74,17 @@ std::optional<IncomingReplica> IncomingReplica::accept(NodeId from,
                                                        std::uint64_t model_bytes,
                                                        BufferPool& pool) {
   if (offer.state_bytes > max_state_bytes(model_bytes / sizeof(float))) return std::nullopt;
-  return IncomingReplica(offer, {from, offer.number, model_bytes + offer.state_bytes, pool});
+  if (!offer.has_model && (from != kCoordinator || offer.round == 0 || offer.base == 0))
+    return std::nullopt;
+  return IncomingReplica(
+      offer, {from, offer.number, (offer.has_model ? model_bytes : 0) + offer.state_bytes, pool});
 }
 
 Replica IncomingReplica::replica() const {
   const Payload& both = receiver_.payload();
   const std::uint64_t model_bytes = size_of(both) - offer_.state_bytes;
   return {offer_.position, slice(both, 0, model_bytes),
-          slice(both, model_bytes, offer_.state_bytes)};
+          slice(both, model_bytes, offer_.state_bytes), offer_.essential_bytes, offer_.base};
 }
 
 nlohmann::json start_of(const protocol::Enroll& script) {

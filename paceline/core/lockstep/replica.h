@@ -26,8 +26,11 @@ Ranges gaps(std::span<const protocol::Range> set, std::uint64_t end);
 // A replica is the whole state of a script between two steps. A run can go on from any replica.
 struct Replica {
   protocol::Position position;
-  Payload model;  // float32 [parameters]
+  Payload model;  // float32 [parameters]. A worker that has `base` gets none.
   Payload state;  // Optimizers, schedulers and epochs, in the script's own format.
+  // Size of the state's beginning, which is enough for a worker that keeps its own optimizer.
+  std::uint64_t essential_bytes = ~std::uint64_t{0};
+  std::uint64_t base = 0;  // Id of a base for merges that equals the model, or 0.
 };
 
 std::uint64_t model_bytes_of(const protocol::Enroll& script);

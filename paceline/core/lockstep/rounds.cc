@@ -10,10 +10,12 @@
 
 namespace paceline::core::lockstep {
 
-Rounds::Rounds(const protocol::Enroll& script, const sync::Batching& batch, Members& members,
-               Journal& journal, Guard& guard, Outbox& out, RunStats& stats, BufferPool& pool)
+Rounds::Rounds(const protocol::Enroll& script, const Situation& situation, Members& members,
+               Journal& journal, MergeLog& merge_log, Guard& guard, Outbox& out, RunStats& stats,
+               BufferPool& pool)
     : members_(members),
       journal_(journal),
+      merge_log_(merge_log),
       guard_(guard),
       out_(out),
       stats_(stats),
@@ -21,7 +23,7 @@ Rounds::Rounds(const protocol::Enroll& script, const sync::Batching& batch, Memb
       tensors_(script.tensors),
       layout_(script.tensors),
       units_(script.units),
-      batch_(batch),
+      situation_(situation),
       scales_loss_(script.scales_loss) {}
 
 // ---- assigning ----
@@ -69,10 +71,12 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
                          .step = step_,
                          .steps = steps,
                          .is_extra = is_extra,
-                         .compression = plan.compression,
+                         .encoding = plan.encoding,
                          .epoch = epoch_,
                          .rule = stats_.split->rule},
               .witness = witness};
+  if (!is_extra && step_ + steps == until)
+    round.assign.encoding = closing(plan, until - std::min(until, epoch_start_));
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (members_.present().size() > 1) round.assign.limit = guard_.limit();
   round.assign.allows_overflow = !guard_.suspect() && (scales_loss_ || guard_.has_seen_overflow());
@@ -219,7 +223,8 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
       drop_skipper(worker, round);
     }
     const bool is_whole = round.assign.mode == protocol::Mode::Whole;
-    members_.observe(worker, report, is_whole ? share.parts.size() : round.assign.steps);
+    members_.observe(worker, report, is_whole ? share.parts.size() : round.assign.steps,
+                     way_of(round.assign.mode, round.assign.encoding));
     WorkerStats& stats = stats_.workers[worker.value];
     ++stats.applied.pushes;
     for (const protocol::Part& part : share.parts) stats.applied.samples += part.range.count;
@@ -305,12 +310,12 @@ void Rounds::record(Round& round) {
   const bool is_trained = !round.trained.empty();
   if (!is_trained || round.committed == 0) tell_all(round, protocol::Abandon{round.assign.round});
   if (!is_trained) return;
-  if (!round.witness) return journal_.move_to({});
+  if (!round.witness || merges(round.assign.mode)) return journal_.move_to({});
   journal_.append({std::move(round.assign), std::move(round.recorded)});
 }
 
 Rounds::Closed Rounds::close(const Round& round) {
-  Closed closed{.mode = round.assign.mode, .compression = round.assign.compression};
+  Closed closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
   std::map<WorkerId, DriftCheck::Evidence> evidence;
   std::vector<Guard::Push> gradients;
   for (const auto& [worker, share] : round.shares) {

@@ -14,6 +14,7 @@
 #include "paceline/core/lockstep/elastic_barrier.h"
 #include "paceline/core/lockstep/exchange.h"
 #include "paceline/core/lockstep/members.h"
+#include "paceline/core/lockstep/merge_log.h"
 #include "paceline/core/lockstep/replica.h"
 #include "paceline/core/lockstep/spread.h"
 
@@ -33,7 +34,7 @@ class Rounds {
   // What a round has shown.
   struct Closed {
     protocol::Mode mode = protocol::Mode::Alone;
-    Compression compression = Compression::Float32;
+    Encoding encoding = {};
     std::optional<double> exchange_seconds = {};   // Wait of the worker that came last.
     std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
     std::uint32_t exchanges = 0;
@@ -41,8 +42,9 @@ class Rounds {
     bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   };
 
-  Rounds(const protocol::Enroll& script, const sync::Batching& batch, Members& members,
-         Journal& journal, Guard& guard, Outbox& out, RunStats& stats, BufferPool& pool);
+  Rounds(const protocol::Enroll& script, const Situation& situation, Members& members,
+         Journal& journal, MergeLog& merge_log, Guard& guard, Outbox& out, RunStats& stats,
+         BufferPool& pool);
 
   bool is_empty() const { return open_.empty(); }
   std::uint64_t next_step() const { return step_; }
@@ -52,7 +54,7 @@ class Rounds {
   bool has_room() const;  // The workers may get another round now.
   // Assigns the steps before `until`, as far as a round goes. If there are none, it assigns an
   // extra step for owed positions. Under a code, such steps come first. With a `witness`, the round
-  // goes into the journal. That worker passes on the means of aggregators.
+  // goes into the journal or the log of merges. That worker passes on the means of aggregators.
   void assign(const Plan& plan, const std::optional<Spread>& spread, std::uint64_t until,
               std::optional<WorkerId> witness);
   // Returns the run's machines, with only the aggregators that a new round may use.
@@ -110,7 +112,7 @@ class Rounds {
     std::unique_ptr<Reducer> reducer = {};  // Null without a code.
     std::uint32_t averaged = 0;             // Means that the coordinator has sent in this attempt.
     std::optional<Time> offered = {};       // Time at which the attempt had all vectors.
-    std::map<std::uint32_t, Payload> means = {};  // For the journal.
+    std::map<std::uint32_t, Payload> means = {};  // Kept only with a witness.
   };
   struct Round {
     protocol::Assign assign;  // Without parts.
@@ -120,7 +122,7 @@ class Rounds {
     std::uint32_t committed = 0;  // exchanges
     Exchange exchange = {};       // The next exchange.
     Ranges trained = {};          // Positions that a worker has seen once it finishes the round.
-    std::optional<WorkerId> witness = {};  // Null unless the round goes into the journal.
+    std::optional<WorkerId> witness = {};  // Null unless the means are kept.
     std::vector<Journal::Exchange> recorded = {};
   };
 
@@ -143,6 +145,7 @@ class Rounds {
   bool can_abort(const Round& round) const;
   void abort(Round& first);
   std::optional<Holdup> holdup_in_step(const Round& round) const;
+  std::optional<Holdup> holdup_in_merge(const Round& round) const;
   bool is_main_stalled(const Round& round) const;
   void reroute(Round& round);
   void take_slices_from(const std::function<bool(NodeId)>& is_lost);
@@ -156,6 +159,7 @@ class Rounds {
 
   Members& members_;
   Journal& journal_;
+  MergeLog& merge_log_;
   Guard& guard_;
   Outbox& out_;
   RunStats& stats_;
@@ -164,7 +168,8 @@ class Rounds {
   Layout layout_;
   std::optional<ScriptCode> code_;  // Changes only while no round is open.
   std::uint64_t units_;
-  const sync::Batching& batch_;
+  const Situation& situation_;
+  const sync::Batching& batch_ = situation_.batch;
   std::uint64_t aborted_ = 0;  // The newest round that was aborted.
   std::uint64_t epoch_ = 0;
   std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.

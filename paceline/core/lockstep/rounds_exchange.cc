@@ -43,12 +43,12 @@ bool Rounds::take(WorkerId worker, const protocol::Piece& piece, const Payload& 
   // A new attempt repeats the last piece, and the first copy has served as the offer.
   const bool is_offer =
       piece.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
-  if (is_offer &&
-      !take(worker, {piece.exchange, piece.weight, piece.steps, piece.norm, piece.is_pinned}))
+  if (is_offer && !take(worker, {piece.exchange, piece.weight, piece.steps, piece.norm,
+                                 piece.is_pinned, piece.base}))
     return false;
   if (piece.attempt != assign.route.attempt) return true;
-  if (piece.workers != assign.route.workers || piece.compression != assign.compression ||
-      piece.floats != round->layout.piece(piece.index).count) {
+  if (piece.workers != assign.route.workers ||
+      piece.format != round->layout.format(piece.index, assign.encoding.compression)) {
     return false;
   }
   Payload mean;
@@ -77,7 +77,7 @@ bool Rounds::take(WorkerId worker, const protocol::Mean& mean, const Payload& pa
   if (round == nullptr || round->witness != worker || mean.attempt != round->assign.route.attempt)
     return true;
   if (!is_spread(round->assign.route) || mean.index >= round->layout.pieces() ||
-      size_of(payload) != round->layout.bytes(mean.index, round->assign.compression)) {
+      !fits(round->layout.format(mean.index, round->assign.encoding.compression), payload)) {
     return false;
   }
   round->exchange.means[mean.index] = payload;
@@ -250,7 +250,11 @@ void Rounds::settle(Round& round) {
   if (is_spread(route) && !exchange.offered) exchange.offered = out_.now();
   // The coordinator's own means go before the Commit, on the same links.
   if (is_spread(route) ? !have_gathered : exchange.averaged < round.layout.pieces()) return;
-  const std::uint64_t bytes = route.workers * round.layout.bytes(round.assign.compression);
+  // Only the means show the true size of a sparse message.
+  std::uint64_t bytes = 0;
+  for (const auto& [index, mean] : exchange.means) bytes += route.workers * size_of(mean);
+  if (bytes == 0)
+    bytes = route.workers * static_cast<std::uint64_t>(situation_.bytes(round.assign.encoding));
   stats_.bytes.pushed += bytes;
   stats_.bytes.pulled += bytes;
   commit(round, weight);
@@ -282,6 +286,13 @@ void Rounds::commit(Round& round, double weight) {
   if (has_skipped) message.missing.emplace_back();  // Nothing is owed, but the step is not exact.
   stats_.pushes.applied += working(round);
   tell_all(round, message);
+  if (merges(round.assign.mode)) {
+    for (const auto& [worker, vector] : exchange.vectors)
+      members_.find(worker)->base = common_id(round.assign.round, 1);
+    return merge_log_.append(exchange.vectors.begin()->second.offer.base, round.assign,
+                             round.layout, exchange.means);
+  }
+  merge_log_.clear();
   if (exchange.means.size() < round.layout.pieces() || round.recorded.size() == journal_.capacity())
     round.witness.reset();
   if (round.witness) round.recorded.push_back({exchange.means, message});

@@ -14,9 +14,10 @@ void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
 }
 
 std::optional<Holdup> Rounds::holdup() const {
-  if (open_.empty() || !exchanges_gradients(open_.front().assign.mode)) return std::nullopt;
+  if (open_.empty() || open_.front().assign.mode == protocol::Mode::Alone) return std::nullopt;
   for (const Round& round : open_) {
-    if (!round.exchange.vectors.empty()) return holdup_in_step(round);
+    if (round.exchange.vectors.empty()) continue;
+    return merges(round.assign.mode) ? holdup_in_merge(round) : holdup_in_step(round);
   }
   // No exchange is open, so only workers that have no round left are waiting.
   Holdup holdup{{open_.back().assign.round}};
@@ -51,6 +52,22 @@ std::optional<Holdup> Rounds::holdup_in_step(const Round& round) const {
   return needs_main ? std::nullopt : std::optional(holdup);
 }
 
+// Nobody can replay the steps of a merge for the main script, so the others wait for it.
+std::optional<Holdup> Rounds::holdup_in_merge(const Round& round) const {
+  Holdup holdup{.place = {round.assign.round}};
+  const double bytes = working(round) * situation_.bytes(round.assign.encoding);
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state != State::Working) continue;
+    if (round.exchange.vectors.contains(worker) &&
+        !members_.is_quiet(worker, static_cast<std::size_t>(bytes))) {
+      holdup.ready[worker] = 0;
+    } else {
+      holdup.awaited.insert(worker);
+    }
+  }
+  return holdup.awaited.contains(members_.main()) ? std::nullopt : std::optional(holdup);
+}
+
 // Between two steps the main script may validate and save, and then end the training. In an epoch's
 // first step it tells the others the order of the data.
 bool Rounds::is_main_stalled(const Round& round) const {
@@ -71,6 +88,7 @@ std::optional<Holdup> Rounds::outrun() const {
 }
 
 void Rounds::excuse(WorkerId worker) {
+  if (!open_.empty() && merges(open_.front().assign.mode)) return drop(worker);
   for (Round& round : open_) {
     const auto share = round.shares.find(worker);
     if (share == round.shares.end() || share->second.state != State::Working) continue;

@@ -113,7 +113,7 @@ bool has_aggregator(const Machine& machine) { return !machine.servers.empty(); }
 }  // namespace
 
 std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
-                             Compression compression) {
+                             Encoding encoding) {
   if (!situation.code.empty() || std::ranges::none_of(situation.machines, has_aggregator) ||
       std::ranges::none_of(workers, &Candidate::is_remote)) {
     return std::nullopt;
@@ -123,7 +123,7 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
     return std::nullopt;
   level(sites);
   const auto count = static_cast<double>(workers.size());
-  const double bytes = situation.bytes(compression);
+  const double bytes = situation.bytes(encoding);
   double round_trip = 0;
   for (const Candidate& each : workers) round_trip = std::max(round_trip, each.link.round_trip);
 
@@ -145,10 +145,11 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   if (floats < static_cast<double>(result.owners.size())) return std::nullopt;
   const double sum =
       std::accumulate(result.slicing.slices.begin(), result.slicing.slices.end(), 0.0);
-  const double stripes = std::max(
-      std::clamp(std::floor(floats / kLeastSlicePiece / static_cast<double>(result.owners.size())),
-                 1.0, kWantedStripes),
-      std::ceil(floats * protocol::kMaxSlice / sum / kLargestSlicePiece));
+  const double stripes =
+      std::max(std::clamp(std::floor(bytes / sizeof(float) / kLeastSlicePiece /
+                                     static_cast<double>(result.owners.size())),
+                          1.0, kWantedStripes),
+               std::ceil(floats * protocol::kMaxSlice / sum / kLargestSlicePiece));
   // The window must keep the links busy while the first means are on their way.
   const double window = std::clamp(kWindowRoundTrips * round_trip / transfer, kWindowShare, 1.0);
   result.slicing.stripes = static_cast<std::uint32_t>(stripes);

@@ -22,7 +22,7 @@ struct Spread {
 // Returns the slices that keep the busiest link least busy. It returns null if the coordinator
 // alone would be about as fast. Layout::sliced() accepts the result.
 std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
-                             Compression compression);
+                             Encoding encoding);
 
 // Remembers which aggregators have failed. Each failure doubles the pause before the next try.
 class Aggregators {

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cmath>
 
-#include "paceline/base/finite.h"
 #include "paceline/core/guard.h"
 
 namespace paceline::core::lockstep {
@@ -25,7 +24,7 @@ double OverflowFilter::operator()(double norm, bool allows_overflow) {
   return !std::isfinite(norm) && allows_overflow && ++overflows_ < kMaxOverflows ? 0 : norm;
 }
 
-Stepper::Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
+Stepper::Stepper(const protocol::Enroll& script, bool keeps_origin, Outbox& out, BufferPool& pool)
     : out_(out),
       pool_(pool),
       units_(script.units),
@@ -33,7 +32,8 @@ Stepper::Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
       tensors_(script.tensors),
       layout_(script.tensors),
       ids_(script.process_id),
-      vector_(layout_.size()) {
+      vector_(layout_.size()),
+      copy_(keeps_origin ? Copy::Origin : Copy::Base) {
   make_private();
 }
 
@@ -69,7 +69,7 @@ bool Stepper::take(const protocol::Assign& assign) {
   std::optional<Layout> layout = layout_.sliced(assign.slicing);
   if (!layout) return false;
   assigned_ = assign.round;
-  rounds_.push_back({assign, std::move(*layout), out_.now()});
+  rounds_.push_back({assign, std::move(*layout), out_.now(), assign.route.workers == 1});
   links_.keep(owners());
   return true;
 }
@@ -93,11 +93,20 @@ void Stepper::take(const protocol::Finding& finding) {
   if (finding.effect == protocol::Finding::Effect::Multiple) turn_.rule.multiple = finding.number;
 }
 
+// The base moves at once, because the script may stall while further means arrive.
 void Stepper::take(const protocol::Commit& commit) {
-  if (find(commit.exchange.round) == nullptr) return;
+  const Round* const round = find(commit.exchange.round);
+  if (round == nullptr) return;
   Inbound& inbound = inbound_[commit.exchange];
   inbound.commit = commit;
   inbound.committed = out_.now();
+  committed_ = ErrorFeedback::id_of(commit.exchange, round->assign.route.attempt);
+  if (!round->pushed) return;
+  for (const auto& [index, mean] : inbound.means) {
+    merger_.take({merger_.id(), common_id(commit.exchange.round, 1),
+                  round->layout.format(index, round->assign.encoding.compression)},
+                 mean);
+  }
 }
 
 void Stepper::take(const protocol::Extend& question) {
@@ -127,7 +136,7 @@ bool Stepper::take(NodeId owner, const protocol::Mean& mean, const Payload& payl
   const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replays > 0;
   if (!is_awaited && !(is_unasked && owner == kCoordinator)) return true;
   if (mean.index >= round->layout.pieces() || owner != owner_of(assign.route, mean.index) ||
-      size_of(payload) != round->layout.bytes(mean.index, assign.compression)) {
+      !fits(round->layout.format(mean.index, assign.encoding.compression), payload)) {
     return false;
   }
   inbound_[mean.exchange].means[mean.index] = payload;
@@ -173,8 +182,10 @@ Action Stepper::begin_step(std::uint64_t until) {
     abandon(assign.round);
     return Action::Wait;
   }
-  const bool is_first = round == &rounds_.front() && round->passed == 0;
-  if (merges(assign.mode) && is_first && base_id_ != position_.weights) {
+  // A lone worker keeps its base, so that its change can reach those who have that base too.
+  const bool has_base = round->is_lone ? merger_.id() != 0 : merger_.id() == position_.weights;
+  const bool follows_merge = round != &rounds_.front() || round->passed > 0;
+  if (merges(assign.mode) && !has_base && !follows_merge) {
     copy_ = Copy::Base;
     return Action::ReadModel;
   }
@@ -190,9 +201,16 @@ Action Stepper::begin_step(std::uint64_t until) {
   }
   if (round->is_over()) return merge().value_or(Action::Wait);
   if (position_.step >= until && !assign.is_extra) return Action::Return;
+  if (assign.mode == protocol::Mode::Alone && merger_.has_unsent()) {
+    std::ranges::fill(vector_, -0.0F);
+    merger_.add_unsent(vector_);
+    copy_ = Copy::Return;
+    return Action::CorrectModel;
+  }
   turn_ = {.step = position_.step, .mode = assign.mode, .is_extra = assign.is_extra};
   turn_.is_screened = assign.limit.has_value();
   turn_.rule = assign.rule;
+  turn_.compression = assign.encoding.compression;
   turn_.is_replay = assign.replays > 0;
   auto part = std::ranges::lower_bound(assign.parts, turn_.step, {}, &protocol::Part::step);
   for (; part != assign.parts.end() && part->step == turn_.step; ++part) {
@@ -203,6 +221,7 @@ Action Stepper::begin_step(std::uint64_t until) {
            .pass_began = out_.now()};
   if (exchanges_gradients(assign.mode)) {
     step_->assign = assign;
+    merger_ = {};
     step_->layout = round->layout;
     if (assign.route.workers > 1) out_.send(kCoordinator, protocol::RollCall{assign.round});
     // A worker that waits for a core is busy, not idle.
@@ -223,82 +242,100 @@ void Stepper::skip_steps_of_others(Round& round) {
 
 std::optional<Action> Stepper::merge() {
   if (copy_ == Copy::Merged) return Action::WriteModel;
+  if (copy_ == Copy::Origin) return Action::ReadModel;
   if (!has_unmerged_steps()) return std::nullopt;
   const Round& round = rounds_.front();
   if (!round.pushed) {
     copy_ = Copy::Change;
-    return round.is_over() ? std::optional(Action::ReadModel) : std::nullopt;
+    return round.is_over() ? std::optional(Action::ReadChange) : std::nullopt;
   }
   if (commit_of({round.assign.round}) == nullptr) return std::nullopt;
-  if (position_.weights != pushed_id_) {
-    copy_ = Copy::Rebase;
+  if (position_.weights == pushed_id_ && merger_.id() == common_id(round.assign.round, 1)) {
+    copy_ = Copy::Unsent;
     return Action::ReadModel;
   }
-  apply_mean(false);
-  return Action::WriteModel;
+  std::ranges::fill(vector_, -0.0F);
+  add_correction();
+  copy_ = Copy::Correction;
+  return Action::CorrectModel;
 }
 
 bool Stepper::done() {
-  switch (copy_) {
+  std::fill_n(vector_.begin(), layout_.header(), 0.0F);
+  switch (std::exchange(copy_, Copy::Base)) {
+    case Copy::Origin:
+      merger_.adopt(vector_);
+      break;
     case Copy::Base:
-      base_.assign(vector_.begin(), vector_.end());
-      base_id_ = position_.weights;
-      return true;
+      if (!rounds_.empty()) merger_.adopt(vector_, position_.weights);
+      break;
     case Copy::Change:
       return rounds_.empty() || !rounds_.front().is_over() || push(rounds_.front());
-    case Copy::Rebase:
-      apply_mean(true);
-      return true;
+    case Copy::Correction:
+      end_merge(ids_.next());
+      break;
+    case Copy::Unsent:
+      if (merger_.id() != common_id(rounds_.front().assign.round, 1)) break;
+      add_correction();
+      merger_.to_base(vector_);
+      copy_ = Copy::Merged;
+      break;
     case Copy::Merged:
-      end_merge();
-      return true;
+      end_merge(common_id(rounds_.front().assign.round, 1));
+      break;
+    case Copy::Return:
+      position_.weights = ids_.next();
+      break;
   }
   return true;
 }
 
-// What compression drops stays in this worker's model, and travels with its next change.
 bool Stepper::push(Round& round) {
-  const protocol::Assign& assign = round.assign;
-  const std::span<float> change = vector_;
-  std::fill_n(change.begin(), layout_.header(), 0.0F);
-  for (std::size_t i = layout_.header(); i < change.size(); ++i) {
-    change[i] = base_[i] == change[i] ? 0 : base_[i] - change[i];  // A mask may be infinite.
-  }
-  if (!is_finite(change)) return false;
+  const std::optional<double> norm = merger_.to_change(vector_, layout_);
+  if (!norm) return false;
+  const protocol::Piece head{.exchange = {round.assign.round},
+                             .steps = round.passed,
+                             .base = merger_.id(),
+                             .committed = committed_};
+  feedback_ = {};
   round.encoder =
-      std::make_shared<PlainEncoder>(assign, round.layout, 0, round.passed, links_, pool_);
-  round.encoder->norm = std::sqrt(layout_.squares(change, 0, change.size())) /
-                        (1 + std::sqrt(layout_.squares(base_, 0, base_.size())));
-  round.encoder->ready(change, 0, static_cast<double>(round.computed), out_);
+      std::make_shared<PlainEncoder>(round.assign, round.layout, head, nullptr, links_, pool_);
+  round.encoder->norm = *norm;
+  round.encoder->ready(vector_, 0, static_cast<double>(round.computed), out_);
   round.pushed = out_.now();
   pushed_id_ = position_.weights;
   return true;
 }
 
-// With `rebases`, the steps since the push stay on top of the merged model.
-void Stepper::apply_mean(bool rebases) {
-  Round& round = rounds_.front();
-  const Compression compression = round.assign.compression;
-  Inbound& inbound = inbound_.at({round.assign.round});
-  std::vector<float> mean;
-  std::vector<float> change;
-  for (std::uint32_t p = 0; p < round.layout.pieces(); ++p) {
-    const auto [begin, count] = round.layout.piece(p);
-    mean.assign(count, 0);
-    if (inbound.means.contains(p)) Layout::unpack(inbound.means[p], compression, mean);
-    if (rebases) {
-      change.resize(count);
-      Layout::unpack(round.encoder->piece(p), compression, change);
-    }
-    for (std::size_t i = 0; i < count; ++i) {
-      base_[begin + i] -= mean[i];
-      vector_[begin + i] = rebases ? vector_[begin + i] + (change[i] - mean[i]) : base_[begin + i];
-    }
+void Stepper::add_correction() {
+  const Round& round = rounds_.front();
+  for (const auto& [index, mean] : inbound_.at({round.assign.round}).means) {
+    const PieceFormat format = round.layout.format(index, round.assign.encoding.compression);
+    const std::span<float> piece = gradient().subspan(format.begin, format.floats);
+    add_unpacked(format, round.encoder->piece(index), -1, piece);
+    add_unpacked(format, mean, 1, piece);
   }
-  copy_ = Copy::Merged;
+  merger_.add_unsent(vector_);
 }
 
-void Stepper::end_merge() {
+std::span<const float> Stepper::base() const {
+  return merger_.base().subspan(merger_.id() == 0 ? 0 : layout_.header());
+}
+
+double Stepper::change_bits() const {
+  const Encoding encoding = rounds_.empty() ? Encoding{} : rounds_.front().assign.encoding;
+  return encoding.compression == Compression::Sparse ? encoding.bits : 32;
+}
+
+void Stepper::count_overhead(Duration overhead) {
+  if (step_) {
+    step_->overhead += overhead;
+  } else if (!rounds_.empty() && merges(rounds_.front().assign.mode)) {
+    rounds_.front().overhead += overhead;
+  }
+}
+
+void Stepper::end_merge(std::uint64_t weights) {
   const Round& round = rounds_.front();
   const Inbound& inbound = inbound_.at({round.assign.round});
   note_trained(round.assign, inbound.commit->missing);
@@ -306,9 +343,7 @@ void Stepper::end_merge() {
     const auto [begin, count] = position_.trained.back();
     position_.step = std::max(position_.step, (begin + count - 1) / units_ + 1);
   }
-  base_id_ = common_id(round.assign.round, 1);
-  position_.weights = position_.weights == pushed_id_ ? base_id_ : ids_.next();
-  copy_ = Copy::Base;
+  position_.weights = weights;
   const Duration exchange = inbound.committed - *round.pushed;
   finish_first_round();
   finished_.exchange_nanoseconds = nanoseconds_of(exchange);
@@ -324,6 +359,7 @@ void Stepper::note_trained(const protocol::Assign& assign, const Ranges& missing
 void Stepper::finish_first_round() {
   Round& round = rounds_.front();
   finished_ = {.finished = round.assign.round, .norm = round.norm};
+  finished_.overhead_nanoseconds = nanoseconds_of(round.overhead);
   for (const auto& [took, units] : round.times) finished_.round_nanoseconds += nanoseconds_of(took);
   if (!round.times.empty()) {
     std::ranges::sort(round.times);
@@ -365,6 +401,7 @@ bool Stepper::has_unmerged_steps() const {
 
 void Stepper::restore(const protocol::Position& position, std::uint64_t number) {
   position_ = position;
+  merger_.drop_unsent();
   release(number);
 }
 
@@ -372,6 +409,7 @@ protocol::Report Stepper::report() const {
   protocol::Report report = finished_;
   report.released = rounds_.empty() ? assigned_ : rounds_.front().assign.round - 1;
   report.position = position_;
+  report.base = merger_.id();
   if (refusal_ && refusal_->first <= report.released) report.refused_norm = refusal_->second;
   return report;
 }
@@ -382,8 +420,11 @@ protocol::Report Stepper::report() const {
 std::shared_ptr<Encoder> Stepper::make_encoder(bool is_coded) {
   Round& round = rounds_.front();
   if (is_coded) return code_->encoder(round.assign, step_->exchanges, pool_);
-  return round.encoder = std::make_shared<PlainEncoder>(round.assign, round.layout,
-                                                        step_->exchanges, 1, links_, pool_);
+  const protocol::Piece head{
+      .exchange = {round.assign.round, step_->exchanges}, .steps = 1, .committed = committed_};
+  feedback_.begin(ErrorFeedback::id_of(head.exchange, round.assign.route.attempt), committed_);
+  return round.encoder = std::make_shared<PlainEncoder>(round.assign, round.layout, head,
+                                                        &feedback_, links_, pool_);
 }
 
 void Stepper::ready(std::size_t offset, double weight) {
@@ -455,8 +496,8 @@ Outcome Stepper::await_mean() {
   const protocol::ExchangeId exchange{step_->assign.round, step_->exchanges};
   Inbound& inbound = inbound_[exchange];
   for (const auto& [index, payload] : std::exchange(inbound.means, {})) {
-    const auto [begin, count] = step_->layout.piece(index);
-    Layout::unpack(payload, step_->assign.compression, gradient().subspan(begin, count));
+    const PieceFormat format = step_->layout.format(index, turn_.compression);
+    unpack(format, payload, gradient().subspan(format.begin, format.floats));
   }
   if (!has_outcome()) return Outcome::Wait;
   const Time since = *std::exchange(step_->waits_since, std::nullopt);
@@ -510,15 +551,16 @@ void Stepper::end_step(std::vector<float> sample) {
     position_.weights = position_.optimizer =
         common_id(turn_.is_replay ? step.assign.replays : number, step.exchanges);
   }
-  position_.is_exact &=
-      !is_void && (is_shared ? step.missing.empty() && step.assign.covers == window
-                             : turn_.mode == protocol::Mode::Alone && turn_.parts == window);
+  position_.is_exact &= !is_void && !compression::is_lossy(turn_.compression) &&
+                        (is_shared ? step.missing.empty() && step.assign.covers == window
+                                   : turn_.mode == protocol::Mode::Alone && turn_.parts == window);
 
   Round* const round = find(number);
   if (round == nullptr || is_void) return abandon(number);
   ++round->passed;
+  round->overhead += step.overhead;
   round->computed += count_of(turn_.parts);
-  round->times.emplace_back(out_.now() - step.began - step.waited,
+  round->times.emplace_back(out_.now() - step.began - step.waited - step.overhead,
                             step.is_overtaken ? 0 : count_of(turn_.parts));
   if (merges(turn_.mode) || !round->is_over()) return;
   finish_first_round();

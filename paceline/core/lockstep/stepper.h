@@ -13,7 +13,7 @@
 
 #include "paceline/base/random.h"
 #include "paceline/core/lockstep/coded.h"
-#include "paceline/core/lockstep/exchange.h"
+#include "paceline/core/lockstep/merger.h"
 #include "paceline/core/lockstep/replica.h"
 
 namespace paceline::core::lockstep {
@@ -30,6 +30,11 @@ enum class Action : std::uint8_t {
   Restore,     // It loads model() and state(), goes on at position(), and calls done().
   Over,        // The run has ended for this worker.
   Check,       // It tests the slicing in turns that change nothing, and calls add_finding().
+  // Like ReadModel, but a parameter may stay nearer to base(), because only change_bits() travel.
+  ReadChange,
+  // It adds model() to its model, and calls done(). Where that is -0.0, base() has not moved
+  // either.
+  CorrectModel,
 };
 
 // A turn is one optimizer step of one worker.
@@ -41,6 +46,7 @@ struct Turn {
   bool is_screened = false;  // The script calls may_apply().
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
+  Compression compression = Compression::Float32;
 };
 
 // The outcome of an exchange of gradients.
@@ -83,7 +89,7 @@ class OverflowFilter {
 //   (4) an aborted step leaves the position as it was.
 class Stepper {
  public:
-  Stepper(const protocol::Enroll& script, Outbox& out, BufferPool& pool);
+  Stepper(const protocol::Enroll& script, bool keeps_origin, Outbox& out, BufferPool& pool);
 
   // ---- from the coordinator. False: the message does not fit.
   bool take(const protocol::Assign& assign);
@@ -91,6 +97,9 @@ class Stepper {
   void take(const protocol::Finding& finding);  // Sets Turn::rule for a check.
   void take(const protocol::Commit& commit);
   void take(const protocol::Extend& question);
+  bool take(const protocol::Merged& merged, const Payload& mean) {
+    return merger_.take(merged, mean);
+  }
   void abandon(std::uint64_t from_round);
 
   // ---- from the owners of pieces
@@ -107,9 +116,9 @@ class Stepper {
 
   // ---- between two steps
 
-  // Returns what the merges need next, or null. After ReadModel or WriteModel, call done().
+  // Returns what the merges need next, or null. Call done() after the copy.
   std::optional<Action> merge();
-  // Returns Train, Wait, Return if the next step is not before `until`, or ReadModel.
+  // Returns Train, Wait, Return if the next step is not before `until`, or a copy.
   Action begin_step(std::uint64_t until);
   // False: the script's model is not finite.
   bool done();
@@ -131,8 +140,10 @@ class Stepper {
   void end_step(std::vector<float> sample);
   void pin_step();
   void abort_step();
+  void count_overhead(Duration overhead);  // in a step, or for a merge
 
   bool is_in_step() const { return step_.has_value(); }
+  bool awaits_origin() const { return copy_ == Copy::Origin; }
   bool has_rounds() const { return !rounds_.empty(); }
   protocol::Report report() const;             // The worker adds what it knows of the script.
   void forget_refusal() { refusal_.reset(); }  // The coordinator knows of it.
@@ -141,12 +152,17 @@ class Stepper {
   const Turn& turn() const { return turn_; }
   const protocol::Position& position() const { return position_; }
   double weight() const { return weight_; }
+  std::span<const float> base() const;  // Without the header. Empty if there is none.
+  std::uint64_t base_id() const { return merger_.id(); }
+  double change_bits() const;
 
  private:
   struct Round {
     protocol::Assign assign;
     Layout layout;  // Sliced for the round.
     Time assigned{};
+    bool is_lone = false;  // It was assigned to this worker only.
+    Duration overhead{};
     std::uint64_t passed = 0;    // Steps of the round that the script has passed.
     std::uint64_t computed = 0;  // positions
     std::vector<std::pair<Duration, std::uint64_t>> times = {};  // Each step's time and positions.
@@ -175,11 +191,20 @@ class Stepper {
     double squares = 0;        // Sum of squares of the measured floats.
     std::optional<Time> waits_since = {};
     Duration waited{};
+    Duration overhead{};
     Ranges missing = {};
     bool is_void = false;
     bool is_pinned = false;
   };
-  enum class Copy : std::uint8_t { Base, Change, Rebase, Merged };
+  enum class Copy : std::uint8_t {
+    Origin,      // reads the first weights
+    Base,        // reads the weights from which the merges begin
+    Change,      // reads them for a push
+    Correction,  // adds the mean, without the worker's own part of it
+    Unsent,      // reads them before they are replaced
+    Merged,      // writes the base
+    Return,      // adds the unsent change, because the worker trains alone
+  };
 
   Round* find(std::uint64_t round);
   Round* current();  // The first round that is not pushed.
@@ -189,8 +214,8 @@ class Stepper {
   void measure(std::size_t offset, double weight);
   void skip_steps_of_others(Round& round);
   bool push(Round& round);
-  void apply_mean(bool rebases);
-  void end_merge();
+  void add_correction();
+  void end_merge(std::uint64_t weights);
   void note_trained(const protocol::Assign& assign, const Ranges& missing);
   void finish_first_round();
   void make_private() { position_.weights = position_.optimizer = ids_.next(); }
@@ -220,9 +245,11 @@ class Stepper {
   Time ended_{};                                             // End of the last step.
   Duration after_exchange_{};  // Time from that step's last mean to its end.
 
-  Copy copy_ = Copy::Base;       // Purpose for which the script copies its model.
-  std::vector<float> base_;      // The model of all workers after the last merge.
-  std::uint64_t base_id_ = 0;    // Id of the weights in `base_`.
+  ErrorFeedback feedback_;       // for gradients
+  std::uint64_t committed_ = 0;  // Id of the last committed attempt.
+
+  Merger merger_;
+  Copy copy_;                    // Purpose for which the script copies its model.
   std::uint64_t pushed_id_ = 0;  // Id of the replica's weights at the last push.
 };
 

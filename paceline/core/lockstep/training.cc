@@ -29,16 +29,20 @@ bool is_lone_exchange(const Plan& plan) {
 Situation situation_of(const Options& options, const protocol::Enroll& script,
                        const protocol::PartRule& rule) {
   const Layout layout(script.tensors);
-  return {.batch = batching_of(script, rule),
-          .float32_bytes = static_cast<double>(layout.bytes(Compression::Float32)),
-          .int8_bytes = static_cast<double>(layout.bytes(Compression::Int8)),
-          .pieces = static_cast<double>(layout.pieces()),
-          .epoch_steps = script.epoch_steps,
-          .local_steps = script.local_steps.value_or(options.local_steps),
-          .must_split = script.must_split || options.must_split,
-          .compression = options.compression,
-          .code = options.code,
-          .seed = options.seed};
+  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
+  return {
+      .batch = batching_of(script, rule),
+      .float32_bytes = static_cast<double>(layout.size() * sizeof(float)),
+      .lossless_bytes = static_cast<double>((layout.lossless() - layout.header()) * sizeof(float)),
+      .bf16_share = script.bf16_share,
+      .pieces = static_cast<double>(layout.pieces()),
+      .epoch_steps = script.epoch_steps,
+      .local_steps = options.is_exact ? std::min<std::uint64_t>(local_steps, 1) : local_steps,
+      .must_split = script.must_split || options.must_split,
+      .is_exact = options.is_exact,
+      .compression = options.compression,
+      .code = options.code,
+      .seed = options.seed};
 }
 
 }  // namespace
@@ -53,7 +57,7 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       stats_(stats),
       situation_(situation_of(options, script, stats.split->rule)),
       guard_(out, stats),
-      rounds_(script, situation_.batch, members, journal_, guard_, out, stats, pool),
+      rounds_(script, situation_, members, journal_, merge_log_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), out, stats, pool) {
   stats_.split->units = script.units;
   const bool is_uniform = phase_of(script).training == 0 || stats_.split->samples == script.samples;
@@ -94,6 +98,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   Presence& presence = *members_.find(worker);
   if (presence.report) speedometer_.take(worker, *presence.report, report);
   presence.report = report;
+  if (!merge_log_.leads(report.base, presence.base)) presence.base = report.base;
   barrier_.reported(worker);
   const bool is_in_plan = plan_.shares.contains(worker);
   wants_barrier_ = wants_barrier_ || report.has_ended || presence.is_leaving;
@@ -134,6 +139,8 @@ void Training::take(WorkerId worker, const protocol::Finding& finding) {
 }
 
 void Training::lost(WorkerId worker) {
+  if (merges(plan_.mode) && plan_.shares.contains(worker) && !rounds_.is_empty())
+    findings_.note_lost_change();
   rounds_.drop(worker);
   snapshots_.forget(worker);
 }
@@ -168,6 +175,7 @@ void Training::advance_once() {
     plan_.shares.clear();
   }
   if (stop_mode_ || has_main_ended()) return;
+  for (const WorkerId worker : members_.behind()) feed_merges(worker);
   catch_up_.advance();
   if (is_settled()) hold_barrier();
   if (!rounds_.is_empty()) continue_rounds();
@@ -211,11 +219,12 @@ void Training::continue_rounds() {
 // A worker that comes back counts as a part of the current plan, so it need not prove a clear gain.
 std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
   situation_.late = barrier_.late();
-  situation_.keeps_exact =
-      !merges(plan_.mode) && situation_.local_steps == 0 && !members_.behind().empty();
+  situation_.keeps_exact = !findings_.has_lost_bits() && !members_.behind().empty();
+  situation_.avoids_merges =
+      findings_.forbids_merges() || (!catch_up_.is_merging() && !members_.behind().empty());
   Plan current = plan_;
   for (const Candidate& each : candidates) {
-    if (merges(current.mode) || !situation_.late.contains(each.id)) continue;
+    if (catch_up_.is_merging() || !situation_.late.contains(each.id)) continue;
     current.shares.try_emplace(each.id, script_.units + 1);
     if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
   }
@@ -224,20 +233,26 @@ std::optional<Plan> Training::next_plan(std::span<const Candidate> candidates) {
   if (plan && plan->mode == protocol::Mode::Alone && catch_up_.needs_means()) {
     plan->mode = protocol::Mode::Exact;
     plan->steps = 1;
+    if (plan_.mode == protocol::Mode::Exact) plan->encoding = plan_.encoding;
   }
   return plan;
 }
 
-// Aggregators have no state, so each round may have other ones.
+// Each round may have other aggregators. A remote witness would send the means over its link again.
 void Training::assign() {
   check_.note(plan_);
+  findings_.note(way_of(plan_.mode, plan_.encoding));
   std::optional<WorkerId> witness;
   if (exchanges_gradients(plan_.mode) && catch_up_.needs_means()) witness = copies_.nearest(plan_);
-  if (!members_.machines().has_other_hosts())
-    return rounds_.assign(plan_, std::nullopt, until_, witness);
-  std::vector<Candidate> workers = candidates(nullptr);
-  std::erase_if(workers, [](const Candidate& each) { return !each.has_weights; });
-  rounds_.assign(plan_, spread(situation_, workers, plan_.compression), until_, witness);
+  std::optional<Spread> slices;
+  if (members_.machines().has_other_hosts()) {
+    std::vector<Candidate> workers = candidates(nullptr);
+    std::erase_if(workers, [](const Candidate& each) { return !each.has_weights; });
+    if (workers.size() > 1) slices = spread(situation_, workers, plan_.encoding);
+  }
+  if (merges(plan_.mode) && !(slices && members_.is_remote(copies_.nearest(plan_))))
+    witness = copies_.nearest(plan_);
+  rounds_.assign(plan_, slices, until_, witness);
 }
 
 // Without a lead, rounds are open. Then just the workers of the plan have the run's replica.
@@ -252,12 +267,16 @@ std::vector<Candidate> Training::candidates(const Lead* lead) {
         std::max({situation_.steps_left, static_cast<double>(step), kLeastStepsLeft});
   }
   situation_.machines = rounds_.machines();
+  std::optional<WorkerId> source = lead != nullptr ? lead->worker : std::nullopt;
+  if (lead == nullptr && !plan_.shares.empty()) source = copies_.nearest(plan_);
+  const Presence* const holder = source ? members_.find(*source) : nullptr;
   std::vector<Candidate> found;
   for (const WorkerId worker : members_.present()) {
     const Presence& presence = *members_.find(worker);
     std::optional<Candidate> candidate = members_.candidate(worker, situation_.batch);
     if (!candidate || !presence.is_willing() || presence.is_benched || presence.is_checking)
       continue;
+    candidate->has_base = holder != nullptr && merge_log_.leads(presence.base, holder->base);
     if (lead != nullptr) {
       candidate->has_weights = holds(worker, lead->position, false);
       candidate->has_optimizer = holds(worker, lead->position, true);
@@ -316,9 +335,8 @@ void Training::learn(const Rounds::Closed& closed) {
   measure_speedup();
   std::erase_if(all, [](const Candidate& each) { return !each.has_weights; });
   if (closed.exchange_seconds && all.size() > 1) {
-    situation_.corrections.observe(
-        merges(closed.mode), std::ranges::any_of(all, &Candidate::is_remote),
-        *closed.exchange_seconds / exchange_seconds(situation_, all, closed.compression));
+    situation_.corrections.observe(situation_, all, closed.mode, closed.encoding,
+                                   *closed.exchange_seconds);
   }
   // A code allows one exchange in a step, and runs the loop's body more often than the script
   // alone.
@@ -413,7 +431,7 @@ void Training::note_progress(const protocol::Position& position) {
     counts.again.worker += counts.applied - std::min(counts.applied, batches);
   counts.applied = batches;
   stats_.version = position.step;
-  findings_.judge(position, stats_.split->mode);
+  findings_.judge(position);
   // While a merge travels, a replica lacks samples that are not owed.
   if (rounds_.is_empty() || !merges(plan_.mode)) {
     stats_.split->owed = count_of(gaps(position.trained, position.step * script_.units));
@@ -649,13 +667,17 @@ void Training::begin_rounds(const Lead& lead) {
   if (!plan) recall_all();
   if (!plan || !are_in_epoch(*plan, lead)) return;
   if (sends_to_follow(*plan, lead)) return begin_rounds(lead);
+  if (publishes_change(*plan, lead, all)) return;
   std::vector<WorkerId> lacking;
   for (const auto& [worker, share] : plan->shares) {
     if (!holds(worker, lead.position, !merges(plan->mode))) lacking.push_back(worker);
   }
   if (!lacking.empty() && !has_copy_of(lead)) return;
   adopt(std::move(*plan), all);
-  for (const WorkerId worker : lacking) copies_.restore(worker);
+  for (const WorkerId worker : lacking) {
+    feed_merges(worker);
+    copies_.restore(worker, merges(plan_.mode));
+  }
   if (!is_settled()) return;
   for (const Candidate& each : all) members_.find(each.id)->standing = Standing::Current;
   if (!std::exchange(stats_.training, true)) {

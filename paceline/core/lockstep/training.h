@@ -22,7 +22,8 @@ struct Options {
   std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
   bool must_split = false;        // The run splits batches even if one worker alone is faster.
   bool takes_over = true;         // Otherwise the run waits for late workers.
-  std::optional<Compression> compression = {};  // For local steps. If null, the run chooses.
+  bool is_exact = false;          // No merges and no lossy compression.
+  std::optional<Compression> compression = {};  // If null, the run chooses.
   std::string code = {};
   Timeouts timeouts = {};
   QuorumOptions quorum = {};
@@ -140,6 +141,8 @@ class Training {
   bool awaits_followers(const Lead& lead);
   bool sends_to_follow(const Plan& plan, const Lead& lead);
   void note_early_end(const Presence& main);
+  void feed_merges(WorkerId worker);
+  bool publishes_change(const Plan& plan, const Lead& lead, std::span<const Candidate> all);
   bool is_anybody_due();
 
   const protocol::Enroll script_;
@@ -153,6 +156,7 @@ class Training {
   Findings findings_{out_, *stats_.split};
   SliceCheck check_{script_, situation_, members_, findings_, out_, stats_};
   Journal journal_{situation_.float32_bytes};
+  MergeLog merge_log_{situation_.float32_bytes};
   Rounds rounds_;
   Snapshots snapshots_;
   Copies copies_{snapshots_, members_, out_, stats_};

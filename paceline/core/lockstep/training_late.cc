@@ -1,4 +1,5 @@
 #include <algorithm>
+#include <cmath>
 
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/stepper.h"
@@ -9,13 +10,14 @@ namespace paceline::core::lockstep {
 
 // True: the run has stopped waiting for somebody.
 bool Training::excuse_late_workers() {
-  if (!takes_over_ || stop_mode_ || has_main_ended() || merges(plan_.mode)) return false;
+  if (!takes_over_ || stop_mode_ || has_main_ended()) return false;
   std::optional<Holdup> holdup = rounds_.outrun();
   if (!holdup) {
     holdup = rounds_.is_empty() ? holdup_at_barrier() : rounds_.holdup();
     if (!barrier_.is_overdue(holdup)) return false;
   }
   if (!has_trusted(holdup->ready) || !findings_.allow_taking_over()) return false;
+  if (merges(plan_.mode)) findings_.note_lost_change();
   barrier_.excuse(*holdup);
   for (const WorkerId worker : holdup->awaited) {
     rounds_.excuse(worker);
@@ -97,6 +99,43 @@ bool Training::sends_to_follow(const Plan& plan, const Lead& lead) {
            return !holds(each.first, lead.position, false) &&
                   !check_.is_level(each.first, lead.position.step) && catch_up_.begin(each.first);
          });
+}
+
+// The means reach a late worker's process even while its script stalls.
+void Training::feed_merges(WorkerId worker) {
+  Presence& presence = *members_.find(worker);
+  presence.base = merge_log_.feed(worker, presence.base, out_);
+}
+
+// One worker has trained alone, and others have its base. So one merge of that worker by itself
+// brings them its weights, in far fewer bytes than a copy. True: that round is assigned.
+bool Training::publishes_change(const Plan& plan, const Lead& lead,
+                                std::span<const Candidate> all) {
+  if (!merges(plan.mode) || !lead.worker || !stats_.training ||
+      plan.encoding.compression != Compression::Sparse)
+    return false;
+  const auto source = std::ranges::find(all, *lead.worker, &Candidate::id);
+  const auto gains = [&](const Candidate& each) {
+    return plan.shares.contains(each.id) && each.has_base && !each.has_weights;
+  };
+  if (source == all.end() || source->capacity < script_.units || !std::ranges::any_of(all, gains))
+    return false;
+  const Presence& presence = *members_.find(source->id);
+  if (presence.base == lead.position.weights || presence.report->epoch != epoch_) return false;
+  // The error should stay below the change of one step, however many steps the message stands for.
+  const std::uint64_t steps =
+      lead.position.step - std::min(lead.position.step, merge_log_.last_step());
+  const double bits = std::min(8.0, 1 + 0.7 * std::log2(1 + static_cast<double>(steps)));
+  adopt({.mode = protocol::Mode::Local,
+         .shares = {{source->id, script_.units}},
+         .encoding = {Compression::Sparse, std::max(plan.encoding.bits, bits)},
+         .is_trial = true,
+         .step_seconds = plan.step_seconds},
+        all);
+  wants_barrier_ = true;
+  rounds_.begin_at(lead.position, epoch_);
+  assign();
+  return true;
 }
 
 // Says whether a worker that is behind needs a barrier now.

@@ -16,10 +16,17 @@ constexpr Duration kHeartbeat = std::chrono::milliseconds(500);
 constexpr Duration kTakeover = std::chrono::seconds(8);
 constexpr Duration kLeaveDeadline = std::chrono::seconds(60);
 
+bool writes(Action action) {
+  return action == Action::WriteModel || action == Action::CorrectModel ||
+         action == Action::Restore;
+}
+
 }  // namespace
 
 Worker::Worker(WorkerOptions options, BufferPool& pool)
-    : options_(std::move(options)), pool_(pool), stepper_(options_.script, out_, pool) {}
+    : options_(std::move(options)),
+      pool_(pool),
+      stepper_(options_.script, options_.keeps_origin, out_, pool) {}
 
 Outputs Worker::step(Time now, const Input& input) {
   out_.begin(now, outputs_);
@@ -150,6 +157,10 @@ void Worker::take(const protocol::Mean& mean, const Payload& payload) {
     stop(ExitCode::Bug, "a mean does not fit this model");
 }
 
+void Worker::take(const protocol::Merged& merged, const Payload& payload) {
+  if (!stepper_.take(merged, payload)) stop(ExitCode::Bug, "a merge does not fit this model");
+}
+
 void Worker::take(const protocol::ReplicaOffer& offer, const Payload&) {
   if (offer.round > 0) over_.reset();
   if (!courier_.take(offer)) stop(ExitCode::Bug, "a replica does not fit this model");
@@ -180,7 +191,7 @@ void Worker::leave(const std::string& why) {
 // The first report on a link must not come before an old merge that is still to be applied.
 void Worker::report() {
   const bool is_settled = loop_ && !stepper_.is_in_step() && doing_ == Action::Wait &&
-                          (reported_ || !stepper_.has_rounds());
+                          (reported_ || !stepper_.has_rounds()) && !stepper_.awaits_origin();
   if (!is_linked_ || ending_ || !is_settled) return;
   protocol::Report report = stepper_.report();
   report.epoch = loop_->epoch;
@@ -208,6 +219,13 @@ std::optional<Action> Worker::duty() {
   if (!courier_.has_delivery() || loop_->has_ended) return std::nullopt;
   const std::optional<Courier::Delivery> delivery = courier_.hand_over();
   if (!delivery) return Action::Wait;
+  if (!delivery->replica.model) {
+    if (delivery->replica.base != stepper_.base_id()) {
+      stop(ExitCode::Bug, "a replica needs weights that this worker does not have");
+      return Action::Over;
+    }
+    std::ranges::copy(base(), model().begin());
+  }
   auto to = std::as_writable_bytes(model()).begin();
   read_in_slices(delivery->replica.model,
                  [&](std::span<const std::byte> bytes) { to = std::ranges::copy(bytes, to).out; });
@@ -228,11 +246,11 @@ std::optional<Action> Worker::wind_down() {
 Action Worker::answer(Action action) {
   if (action == Action::Restore) loop_.reset();  // The old loop does not fit the new position.
   report();
-  const bool needs_done = action == Action::ReadModel || action == Action::WriteModel ||
-                          action == Action::Snapshot || action == Action::Restore;
+  const bool needs_done = action == Action::ReadModel || action == Action::ReadChange ||
+                          action == Action::Snapshot || writes(action);
   if (action == Action::Train) stopwatch_.begin_step(turn().step, count_of(turn().parts));
   if (action == Action::Train || action == Action::Return) stopwatch_.start(out_.now());
-  if (needs_done) doing_ = action;
+  if (needs_done && std::exchange(doing_, action) != action) doing_since_ = out_.now();
   is_behind_ = action == Action::Behind || (is_behind_ && action != Action::Restore);
   return action;
 }
@@ -270,7 +288,7 @@ Action Worker::finish(Time now, bool is_sound) {
   out_.begin(now, outputs_);
   if (!loop_ || !loop_->has_ended) {
     // A script that fails in a copy has half a replica.
-    if (doing_ == Action::WriteModel || doing_ == Action::Restore) {
+    if (writes(doing_)) {
       stop(ExitCode::Failed, "the script has failed while it loaded the model");
     }
     doing_ = Action::Wait;
@@ -282,19 +300,26 @@ Action Worker::finish(Time now, bool is_sound) {
   return answer(wind_down().value_or(Action::Wait));
 }
 
-void Worker::done(Time now, Payload state, Payload model) {
+void Worker::done(Time now, Replica snapshot) {
   out_.begin(now, outputs_);
   const Action action = std::exchange(doing_, Action::Wait);
   restoring_ = nullptr;
   if (ending_) return;
   if (action == Action::Snapshot) {
-    if (!model) model = copy_of(std::as_bytes(stepper_.model()), pool_);
-    give_replica({position(), std::move(model), std::move(state)});
+    if (!snapshot.model) snapshot.model = copy_of(std::as_bytes(model()), pool_);
+    snapshot.position = position();
+    if (position().weights == stepper_.base_id() || std::ranges::equal(model(), base()))
+      snapshot.base = stepper_.base_id();
+    give_replica(snapshot);
   }
-  if ((action == Action::ReadModel || action == Action::WriteModel) && !stepper_.done()) {
+  if (action == Action::ReadChange || action == Action::CorrectModel)
+    count_overhead(now - doing_since_);
+  const bool is_for_merge =
+      action != Action::Wait && action != Action::Snapshot && action != Action::Restore;
+  if (is_for_merge && !stepper_.done()) {
     const std::string why =
-        "the model is not finite after some local steps; a smaller learning rate, or "
-        "--local-steps 1, may help";
+        "the model is not finite after a local step; a smaller learning rate, or "
+        "--exact, may help";
     out_.send(kCoordinator, protocol::Failed{ExitCode::Failed, why});
     stop(ExitCode::Failed, why);
   }

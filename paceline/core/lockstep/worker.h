@@ -19,6 +19,8 @@ struct WorkerOptions {
   protocol::Enroll script;
   std::uint64_t seed = 1;
   Duration step_floor{};  // Least time for a whole batch. A part takes its share of that.
+  // The first weights become its base, so that a worker on another host may need no copy.
+  bool keeps_origin = false;
 };
 
 // The role of one script under split batches. The driver calls step(), and the script calls the
@@ -54,8 +56,11 @@ class Worker {
   Action linger(Time now, bool is_sound) {
     return is_woken_ ? Action::Return : finish(now, is_sound);
   }
-  // After Snapshot, `model` may be a copy of model(). The worker makes that copy otherwise.
-  void done(Time now, Payload state = nullptr, Payload model = nullptr);
+  // After Snapshot, the argument has the state. The worker copies model() unless it has a model.
+  void done(Time now, Replica snapshot = {});
+  // The caller has spent this time on copying or encoding. The worker itself counts the time from a
+  // merge's action to done().
+  void count_overhead(Duration overhead) { stepper_.count_overhead(overhead); }
 
   // ---- in a step
 
@@ -83,6 +88,8 @@ class Worker {
 
   std::span<float> gradient() { return stepper_.gradient(); }  // The header comes first (Layout).
   std::span<float> model() { return stepper_.model(); }
+  std::span<const float> base() const { return stepper_.base(); }
+  double change_bits() const { return stepper_.change_bits(); }
   const Turn& turn() const { return stepper_.turn(); }
   const protocol::Position& position() const { return stepper_.position(); }
   Payload state() const { return restoring_; }
@@ -116,6 +123,7 @@ class Worker {
   void take(const protocol::Assign& assign, const Payload&);
   void take(const protocol::Reroute& reroute, const Payload&);
   void take(const protocol::Mean& mean, const Payload& payload);
+  void take(const protocol::Merged& merged, const Payload& payload);
   void take(const protocol::Commit& commit, const Payload&) { stepper_.take(commit); }
   void take(const protocol::Extend& question, const Payload&) { stepper_.take(question); }
   void take(const protocol::Abandon& abandon, const Payload&) { stepper_.abandon(abandon.round); }
@@ -162,7 +170,8 @@ class Worker {
   std::optional<protocol::Report> reported_;  // Null on a new link.
   std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.
   Action doing_ = Action::Wait;               // The action that awaits the script's done().
-  std::uint64_t flushed_ = 0;                 // Last round that the coordinator wants to end.
+  Time doing_since_{};
+  std::uint64_t flushed_ = 0;  // Last round that the coordinator wants to end.
   std::uint64_t roll_call_ = 0;
   std::vector<protocol::Finding> findings_;
   std::optional<protocol::EpochOver> over_;

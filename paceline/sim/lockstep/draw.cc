@@ -59,6 +59,7 @@ class SetupDrawer {
   Setup draw_rough() {
     Setup setup = setup_.cluster.seed % 4 == 0 ? draw_with_hosts() : draw();
     if (setup.run.code.empty()) setup.run.local_steps = 1;
+    setup.run.compression.reset();
     setup.program.exchanges = 1;
     setup.program.skips_alone = false;
     draw_stalls(setup);
@@ -142,6 +143,8 @@ class SetupDrawer {
     if (one_in(2)) run.local_steps = one_in(2) ? 1 : 2 + rng_.below(7);
     run.must_split = one_in(4);
     if (!one_in(4)) run.compression = Compression::Float32;
+    if (!run.compression && one_in(2))
+      run.compression = run.local_steps == 1 || one_in(3) ? Compression::Int4 : Compression::Sparse;
     if (one_in(2)) run.checkpoints.every_samples = 1 + rng_.below(setup_.program.steps);
     if (!one_in(5)) return;
     constexpr const char* kCodes[] = {"frc:s=1", "ye_abbe:s=1,d=3", "cyclic_mds:s=2",

@@ -92,7 +92,7 @@ void Judge::skipped(const Ranges& parts) {
 // A script that skips an exact step takes it that all others skip it too. If they are lost or
 // not trusted, nobody can know better.
 void Judge::see(const protocol::Assign& assign) {
-  is_rounded_ = is_rounded_ || assign.compression != Compression::Float32;
+  is_rounded_ = is_rounded_ || compression::is_lossy(assign.encoding.compression);
   const bool is_skipped =
       core::lockstep::exchanges_gradients(assign.mode) && program_.skips(assign.step, 0, 1);
   if (is_skipped && (has_faults_ || !program_.skips_alone)) skipped(assign.covers);

@@ -72,7 +72,7 @@ class Judge final : public Learner {
   const Program& program_;
   bool has_faults_;
   std::size_t counters_;
-  bool is_rounded_ = false;  // A merge was compressed, so the counters mean nothing.
+  bool is_rounded_ = false;  // A vector was compressed, so the counters mean nothing.
   std::vector<std::uint32_t> attempts_;
   std::vector<bool> may_lack_;             // Positions that a script has skipped on purpose.
   std::vector<std::vector<float>> alone_;  // [steps + 1] Weights of the script alone.

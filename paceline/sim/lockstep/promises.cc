@@ -23,7 +23,8 @@ bool Promises::loses_nobody() const {
 
 std::string Promises::see(const protocol::Assign& assign) {
   judge_.see(assign);
-  has_merges_ = has_merges_ || core::lockstep::merges(assign.mode);
+  is_lossy_ |=
+      core::lockstep::merges(assign.mode) || compression::is_lossy(assign.encoding.compression);
   has_whole_batches_ = has_whole_batches_ || assign.mode == protocol::Mode::Whole;
   const std::uint64_t units = setup_.program.units;
   core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
@@ -34,7 +35,7 @@ std::string Promises::see(const protocol::Assign& assign) {
 
 // A second exchange follows an update, and a skipped step is over before the others know of it.
 bool Promises::must_be_exact() const {
-  return !has_merges_ && setup_.program.exchanges == 1 && !setup_.program.skips_alone;
+  return !is_lossy_ && setup_.program.exchanges == 1 && !setup_.program.skips_alone;
 }
 
 std::string Promises::see_step(const protocol::Position& position) {

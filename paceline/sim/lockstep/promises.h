@@ -43,7 +43,7 @@ class Promises {
   Judge judge_;
   std::uint64_t most_trained_ = 0;
   std::map<std::uint64_t, std::vector<float>> returns_;  // By epoch.
-  bool has_merges_ = false;
+  bool is_lossy_ = false;
   bool has_whole_batches_ = false;
   bool has_hung_ = false;
   bool has_failed_ = false;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
+#include <functional>
 #include <utility>
 
 #include "paceline/base/finite.h"
@@ -41,7 +42,9 @@ Script::Script(const Setup& setup, WorkerId id, std::uint64_t process_id, StepCl
               .last_step = program_.names_last_step ? program_.steps : 0,
               .checked_batch = program_.multiple > 0 ? program_.units : 0},
       worker_(std::make_unique<core::lockstep::Worker>(
-          core::lockstep::WorkerOptions{id, to_string(kCoordinator), script_}, pool)),
+          core::lockstep::WorkerOptions{
+              id, to_string(kCoordinator), script_, 1, {}, !setup.cluster.hosts.empty()},
+          pool)),
       model_(learner.first_model(process_id)) {}
 
 std::optional<Time> Script::advance(Time now) {
@@ -170,8 +173,11 @@ bool Script::serve(Action action) {
 
 bool Script::copy() {
   const std::span<float> shared = worker_->model();
-  if (copying_ == Action::ReadModel || copying_ == Action::Snapshot) {
+  if (copying_ == Action::ReadModel || copying_ == Action::ReadChange ||
+      copying_ == Action::Snapshot) {
     std::ranges::copy(model_.values, shared.begin());
+  } else if (copying_ == Action::CorrectModel) {
+    std::ranges::transform(model_.values, shared, model_.values.begin(), std::plus());
   } else {
     std::ranges::copy(shared, model_.values.begin());
   }
@@ -185,14 +191,14 @@ bool Script::copy() {
   } else if (copying_ == Action::Restore) {
     std::memcpy(&loop_, worker_->state()->bytes().data(), sizeof loop_);
     model_.momentum = loop_.momentum;
-    std::ranges::copy(worker_->state()->bytes().subspan(sizeof loop_, optimizer.size()),
-                      optimizer.begin());
+    std::ranges::copy(worker_->state()->bytes().subspan(sizeof loop_), optimizer.begin());
     listener_.note(cat("restores step ", worker_->position().step, " of epoch ", loop_.epoch));
     listener_.restored(std::exchange(had_, worker_->position()), worker_->position());
   }
-  worker_->done(now_, state);
+  worker_->done(now_, {.state = state, .essential_bytes = sizeof loop_});
   if (worker_->ending()) return go(&Script::rest);
-  if (copying_ == Action::WriteModel || copying_ == Action::Restore) {
+  if (copying_ == Action::WriteModel || copying_ == Action::CorrectModel ||
+      copying_ == Action::Restore) {
     check(learner_.check(model_.values, worker_->position()));
   }
   return go(after_copy_);

@@ -50,6 +50,7 @@ protocol::Enroll enroll_of(const json& description) {
                           .scales_loss = description.value("scales_loss", false)};
   script.has_passes = description.value("has_passes", false);
   script.checked_batch = description.value("checked_batch", std::uint64_t{0});
+  script.bf16_share = description.value("bf16_share", 0.0);
   script.batching = description.value("batching", json()).dump();
   script.profile = profile_of(description);
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
@@ -83,7 +84,8 @@ class SharedWorker {
             .coordinator = process_.address_of(kCoordinator),
             .script = std::move(script),
             .seed = process_.config().run.seed,
-            .step_floor = store::step_floor(process_.config(), {embedded_.local})},
+            .step_floor = store::step_floor(process_.config(), {embedded_.local}),
+            .keeps_origin = process_.job().is_open && process_.config().code.scheme == "none"},
         process_.pool());
     thread_ = std::thread([this] { drive(); });
     return {};
@@ -95,6 +97,8 @@ class SharedWorker {
     ready_from_ = kNothingReady;
     post(core::TimerFired{core::TimerId::Wake});
   }
+
+  Duration since(Time time) const { return process_.now() - time; }
 
   // The driver calls this.
   core::Outputs step(Time, const core::Input& input) PACELINE_EXCLUDES(mutex_) {
@@ -139,7 +143,10 @@ class SharedWorker {
       const MutexLock lock(mutex_);
       const std::size_t from = std::min(ready_from_, worker_->gradient().size());
       const std::size_t next = std::max(offset, from - std::min(from, kFloatsAtOnce));
-      use_locked([&](Worker& worker, Time now) { worker.ready(now, next, weight); });
+      use_locked([&](Worker& worker, Time now) {
+        worker.ready(now, next, weight);
+        worker.count_overhead(since(now));
+      });
       ready_from_ = next == 0 ? kNothingReady : next;
       if (next == offset) return;
     }
@@ -161,7 +168,7 @@ class SharedWorker {
   }
 
   // The copy of the model may go to a disk, so the loop must not wait for it.
-  void done(const Payload& state) PACELINE_EXCLUDES(mutex_) {
+  void done(const Payload& state, std::uint64_t essential_bytes) PACELINE_EXCLUDES(mutex_) {
     std::span<const float> values;
     if (state) use([&](Worker& worker, Time) { values = worker.model(); });
     Payload model;
@@ -169,7 +176,10 @@ class SharedWorker {
       if (state) model = copy_of(std::as_bytes(values), process_.pool());
     } catch (const std::bad_alloc&) {  // The worker tries again, and fails in order.
     }
-    use([&](Worker& worker, Time now) { worker.done(now, state, model); });
+    use([&](Worker& worker, Time now) {
+      worker.done(now, {.model = model, .state = state, .essential_bytes = essential_bytes});
+      if (!state) worker.count_overhead(since(now));
+    });
   }
 
   // The agent stops the run when it hears this from the main worker. So the worker must know of
@@ -305,6 +315,7 @@ std::string turn_json(const Worker& worker) {
               {"is_screened", turn.is_screened},
               {"is_replay", turn.is_replay},
               {"rule", {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict)}},
+              {"compression", compression::to_string(turn.compression)},
               {"parts", std::move(parts)},
               {"next_step", worker.position().step},
               {"run_epoch", worker.run_epoch()},
@@ -340,6 +351,23 @@ float* paceline_lockstep_vector() {
   return vector;
 }
 
+const float* paceline_lockstep_base() {
+  const float* base = nullptr;
+  shared->use([&](Worker& worker, Time) { base = worker.base().data(); });
+  return base;
+}
+
+double paceline_lockstep_change_bits() {
+  double bits = 0;
+  shared->use([&](Worker& worker, Time) { bits = worker.change_bits(); });
+  return bits;
+}
+
+void paceline_lockstep_count_overhead(double seconds) {
+  shared->use(
+      [&](Worker& worker, Time) { worker.count_overhead(paceline::from_seconds(seconds)); });
+}
+
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(shared->await(
@@ -363,8 +391,8 @@ int paceline_lockstep_finish(int is_sound, int has_failed) {
   return static_cast<int>(shared->finish(is_sound != 0, has_failed != 0));
 }
 
-void paceline_lockstep_done(const paceline::script::Parcel* state) {
-  shared->done(payload_in(state));
+void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes) {
+  shared->done(payload_in(state), essential_bytes);
 }
 
 const char* paceline_lockstep_turn() {
@@ -419,7 +447,9 @@ int paceline_lockstep_await_mean(double* weight) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   return static_cast<int>(shared->await(Outcome::Void, [&](Worker& worker, Time now) {
     const Outcome outcome = worker.await_mean(now);
-    if (outcome == Outcome::Mean) *weight = worker.weight();
+    if (outcome != Outcome::Mean) return outcome;
+    *weight = worker.weight();
+    worker.count_overhead(shared->since(now));
     return outcome;
   }));
 }

@@ -23,19 +23,24 @@ int paceline_lockstep_join(const char* description, char* error, std::size_t siz
 // Returns the vector: the header of len(tensors) + 1 floats, and then the flat model. It moves
 // only with a new phase.
 float* paceline_lockstep_vector();
+// These two hold until done(), after ReadChange or CorrectModel.
+const float* paceline_lockstep_base();
+double paceline_lockstep_change_bits();
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until);
 int paceline_lockstep_flush();
 int paceline_lockstep_linger(int is_sound);
 // `has_failed` says that the script has raised an exception. The first call tells the agent.
 int paceline_lockstep_finish(int is_sound, int has_failed);
-void paceline_lockstep_done(const paceline::script::Parcel* state);  // Only Snapshot has a state.
+// Only Snapshot has a state.
+void paceline_lockstep_done(const paceline::script::Parcel* state, std::uint64_t essential_bytes);
 // Returns JSON that is valid until the next call:
 //
 //   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],
-//    "is_replay": false, "rule": [1, 1, 0], "next_step": 7, "run_epoch": 0, "is_exact": true}
+//    "is_replay": false, "rule": [1, 1, 0], "compression": "int8",
+//    "next_step": 7, "run_epoch": 0, "is_exact": true}
 //
-// The first seven describe the last turn, and `next_step` is the step of position(). The modes are
+// The first eight describe the last turn, and `next_step` is the step of position(). The modes are
 // "alone", "exact", "coded", "local" and "whole". `run_epoch` is 2^63 when the training is over.
 const char* paceline_lockstep_turn();
 paceline::script::Parcel* paceline_lockstep_state();
@@ -45,6 +50,7 @@ void paceline_lockstep_ready(std::size_t offset, double weight);
 void paceline_lockstep_end_step(const float* sample, std::size_t count);
 void paceline_lockstep_abort_step();
 void paceline_lockstep_pin_step();
+void paceline_lockstep_count_overhead(double seconds);
 // `effect` is a protocol::Finding::Effect.
 void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number);

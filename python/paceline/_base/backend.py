@@ -81,6 +81,13 @@ class Exchange(Protocol):
     def vector(self) -> torch.Tensor:
         """float32 [tensors + 1 + model]: a header, and then the layout of `FlatModel`."""
 
+    @property
+    def compression(self) -> str:
+        """How this step's gradients travel: "float32", "bf16", "int8" or "int4". The last two give a mean of bfloat16 values."""
+
+    def count_overhead(self, seconds: float) -> None:
+        """The open step has spent this time on copies, which the script alone would not make."""
+
     def ready(self, offset: int, weight: float) -> None:
         """The vector is final from `offset` on. Offsets fall from call to call, and 0 completes a pass."""
 
@@ -130,6 +137,7 @@ class Effect(enum.IntEnum):
     LEAST = 3  # A part needs `number` positions or more. The run shows the text once.
     MULTIPLE = 4  # A part must be a multiple of `number` positions. The run shows the text once.
     CHECKED = 5  # `number` is a `Verdict`. The text is the difference that slicing then makes.
+    NO_MERGES = 6  # Merges would harm the script. The text is the difference that they make.
 
 
 class Backend(Protocol):

@@ -20,7 +20,7 @@ from paceline._base.environment import Settings, Signatures, declare
 from paceline._run import saving
 from paceline._run.parcel import Parcel
 from paceline._state import state
-from paceline._state.replica import Replica
+from paceline._state.replica import Replica, essential_bytes
 from paceline.errors import InvalidArgument
 
 _SIGNATURES: Signatures = {
@@ -30,7 +30,10 @@ _SIGNATURES: Signatures = {
     "flush": (c_int, []),
     "linger": (c_int, [c_int]),
     "finish": (c_int, [c_int, c_int]),
-    "done": (None, [c_void_p]),
+    "done": (None, [c_void_p, c_uint64]),
+    "base": (c_void_p, []),
+    "change_bits": (c_double, []),
+    "count_overhead": (None, [c_double]),
     "turn": (c_char_p, []),
     "state": (c_void_p, []),
     "ready": (None, [c_size_t, c_double]),
@@ -47,8 +50,14 @@ _SIGNATURES: Signatures = {
 }
 
 # Values of paceline/core/lockstep/worker.h.
-_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER CHECK", start=0)
+_Action = enum.IntEnum(
+    "_Action", "WAIT TRAIN RETURN BEHIND READ_MODEL WRITE_MODEL SNAPSHOT RESTORE OVER CHECK READ_CHANGE CORRECT_MODEL", start=0
+)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID", start=0)
+
+
+def _floats_at(address: int, count: int) -> torch.Tensor:
+    return torch.frombuffer((c_float * count).from_address(address), dtype=torch.float32)
 
 
 class LockstepBackend:
@@ -61,6 +70,7 @@ class LockstepBackend:
     """
 
     replicates = True
+    compression = "float32"
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         self._library = declare("paceline_lockstep", _SIGNATURES)
@@ -72,16 +82,17 @@ class LockstepBackend:
     def begin_phase(self, enrollment: Enrollment, replica: Replica) -> None:
         self._stride = 1  # Distance between this worker's last two steps, with whole batches.
         self._last_step = -1
+        self._may_merge = True
         model = replica.model
         description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
         description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": replica.scales_loss}
+        description["bf16_share"] = sum(each.numel() for each in model.parameters if each.dtype == torch.bfloat16) / model.size
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_lockstep_join(json.dumps(description).encode(), problem, len(problem)):
             raise InvalidArgument(problem.value.decode(errors="replace"))
         self._units, self._replica = enrollment.units, replica
         header = len(model.names) + 1
-        memory = (c_float * (header + model.size)).from_address(self._library.paceline_lockstep_vector())
-        self.vector = torch.frombuffer(memory, dtype=torch.float32)
+        self.vector = _floats_at(self._library.paceline_lockstep_vector(), header + model.size)
         self._flat = model.view(self.vector[header:])
 
     def next(self, epoch: int, until: int) -> Assignment | Pause:
@@ -90,7 +101,7 @@ class LockstepBackend:
             return self._pause(action)
         turn = json.loads(self._library.paceline_lockstep_turn())
         self._stride = max(1, turn["step"] - self._last_step) if turn["mode"] == "whole" else 1
-        self._last_step = turn["step"]
+        self._last_step, self.compression = turn["step"], turn["compression"]
         parts = [part for first, count in turn["parts"] for part in self._by_step(first, first + count)]
         if turn["mode"] == "coded":  # Each part is a partition, even if it is empty.
             parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in turn["parts"]]
@@ -108,6 +119,10 @@ class LockstepBackend:
         return False
 
     def end_step(self, sample: Sequence[float]) -> None:
+        if self._may_merge and self._replica.has_own_weights:
+            self._may_merge = False
+            text = "the optimizer keeps weights of its own, which no merge averages. Leave out --local-steps and --split-batches off"
+            self.report(Effect.NO_MERGES, "optimizer_weights", text)
         self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
 
     def abort_step(self) -> None:
@@ -144,6 +159,9 @@ class LockstepBackend:
     def ready(self, offset: int, weight: float) -> None:
         self._library.paceline_lockstep_ready(offset, weight)
 
+    def count_overhead(self, seconds: float) -> None:
+        self._library.paceline_lockstep_count_overhead(seconds)
+
     def has_outcome(self) -> bool:
         return bool(self._library.paceline_lockstep_has_outcome())
 
@@ -171,6 +189,10 @@ class LockstepBackend:
                 self._replica.read_model(self._flat)
             elif action == _Action.WRITE_MODEL:
                 self._replica.write_model(self._flat)
+            elif action == _Action.READ_CHANGE:
+                self._replica.read_change(self._flat, self._base(), self._library.paceline_lockstep_change_bits())
+            elif action == _Action.CORRECT_MODEL:
+                self._replica.correct_model(self._flat, self._base())
             elif action == _Action.SNAPSHOT:
                 packed = self._replica.snapshot(self._flat, self._position()["next_step"], self._create_parcel)
             elif action == _Action.RESTORE:
@@ -178,9 +200,12 @@ class LockstepBackend:
                 self._replica.restore(self._flat, Parcel(handle) if handle else state.in_memory(0))
             else:
                 return action
-            self._library.paceline_lockstep_done(packed)
+            self._library.paceline_lockstep_done(packed, essential_bytes(packed) if packed else 0)
             if action == _Action.RESTORE:
                 return action
+
+    def _base(self) -> torch.Tensor:
+        return _floats_at(self._library.paceline_lockstep_base(), self._replica.model.size)
 
     def _position(self) -> dict[str, Any]:
         return dict(json.loads(self._library.paceline_lockstep_turn()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import io
 import math
 from collections.abc import Callable
 from typing import Any
@@ -19,6 +20,14 @@ from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._state.weight_copies import WeightCopies
 from paceline.errors import InvalidArgument
+
+_OWN_IN_MERGES = ("attributes", "optimizers", "averages")  # A worker that merges needs no copy of these parts of the state.
+
+
+def essential_bytes(packed: state.File) -> int:
+    """Returns the size of the beginning of a snapshot with which a worker can take part in merges."""
+    stored = state.unpack(packed)
+    return packed.seek(0, io.SEEK_END) - state.stored_bytes([stored[key] for key in _OWN_IN_MERGES])
 
 
 @dataclasses.dataclass
@@ -70,6 +79,11 @@ class Replica:
     def scales_loss(self) -> bool:
         return any(each.is_enabled() for each in self.scalers)
 
+    @property
+    def has_own_weights(self) -> bool:
+        """Whether an optimizer keeps weights that move apart from the model's, as a schedule-free one does."""
+        return self._copies.have_moved_apart
+
     def __post_init__(self) -> None:
         self._copies = WeightCopies(self.optimizers)
         self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
@@ -87,6 +101,16 @@ class Replica:
         """Copies the model out for a merge."""
         self.model.read(flat, for_merge=True)
         self._is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
+
+    def read_change(self, flat: FlatView, base: torch.Tensor, bits: float) -> None:
+        """Copies the model out, so that its difference from `base` can travel in `bits` for each weight."""
+        self.model.read(flat, for_merge=True)
+
+    def correct_model(self, flat: FlatView, base: torch.Tensor) -> None:
+        """Adds the vector to the model. Where it has -0.0, `base` has not moved either."""
+        with self._copies.following():
+            self.model.add(flat)
+        self._refreshed()
 
     def write_model(self, flat: FlatView) -> None:
         """Takes a merged model."""
@@ -113,18 +137,20 @@ class Replica:
         """Copies the model out, and returns the rest of the state. The model has the run's steps before `run_step`."""
         self.skip_to(self.progress.run_start + run_step)
         self.model.read(flat)
+        optimizers = [each.state_dict() for each in self.optimizers]
         return state.pack(
             {
                 "progress": dataclasses.asdict(self.progress),
-                "optimizers": [each.state_dict() for each in self.optimizers],
-                "attributes": [state.own_attributes(each) for each in self.optimizers],
+                "groups": [each["param_groups"] for each in optimizers],
                 "schedules": [each.state_dict() for each in self.schedules],
                 "scalers": [each.state_dict() for each in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
                 "tensors": self.model.inexact_tensors(),
-                "averages": self.averages.state_dict(),
                 "copies": self._copies.state_dict(),
                 "gradients": [each.grad for each in self.model.parameters] if self.progress.open_steps else None,
+                "attributes": [state.own_attributes(each) for each in self.optimizers],
+                "optimizers": optimizers,
+                "averages": self.averages.state_dict(),
             },
             create,
         )
@@ -138,7 +164,7 @@ class Replica:
             The state does not fit this script. The worker must not train then.
         """
         try:
-            self._load(flat, state.unpack(packed))
+            self._load(flat, state.unpack(packed, _OWN_IN_MERGES))
         except Exception as problem:  # Foreign bytes can make the parsers raise anything.
             self._fingerprint = (-1, [])
             raise InvalidArgument(
@@ -170,6 +196,10 @@ class Replica:
     def _load(self, flat: FlatView, stored: dict[str, Any]) -> None:
         large = ("optimizers", "gradients")  # These are read where they are needed.
         received = {name: each if name in large else state.load(each) for name, each in stored.items()}
+        if "optimizers" not in received:
+            pairs = zip(self.optimizers, received["groups"], strict=True)
+            received["optimizers"] = [optimizer.state_dict() | {"param_groups": groups} for optimizer, groups in pairs]
+            received["attributes"] = [{} for _ in self.optimizers]
         for name in ("optimizers", "schedules"):
             if len(received[name]) != len(getattr(self, name)):
                 raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
@@ -189,7 +219,8 @@ class Replica:
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
-        self.averages.load_state_dict(received["averages"])
+        if "averages" in received:
+            self.averages.load_state_dict(received["averages"])
         self._copies.load_state_dict(received["copies"])
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))

@@ -15,7 +15,7 @@ import dataclasses
 import io
 import json
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any, Protocol
 
 import numpy
@@ -107,8 +107,11 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
     return file
 
 
-def unpack(file: File) -> Any:
-    """Returns what `pack` got, but the tensors stay in the file until `load`. Foreign bytes can make it raise any Exception."""
+def unpack(file: File, optional: Collection[str] = ()) -> Any:
+    """Returns what `pack` got, but the tensors stay in the file until `load`. Foreign bytes can make it raise any Exception.
+
+    `optional` are the last keys of the tree. The file may end before their tensors, and the result then lacks these keys.
+    """
     size = file.seek(0, io.SEEK_END)
     file.seek(0)
     file.readinto(head := memoryview(bytearray(8)))
@@ -134,9 +137,18 @@ def unpack(file: File) -> Any:
         return stored
 
     tree = decode(json.loads(bytes(text)), file)
-    if offset != size:
+    if offset == size:
+        return tree
+    if offset != size + stored_bytes([tree.pop(key) for key in optional]):
         raise ValueError(f"it has {size} bytes, and describes {offset}")
     return tree
+
+
+def stored_bytes(tree: Any) -> int:
+    """Returns the size of the tensors in a part of what `unpack` has returned."""
+    if isinstance(tree, (dict, list, tuple)):
+        return sum(map(stored_bytes, tree.values() if isinstance(tree, dict) else tree))
+    return _dense_bytes(tree.like) if isinstance(tree, _Stored) else 0
 
 
 def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> Any:

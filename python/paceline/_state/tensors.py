@@ -178,6 +178,17 @@ class FlatModel:
             if for_merge and each.element_size() < 4
         }
 
+    @torch.no_grad()
+    def add(self, flat: FlatView) -> None:
+        """Adds the vector to the model. What 16 bits cannot hold counts in the next merge."""
+        for index, (view, each) in enumerate(zip(flat.views, self.tensors())):
+            if each.element_size() >= 4:
+                each.add_(view.to(each.device))
+                continue
+            total = each.to(view).add_(view).add_(self._rounding.get(index, 0))
+            each.copy_(rounded := total.to(each.dtype))
+            self._rounding[index] = total.sub_(rounded).nan_to_num_(0, 0, 0)
+
     def set_aside(self) -> Callable[[], None]:
         """Takes the gradients away. Returns a function that brings them back, and the present values of the buffers."""
         gradients = [each.grad for each in self.parameters]

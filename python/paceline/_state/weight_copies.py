@@ -37,6 +37,7 @@ class WeightCopies:
         self._places: set[_Place] = set()
         self._calls: collections.Counter[str] = collections.Counter()
         self._heads: dict[torch.Tensor, torch.Tensor] = {}
+        self.have_moved_apart = False  # Whether a copy is more than the weights in a higher precision.
         self._search()
 
     def state_dict(self) -> list[_Place]:
@@ -56,6 +57,9 @@ class WeightCopies:
                 weights = torch.cat([heads[each] for _, each in pairs])
                 if (values - weights).norm() < weights.norm() / 2:
                     self._places.add(place)
+            if place in self._places:
+                rounding = max(torch.finfo(each.dtype).eps for _, each in pairs)
+                self.have_moved_apart |= not torch.allclose(values, torch.cat([now[each] for _, each in pairs]), 4 * rounding, 1e-7)
         self._heads = now
 
     def note(self, event: str) -> None:

@@ -17,6 +17,7 @@ class CodedExchange:
     """The `Exchange` of all turns of a coded step. The last turn gets the decoded gradient, and the others get zeros."""
 
     _turn: Turn
+    compression = "float32"
 
     def __init__(self, run: Exchange, model: FlatModel, savepoint: Savepoint) -> None:
         self.vector = run.vector
@@ -41,6 +42,9 @@ class CodedExchange:
             view.copy_(torch.where(view == before, 0, view - before))
         self._run.ready(0, weight)
         self._sent = self._turn.partition + 1
+
+    def count_overhead(self, seconds: float) -> None:
+        self._run.count_overhead(seconds)
 
     def has_outcome(self) -> bool:
         return self._turn.is_partial or self._run.has_outcome()

@@ -1,0 +1,26 @@
+#pragma once
+
+#include <algorithm>
+#include <bit>
+#include <cmath>
+#include <cstdint>
+#include <span>
+#include <vector>
+
+// The files of this folder share these parts.
+namespace paceline::compression {
+
+inline std::uint32_t bits_of(float value) { return std::bit_cast<std::uint32_t>(value); }
+inline float float_of(std::uint32_t bits) { return std::bit_cast<float>(bits); }
+
+// Integers order the magnitudes too. They need no fast-math to vectorize, and keep a NaN.
+inline float largest_magnitude(std::span<const float> values) {
+  std::uint32_t largest = 0;
+  for (const float value : values) largest = std::max(largest, bits_of(std::abs(value)));
+  return float_of(largest);
+}
+
+void compress_sparse(float step, std::span<const float> values, std::vector<std::byte>& bytes);
+void add_sparse(std::span<const std::byte> bytes, float factor, std::span<float> sums);
+
+}  // namespace paceline::compression

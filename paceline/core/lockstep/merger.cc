@@ -1,0 +1,49 @@
+#include "paceline/core/lockstep/merger.h"
+
+#include <algorithm>
+#include <charconv>
+#include <cmath>
+
+#include "paceline/base/finite.h"
+#include "paceline/base/hash.h"
+
+namespace paceline::core::lockstep {
+
+void Merger::adopt(std::span<const float> vector, std::optional<std::uint64_t> id) {
+  drop_unsent();
+  base_.assign(vector.begin(), vector.end());
+  if (!id) {
+    const std::string hash = sha256_hex(std::as_bytes(vector));
+    std::from_chars(hash.data(), hash.data() + 16, id.emplace(), 16);
+  }
+  id_ = *id;
+}
+
+bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
+  if (merged.from != id_) return true;
+  const PieceFormat& format = merged.format;
+  if (format.begin + format.floats > base_.size() || !fits(format, mean)) return false;
+  add_unpacked(format, mean, 1, std::span(base_).subspan(format.begin, format.floats));
+  id_ = merged.to;
+  return true;
+}
+
+std::optional<double> Merger::to_change(std::span<float> vector, const Layout& layout) const {
+  compression::subtract(base_, vector);
+  if (!is_finite(vector)) return std::nullopt;
+  return std::sqrt(layout.squares(vector, 0, vector.size())) /
+         (1 + std::sqrt(layout.squares(base_, 0, base_.size())));
+}
+
+void Merger::add_unsent(std::span<float> vector) {
+  if (has_unsent()) compression::add_decompressed(Compression::Int8, unsent_, 1, vector);
+  drop_unsent();
+}
+
+void Merger::to_base(std::span<float> vector) {
+  compression::subtract(base_, vector);
+  if (is_finite(vector)) compression::compress(Compression::Int8, 0, vector, unsent_);
+  std::ranges::copy(base_, vector.begin());
+}
+
+}  // namespace paceline::core::lockstep

@@ -1,0 +1,56 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <span>
+#include <vector>
+
+#include "paceline/algo/compression/compressor.h"
+#include "paceline/base/bytes.h"
+#include "paceline/protocol/messages.h"
+
+// This file turns the floats of one piece into its payload, and back.
+namespace paceline::core::lockstep {
+
+using protocol::Encoding;
+using protocol::PieceFormat;
+
+// `step` is that of compression::compress().
+Payload pack(const PieceFormat& format, std::span<const float> values, BufferPool& pool,
+             float step = 0);
+bool fits(const PieceFormat& format, const Payload& payload);
+// The payload must fit.
+void unpack(const PieceFormat& format, const Payload& payload, std::span<float> values);
+void add_unpacked(const PieceFormat& format, const Payload& payload, float factor,
+                  std::span<float> sums);
+
+// Keeps what a lossy compression has dropped from each piece, for the next exchange (Seide et al.
+// 2014). It takes 2 bytes for each float. Other pieces than last time begin without an error.
+//
+// Invariants: (1) the errors are finite; (2) only the error of a committed attempt is fed back, so
+// garbage that the guard has refused does not return.
+class ErrorFeedback {
+ public:
+  static std::uint64_t id_of(const protocol::ExchangeId& exchange, std::uint32_t attempt);
+
+  // Begins the attempt `id`, unless it has begun. `committed` is the id of the last commit.
+  void begin(std::uint64_t id, std::uint64_t committed);
+  // Adds the last error to the values, packs them, and keeps the new error. This overwrites the
+  // values. They count `weight` times, which is not 0. Sparse takes about `bytes` bytes.
+  Payload pack(const PieceFormat& format, std::span<float> values, double weight, BufferPool& pool,
+               std::size_t bytes = 0);
+
+ private:
+  struct Error {
+    std::vector<std::byte> bytes;
+    double weight = 0;
+  };
+  using Errors = std::map<std::pair<std::uint64_t, std::size_t>, Error>;  // by offset and size
+
+  std::uint64_t id_ = 0;
+  Errors last_;
+  Errors next_;
+  std::size_t floats_ = 0;  // in `next_`
+};
+
+}  // namespace paceline::core::lockstep
