@@ -2,9 +2,11 @@
 
 #include <algorithm>
 #include <atomic>
+#include <cmath>
 
 #include "paceline/algo/optim/shard_optimizer.h"
 #include "paceline/algo/sync/limits.h"
+#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/core/lockstep/coded.h"
 #include "paceline/core/ps/push/model_trainer.h"
@@ -108,7 +110,13 @@ class SourceLearner final : public sim::lockstep::Learner {
     optimizer_.write_state(state.first(vectors), state.subspan(vectors));
     const double done = static_cast<double>(step) / static_cast<double>(program_.steps);
     optimizer_.begin(static_cast<float>(optim::lr_at(run_.schedule, run_.lr, done)), 1);
-    optimizer_.move(0, std::span(model.values).first(part_.size()), gradient.first(part_.size()));
+    const std::span<float> weights = std::span(model.values).first(part_.size());
+    std::ranges::copy(weights, part_.begin());
+    optimizer_.move(0, weights, gradient.first(part_.size()));
+    compression::subtract(weights, part_);
+    const double change = std::sqrt(sum_of_squares(part_) / static_cast<double>(part_.size()));
+    sim::lockstep::stir(std::span(model.values).subspan(part_.size()), step,
+                        static_cast<float>(change));
     save_optimizer(model);
   }
 

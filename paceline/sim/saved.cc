@@ -76,7 +76,7 @@ PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, names_last_step,
                 breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, garbage,
                 spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,
-                multiple)
+                multiple, sets_seed)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase)
 PACELINE_STRUCT(SavedRun, about, ps, lockstep)

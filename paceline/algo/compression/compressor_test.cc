@@ -11,32 +11,90 @@
 namespace paceline::compression {
 namespace compressor_test {
 
-std::vector<float> sent_by(Compression compression, const std::vector<float>& values) {
-  std::vector<std::byte> compressed(compressed_size(compression, values.size()));
-  compress(compression, values, compressed);
+struct Sent {
+  std::vector<float> values;
+  double bits = 0;  // for each value
+};
+
+Sent sent_by(Compression compression, const std::vector<float>& values, float step = 0) {
+  std::vector<std::byte> bytes;
+  compress(compression, step, values, bytes);
+  EXPECT_LE(bytes.size(), max_size(values.size()));
   std::vector<float> again(values.size());
-  decompress(compression, compressed, again);
-  return again;
+  EXPECT_TRUE(add_decompressed(compression, bytes, 1, again).empty());
+  return {again, 8 * static_cast<double>(bytes.size()) / static_cast<double>(values.size())};
 }
 
-// Each number comes back as near as its bits allow. A block of int8 has 256 numbers.
-TEST(Compressor, RoundsToTheNearest) {
-  for (const std::size_t count : {2U, 255U, 256U, 257U, 5000U}) {
-    Rng rng(count);
-    std::vector<float> values(count);
-    for (float& value : values) {
-      value = static_cast<float>((rng.unit() - 0.5) * std::pow(10, 4 * rng.unit() - 3));
-    }
-    const std::vector<float> bf16 = sent_by(Compression::BFloat16, values);
-    const std::vector<float> int8 = sent_by(Compression::Int8, values);
-    for (std::size_t i = 0; i < count; ++i) {
-      float largest = 0;
-      for (std::size_t k = i / 256 * 256; k < std::min(count, (i / 256 + 1) * 256); ++k) {
-        largest = std::max(largest, std::abs(values[k]));
+std::vector<float> laplacian(std::size_t count) {
+  Rng rng(count);
+  std::vector<float> values(count);
+  for (float& value : values)
+    value = static_cast<float>(std::log(1 - rng.unit()) * (rng.chance(1, 2) ? 1 : -1));
+  return values;
+}
+
+TEST(Compressor, IntegersRoundToTheNearestAndKeepAnOverflow) {
+  for (const auto& [compression, top] :
+       {std::pair(Compression::Int8, 127.0F), {Compression::Int4, 7.0F}}) {
+    for (const std::size_t count : {2U, 65U, 128U, 129U, 1000U}) {
+      std::vector<float> values = laplacian(count);
+      const std::vector<float> got = sent_by(compression, values).values;
+      EXPECT_TRUE(is_bfloat16(got));
+      for (std::size_t i = 0; i < count; ++i) {
+        float largest = 0;
+        for (std::size_t k = i / kBlock * kBlock; k < std::min(count, (i / kBlock + 1) * kBlock);
+             ++k)
+          largest = std::max(largest, std::abs(values[k]));
+        ASSERT_LE(std::abs(got[i] - values[i]), largest / top * 0.501F + std::abs(got[i]) / 256)
+            << i;
       }
-      EXPECT_LE(std::abs(bf16[i] - values[i]), std::abs(values[i]) / 256) << i;
-      EXPECT_LE(std::abs(int8[i] - values[i]), largest / 127 * 0.5001F) << i;
+      for (const float bad : {INFINITY, -NAN}) {
+        values.back() = bad;
+        EXPECT_TRUE(std::isnan(sent_by(compression, values).values.back()));
+      }
     }
+  }
+}
+
+TEST(Compressor, BFloat16LosesNothingOfMixedTypes) {
+  std::vector<float> values = laplacian(4 * kBlock);
+  round_to_bfloat16(std::span(values).first(3 * kBlock));
+  std::fill_n(values.begin(), kBlock, 0.0F);
+  const Sent sent = sent_by(Compression::BFloat16, values);
+  EXPECT_EQ(sent.values, values);
+  EXPECT_NEAR(sent.bits, (0 + 16 + 16 + 32) / 4.0, 0.1);
+}
+
+TEST(Compressor, SparseAgreesWithPlainRounding) {
+  for (const std::size_t count : {1U, 63U, 4096U, 9001U}) {
+    for (const float step : {0.125F, 1.0F, 8.0F, 64.0F}) {
+      std::vector<float> values = laplacian(count);
+      std::fill_n(values.begin(), count / 3, 0.0F);  // One gap is far longer than the others.
+      const Sent sent = sent_by(Compression::Sparse, values, step);
+      for (float& value : values)
+        value = std::copysign(step * std::floor(std::abs(value) / step + 0.3F), value);
+      EXPECT_EQ(sent.values, values);
+    }
+  }
+}
+
+TEST(Compressor, SparseTakesTheBitsThatItIsGiven) {
+  const std::vector<float> values = laplacian(100'000);
+  for (const double bits : {0.05, 0.25, 1.0, 2.0, 4.0, 6.0})
+    EXPECT_NEAR(sent_by(Compression::Sparse, values, step_for(values, bits)).bits, bits,
+                0.015 + 0.1 * bits);
+}
+
+// The sanitizers watch this test.
+TEST(Compressor, AcceptsAnyBytes) {
+  Rng rng(1);
+  for (unsigned i = 0; i < 1000; ++i) {
+    std::vector<std::byte> bytes(rng.below(300));
+    for (std::byte& each : bytes)
+      each = static_cast<std::byte>(rng.chance(1, 1 + i % 7) ? rng.next() : 0);
+    std::vector<float> sums(rng.below(5000));
+    EXPECT_LE(add_decompressed(static_cast<Compression>(i % 5), bytes, 1, sums).size(),
+              bytes.size());
   }
 }
 

@@ -16,8 +16,8 @@ struct Averaging : ::testing::Test {
   // Returns who gets which mean. The piece has one float.
   std::vector<std::pair<std::uint32_t, float>> send(std::uint32_t worker, protocol::Piece piece,
                                                     float value) {
-    piece.floats = std::max(piece.floats, 1U);
-    const Payload payload = Layout::pack({&value, 1}, Compression::Float32, pool);
+    piece.format.floats = std::max(piece.format.floats, 1U);
+    const Payload payload = pack({}, {&value, 1}, pool);
     last = payload;
     std::vector<std::pair<std::uint32_t, float>> means;
     for (const Output& output : role.step({}, Received{worker_node({worker}), piece, payload})) {
@@ -48,7 +48,7 @@ TEST_F(Averaging, AttemptsNeverMixAndLeaveNothingBehind) {
 }
 
 TEST_F(Averaging, APieceThatIsShorterThanItSaysCostsItsSenderTheLink) {
-  EXPECT_THAT(send(0, {.weight = 1, .floats = 1000}, 1), IsEmpty());
+  EXPECT_THAT(send(0, {.weight = 1, .format = {.floats = 1000}}, 1), IsEmpty());
   EXPECT_TRUE(has_disconnected);
 }
 
@@ -68,8 +68,8 @@ struct Spreading : ::testing::Test {
     situation.machines.push_back({.first_worker = rank, .workers = 1, .is_local = rank == 0});
     if (has_aggregator) situation.machines.back().servers = {rank};
   }
-  Spread chosen() { return spread(situation, workers, Compression::Float32).value(); }
-  double seconds() { return exchange_seconds(situation, workers, Compression::Float32); }
+  Spread chosen() { return spread(situation, workers, {}).value(); }
+  double seconds() { return exchange_seconds(situation, workers, {}); }
 
   Situation situation{.float32_bytes = 1e8, .pieces = 24};
   std::vector<Candidate> workers;
@@ -92,7 +92,7 @@ TEST_F(Spreading, ASlowHostAndOneThatNobodyReachesOwnNothing) {
 TEST_F(Spreading, TheCoordinatorKeepsATinyModel) {
   for (int i = 0; i < 8; ++i) add(100);
   situation.float32_bytes = 1000;
-  EXPECT_FALSE(spread(situation, workers, Compression::Float32));
+  EXPECT_FALSE(spread(situation, workers, {}));
 }
 
 TEST_F(Spreading, TheWindowOfAHugeModelFitsAnAggregator) {

@@ -32,8 +32,7 @@ struct Choice : ::testing::Test {
     return shares;
   }
 
-  Situation situation{
-      .batch = {16}, .float32_bytes = 4e6, .int8_bytes = 1e6, .pieces = 16, .steps_left = 1e4};
+  Situation situation{.batch = {16}, .float32_bytes = 4e6, .pieces = 16, .steps_left = 1e4};
   std::vector<Candidate> workers;
 };
 
@@ -44,35 +43,52 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
   EXPECT_THAT(reason(), HasSubstr("worker 4 sits out"));
 }
 
-TEST_F(Choice, SlowerLinksGiveLocalStepsAndThenOneWorker) {
+TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
   add(1);
-  add(1, 0, 100);
+  add(1, 0, 150);
+  EXPECT_THAT(reason(), HasSubstr("at every step"));
+  EXPECT_GT(chosen().encoding.bits, 6);
+  workers[1].link.seconds_per_byte *= 10;
+  EXPECT_NEAR(chosen().encoding.bits, 0.8, 0.2);
+  EXPECT_EQ(chosen().steps, 1U);
+  workers[1].link.round_trip = 0.1;
   const Plan plan = chosen();
-  EXPECT_EQ(plan.mode, Mode::Local);
-  EXPECT_EQ(plan.compression, Compression::Int8);
   EXPECT_EQ(plan.steps, 2U);
-  workers[1].link.seconds_per_byte *= 100;
+  workers[1].link.seconds_per_byte *= 1000;
   EXPECT_THAT(chosen(plan).shares, ElementsAre(Pair(WorkerId{0}, 16)));
   EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
 }
 
-TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
+TEST_F(Choice, AScriptThatCannotMergeRoundsItsGradientsUnlessItMustBeExact) {
   add(1);
-  add(1, 0, 100);
-  workers[1].has_weights = workers[1].has_optimizer = false;
-  EXPECT_EQ(chosen().mode, Mode::Local);
-  situation.steps_left = 10;
+  add(1, 0, 200);
+  situation.avoids_merges = true;
+  EXPECT_THAT(reason(), HasSubstr("send gradients in 4 bits"));
+  situation.avoids_merges = false;
+  situation.is_exact = true;
   EXPECT_EQ(chosen().mode, Mode::Alone);
+  situation.bf16_share = 1;
+  workers[1].link.seconds_per_byte /= 2;
+  EXPECT_EQ(chosen().encoding.compression, Compression::BFloat16);
 }
 
-// A live run with these figures took 1.27 times as long to the same loss with local steps.
-TEST_F(Choice, AShortRunDoesNotMergeOverOneMegabit) {
-  situation = {
-      .batch = {16}, .float32_bytes = 3e5, .int8_bytes = 8e4, .pieces = 3, .steps_left = 300};
+TEST_F(Choice, SlowCopiesFromADeviceCountAsExchange) {
   add(1);
-  add(1, 0, 1);
+  add(1);
+  for (Candidate& worker : workers) worker.overheads[Way::Gradients] = 0.1;
+  situation.is_exact = true;
+  EXPECT_THAT(reason(), HasSubstr("alone, because an exchange takes 101 ms"));
+}
+
+TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
+  add(1);
+  add(1, 0, 20);
   workers[1].has_weights = workers[1].has_optimizer = false;
+  EXPECT_EQ(chosen().mode, Mode::Local);
+  situation.steps_left = 15;
   EXPECT_EQ(chosen().mode, Mode::Alone);
+  workers[1].has_base = true;
+  EXPECT_EQ(chosen().mode, Mode::Local);
 }
 
 TEST_F(Choice, WholeBatchesServeWhereASmallerBatchIsNoFaster) {

@@ -96,8 +96,7 @@ class CodedExchange {
     mean.assign(layout_.size(), 0);
     for (const auto& [index, payload] : means) {
       const protocol::Range piece = layout_.piece(index);
-      Layout::unpack(payload, Compression::Float32,
-                     std::span(mean).subspan(piece.begin, piece.count));
+      unpack(layout_.format(index), payload, std::span(mean).subspan(piece.begin, piece.count));
     }
     return result.value();
   }

@@ -31,7 +31,7 @@ const Json* straggler_of(const Json& workers) {
   return least < most / 2 ? found : nullptr;
 }
 
-std::string advice_on_waiting(const Json& status, const AdviceSettings& settings) {
+std::string advice_on_waiting(const Json& status) {
   const Json& workers = list(status, "workers");
   double all = 0;
   double idle = 0;
@@ -54,14 +54,7 @@ std::string advice_on_waiting(const Json& status, const AdviceSettings& settings
       (family == "bsp" || family == "ssp" || family == "dssp")) {
     return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
   }
-  if (field(status, "mode").is_null())
-    return cat(whom, ": they meet less often with a larger batch");
-  if (settings.local_steps > 1) {
-    return cat(whom, ": with `--local-steps ", 2 * settings.local_steps,
-               "` they meet less often, but the model may learn less from each step");
-  }
-  return cat(whom, ": they meet less often with a larger batch, or with `--local-steps 8`",
-             learns_as_alone(status) ? ", whose steps are not exact" : "");
+  return cat(whom, ": they meet less often with a larger batch");
 }
 
 }  // namespace
@@ -83,12 +76,8 @@ std::string policy_reason(std::string_view policy, bool is_coded) {
   return reason;
 }
 
-std::string how_to_send_less(const Json& status, const AdviceSettings& settings) {
-  const std::string otherwise =
-      settings.has_network ? "a larger batch or a faster network" : "a larger batch";
-  if (text(status, "code") != "none" || field(status, "mode").is_null()) return otherwise;
-  if (settings.local_steps == 1) return cat("`--local-steps 8`, or ", otherwise);
-  return cat("`--local-steps ", 2 * settings.local_steps, "`, or ", otherwise);
+std::string how_to_send_less(const AdviceSettings& settings) {
+  return settings.has_network ? "a larger batch or a faster network" : "a larger batch";
 }
 
 std::string advice(const Json& status, const AdviceSettings& settings) {
@@ -120,12 +109,12 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
                " % of all workers' time: check what else uses their machines and their network.");
   }
   if (share("waiting") == worst) {
-    return cat("The workers wait ", part("waiting"), " of the time",
-               advice_on_waiting(status, settings), ".");
+    return cat("The workers wait ", part("waiting"), " of the time", advice_on_waiting(status),
+               ".");
   }
   if (share("sending") == worst) {
     return cat("The workers send and receive ", part("sending"), " of the time: try ",
-               how_to_send_less(status, settings), ".");
+               how_to_send_less(settings), ".");
   }
   return cat("The workers are away ", part("away"),
              " of the time, because some have left or were lost: bring their machines back.");

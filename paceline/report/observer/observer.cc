@@ -452,7 +452,6 @@ Json Observer::time_json(const core::RunStats& stats) const {
 AdviceSettings Observer::settings_of(const core::RunStats& stats) const {
   const store::RunSpec& config = options_.config;
   return {.is_script = config.is_script(),
-          .local_steps = stats.local_steps,
           .has_network = stats.workers.size() > config.cluster.workers};
 }
 
@@ -560,7 +559,7 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
     alerts_.raise({.kind = "network",
                    .text = cat("the network is the limit: the other machines send and receive ",
                                fixed(100 * sending / all, 0), " % of the time"),
-                   .fix = cat("Try ", how_to_send_less(frame.status, settings_of(stats))),
+                   .fix = cat("Try ", how_to_send_less(settings_of(stats))),
                    .at = frame.seconds});
   } else if (sending <= all / 3 && cut_off == 0) {
     alerts_.clear("network");

@@ -420,11 +420,9 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   status["workers"][0]["sits_out"] = true;
   EXPECT_THAT(advice(status, {}), HasSubstr("sit out"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
-  EXPECT_THAT(advice(status, {}), testing::Not(HasSubstr("local-steps"))) << "a policy has none";
-  status["mode"] = "local";
-  EXPECT_THAT(advice(status, {.local_steps = 5}), HasSubstr("--local-steps 10"));
+  EXPECT_THAT(advice(status, {.has_network = true}), HasSubstr("a faster network"));
+  status["mode"] = "coded";
   status["code"] = "cyclic:s=1";
-  EXPECT_THAT(advice(status, {}), testing::Not(HasSubstr("local-steps")));
   status["time"] = {{"computing", 0.5}, {"waiting", 0.3}, {"late", 0.2}};
   EXPECT_THAT(advice(status, {}), HasSubstr("Late workers lose 20 %"));
   status["time"] = {{"computing", 0.9}, {"sending", 0.1}};

@@ -60,6 +60,11 @@ class SetupDrawer {
     Setup setup = setup_.cluster.seed % 4 == 0 ? draw_with_hosts() : draw();
     if (setup.run.code.empty()) setup.run.local_steps = 1;
     setup.run.compression.reset();
+    if (setup.run.code.empty() && setup.cluster.seed % 3 == 0) {
+      const bool is_sparse = one_in(2);
+      setup.run.compression = is_sparse ? Compression::Sparse : Compression::Float32;
+      setup.run.local_steps = is_sparse ? 0 : 2;
+    }
     setup.program.exchanges = 1;
     setup.program.skips_alone = false;
     draw_stalls(setup);
@@ -142,6 +147,7 @@ class SetupDrawer {
     core::lockstep::Options& run = setup_.run;
     if (one_in(2)) run.local_steps = one_in(2) ? 1 : 2 + rng_.below(7);
     run.must_split = one_in(4);
+    setup_.program.sets_seed = setup_.cluster.seed % 5 < 3;
     if (!one_in(4)) run.compression = Compression::Float32;
     if (!run.compression && one_in(2))
       run.compression = run.local_steps == 1 || one_in(3) ? Compression::Int4 : Compression::Sparse;

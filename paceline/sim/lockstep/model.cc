@@ -15,6 +15,14 @@ constexpr float kRounding = 1e-3F;
 
 }  // namespace
 
+void stir(std::span<float> padding, std::uint64_t step, float size) {
+  std::uint64_t state = Rng(step).next();
+  for (float& value : padding) {
+    state = state * 6364136223846793005U + 1;
+    value += size * (static_cast<float>(state >> 48U) / 16384 - 2);
+  }
+}
+
 Judge::Judge(const Program& program, bool has_faults)
     : program_(program),
       has_faults_(has_faults),
@@ -42,7 +50,7 @@ std::vector<Tensor> Judge::tensors() const {
 // A script that sets no seed has other first weights on each worker.
 Model Judge::first_model(std::uint64_t seed) {
   Model model{std::vector<float>(kWeights + 2 * counters_ + program_.padding + 1)};
-  model.values.back() = static_cast<float>(seed % 7);
+  model.values.back() = program_.sets_seed ? 0 : static_cast<float>(seed % 7);
   return model;
 }
 
@@ -66,7 +74,9 @@ void Judge::gradient(const Model& model, const Ranges& parts, bool is_last, bool
   }
 }
 
-void Judge::update(Model& model, std::span<const float> gradient, double weight, std::uint64_t) {
+void Judge::update(Model& model, std::span<const float> gradient, double weight,
+                   std::uint64_t step) {
+  if (is_rounded_) stir(std::span(model.values).last(program_.padding), step, 1e-3F);
   model.momentum = 0.8F * model.momentum + gradient[0] * gradient[0];
   for (std::size_t i = 0; i < kWeights; ++i) {
     model.values[i] -= 0.1F * gradient[i] / (1 + model.momentum);

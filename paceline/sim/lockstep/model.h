@@ -25,6 +25,9 @@ struct Model {
   std::span<const float> weights() const { return std::span(values).first(kWeights); }
 };
 
+// Moves a model's padding by about `size`, alike in all replicas. Otherwise merges would skip it.
+void stir(std::span<float> padding, std::uint64_t step, float size);
+
 // A Learner does the arithmetic of all scripts of a run.
 class Learner {
  public:
@@ -53,7 +56,8 @@ class Judge final : public Learner {
   Model first_model(std::uint64_t seed) override;
   void gradient(const Model& model, const core::lockstep::Ranges& parts, bool is_last,
                 bool is_shared, std::span<float> gradient) override;
-  void update(Model& model, std::span<const float> gradient, double weight, std::uint64_t) override;
+  void update(Model& model, std::span<const float> gradient, double weight,
+              std::uint64_t step) override;
   void skipped(const core::lockstep::Ranges& parts) override;
   void see(const protocol::Assign& assign);
 

@@ -60,6 +60,7 @@ struct Program {
   std::uint64_t padding = 0;  // Further floats in the model.
   // The script can be checked, and finds that parts must be multiples of this. 0: no check.
   std::uint64_t multiple = 0;
+  bool sets_seed = false;  // All workers begin with the same weights.
 
   bool skips(std::uint64_t step, std::uint32_t worker, std::uint32_t workers) const;
 };
@@ -91,7 +92,8 @@ struct Outcome : SimResult {
 
 Setup draw_setup(std::uint64_t seed);
 Setup draw_hosts(std::uint64_t seed);  // The run is small, and the faults hit whole hosts.
-// One of the two above, with exact steps that can be repeated, and with stalls on all workers.
+// One of the two above, with merges or with exact steps that can be repeated, and with stalls on
+// all workers.
 Setup draw_rough(std::uint64_t seed);
 std::string describe(const Setup& setup);
 

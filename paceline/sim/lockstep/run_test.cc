@@ -83,7 +83,7 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   lockstep::Setup far = with_slowdowns({1, 1});
   far.run.workers = 1;
   far.program.padding = 250'000;
-  far.cluster.hosts = {{}, {.link = LinkOptions{std::chrono::milliseconds(10), 125'000}}};
+  far.cluster.hosts = {{}, {.link = LinkOptions{std::chrono::milliseconds(10), 12'500}}};
   EXPECT_EQ(run_well(far, 0.95).stats.split->mode, Mode::Alone);
 }
 
