@@ -37,10 +37,11 @@ Result<Json> ask_leader(std::string& address, const net::Credentials& credential
   return fail(Code::Unavailable, "the run is choosing a new leader", "try again in a moment");
 }
 
-// A busy machine delays a request, so the faster one of two counts.
-Result<double> seconds_for(const net::JoinToken& run, const AskHello& hello) {
+// A busy machine delays a request, so the faster one of two counts. A time below `trivial` is
+// final.
+Result<double> seconds_for(const net::JoinToken& run, const AskHello& hello, double trivial = 0) {
   double least = to_seconds(kDecision);
-  for (int tries = 0; tries == 0 || (tries == 1 && least < 1); ++tries) {
+  for (int tries = 0; tries == 0 || (tries == 1 && least >= trivial && least < 1); ++tries) {
     const auto began = std::chrono::steady_clock::now();
     const auto answer = net::request(run.address, {run.token}, to_text(hello), kDecision);
     if (!answer) return fail(answer.error());
@@ -113,9 +114,19 @@ Result<Json> ask_for_frames(net::JoinToken run, const Json& question, Duration t
 // direction at home. A request is too short for a fast link, so a long answer measures that.
 Result<LinkSpeed> measure_link(const net::JoinToken& run) {
   constexpr double kEnoughSeconds = 0.1;
+  constexpr double kSlowSeconds = 0.25;
   const auto empty = seconds_for(run, {});
   if (!empty) return fail(empty.error());
   LinkSpeed speed{.answer_seconds = *empty};
+  // The short requests end the measurement of a very slow link. Their time must be well above the
+  // round trips of TCP's slow start.
+  const double slow = 2 * *empty + kSlowSeconds;
+  for (const std::size_t bytes : {16'000U, 64'000U}) {
+    const auto seconds = seconds_for(run, {bytes, 0}, slow);
+    if (!seconds) return fail(seconds.error());
+    speed.bytes_per_second = static_cast<double>(bytes) / std::max(*seconds - *empty, 1e-3);
+    if (*seconds > slow) return speed;
+  }
   for (const AskHello hello : {AskHello{250'000, 0}, AskHello{0, kMaxAnswerPadding}}) {
     const auto seconds = seconds_for(run, hello);
     if (!seconds) return fail(seconds.error());

@@ -12,6 +12,16 @@ constexpr Duration kFetchEvery = std::chrono::seconds(1);
 constexpr Duration kStatsEvery = std::chrono::seconds(5);
 constexpr Duration kFetchTimeout = std::chrono::seconds(30);
 constexpr Duration kLastFetchTimeout = std::chrono::milliseconds(500);
+constexpr double kShareOfLink = 0.02;  // For the frames of all followers together.
+constexpr double kLongestRestSeconds = 60;
+constexpr double kHandshakeBytes = 1500;
+constexpr std::uint64_t kLeastSpeedForHistory = 64'000;  // bytes a second
+
+// A host measures its link when it joins, so the first host has no speed.
+std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Offer& other) {
+  const auto [low, high] = std::minmax(one.bytes_per_second, other.bytes_per_second);
+  return low > 0 ? low : high;
+}
 
 }  // namespace
 
@@ -27,7 +37,9 @@ void Fetcher::see(const View& view, const report::Frame& known) {
   Source source;
   if (leader != nullptr && self != nullptr && leader != self) {
     source = {view.address_of(leader->id), leader->offer.key,
-              self->is_trusted && !self->offer.address.empty()};
+              self->is_trusted && !self->offer.address.empty(),
+              speed_between(self->offer, leader->offer)};
+    followers_ = static_cast<double>(view.map->hosts.size() - 1);
   }
   std::stop_source former;
   {
@@ -76,18 +88,24 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
                         const std::stop_token& stop) {
   if (source.address.empty()) return std::chrono::hours(1);
   const net::Credentials credentials{.identity = identity_, .peer_key = source.key};
-  if (std::exchange(wants_history_, false)) {  // Without the history, the curves begin later.
+  const std::uint64_t speed = source.bytes_per_second;
+  // Without the history, the curves begin later.
+  if (std::exchange(wants_history_, false) && (speed == 0 || speed >= kLeastSpeedForHistory)) {
     auto history = ask_host(source.address, credentials, AskHistory{}, timeout, stop);
     if (history && !history->contains("redirect")) on_news_({.history = std::move(*history)});
   }
   const auto asked = std::chrono::steady_clock::now();
-  const AskFrames request{reader.question(), source.wants_stats && asked >= stats_due_};
+  const AskFrames request{reader.question(speed), source.wants_stats && asked >= stats_due_};
   const auto answer = ask_host(source.address, credentials, request, timeout, stop);
   if (!answer) return kFetchEvery;
   FrameReader::News read = reader.read(*answer);
-  // Watching occupies a slow link for a fifth of the time at most.
-  const Duration pause =
-      std::max({kFetchEvery, read.pause, 4 * (std::chrono::steady_clock::now() - asked)});
+  const Duration took = std::chrono::steady_clock::now() - asked;
+  // The request's time includes round trips, and the link may be faster than it has seemed.
+  const double bytes = kHandshakeBytes + static_cast<double>(report::json_line(*answer).size());
+  const double busy =
+      speed > 0 ? std::min(to_seconds(took), bytes / static_cast<double>(speed)) : 0;
+  const double rest = std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds);
+  const Duration pause = std::max({kFetchEvery, read.pause, 4 * took, from_seconds(rest)});
   News news{.frames = std::move(read.frames), .delay = pause - kFetchEvery};
   if (auto stats = parse_stats(report::text(*answer, "stats"))) {
     // Before the training, the next leader must know each choice that the coordinator makes.

@@ -1,6 +1,8 @@
 #pragma once
 
+#include <atomic>
 #include <chrono>
+#include <cstdint>
 #include <functional>
 #include <optional>
 #include <thread>
@@ -36,6 +38,7 @@ class Fetcher {
     std::string address;  // Empty if there is nobody to ask.
     std::string key;
     bool wants_stats = false;
+    std::uint64_t bytes_per_second = 0;  // Speed of the link. 0: unknown.
     bool operator==(const Source&) const = default;
   };
 
@@ -47,6 +50,7 @@ class Fetcher {
   const std::function<void(News)> on_news_;
   bool wants_history_;  // Only the thread uses these two.
   std::chrono::steady_clock::time_point stats_due_;
+  std::atomic<double> followers_ = 1;  // They share the leader's link.
   Mutex mutex_;
   Condition changed_;
   Source source_ PACELINE_GUARDED_BY(mutex_);

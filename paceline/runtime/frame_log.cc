@@ -23,9 +23,10 @@ std::vector<T> take_newest(const std::vector<T>& all, std::size_t& room) {
 }
 
 struct ItemRoom {
-  std::size_t points = kItemsInAnswer;
-  std::size_t spans = kItemsInAnswer;
-  std::size_t barriers = kItemsInAnswer;
+  std::size_t limit = kItemsInAnswer;
+  std::size_t points = limit;
+  std::size_t spans = limit;
+  std::size_t barriers = limit;
 
   // Returns what fits of the frame, without its status.
   report::Frame take(const report::Frame& frame) {
@@ -35,8 +36,16 @@ struct ItemRoom {
             .spans = take_newest(frame.spans, spans),
             .barriers = take_newest(frame.barriers, barriers)};
   }
-  std::size_t taken() const { return 3 * kItemsInAnswer - points - spans - barriers; }
+  std::size_t taken() const { return 3 * limit - points - spans - barriers; }
 };
+
+// The items of one kind occupy the reader's link for 50 ms, so they hardly delay an exchange.
+ItemRoom room_for(std::uint64_t bytes_per_second) {
+  constexpr std::size_t kFewestItems = 16;
+  if (bytes_per_second == 0) return {};
+  return {
+      std::clamp<std::size_t>(bytes_per_second / 20 / kBytesPerItem, kFewestItems, kItemsInAnswer)};
+}
 
 }  // namespace
 
@@ -53,16 +62,18 @@ report::Json FrameLog::answer(const report::Json& question,
   const std::uint64_t known =
       report::whole_number(question, "log") == id_ ? report::whole_number(question, "count") : 0;
   const std::size_t missing = std::min(count_ - std::min(known, count_), frames_.size());
-  std::vector<report::Json> frames(missing);
-  ItemRoom room;
+  std::vector<report::Json> frames;
+  ItemRoom room = room_for(report::whole_number(question, "bytes_per_second"));
   std::size_t workers = 0;
   for (std::size_t age = 0; age < missing; ++age) {
     const report::Frame& whole = frames_[frames_.size() - 1 - age];
     report::Frame part = room.take(whole);
+    if (age > 0 && part.points.empty() && part.spans.empty() && part.barriers.empty()) continue;
     part.status = whole.status;
     workers += report::list(whole.status, "workers").size();
-    frames[missing - 1 - age] = report::to_json(part);
+    frames.push_back(report::to_json(part));
   }
+  std::ranges::reverse(frames);
   const auto bytes = static_cast<double>(kBytesPerItem * room.taken() + kBytesPerWorker * workers);
   const double pause =
       std::min(std::max(to_seconds(busy_until_ - now), 0.0) + bytes / kReadersBytesPerSecond,

@@ -36,7 +36,10 @@ class FrameReader {
   // The reader skips what happened up to the frame `known`.
   explicit FrameReader(report::Frame known = {}) : known_(std::move(known)) {}
 
-  report::Json question() const { return {{"log", log_}, {"count", count_}}; }
+  // Over a slow link the answer has only the newest items. A speed of 0 means no limit.
+  report::Json question(std::uint64_t bytes_per_second = 0) const {
+    return {{"log", log_}, {"count", count_}, {"bytes_per_second", bytes_per_second}};
+  }
   struct News {
     std::vector<report::Frame> frames;  // Each has the status that was known at its time.
     Duration pause{};

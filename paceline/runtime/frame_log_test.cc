@@ -55,6 +55,7 @@ TEST(FrameLog, AnAnswerIsBoundedAndManyReadersPauseLonger) {
   EXPECT_EQ(news.frames.back().spans.size(), 1000U);
   FrameReader two;
   EXPECT_GT(news_from(log, two).pause, news.pause);
+  EXPECT_LT(log.answer(FrameReader().question(9000), {}).dump().size(), 4000U) << "a slow link";
 }
 
 }  // namespace frame_log_test
