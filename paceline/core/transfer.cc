@@ -4,9 +4,18 @@
 #include <utility>
 
 namespace paceline::core {
+namespace {
 
-Sender::Sender(NodeId to, std::uint64_t number, std::vector<Payload> parts, Outbox& out)
-    : to_(to), number_(number), parts_(std::move(parts)) {
+constexpr std::uint64_t kLeastWindowBytes = 4096;
+
+}  // namespace
+
+Sender::Sender(NodeId to, std::uint64_t number, std::vector<Payload> parts,
+               std::uint64_t window_bytes, Outbox& out)
+    : to_(to),
+      number_(number),
+      parts_(std::move(parts)),
+      window_(std::clamp(window_bytes, kLeastWindowBytes, kWindowBytes)) {
   for (const Payload& part : parts_) size_ += size_of(part);
   fill_window(out);
 }
@@ -23,8 +32,8 @@ void Sender::fill_window(Outbox& out) {
   for (const Payload& part : parts_) {
     const std::uint64_t end = begin + size_of(part);
     while (sent_ < end) {
-      const std::uint64_t size = std::min(kChunkBytes, end - sent_);
-      if (sent_ + size - taken_ > kWindowBytes) return;
+      const std::uint64_t size = std::min({kChunkBytes, window_ / 3, end - sent_});
+      if (sent_ + size - taken_ > window_) return;
       out.send(to_, protocol::Chunk{number_, sent_}, slice(part, sent_ - begin, size));
       sent_ += size;
     }

@@ -15,18 +15,19 @@
 namespace paceline::core {
 
 inline constexpr std::uint64_t kChunkBytes = std::uint64_t{512} << 10U;
-inline constexpr std::uint64_t kWindowBytes = 8 * kChunkBytes;
+inline constexpr std::uint64_t kWindowBytes = 8 * kChunkBytes;  // A slow link gets less.
 
 // Size limit of a script's state. A receiver checks this before it takes any.
 constexpr std::uint64_t max_state_bytes(std::uint64_t parameters) {
   return 256 * parameters + (std::uint64_t{1} << 30U);
 }
 
-// Invariant: at most kWindowBytes are sent and not taken.
+// Invariant: at most one window is sent and not taken.
 class Sender {
  public:
   // Sends the first window. The parts travel as one payload.
-  Sender(NodeId to, std::uint64_t number, std::vector<Payload> parts, Outbox& out);
+  Sender(NodeId to, std::uint64_t number, std::vector<Payload> parts, std::uint64_t window_bytes,
+         Outbox& out);
 
   void take(const protocol::ChunksTaken& taken, Outbox& out);  // Ignores other transfers.
   bool is_done() const { return taken_ == size_; }
@@ -37,6 +38,7 @@ class Sender {
   NodeId to_;
   std::uint64_t number_;
   std::vector<Payload> parts_;
+  std::uint64_t window_;
   std::uint64_t size_ = 0;
   std::uint64_t sent_ = 0;
   std::uint64_t taken_ = 0;

@@ -28,7 +28,7 @@ class Transfer : public ::testing::Test {
 TEST_F(Transfer, APayloadArrivesWholeAndOneWindowTravelsAtMost) {
   const Payload first = filled(kWindowBytes + 5);
   const Payload second = filled(kWindowBytes + kChunkBytes / 2, 7);
-  Sender sender(kCoordinator, 3, {first, nullptr, second}, out_);
+  Sender sender(kCoordinator, 3, {first, nullptr, second}, 2 * kWindowBytes, out_);
   Receiver receiver(kCoordinator, 3, size_of(first) + size_of(second), pool_);
   while (!outputs_.empty()) {
     std::uint64_t under_way = 0;
@@ -64,7 +64,7 @@ TEST_F(Transfer, AReceiverRefusesChunksThatDoNotFit) {
 }
 
 TEST_F(Transfer, ASenderBelievesNoMoreThanItHasSentAndStopsIfDeclined) {
-  Sender sender(kCoordinator, 1, {filled(4 * kWindowBytes)}, out_);
+  Sender sender(kCoordinator, 1, {filled(4 * kWindowBytes)}, kWindowBytes, out_);
   outputs_.clear();
   sender.take({1, 3 * kWindowBytes}, out_);
   ASSERT_EQ(outputs_.size(), kWindowBytes / kChunkBytes);

@@ -857,7 +857,8 @@ struct EpochOver {
 // The coordinator asks a worker for its replica, at the end of the step that it is in.
 struct FetchReplica {
   std::uint64_t number = 0;
-  bool is_spare = false;  // It wants the spare instead, at once.
+  bool is_spare = false;           // It wants the spare instead, at once.
+  std::uint64_t window_bytes = 0;  // Window of the transfer.
   bool operator==(const FetchReplica&) const = default;
 };
 // A replica follows in chunks with this number: the flat model, and then the script's state in its

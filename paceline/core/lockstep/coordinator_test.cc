@@ -187,6 +187,38 @@ TEST(Members, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
   EXPECT_EQ(last_probe().to, worker_node({3}));
 }
 
+TEST(Members, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
+  for (const double rate : {9e3, 125e3, 12e6}) {  // bytes a second
+    const Timeouts timeouts;
+    Outputs outputs;
+    Outbox out;
+    RunStats stats;
+    HeapPool pool;
+    const std::vector<Machine> machines{
+        {.first_worker = 0, .workers = 1, .is_local = true, .id = 0},
+        {.first_worker = 1, .workers = 1, .is_local = false, .id = 1}};
+    Members members(Machines(machines, 1), false, timeouts, out, stats, pool);
+    out.begin(Time{}, outputs);
+    members.enroll({1}, {});
+    while (!members.has_link({1})) {
+      const Send probe = all_of<Send>(outputs).back();
+      const double limited = std::max(0.0, static_cast<double>(size_of(probe.payload)) - 4096);
+      out.begin(out.now() + from_seconds(0.04 + 2 * limited / rate), outputs);
+      members.take({1}, std::get<protocol::Probe>(probe.message), 0);
+    }
+    EXPECT_LT(out.now(), seconds(4));
+    EXPECT_NEAR(members.link({1}).seconds_per_byte * rate, 1, 0.01);
+
+    outputs.clear();
+    const Sender sender(worker_node({1}), 1, {pool.take(kWindowBytes)}, members.window_bytes({1}),
+                        out);
+    double queued = 0;
+    for (const Send& send : all_of<Send>(outputs))
+      queued += static_cast<double>(size_of(send.payload));
+    EXPECT_NEAR(queued / rate, 0.3, 0.2);
+  }
+}
+
 TEST(Members, CountTheBrokenLinkOfALateWorkerOnlyIfItsProcessDoesNotComeBack) {
   const Timeouts timeouts;
   Outputs outputs;

@@ -39,8 +39,8 @@ std::uint64_t Copies::restore(WorkerId worker, bool is_for_merges) {
 }
 
 void Copies::deliver(WorkerId worker, const Replica& replica, std::uint64_t round) {
-  members_.find(worker)->delivery =
-      send_replica(worker_node(worker), ++deliveries_, round, replica, out_);
+  members_.find(worker)->delivery = send_replica(worker_node(worker), ++deliveries_, round, replica,
+                                                 members_.window_bytes(worker), out_);
 }
 
 void Copies::take(WorkerId worker, const protocol::ChunksTaken& taken) {

@@ -38,9 +38,9 @@ void Courier::take(const protocol::ChunksTaken& taken) {
 
 // If the spare is gone, the message that says so is on its way.
 void Courier::take(const protocol::FetchReplica& fetch) {
-  fetch_ = fetch.is_spare ? std::nullopt : std::optional(fetch.number);
+  fetch_ = fetch.is_spare ? std::nullopt : std::optional(fetch);
   if (fetch.is_spare && spare_) {
-    outgoing_ = send_replica(kCoordinator, fetch.number, 0, *spare_, out_);
+    outgoing_ = send_replica(kCoordinator, fetch.number, 0, *spare_, fetch.window_bytes, out_);
   }
 }
 
@@ -51,8 +51,8 @@ void Courier::take(const protocol::Spare&) {
 }
 
 void Courier::give(const Replica& replica) {
-  if (const auto number = std::exchange(fetch_, std::nullopt)) {
-    outgoing_ = send_replica(kCoordinator, *number, 0, replica, out_);
+  if (const auto fetch = std::exchange(fetch_, std::nullopt)) {
+    outgoing_ = send_replica(kCoordinator, fetch->number, 0, replica, fetch->window_bytes, out_);
   }
 }
 

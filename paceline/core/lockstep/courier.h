@@ -43,7 +43,7 @@ class Courier {
   std::uint64_t model_bytes_;
   Outbox& out_;
   BufferPool& pool_;
-  std::optional<std::uint64_t> fetch_;
+  std::optional<protocol::FetchReplica> fetch_;
   std::optional<Sender> outgoing_;
   std::optional<IncomingReplica> incoming_;
   std::optional<Replica> spare_;

@@ -12,10 +12,12 @@ namespace {
 
 constexpr double kTwoHeartbeats = 1.1;  // seconds
 constexpr Duration kNameSilence = std::chrono::seconds(3);
-constexpr std::size_t kFirstProbe = 32U << 10U;   // bytes
+constexpr std::size_t kFirstProbe = 8U << 10U;    // bytes
 constexpr std::size_t kLeastProbe = 512U << 10U;  // A link may let a short burst pass at once.
 constexpr std::size_t kLargestProbe = 8U << 20U;
 constexpr double kLongProbe = 0.2;  // seconds
+constexpr double kVeryLongProbe = 3;
+constexpr double kQueuedSeconds = 0.25;
 constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
 constexpr std::uint64_t kStepsOnTrial = 10;
 constexpr double kLeastPause = 20;      // seconds between two trials of a worker
@@ -280,21 +282,23 @@ void Members::start_probes() {
     std::optional<Time>& by = members_[worker.value].probe_by;
     if (!by || (is_busy && out_.now() < *by)) continue;
     by.reset();
-    probe(worker, 0, 0);
+    probe(worker, {});
     is_busy = true;
   }
 }
 
-void Members::probe(WorkerId worker, std::size_t bytes, double round_trip) {
-  members_[worker.value].probing = {++probes_, bytes, out_.now(), round_trip};
-  const MutablePayload payload = bytes > 0 ? pool_.take(bytes) : nullptr;
+void Members::probe(WorkerId worker, Probing probing) {
+  probing.number = ++probes_;
+  probing.sent = out_.now();
+  members_[worker.value].probing = probing;
+  const MutablePayload payload = probing.bytes > 0 ? pool_.take(probing.bytes) : nullptr;
   if (payload) std::ranges::fill(payload->bytes(), std::byte{0});
   out_.send(worker_node(worker), protocol::Probe{probes_}, payload);
 }
 
 void Members::repeat_probes() {
   for (const WorkerId worker : present()) {
-    if (members_[worker.value].probing) probe(worker, 0, 0);
+    if (members_[worker.value].probing) probe(worker, {});
   }
 }
 
@@ -304,18 +308,30 @@ void Members::take(WorkerId worker, const protocol::Probe& answer, std::size_t m
   if (!member.probing || member.probing->number != answer.number) return;
   const Probing last = *std::exchange(member.probing, std::nullopt);
   const double seconds = to_seconds(out_.now() - last.sent);
-  if (last.bytes == 0) return probe(worker, kFirstProbe, seconds);
+  if (last.bytes == 0) return probe(worker, {kFirstProbe, seconds, 0, seconds});
   const double round_trip = std::min(last.round_trip, seconds);
-  if (seconds - round_trip < kLongProbe &&
+  const double transfer = seconds - round_trip;
+  if (transfer < (last.bytes == kFirstProbe ? kVeryLongProbe : kLongProbe) &&
       last.bytes < std::clamp(model_bytes, kLeastProbe, kLargestProbe)) {
-    return probe(worker, 4 * last.bytes, round_trip);
+    const std::size_t next = std::min((transfer < kLongProbe ? 4 : 2) * last.bytes, kLargestProbe);
+    return probe(worker, {next, round_trip, last.bytes, seconds});
   }
-  const double per_byte = (seconds - round_trip) / (2 * static_cast<double>(last.bytes));
+  // A burst shortens two probes by the same time, so their difference is free of it.
+  const double added = static_cast<double>(last.bytes - last.previous_bytes);
+  const double per_byte = std::max(transfer / static_cast<double>(last.bytes),
+                                   (seconds - last.previous_seconds) / added) /
+                          2;
   member.link = {round_trip, std::max(per_byte, Link{}.seconds_per_byte)};
   out_.log(Level::Info,
            cat("the link of worker ", worker, " has a round trip of ", fixed(1e3 * round_trip, 1),
-               " ms and carries ", fixed(8e-6 / member.link->seconds_per_byte, 1), " Mbit/s"));
+               " ms and carries ", fixed(8e-6 / member.link->seconds_per_byte, 2), " Mbit/s"));
   start_probes();
+}
+
+// The window keeps the link full. A larger one would only make heartbeats and means wait longer.
+std::uint64_t Members::window_bytes(WorkerId worker) const {
+  const Link own = link(worker);
+  return static_cast<std::uint64_t>((2 * own.round_trip + kQueuedSeconds) / own.seconds_per_byte);
 }
 
 void Members::observe(WorkerId worker, const protocol::Report& report, std::uint64_t steps,

@@ -137,6 +137,7 @@ class Members {
   void forget_step_times();
   bool has_link(WorkerId worker) const { return members_[worker.value].link.has_value(); }
   Link link(WorkerId worker) const { return members_[worker.value].link.value_or(Link{}); }
+  std::uint64_t window_bytes(WorkerId worker) const;  // For a transfer over its link.
   std::optional<sync::StepTime> step_time(WorkerId worker) const {
     return members_[worker.value].timer.model();
   }
@@ -148,10 +149,12 @@ class Members {
 
  private:
   struct Probing {
-    std::uint64_t number = 0;
     std::size_t bytes = 0;
-    Time sent{};
     double round_trip = 0;
+    std::size_t previous_bytes = 0;
+    double previous_seconds = 0;
+    std::uint64_t number = 0;
+    Time sent{};
   };
   // A long stall of a machine breaks its links. That is no failure if the same process comes back.
   struct Absence {
@@ -180,7 +183,7 @@ class Members {
   bool covers_a_batch() const;  // The workers can compute a batch with one pass each.
   void resize();
   void measure_link(WorkerId worker);
-  void probe(WorkerId worker, std::size_t bytes, double round_trip);
+  void probe(WorkerId worker, Probing probing);
 
   Machines machines_;
   const Timeouts& timeouts_;

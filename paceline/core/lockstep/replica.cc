@@ -62,11 +62,11 @@ std::uint64_t model_bytes_of(const protocol::Enroll& script) {
 }
 
 Sender send_replica(NodeId to, std::uint64_t number, std::uint64_t round, const Replica& replica,
-                    Outbox& out) {
+                    std::uint64_t window_bytes, Outbox& out) {
   out.send(to,
            protocol::ReplicaOffer{number, replica.position, size_of(replica.state), round,
                                   replica.essential_bytes, replica.base, replica.model != nullptr});
-  return {to, number, {replica.model, replica.state}, out};
+  return {to, number, {replica.model, replica.state}, window_bytes, out};
 }
 
 std::optional<IncomingReplica> IncomingReplica::accept(NodeId from,

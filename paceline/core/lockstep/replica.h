@@ -37,7 +37,7 @@ std::uint64_t model_bytes_of(const protocol::Enroll& script);
 
 // Offers the replica, and begins its transfer. `round` is as in protocol::ReplicaOffer.
 Sender send_replica(NodeId to, std::uint64_t number, std::uint64_t round, const Replica& replica,
-                    Outbox& out);
+                    std::uint64_t window_bytes, Outbox& out);
 
 // Collects the replica of an offer.
 class IncomingReplica {

@@ -14,11 +14,12 @@ constexpr Duration kCostOfAByte = std::chrono::nanoseconds(4);  // of the model,
 }  // namespace
 
 Snapshots::Snapshots(const protocol::Enroll& script, std::uint64_t seed,
-                     CheckpointOptions checkpoints, std::optional<Replica> first, Outbox& out,
-                     RunStats& stats, BufferPool& pool)
+                     CheckpointOptions checkpoints, std::optional<Replica> first,
+                     const Members& members, Outbox& out, RunStats& stats, BufferPool& pool)
     : script_(script),
       seed_(seed),
       checkpoints_(checkpoints),
+      members_(members),
       out_(out),
       stats_(stats),
       pool_(pool),
@@ -38,7 +39,8 @@ void Snapshots::fetch(WorkerId worker, bool is_spare) {
   if (fetch_ && fetch_->worker == worker && fetch_->is_spare == is_spare) return;
   if (fetch_) forget(fetch_->worker);
   fetch_ = {worker, ++fetches_, is_spare};
-  out_.send(worker_node(worker), protocol::FetchReplica{fetches_, is_spare});
+  out_.send(worker_node(worker),
+            protocol::FetchReplica{fetches_, is_spare, members_.window_bytes(worker)});
 }
 
 bool Snapshots::take(WorkerId worker, const protocol::ReplicaOffer& offer) {

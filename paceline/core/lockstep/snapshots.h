@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <optional>
 
+#include "paceline/core/lockstep/members.h"
 #include "paceline/core/lockstep/replica.h"
 #include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
@@ -23,7 +24,8 @@ class Snapshots {
   };
 
   Snapshots(const protocol::Enroll& script, std::uint64_t seed, CheckpointOptions checkpoints,
-            std::optional<Replica> first, Outbox& out, RunStats& stats, BufferPool& pool);
+            std::optional<Replica> first, const Members& members, Outbox& out, RunStats& stats,
+            BufferPool& pool);
 
   const std::optional<Replica>& replica() const { return replica_; }
   // The copy has seen at least as much training.
@@ -64,6 +66,7 @@ class Snapshots {
   const protocol::Enroll& script_;
   std::uint64_t seed_;
   CheckpointOptions checkpoints_;
+  const Members& members_;
   Outbox& out_;
   RunStats& stats_;
   BufferPool& pool_;

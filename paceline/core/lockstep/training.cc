@@ -58,7 +58,8 @@ Training::Training(const Options& options, const protocol::Enroll& script,
       situation_(situation_of(options, script, stats.split->rule)),
       guard_(out, stats),
       rounds_(script, situation_, members, journal_, merge_log_, guard_, out, stats, pool),
-      snapshots_(script_, options.seed, options.checkpoints, std::move(first), out, stats, pool) {
+      snapshots_(script_, options.seed, options.checkpoints, std::move(first), members, out, stats,
+                 pool) {
   stats_.split->units = script.units;
   const bool is_uniform = phase_of(script).training == 0 || stats_.split->samples == script.samples;
   stats_.split->samples = is_uniform ? script.samples : 0;
