@@ -132,7 +132,8 @@ constexpr Row kRows[] = {
     {"steps as on one machine",
      [](const Json& s) -> std::string {
        if (field(s, "mode").is_null()) return "";
-       if (text(s, "verdict") == "similar") return "yes, except for random draws or batch norm";
+       if (text(s, "verdict") == "similar")
+         return "yes, except for random draws, batch norm or rounding";
        if (text(s, "verdict") == "unchecked") return "unchecked";
        return field(s, "exact") == true ? "yes" : "no";
      }},

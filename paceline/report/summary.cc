@@ -171,9 +171,13 @@ std::string verdict_text(const std::vector<core::Difference>& differences) {
   if (verdict == "same") return "exactly as one machine would";
   if (verdict == "unchecked") return "perhaps not as one machine would";
   if (verdict == "different") return "not exactly as one machine would";
-  std::string causes = differences[0].kind == "batch_norm" ? "batch norm" : "random draws";
-  if (differences.size() > 1) causes = "random draws and batch norm";
-  return cat("as one machine would, except for ", causes);
+  std::vector<std::string> causes;
+  for (std::string kind : {"random_draws", "batch_norm", "rounding"}) {
+    if (std::ranges::count(differences, kind, &core::Difference::kind) == 0) continue;
+    std::ranges::replace(kind, '_', ' ');
+    causes.push_back(std::move(kind));
+  }
+  return cat("as one machine would, except for ", join(causes, " and "));
 }
 
 Json difference_json(const core::Difference& difference) {

@@ -271,6 +271,7 @@ TEST(SummaryTest, TheGravestDifferenceDecidesTheVerdict) {
   };
   add("batch_norm", "similar", ", as one machine would, except for batch norm");
   add("random_draws", "similar", "except for random draws and batch norm");
+  add("rounding", "similar", "batch norm and rounding");
   add("unchecked", "unchecked", ", perhaps not as one machine would");
   add("drift", "different", ", not exactly as one machine would");
   EXPECT_THAT(remark_lines(training_json(demo(), stats)),

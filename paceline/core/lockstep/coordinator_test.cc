@@ -153,6 +153,24 @@ TEST_F(TakeoverTest, TakesNoReplicaFromAWorkerThatItDoesNotTrust) {
   }
 }
 
+TEST(DriftCheck, CopiesOnlyIfThePrecisionAndThePriceJustifyIt) {
+  const auto drift_to = [](float weight) {
+    return DriftCheck()
+        .compare({{{0}, {.sample = {4, 1}}}, {{1}, {.sample = {4, weight}}}})
+        .drift.at({1});
+  };
+  for (const float next_in_16_bits : {1 + 0x1p-7F, 1 + 0x1p-10F}) {
+    EXPECT_TRUE(drift_to(next_in_16_bits).is_rounding());
+    EXPECT_FALSE(drift_to(next_in_16_bits).needs_copy(0.01, 1000));
+  }
+  EXPECT_FALSE(drift_to(1.001F).is_rounding());
+  for (const float weight : {1.001F, 1.0625F}) {
+    EXPECT_TRUE(drift_to(weight).needs_copy(1, 100));
+    EXPECT_FALSE(drift_to(weight).needs_copy(10, 100));
+  }
+  for (const float gross : {1.06F, 1.5F}) EXPECT_TRUE(drift_to(gross).needs_copy(10, 0));
+}
+
 TEST(DriftCheck, UntrustedWorkersCannotOutvoteATrustedOne) {
   const DriftCheck::Evidence lie{.norm = 1e-6, .sample = {7}, .is_trusted = false};
   const auto verdict =

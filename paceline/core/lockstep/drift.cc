@@ -1,6 +1,7 @@
 #include "paceline/core/lockstep/drift.h"
 
 #include <algorithm>
+#include <bit>
 #include <cmath>
 
 namespace paceline::core::lockstep {
@@ -8,6 +9,17 @@ namespace {
 
 constexpr double kFarMore = 10;
 constexpr double kFarMove = 0.1;  // relative to the weights
+constexpr double kBfloat16Rounding = 1.0 / 256;
+constexpr double kIntervalOverRepair = 50;  // Repairs take 2 % of the time.
+
+// Both 16-bit types leave the last 13 bits of a float empty.
+bool differ_in_16_bits(const std::vector<float>& sample, const std::vector<float>& reference) {
+  const auto is_short = [](float each) { return std::bit_cast<std::uint32_t>(each) % 8192 == 0; };
+  for (std::size_t i = 0; i < std::min(sample.size(), reference.size()); ++i) {
+    if (sample[i] != reference[i] && is_short(sample[i]) && is_short(reference[i])) return true;
+  }
+  return false;
+}
 
 // Returns the norm of the difference over the norm of `reference`, for the weights that both have.
 double relative_distance(const std::vector<float>& sample, const std::vector<float>& reference) {
@@ -42,6 +54,12 @@ std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, doub
 
 }  // namespace
 
+// A drift of the size of one rounding would be back after a few steps.
+bool Drift::needs_copy(double price, double elapsed) const {
+  if (has_16_bits && distance < kBfloat16Rounding) return false;
+  return is_gross() || elapsed >= kIntervalOverRepair * price;
+}
+
 DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& workers) {
   std::map<WorkerId, double> norms;
   std::map<WorkerId, double> moves;
@@ -72,8 +90,9 @@ DriftCheck::Verdict DriftCheck::compare(const std::map<WorkerId, Evidence>& work
   if (reference == nullptr) return verdict;
   agreed_ = *reference;
   for (const auto& each : moves) {
-    const double drift = relative_distance(workers.at(each.first).sample, agreed_);
-    if (drift > 0) verdict.drift[each.first] = drift;
+    const std::vector<float>& sample = workers.at(each.first).sample;
+    const Drift drift{relative_distance(sample, agreed_), differ_in_16_bits(sample, agreed_)};
+    if (drift.is_notable()) verdict.drift[each.first] = drift;
   }
   return verdict;
 }

@@ -8,6 +8,18 @@
 
 namespace paceline::core::lockstep {
 
+// Distance of a worker's weights from the majority's, relative to their norm.
+struct Drift {
+  double distance = 0;
+  bool has_16_bits = false;  // Some of the weights that differ are bfloat16 or float16.
+
+  bool is_notable() const { return distance >= 1e-5; }
+  bool is_rounding() const { return distance < (has_16_bits ? 2e-2 : 1e-4); }
+  bool is_gross() const { return distance >= (has_16_bits ? 5e-2 : 1e-2); }
+  // Takes the seconds that a repair would cost, and the seconds since the last repair.
+  bool needs_copy(double price, double elapsed) const;
+};
+
 // After an exact step all workers have applied the same gradient to the same weights. This class
 // compares what they report, and finds out who is wrong.
 class DriftCheck {
@@ -20,8 +32,7 @@ class DriftCheck {
   struct Verdict {
     // The worker whose weights are garbage. Of two workers, it is the one that has moved far more.
     std::optional<WorkerId> spoiled = {};
-    // Distance of each drifted worker's weights from the majority's, relative to their norm.
-    std::map<WorkerId, double> drift = {};
+    std::map<WorkerId, Drift> drift = {};  // Only notable drift.
   };
 
   Verdict compare(const std::map<WorkerId, Evidence>& workers);

@@ -19,7 +19,8 @@ bool can_explain_position(const Difference& difference) {
 }  // namespace
 
 bool is_statistical(const Difference& difference) {
-  return difference.kind == "random_draws" || difference.kind == "batch_norm";
+  return difference.kind == "random_draws" || difference.kind == "batch_norm" ||
+         difference.kind == "rounding";
 }
 
 void Findings::take(const protocol::Finding& finding) {

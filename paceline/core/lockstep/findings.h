@@ -12,7 +12,8 @@
 
 namespace paceline::core::lockstep {
 
-// Returns true for random draws and batch norm, which differ in all data-parallel training.
+// Returns true for random draws, batch norm and rounding, which differ in all data-parallel
+// training.
 bool is_statistical(const Difference& difference);
 
 inline constexpr std::size_t kMaxFindings = 64;

@@ -16,8 +16,6 @@ namespace {
 constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
 // Time for which another mode or other workers must seem better. A busy host has bad moments.
 constexpr Duration kPatience = std::chrono::seconds(2);
-constexpr double kRoundingDrift = 1e-5;  // Drift above which the run repairs if that is cheap.
-constexpr double kGrossDrift = 1e-2;     // Drift above which the run repairs at once.
 constexpr double kLeastStepsLeft = 200;
 constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 % of the time.
 
@@ -385,17 +383,23 @@ void Training::repair(const DriftCheck::Verdict& verdict) {
       presence->worsen(Health::Spoiled);
     rounds_.drop(*verdict.spoiled);
   }
+  double price = 0;  // The slow link may be that of the source.
+  for (const auto& [worker, share] : plan_.shares)
+    price =
+        std::max(price, static_cast<double>(verdict.drift.size()) * catch_up_.copy_seconds(worker));
+  const double elapsed = to_seconds(out_.now() - std::max(repaired_at_, stats_.started));
   for (const auto& [worker, drift] : verdict.drift) {
+    std::string text = cat("the weights of ", name_of(stats_, worker),
+                           " differ from the others by ", fixed(100 * drift.distance, 4), " %");
+    if (!drift.is_gross()) findings_.add({drift.is_rounding() ? "rounding" : "drift", text});
     Presence* const presence = members_.find(worker);
-    if (presence == nullptr || drift < (snapshots_.is_cheap() ? kRoundingDrift : kGrossDrift))
-      continue;
+    if (presence == nullptr || !drift.needs_copy(price, elapsed)) continue;
     presence->worsen(Health::Drifted);
     wants_barrier_ = true;
+    repaired_at_ = out_.now();
     copies_.distrust(worker);
-    const std::string text =
-        cat("the weights of ", name_of(stats_, worker), " differ from the others by ",
-            fixed(100 * drift, 4), " %, so it gets a copy of theirs");
-    if (drift < kGrossDrift) {
+    text += ", so it gets a copy of theirs";
+    if (!drift.is_gross()) {
       out_.log(Level::Info, text);
       continue;
     }

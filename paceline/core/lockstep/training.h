@@ -169,6 +169,7 @@ class Training {
   Plan explained_;                   // The plan that the user was told of.
   std::size_t explained_among_ = 0;  // Most workers among which a plan was explained.
   Time chosen_at_{};
+  Time repaired_at_{};
   std::uint64_t epoch_ = 0;     // Epoch of the scripts that train.
   std::uint64_t until_ = 0;     // First step after that epoch.
   std::set<WorkerId> awaited_;  // The workers at which the last pass through the barrier stopped.
