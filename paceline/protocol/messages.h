@@ -672,6 +672,13 @@ struct PartRule {
   bool operator==(const PartRule&) const = default;
 };
 
+// What a round does with gradients that are infinite or NaN.
+struct Overflow {
+  bool is_allowed = false;  // This worker may have a few of them in a row.
+  bool has_scaler = false;  // Some worker has a GradScaler, so all workers skip such a mean.
+  bool operator==(const Overflow&) const = default;
+};
+
 // The coordinator gives a worker its next round. Rounds are numbered upwards, over all terms.
 struct Assign {
   std::uint64_t round = 0;
@@ -688,7 +695,7 @@ struct Assign {
   std::uint64_t epoch = 0;  // Only a script whose loop is in this epoch may train the round.
   // Largest norm of a gradient that the worker applies in a step without an exchange.
   std::optional<double> limit = {};
-  bool allows_overflow = false;  // A few gradients in a row may be infinite or NaN.
+  Overflow overflow = {};
   Slicing slicing = {};
   Route route = {};
   bool forwards_means = false;  // The worker passes each mean on to the coordinator's journal.

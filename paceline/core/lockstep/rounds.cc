@@ -23,8 +23,7 @@ Rounds::Rounds(const protocol::Enroll& script, const Situation& situation, Membe
       tensors_(script.tensors),
       layout_(script.tensors),
       units_(script.units),
-      situation_(situation),
-      scales_loss_(script.scales_loss) {}
+      situation_(situation) {}
 
 // ---- assigning ----
 
@@ -79,7 +78,7 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
     round.assign.encoding = closing(plan, until - std::min(until, epoch_start_));
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (members_.present().size() > 1) round.assign.limit = guard_.limit();
-  round.assign.allows_overflow = !guard_.suspect() && (scales_loss_ || guard_.has_seen_overflow());
+  round.assign.overflow.is_allowed = !guard_.suspect() && guard_.has_seen_overflow();
   for (const WorkerId worker : plan.slots) round.shares[worker].state = State::Vacant;
   for (const auto& [worker, share] : plan.shares) round.shares[worker] = {.began = out_.now()};
   round.assign.route.workers = working(round);
@@ -101,6 +100,8 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
   if (!is_extra) step_ += steps;
   for (const auto& [worker, share] : round.shares) {
     for (const protocol::Part& part : share.parts) add(round.assign.covers, part.range);
+    round.assign.overflow.has_scaler |=
+        share.state != State::Vacant && members_.find(worker)->script.scales_loss;
   }
   std::uint32_t slot = 0;
   for (const auto& [worker, share] : round.shares) {
@@ -109,6 +110,7 @@ void Rounds::assign(const Plan& plan, const std::optional<Spread>& spread, std::
     if (share.state == State::Vacant) continue;
     own.forwards_means = spread && worker == witness;
     own.parts = share.parts;
+    own.overflow.is_allowed |= !guard_.suspect() && members_.find(worker)->script.scales_loss;
     members_.find(worker)->assigned = own.round;
     out_.send(worker_node(worker), std::move(own));
   }

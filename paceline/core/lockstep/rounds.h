@@ -179,7 +179,6 @@ class Rounds {
   Averager averager_{out_, pool_};
   Aggregators aggregators_{out_};
   std::vector<WorkerId> dropouts_;
-  bool scales_loss_;
   DriftCheck drift_;
   std::uint64_t doubted_ = 0;  // End of the positions that the guard doubts.
 };

@@ -209,6 +209,7 @@ Action Stepper::begin_step(std::uint64_t until) {
   }
   turn_ = {.step = position_.step, .mode = assign.mode, .is_extra = assign.is_extra};
   turn_.is_screened = assign.limit.has_value();
+  turn_.has_scaler = assign.overflow.has_scaler;
   turn_.rule = assign.rule;
   turn_.compression = assign.encoding.compression;
   turn_.is_replay = assign.replays > 0;
@@ -454,7 +455,7 @@ void Stepper::measure(std::size_t offset, double weight) {
   if (offset > 0) return;
   const double norm = std::sqrt(std::exchange(step_->squares, 0));
   step_->encoder->norm =
-      larger(step_->encoder->norm, overflows_(norm, step_->assign.allows_overflow));
+      larger(step_->encoder->norm, overflows_(norm, step_->assign.overflow.is_allowed));
 }
 
 // In an exact step the coordinator has judged the gradients. It now compares what has become of
@@ -468,7 +469,7 @@ bool Stepper::may_apply(double norm) {
     return !step_->is_void;
   }
   if (turn_.mode != protocol::Mode::Exact || round->assign.route.workers == 1) {
-    norm = overflows_(norm, round->assign.allows_overflow);
+    norm = overflows_(norm, round->assign.overflow.is_allowed);
     const double limit = Guard::limit_for(round->assign.limit.value_or(0), largest_norm_);
     const double share = static_cast<double>(count_of(turn_.parts)) / static_cast<double>(units_);
     step_->is_void = limit > 0 && !(norm * (turn_.is_replay ? 1 : std::min(share, 1.0)) <= limit);

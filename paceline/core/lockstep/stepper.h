@@ -44,6 +44,7 @@ struct Turn {
   bool is_extra = false;     // It trains owed positions. Neither the step nor a schedule moves on.
   Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
   bool is_screened = false;  // The script calls may_apply().
+  bool has_scaler = false;   // As in protocol::Overflow.
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
   Compression compression = Compression::Float32;

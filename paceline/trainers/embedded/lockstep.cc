@@ -313,6 +313,7 @@ std::string turn_json(const Worker& worker) {
               {"mode", report::to_string(turn.mode)},
               {"is_extra", turn.is_extra},
               {"is_screened", turn.is_screened},
+              {"has_scaler", turn.has_scaler},
               {"is_replay", turn.is_replay},
               {"rule", {turn.rule.least, turn.rule.multiple, static_cast<int>(turn.rule.verdict)}},
               {"compression", compression::to_string(turn.compression)},
