@@ -39,7 +39,8 @@ class BitWriter {
     for (; zeros > 16; zeros -= 16) put(0, 16);
     put((2 * (value & ((1U << low) - 1)) + 1) << zeros, zeros + 1 + low);
   }
-  void put_subset(const Subset& subset, std::size_t size, std::size_t all) {
+  void put_subset(std::span<const std::uint16_t> subset, std::size_t all) {
+    const std::size_t size = subset.size();
     put(size, width_of(all));
     if (size == 0) return;
     const unsigned low = rice_bits(all, size);
@@ -136,7 +137,7 @@ void put_segment(float least_step, std::span<const float> values, BitWriter& out
       sent[count++] =
           static_cast<std::uint16_t>(at + static_cast<unsigned>(std::countr_zero(mask)));
   }
-  out.put_subset(sent, count, values.size());
+  out.put_subset({sent.data(), count}, values.size());
   if (count == 0) return;
   out.put(bits_of(step) >> 16U, 16);
   Subset large;
@@ -147,7 +148,7 @@ void put_segment(float least_step, std::span<const float> values, BitWriter& out
     large_count += levels[sent[i]] > 1 ? 1U : 0U;
     excess += levels[sent[i]] - 1U;
   }
-  out.put_subset(large, large_count, count);
+  out.put_subset({large.data(), large_count}, count);
   const unsigned low = rice_bits(excess, large_count + 1);
   out.put(low, 3);
   for (std::size_t i = 0; i < large_count; ++i) out.put_rice(levels[sent[large[i]]] - 2U, low);
