@@ -145,7 +145,8 @@ class SharedWorker {
       const std::size_t next = std::max(offset, from - std::min(from, kFloatsAtOnce));
       use_locked([&](Worker& worker, Time now) {
         worker.ready(now, next, weight);
-        worker.count_overhead(since(now));
+        // Earlier calls may run while a device computes, so only the caller knows their cost.
+        if (offset == 0) worker.count_overhead(since(now));
       });
       ready_from_ = next == 0 ? kNothingReady : next;
       if (next == offset) return;
