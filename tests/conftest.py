@@ -5,7 +5,10 @@ cannot end before it has acted: the run is ENDLESS or HELD.
 """
 
 import contextlib
+import fcntl
 import gzip
+import hashlib
+import importlib.metadata
 import json
 import os
 import pathlib
@@ -328,6 +331,28 @@ def train(tmp_path, data):
     yield start
     for run in runs:
         run.close()
+
+
+def build_sim_device():
+    """Returns the library of the simulated accelerator. It stays in build/ until its source or PyTorch changes."""
+    source, package = ROOT / "tests/device/sim_device.cc", importlib.metadata.distribution("torch")
+    library = ROOT / "build/sim_device" / f"{package.version}-{hashlib.sha256(source.read_bytes()).hexdigest()[:16]}.so"
+    library.parent.mkdir(parents=True, exist_ok=True)
+    with library.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not library.exists():
+            folder, draft = package.locate_file("torch"), library.with_suffix(".draft")
+            options = ["-std=c++20", "-shared", "-fPIC", f"-I{folder}/include", f"-L{folder}/lib", "-lc10", "-ltorch_cpu"]
+            subprocess.run(["c++", source, *options, "-o", draft], check=True)
+            draft.rename(library)
+    return library
+
+
+@pytest.fixture
+def sim_device(scripts, monkeypatch):
+    """Lets the test's scripts import tests/device/sim_device.py, which gives them the device "sim"."""
+    monkeypatch.setenv("SIM_DEVICE_LIBRARY", str(build_sim_device()))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/device"), prepend=os.pathsep)
 
 
 @pytest.fixture
