@@ -181,6 +181,18 @@ def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: objec
     return result
 
 
+def draw_seeds_on_cpu(loader: DataLoader[Any]) -> None:
+    """A DataLoader draws its seed on the default device, which a generator of the CPU cannot serve."""
+    if torch.get_default_device().type != "cpu":
+        usual = type(loader)._get_iterator
+
+        def get_iterator(own: DataLoader[Any]) -> object:
+            with torch.device("cpu"):
+                return usual(own)
+
+        override(loader, "_get_iterator", get_iterator)
+
+
 def without_compiling() -> contextlib.AbstractContextManager[object]:
     """Compiled functions run as plain Python in the block, from PyTorch 2.6 on."""
     can_switch = "torch._dynamo.eval_frame" in sys.modules and hasattr(torch.compiler, "set_stance")
@@ -330,6 +342,34 @@ def models_of(accelerator: Any) -> list[torch.nn.Module]:
 
 def loaders_of(accelerator: Any) -> list[Any]:
     return list(accelerator._dataloaders)
+
+
+def skips_overflow_itself(optimizer: object) -> bool:
+    """Says whether a GradScaler calls the optimizer even after an overflow, as it does with fused ones."""
+    return getattr(optimizer, "_step_supports_amp_scaling", False)
+
+
+def mark_skipped(wrapper: object, is_skipped: bool) -> None:
+    """Accelerate and the `Trainer` hold their scheduler if the optimizer's wrapper has seen an overflow."""
+    if hasattr(wrapper, "_is_overflow"):
+        wrapper._is_overflow = is_skipped
+
+
+def offloaded_weight(model: torch.nn.Module, name: str) -> torch.Tensor | None:
+    """Returns the values that Accelerate keeps elsewhere for a parameter on the meta device."""
+    outer: Any = getattr(model, "_hf_hook", None)
+    for hook in getattr(outer, "hooks", [outer]):
+        if getattr(hook, "offload", False) and ("." not in name or hook.place_submodules):
+            return hook.weights_map[name]  # type: ignore[no-any-return]
+    child, _, rest = name.partition(".")
+    return offloaded_weight(model.get_submodule(child), rest) if rest else None
+
+
+def avoid_data_parallel(trainer: Any) -> None:
+    """A `Trainer` that sees several GPUs would multiply its batch by their number, which may differ between workers."""
+    if trainer.args.n_gpu > 1:
+        trainer.args._n_gpu = 1
+        trainer._train_batch_size = trainer.args.train_batch_size
 
 
 def refresh_scaled_steps(accelerator: Any) -> None:

@@ -72,6 +72,15 @@ def train(trainer, session, heard=None, **options):
     return trainer
 
 
+def test_a_worker_with_several_gpus_keeps_the_batch_size(tmp_path):
+    from paceline._adapters.trainer import attach
+
+    trainer = make_trainer(tmp_path)
+    trainer.args._n_gpu, trainer._train_batch_size = 2, 8
+    fake_run(lambda _: [12]).train(lambda session: attach(trainer, session), 1)
+    assert (trainer.args.n_gpu, trainer.get_train_dataloader().batch_sampler.batch_size) == (1, 4)
+
+
 @pytest.mark.parametrize("takes_count, order", [(True, "group_by_length"), (False, "random")])
 def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_count, order):
     """The shares cut micro-batches, the last window is short, a worker joins in the second epoch, and workers are late."""

@@ -203,6 +203,7 @@ class _Training:
         ]
         for owner, method in overrides:
             setattr(owner, method.__name__, functools.partial(method, getattr(owner, method.__name__)))
+        _compat.avoid_data_parallel(trainer)
         trainer.args.ignore_data_skip = True  # The session finds its place in a resumed epoch.
         if not session.settings.is_main_now:
             trainer.args.distributed_state = _OtherProcess(trainer.args.distributed_state, session.settings)

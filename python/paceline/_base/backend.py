@@ -110,6 +110,7 @@ class Assignment:
     is_replay: bool = False  # Whether the others have made the step already. It has no parts then, and gets their means.
     screen: Callable[[float], object] | None = None  # Check of a gradient's norm. It says whether the script may apply the gradient.
     rule: PartRule = PartRule()
+    has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
 
 
 class Reason(enum.Enum):

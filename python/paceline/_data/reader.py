@@ -146,6 +146,7 @@ class Reader:
             if self._is_seeded:
                 options["dataset"] = _SeededDataset(self._original.dataset)
             self._loader = _compat.with_sampler(self._original, self, **options)
+            _compat.draw_seeds_on_cpu(self._loader)
             if self._is_endless:  # The plan ends the loop. The loader's own `__len__` may need the sampler that it has lost.
                 _compat.override(self._loader, "__len__", lambda _: ENDLESS)
         self._requested.clear()

@@ -108,7 +108,9 @@ class LockstepBackend:
         exchange = self if turn["mode"] in ("exact", "coded") else None
         screen = self._library.paceline_lockstep_may_apply if turn["is_screened"] else None
         rule = PartRule(*turn["rule"])
-        return Assignment(turn["step"], turn["mode"], parts, turn["is_extra"], exchange, turn["is_replay"], screen, rule)
+        return Assignment(
+            turn["step"], turn["mode"], parts, turn["is_extra"], exchange, turn["is_replay"], screen, rule, turn["has_scaler"]
+        )
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         own = [each for each in after.parts if each.step == after.step]

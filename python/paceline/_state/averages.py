@@ -9,8 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
-from torch.nn.parameter import is_lazy
 from torch.optim import Optimizer
+
+from paceline._state.tensors import has_values
 
 from paceline import _compat
 from paceline._state import state
@@ -35,7 +36,7 @@ class Averages:
         self._came_unmoved = False  # Whether the source of the last replica had never updated its averages.
         self._copies = copies
         self._trained = [
-            each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"] if not is_lazy(each)
+            each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"] if has_values(each)
         ]
         self._probe = max((each for each in self._trained[::-1] if each.requires_grad), key=_merit, default=torch.zeros(1))
         self._start = _sample(self._probe).cpu()

@@ -26,6 +26,7 @@ class Components:
     schedulers: list[Scheduler] = dataclasses.field(default_factory=list)
     scalers: list[torch.amp.GradScaler] = dataclasses.field(default_factory=list)
     averages: list[Any] = dataclasses.field(default_factory=list)
+    wrappers: dict[Optimizer, object] = dataclasses.field(default_factory=dict)
 
     def add(self, obj: Any) -> None:
         """Adds one object, without the wrappers of other packages. Raises InvalidArgument if it is of no known kind."""
@@ -33,6 +34,8 @@ class Components:
         if isinstance(obj, torch.nn.Module):
             group = self.models
         elif isinstance(obj, Optimizer) or (hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)):
+            if hasattr(obj, "optimizer"):
+                self.wrappers[obj.optimizer] = obj
             group, obj = self.optimizers, getattr(obj, "optimizer", obj)
         elif isinstance(obj, torch.amp.GradScaler):
             group = self.scalers if obj.is_enabled() else []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -17,6 +17,11 @@ from paceline.errors import InvalidArgument
 _BUCKET = 1 << 20  # Minimum number of floats in a bucket, except the last.
 _HASHED = 1 << 24  # Numbers that the hash adds at a time.
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
+
+
+def has_values(tensor: torch.Tensor) -> bool:
+    """A lazy tensor has no values yet. An offloaded one gets a fresh copy for each forward pass, so it never changes."""
+    return not is_lazy(tensor) and not tensor.is_meta
 
 
 class FlatView:
@@ -91,17 +96,17 @@ class FlatModel:
                 self._aliases.setdefault(parameter, []).append(prefix + _compat.plain_name(name))
             saved = model.state_dict(keep_vars=True).keys()
             for name, buffer in model.named_buffers():
-                if name in saved and not is_lazy(buffer) and buffer.numel() > 0:
+                if name in saved and has_values(buffer) and buffer.numel() > 0:
                     path, _, attribute = name.rpartition(".")
                     buffers.setdefault(buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute))
         listed = [each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]]
-        self.optimized = [each for each in listed if each.requires_grad and not is_lazy(each)]
+        self.optimized = [each for each in listed if each.requires_grad and has_values(each)]
         self._listed = len(listed)
         for number, each in enumerate(listed):
             self._aliases.setdefault(each, [f"optimizer.{number}"])
         # A module may replace a buffer, so this keeps its owner.
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
-        known = [each for each in self._aliases if not is_lazy(each) and each.numel() > 0]
+        known = [each for each in self._aliases if has_values(each) and each.numel() > 0]
         self.parameters = [each for each in known if each.requires_grad or each in trained]
         self._frozen = [each for each in known if not each.requires_grad and each not in trained]
         if self._lazy and not self.parameters:  # The run needs a tensor until the first forward pass.
@@ -230,7 +235,7 @@ class FlatModel:
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
         for layer in (each for module in self.modules for each in module.modules()):
-            if hasattr(layer, "reset_running_stats") and not all(each.isfinite().all() for each in layer.buffers()):
+            if hasattr(layer, "reset_running_stats") and not all(each.is_meta or each.isfinite().all() for each in layer.buffers()):
                 layer.reset_running_stats()  # type: ignore[operator]
 
     def frozen_hash(self) -> str:
@@ -239,12 +244,20 @@ class FlatModel:
         It hashes sums over their bits, because sums are as fast as memory.
         """
         words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
-        digest = hashlib.sha256()
-        for each in self._frozen:
+        facts = []
+        for names, each in itertools.chain(((self._aliases[each], each) for each in self._frozen), self._offloaded()):
             bits = each.detach().contiguous().view(-1).view(words.get(each.element_size(), torch.int64))
             sums = [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
-            digest.update(repr((self._aliases[each][0], tuple(each.shape), sums)).encode())
-        return digest.hexdigest() if self._frozen else ""
+            facts += [(name, tuple(each.shape), sums) for name in names]  # Offloading unties weights.
+        return hashlib.sha256(repr(sorted(facts)).encode()).hexdigest() if facts else ""
+
+    def _offloaded(self) -> Iterator[tuple[list[str], torch.Tensor]]:
+        """Loads one weight at a time. Another machine may hold the same weights on its GPU."""
+        for number, model in enumerate(self.modules):
+            prefix = f"{number}." if len(self.modules) > 1 else ""
+            for name, each in model.named_parameters(remove_duplicate=False):
+                if each.is_meta and (values := _compat.offloaded_weight(model, name)) is not None:
+                    yield [prefix + _compat.plain_name(name)], values.to(each.dtype)
 
     def least_part(self) -> int:
         """Returns how many samples a part needs for the model's batch norm.

@@ -13,8 +13,9 @@ from collections.abc import Hashable, Iterator, Sequence
 from typing import Any
 
 import torch
-from torch.nn.parameter import is_lazy
 from torch.optim import Optimizer
+
+from paceline._state.tensors import has_values
 
 _COMPARED = 256  # Values of each tensor that decide whether it is a copy.
 _MAX_DEPTH = 6
@@ -99,7 +100,7 @@ class WeightCopies:
         return [tensor for pairs in self._candidates().values() for tensor, _ in pairs]
 
     def _parameters(self) -> list[torch.Tensor]:
-        return [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"] if not is_lazy(each)]
+        return [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"] if has_values(each)]
 
     def _copies(self) -> list[_Pair]:
         found = self._candidates() if self._places else {}

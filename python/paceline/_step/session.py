@@ -32,6 +32,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline._base import environment, process, watchdog
+from paceline import _compat
 from paceline._base.backend import ENDLESS, Backend, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._base.process import logger
@@ -417,6 +418,9 @@ class Session:
 
     def after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
         progress = self.progress
+        _compat.mark_skipped(self.components.wrappers.get(optimizer), bool(self.step and self.step.is_call_dropped))
+        if self.step and self.step.is_call_dropped:
+            return self.step.count_scaler_update()
         if self.step:
             self.step.count_update(was_allowed)
             self.counters.after_update()

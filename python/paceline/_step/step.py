@@ -9,6 +9,7 @@ from collections.abc import Callable
 import torch
 from torch.optim import Optimizer
 
+from paceline import _compat
 from paceline._base.backend import Backend, Effect, Verdict
 from paceline._data.division import Pass
 from paceline._data.generators import seed_all
@@ -39,6 +40,7 @@ class Step:
         self.turn = turn
         self.has_updated = False  # Whether the script has called an optimizer in this turn.
         self.has_stepped = False  # Whether it has called an optimizer or a scaler in this pass, even in vain.
+        self.is_call_dropped = False  # Whether another worker's GradScaler has left out the present call of an optimizer.
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._pass: Pass | None = None
         self._held_updates = 0  # Optimizer calls in passes that must not update.
@@ -197,6 +199,11 @@ class Step:
         self._replica.progress.is_aligned = self._pass is None or self._pass is self.turn.passes[-1]
         if not self._has_gradient or gradients.is_void or self._backend.takes_update(optimizer):
             return False
+        if self.turn.assignment.has_scaler and not self._replica.scales_loss and self._has_overflow(optimizer):
+            self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
+            if not self.is_call_dropped:
+                self.pin()
+            return False
         if not self._replica.scales_loss:  # A GradScaler may have unscaled only some gradients so far.
             gradients.screen(is_scaled=False)
         if not gradients.is_void:
@@ -222,7 +229,7 @@ class Step:
         self.has_updated |= was_allowed or self.turn.assignment is None
 
     def count_scaler_update(self) -> None:
-        self.has_stepped = True  # After an overflow the scaler does not call the optimizer.
+        self.has_stepped, self.is_call_dropped = True, False  # After an overflow the scaler does not call the optimizer.
 
     def end_turn(self, recorder: telemetry.Recorder) -> None:
         """Completes the turn's exchange. After the last turn the step commits or aborts."""
@@ -259,6 +266,14 @@ class Step:
             return max(len(each.indices) for each in self.turn.passes)
         samples = round(self.turn.weight * self._setup.division.batch_size)
         return min(samples, self._setup.cutter.limit or samples)
+
+    def _has_overflow(self, optimizer: Optimizer) -> bool:
+        """Reads the last mean on the host. That needs no wait for the device, and clipping cannot hide the overflow."""
+        model = self._replica.model
+        if not self._exchange or (mean := self._exchange.vector[-model.size :])[model.offsets[model.buffer_count] :].sum().isfinite():
+            return False
+        own = {each for group in optimizer.param_groups for each in group["params"]}
+        return any(each in own and not view.isfinite().all() for each, view in zip(model.tensors(), model.view(mean).views))
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order

@@ -247,7 +247,7 @@ class Recorder:
     def _describe(self) -> None:
         assert self._sender
         progress = self._session.progress
-        parameters = (each for model in self._session.components.models for each in model.parameters())
+        parameters = (each for model in self._session.components.models for each in model.parameters() if not each.is_meta)
         name, used, total = _device(next(parameters, torch.empty(0)).device)
         steps, epoch_steps = self._lengths()
         first = max(0, self._offset + progress.run_start // max(1, progress.period)) if self._offset else max(0, progress.run_start)

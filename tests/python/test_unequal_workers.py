@@ -1,0 +1,107 @@
+"""Workers whose hardware makes their scripts differ: in a GradScaler, in the default device, or in what they offload."""
+
+import dataclasses
+
+import pytest
+import torch
+from fake_run import FakeBackend, FakeRun
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
+from paceline._data.reader import Reader
+from paceline._state.tensors import FlatModel
+from torch import nn
+from torch.utils.data import DataLoader
+
+
+@pytest.fixture
+def run_with_scaler(monkeypatch):
+    usual = FakeBackend.assignment
+    monkeypatch.setattr(FakeBackend, "assignment", lambda *args: dataclasses.replace(usual(*args), has_scaler=True))
+    monkeypatch.setattr("paceline._compat.find_instances", lambda *_: [])  # A worker would find the scaler of the other thread.
+    return FakeRun(lambda _: [5, 3])
+
+
+@pytest.mark.parametrize("fused", [False, True])
+@pytest.mark.parametrize("has_loader", [False, True])
+@pytest.mark.parametrize("spoiled", [0, 1])
+def test_all_workers_skip_the_optimizer_that_one_scaler_skips(run_with_scaler, fused, has_loader, spoiled):
+    def script(session):
+        torch.manual_seed(0)
+        model, loader = nn.Sequential(nn.Linear(3, 2), nn.Linear(2, 1)), DataLoader(torch.ones(32, 3), 8)
+        optimizers = [torch.optim.Adam(each.parameters(), 0.1, fused=fused) for each in model]
+        scaler = torch.amp.GradScaler("cpu", enabled=not session or session.settings.rank == 1)
+        if session:
+            session.add(model, *optimizers, scaler)
+            loop = LoaderLoop(session, loader, 1) if has_loader else OwnDataLoop(session, 1)
+        for number, batch in enumerate(loader):
+            loss = model(batch[: loop.batch_size(8)] if session and not has_loader else batch).square().mean()
+            scaler.scale(loss + model[spoiled].bias.sum() * (torch.inf if number == 1 and scaler.is_enabled() else 0)).backward()
+            for each in optimizers:
+                scaler.step(each)
+                each.zero_grad()
+            scaler.update()
+        return model.state_dict(), session and session.progress
+
+    (plain, progress), (scaled, scaled_progress) = run_with_scaler.train(script, 2)
+    torch.testing.assert_close([plain, scaled], [script(None)[0]] * 2)
+    assert progress == scaled_progress
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fused", [False, True])
+def test_accelerate_holds_all_schedulers_after_an_overflow(run_with_scaler, fused):
+    import accelerate
+
+    def script(session):
+        model, loader = nn.Linear(3, 1), DataLoader(torch.ones(32, 3), 8)
+        inner, scaler = torch.optim.Adam(model.parameters(), fused=fused), torch.amp.GradScaler("cpu", enabled=session.settings.rank == 1)
+        scheduler = torch.optim.lr_scheduler.StepLR(inner, 1)
+        session.add(inner)
+        accelerator = accelerate.Accelerator(cpu=True)
+        accelerator.scaler = scaler if scaler.is_enabled() else None
+        optimizer, wrapped = accelerator.prepare(inner, scheduler)
+        session.add(model, optimizer, wrapped, scaler)
+        LoaderLoop(session, loader, 1)
+        for number, batch in enumerate(loader):
+            accelerator.backward(model(batch).mean() * (torch.inf if number == 1 and scaler.is_enabled() else 1))
+            optimizer.step()
+            wrapped.step()
+            optimizer.zero_grad()
+        return scheduler.last_epoch
+
+    assert run_with_scaler.train(script, 2) == [3 + fused] * 2
+
+
+def test_a_loader_reads_under_another_default_device():
+    with torch.device("meta"):
+        assert Reader(DataLoader(range(4), 2)).read([0, 1], iter([])).is_meta
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("options", [{}, {"preload_module_classes": ["Sequential"]}, {"offload_buffers": True}])
+def test_offloaded_weights_count_as_frozen_ones(options):
+    import accelerate
+
+    def make(offloads, seed=0):
+        torch.manual_seed(seed)
+        base = nn.Sequential(nn.Linear(3, 3), nn.Linear(3, 3), nn.BatchNorm1d(3).eval()).requires_grad_(False)
+        base.scale = nn.Parameter(torch.ones(1), requires_grad=offloads)
+        if "preload_module_classes" not in options:  # With it, Accelerate offloads only one of two tied weights at first.
+            base[1].weight = base[0].weight
+        return nn.Sequential(accelerate.cpu_offload(base, "cpu", **options) if offloads else base, nn.Linear(3, 1))
+
+    def script(session):
+        model, loader = make(bool(session)), DataLoader(torch.randn(64, 3), 16)
+        optimizer = torch.optim.Adam(model.parameters(), 0.1)
+        if session:
+            session.add(model, optimizer)
+            LoaderLoop(session, loader, 1)
+        for batch in loader:
+            model(batch).square().mean().backward()
+            optimizer.step()
+            optimizer.zero_grad()
+        assert FlatModel([model], [optimizer]).frozen_hash() == expected
+        return model[1].state_dict()
+
+    expected = FlatModel([make(False)]).frozen_hash()
+    assert FlatModel([make(True, seed=1)]).frozen_hash() != expected
+    torch.testing.assert_close(FakeRun(lambda step: [8, 8] if step else [16], checks=True).train(script, 2), [script(None)] * 2)
