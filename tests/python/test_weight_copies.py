@@ -4,7 +4,7 @@ import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
 from paceline._state.components import Components
-from paceline._state.replica import Progress, Replica
+from paceline._state.replica import Progress, Replica, essential_bytes
 from paceline._state.tensors import FlatModel
 from torch import nn
 
@@ -85,3 +85,30 @@ def test_a_spoiled_optimizer_begins_afresh(kind):
     worker.train(6, gradient=float("nan"))
     worker.merge(alone.train(0))
     torch.testing.assert_close(worker.train(6), alone.train(6))
+
+
+class MasterWeights(torch.optim.SGD):
+    def step(self):
+        for each in self.param_groups[0]["params"]:
+            each.data.copy_(self.state[each].setdefault("master", each.detach().double()).sub_(0.01 * each.grad))
+
+
+@pytest.mark.parametrize("kind, may_merge", [(Lookahead, False), (DualAveraging, False), (MasterWeights, True), (torch.optim.Adam, True)])
+def test_only_weights_that_move_apart_from_the_model_forbid_merges(kind, may_merge):
+    alone, worker = Script(kind), Script(kind)
+    correction = worker.replica.model.view(worker.train(2).fill_(2))
+    assert worker.replica.has_own_weights != may_merge
+    worker.replica.correct_model(correction, torch.zeros_like(correction.vector))
+    torch.testing.assert_close(worker.train(7), alone.train(9) + 2)
+
+
+def test_the_beginning_of_a_snapshot_brings_the_rate_and_leaves_the_optimizer():
+    worker, late = Script(torch.optim.Adam), Script(torch.optim.Adam, seed=1)
+    late.train(2)
+    worker.optimizer.param_groups[0]["lr"] = 0.5
+    flat = worker.replica.model.view(worker.train(5))
+    packed = worker.replica.snapshot(flat, 5)
+    packed.truncate(essential_bytes(packed))
+    late.replica.restore(flat, packed)
+    assert torch.equal(late.train(0), flat.vector) and late.optimizer.param_groups[0]["lr"] == 0.5
+    assert [each["step"] for each in late.optimizer.state.values()] == [2] * 4
