@@ -5,7 +5,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/lockstep/stepper.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -82,11 +81,10 @@ double ElasticBarrier::expected(WorkerId worker, const Holdup& holdup, double st
   if (!members_.step_time(worker)) return kWarmUpSeconds + kUnknownSlowdown * worked;
   if (presence.standing == Standing::Follows) return catch_up_.seconds_left(worker);
   // The others have a round of work left while they wait for a merge.
-  if (merges(plan_.mode))
-    return 2 * static_cast<double>(plan_.steps) * plan_.step_seconds +
-           catch_up_.copy_seconds(worker);
+  const double round = static_cast<double>(plan_.steps) * plan_.step_seconds;
+  if (holdup.merge_bytes > 0) return round + members_.link(worker).seconds(holdup.merge_bytes);
   const double step = std::max(predicted(worker).value_or(0), plan_.step_seconds);
-  if (!holdup.is_in_step) return std::max(step, catch_up_.copy_seconds(worker));
+  if (!holdup.is_in_step) return std::max({step, round, catch_up_.copy_seconds(worker)});
   const std::optional<Candidate> own = members_.candidate(worker, situation_.batch);
   const auto share = plan_.shares.find(worker);
   const double resize =

@@ -17,6 +17,7 @@ struct Holdup {
   std::map<WorkerId, double> ready = {};
   std::set<WorkerId> awaited = {};
   bool is_in_step = false;  // Going on aborts the step.
+  double merge_bytes = 0;   // Size of all messages of the awaited merge, if there is one.
   bool operator==(const Holdup&) const = default;
 };
 

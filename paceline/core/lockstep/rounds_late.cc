@@ -54,8 +54,8 @@ std::optional<Holdup> Rounds::holdup_in_step(const Round& round) const {
 
 // Nobody can replay the steps of a merge for the main script, so the others wait for it.
 std::optional<Holdup> Rounds::holdup_in_merge(const Round& round) const {
-  Holdup holdup{.place = {round.assign.round}};
   const double bytes = working(round) * situation_.bytes(round.assign.encoding);
+  Holdup holdup{.place = {round.assign.round}, .merge_bytes = bytes};
   for (const auto& [worker, share] : round.shares) {
     if (share.state != State::Working) continue;
     if (round.exchange.vectors.contains(worker) &&

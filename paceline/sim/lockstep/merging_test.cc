@@ -55,6 +55,13 @@ TEST_P(Merging, CopiesTheModelOnceToAWorkerThatBeginsWithOtherWeights) {
   EXPECT_EQ(copies, GetParam() - 1);
 }
 
+TEST_P(Merging, AWorkerThatStartsAgainIsNotLateWhileItsCopyTravels) {
+  setup.program.steps = setup.program.epoch_steps = 400;
+  setup.cluster.faults = {{.node = worker_node({1}), .at = seconds(10)}};
+  EXPECT_THAT(merge().stats.split->stalls, ::testing::IsEmpty());
+  EXPECT_EQ(copies, 1U);
+}
+
 TEST_P(Merging, GoesOnWithoutALateWorkerAndTakesItBackWithoutACopy) {
   setup.cluster.speeds[1].slow = {{.factor = 90, .from = seconds(8), .until = milliseconds(8100)}};
   const Outcome outcome = merge();
