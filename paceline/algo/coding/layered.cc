@@ -256,7 +256,7 @@ struct LayeredDecoder::State {
   void rebuild();
   void raise(std::size_t tensor);
   bool is_enough() const;
-  void hand_over(std::size_t tensor, const Take& take);
+  void hand_over(std::size_t tensor, const Take& take, std::vector<Product>* products);
   void settle(std::size_t tensor);
   void look_again(std::size_t tensor);
   std::optional<Ranks> sketch_of(std::size_t tensor) const;
@@ -376,12 +376,12 @@ Status LayeredDecoder::take(Version version, Survivors survivors,
   return {};
 }
 
-void LayeredDecoder::finish(const Take& take) {
+void LayeredDecoder::finish(const Take& take, std::vector<Product>* products) {
   State& state = *state_;
   PACELINE_CHECK(has_sum(), "a sum that is there");
   for (std::size_t i = 0; i < state.layers.size(); ++i) {
     state.settle(i);
-    state.hand_over(i, take);
+    state.hand_over(i, take, products);
     state.layers[i].decoder.reset();
     state.layers[i].rebuilt.reset();
   }
@@ -493,7 +493,8 @@ void LayeredDecoder::State::raise(std::size_t i) {
                      : Ranks{all, from.rows};
 }
 
-void LayeredDecoder::State::hand_over(std::size_t i, const Take& take) {
+void LayeredDecoder::State::hand_over(std::size_t i, const Take& take,
+                                      std::vector<Product>* products) {
   const TensorShape& tensor = shard.tensors[i];
   const std::size_t begin = begins[i];
   const Layer& layer = layers[i];
@@ -524,6 +525,16 @@ void LayeredDecoder::State::hand_over(std::size_t i, const Take& take) {
     } else {
       factors.emplace_back(part.left.cast<float>(), part.right.cast<float>());
     }
+  }
+  if (products != nullptr) {
+    Product product{begin, tensor.rows, tensor.columns};
+    for (const auto& [left, right] : factors) {
+      const RowMajor by_rows = right;
+      product.left.insert(product.left.end(), left.data(), left.data() + left.size());
+      product.right.insert(product.right.end(), by_rows.data(), by_rows.data() + by_rows.size());
+    }
+    if (product.left.size() + product.right.size() < tensor.size())
+      return products->push_back(std::move(product));
   }
   const std::size_t rows = std::max<std::size_t>(1, kDecodeBlock / tensor.columns);
   RowMajor block;

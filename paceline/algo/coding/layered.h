@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "paceline/algo/coding/code.h"
+#include "paceline/algo/coding/products.h"
 #include "paceline/algo/coding/ranks.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/result.h"
@@ -95,9 +96,10 @@ class LayeredDecoder {
   std::size_t missing_payload_floats() const;
   // finish() computes the sum block by block, and calls take(index of the first number in the
   // shard, numbers) for each block. `take` may change the numbers. This ends the step, so ranks()
-  // then returns the ranks of the next step.
+  // then returns the ranks of the next step. With `products`, a matrix goes there instead if its
+  // factors are smaller.
   using Take = std::function<void(std::size_t first, std::span<float> sum)>;
-  void finish(const Take& take);
+  void finish(const Take& take, std::vector<Product>* products = nullptr);
   static constexpr std::uint32_t kRounds = 4;
 
  private:

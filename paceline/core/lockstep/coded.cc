@@ -36,6 +36,12 @@ struct ScriptCode::State {
   std::size_t length_of(protocol::Range segment) const {
     return coding::component_length(segment.count, components());
   }
+  // Turns an offset in the shard into one in the vector.
+  std::size_t offset_of(std::size_t in_shard) const {
+    auto matrix = matrices.begin();
+    while (in_shard >= matrix->count) in_shard -= matrix++->count;
+    return matrix->begin + in_shard;
+  }
   // Fails if the ranks do not fit the matrices.
   Result<std::size_t> floats_of(const coding::Round& round) const {
     const auto sizes = coding::segments_of(shard.tensors, round);
@@ -316,13 +322,11 @@ class CodedReducer final : public Reducer {
       has_sum_ = false;
       return {};
     }
-    // The blocks come in order, and each one lies within one matrix.
-    auto matrix = code_->matrices.begin();
-    std::size_t begin = 0;  // of the matrix in the shard
-    layers.finish([&](std::size_t first, std::span<float> block) {
-      while (first >= begin + matrix->count) begin += matrix++->count;
-      std::ranges::copy(block, part(*matrix).subspan(first - begin).begin());
-    });
+    layers.finish(
+        [&](std::size_t first, std::span<float> block) {
+          std::ranges::copy(block, &sum_[code_->offset_of(first)]);
+        },
+        &products_);
     return {};
   }
 
@@ -346,7 +350,14 @@ class CodedReducer final : public Reducer {
     if (weight > 0) {
       for (float& value : std::span(sum_).subspan(layout.header() - 1)) value /= weight;
     }
-    for (std::uint32_t i = 0; i < layout.pieces(); ++i) {
+    for (coding::Product& product : products_) {
+      product.begin = code_->offset_of(product.begin);
+      for (float& value : product.right) value /= weight > 0 ? weight : 1;
+    }
+    if (!products_.empty())
+      means.emplace_back(
+          kCodeWord, pack({}, coding::pack_products(part({0, layout.size()}), products_), pool_));
+    for (std::uint32_t i = 0; products_.empty() && i < layout.pieces(); ++i) {
       means.emplace_back(i, pack(layout.format(i), part(layout.piece(i)), pool_));
     }
     sum_ = std::vector<float>();
@@ -368,6 +379,7 @@ class CodedReducer final : public Reducer {
   bool has_mismatch_ = false;
   std::uint32_t extensions_ = 0;
   std::vector<float> sum_;
+  std::vector<coding::Product> products_;  // The matrices that `sum_` lacks.
   bool has_sum_ = false;
   std::optional<Result> result_;
 };
@@ -416,6 +428,19 @@ std::vector<std::string> codes_near(const coding::RunCode& like, std::uint32_t w
 }
 
 }  // namespace
+
+bool fits_mean(const Layout& layout, std::uint32_t index, Compression compression,
+               const Payload& mean) {
+  if (index == kCodeWord) return coding::are_products(floats(mean), layout.size());
+  return index < layout.pieces() && fits(layout.format(index, compression), mean);
+}
+
+void unpack_mean(const Layout& layout, std::uint32_t index, Compression compression,
+                 const Payload& mean, std::span<float> vector) {
+  if (index == kCodeWord) return coding::multiply_out(floats(mean), vector);
+  const PieceFormat format = layout.format(index, compression);
+  unpack(format, mean, vector.subspan(format.begin, format.floats));
+}
 
 Status check_code(std::string_view spec, std::uint32_t workers) {
   const auto code = example_of(spec, workers);

@@ -17,8 +17,15 @@
 // first words that suffice give the mean (docs/explanation/gradient-codes.md).
 namespace paceline::core::lockstep {
 
-// Index of the one Piece that carries a code word.
+// Index of the one Piece that carries a code word, and of a Mean that consists of products
+// (algo/coding/products.h).
 inline constexpr std::uint32_t kCodeWord = 0xFFFFFFFF;
+
+// These take any Mean of gradients, with or without a code. It goes to its place in the vector.
+bool fits_mean(const Layout& layout, std::uint32_t index, Compression compression,
+               const Payload& mean);
+void unpack_mean(const Layout& layout, std::uint32_t index, Compression compression,
+                 const Payload& mean, std::span<float> vector);
 
 // Fails if scripts cannot train with `spec`, whatever the number of workers. If the code exists for
 // no number, the error is the one for `workers`.

@@ -95,8 +95,10 @@ class CodedExchange {
     }
     mean.assign(layout_.size(), 0);
     for (const auto& [index, payload] : means) {
-      const protocol::Range piece = layout_.piece(index);
-      unpack(layout_.format(index), payload, std::span(mean).subspan(piece.begin, piece.count));
+      mean_bytes = size_of(payload);
+      EXPECT_TRUE(fits_mean(layout_, index, {}, payload));
+      EXPECT_FALSE(fits_mean(layout_, index, {}, slice(payload, 0, mean_bytes - sizeof(float))));
+      unpack_mean(layout_, index, {}, payload, mean);
     }
     return result.value();
   }
@@ -121,6 +123,7 @@ class CodedExchange {
   std::vector<std::vector<float>> vectors;  // [partitions]
   std::vector<float> mean;
   std::size_t word_bytes = 0;
+  std::size_t mean_bytes = 0;
   int extensions = 0;
 
  private:
@@ -146,6 +149,8 @@ TEST(ScriptCode, GivesTheWeightedMeanWithoutAnyOneWorker) {
       EXPECT_LT(exchange.error(exchange.kHeader, exchange.kMatrix), 1e-5);
       EXPECT_LT(exchange.error(exchange.kMatrix, exchange.kBuffer), 1e-4);
     }
+    EXPECT_EQ(exchange.mean_bytes < exchange.mean.size() * sizeof(float) / 3,
+              std::string_view(spec).starts_with("lowrank"));
     EXPECT_TRUE(exchange.run({0, 1}).is_failed);
 
     exchange.vectors[3][exchange.kMatrix + 9] = std::numeric_limits<float>::infinity();

@@ -293,8 +293,8 @@ void Rounds::commit(Round& round, double weight) {
                              round.layout, exchange.means);
   }
   merge_log_.clear();
-  if (exchange.means.size() < round.layout.pieces() || round.recorded.size() == journal_.capacity())
-    round.witness.reset();
+  const bool has_means = exchange.reducer || exchange.means.size() == round.layout.pieces();
+  if (!has_means || round.recorded.size() == journal_.capacity()) round.witness.reset();
   if (round.witness) round.recorded.push_back({exchange.means, message});
 }
 

@@ -135,8 +135,8 @@ bool Stepper::take(NodeId owner, const protocol::Mean& mean, const Payload& payl
   const bool is_awaited = round->encoder && round->encoder->awaits(mean);
   const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replays > 0;
   if (!is_awaited && !(is_unasked && owner == kCoordinator)) return true;
-  if (mean.index >= round->layout.pieces() || owner != owner_of(assign.route, mean.index) ||
-      !fits(round->layout.format(mean.index, assign.encoding.compression), payload)) {
+  if (owner != owner_of(assign.route, mean.index) ||
+      !fits_mean(round->layout, mean.index, assign.encoding.compression, payload)) {
     return false;
   }
   inbound_[mean.exchange].means[mean.index] = payload;
@@ -497,8 +497,7 @@ Outcome Stepper::await_mean() {
   const protocol::ExchangeId exchange{step_->assign.round, step_->exchanges};
   Inbound& inbound = inbound_[exchange];
   for (const auto& [index, payload] : std::exchange(inbound.means, {})) {
-    const PieceFormat format = step_->layout.format(index, turn_.compression);
-    unpack(format, payload, gradient().subspan(format.begin, format.floats));
+    unpack_mean(step_->layout, index, turn_.compression, payload, vector_);
   }
   if (!has_outcome()) return Outcome::Wait;
   const Time since = *std::exchange(step_->waits_since, std::nullopt);
