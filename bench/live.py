@@ -22,6 +22,8 @@ PACELINE = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin"))
 ENVIRONMENT = os.environ | {"PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"}
 DEADLINE = 1800  # Limit of every wait, in seconds.
 NO_TAKEOVER = ["--set", "sync.take_over=false"]  # For scripts that count or time the iterations of their loop.
+# A chart's colours are those of the text, the grid, the run alone and the run with Paceline.
+THEMES = {"light": ("#1f2328", "#e4e7eb", "#818b98", "#0969da"), "dark": ("#e6edf3", "#2a313c", "#9198a1", "#4493f8")}
 
 
 def call(*words: object) -> None:
@@ -127,10 +129,10 @@ def report(**result: object) -> None:
     pathlib.Path("result.json").write_text(json.dumps(result))
 
 
-def train(runs: Sequence[Run]) -> list[dict]:
+def train(runs: Sequence[Run], keep_in: pathlib.Path | None = None) -> list[dict]:
     """Trains the runs side by side. Returns what each one has reported, with its summary under "summary"."""
     with contextlib.ExitStack() as stack:
-        base = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
+        base = keep_in or pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
         children: dict[pathlib.Path, subprocess.Popen] = {}
 
         def start(folder: pathlib.Path, run: Run, machine: Machine, *words: str) -> None:

@@ -9,14 +9,12 @@ speeds over the highest one.
 A floor on the time of a batch imitates slow machines. So the small tasks train alone without a
 floor, and their time is the steps times the floor. Their losses are cached in ~/.cache/paceline.
 
-    bench/speedup.py baselines     fills the cache, and downloads the model; it times nothing
+    bench/speedup.py baselines     fills the cache; it times nothing
     bench/speedup.py four          default settings, speeds 1, 1, 1 and 1/3
     bench/speedup.py two --jobs 4  default settings, speeds 1 and 1/3
-    bench/speedup.py local         as `four`, with --local-steps 8
-    bench/speedup.py harm          a second machine that is 50 times slower, or behind 1 Mbit/s
-    bench/speedup.py pretrained    DistilGPT-2 with LoRA on two hosts of one core, 100 Mbit/s and 10 ms
+    bench/speedup.py harm          a second machine that is 50 times slower; needs root
 
-`harm` and `pretrained` need root. --write puts the tables into docs/explanation/speedup.md.
+bench/links.py measures slow links. --write puts the tables into docs/explanation/speedup.md.
 """
 
 from __future__ import annotations
@@ -24,11 +22,9 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
-import os
 import pathlib
 import statistics
 import sys
-import tempfile
 import time
 
 import live
@@ -37,7 +33,6 @@ import torch
 from torch.utils.data import DataLoader, Subset
 
 FILE = pathlib.Path(__file__).resolve()
-PRETRAINED = "distilbert/distilgpt2"
 HEAD = ["task", "speeds", "possible", "measured", "claimed", "seconds", "loss", "loss alone", "the run's choice"]
 
 
@@ -61,44 +56,6 @@ def train_small(name: str, steps: int, seed: int) -> None:
         scheduler.step()
     if paceline.is_main():
         live.report(seconds=time.perf_counter() - begun, loss=task.loss(model))
-
-
-def train_pretrained(steps: int, seed: int) -> None:
-    """Fine-tunes with Hugging Face's Trainer. Without `paceline run` it trains alone."""
-    import peft
-    import transformers
-
-    times = []
-
-    class Clock(transformers.TrainerCallback):
-        def on_step_begin(self, *_: object, **__: object) -> None:
-            times.append(time.perf_counter())
-
-        on_train_end = on_step_begin
-
-    callbacks = [Clock()]
-    if "BENCH_FOLDER" in os.environ:
-        import paceline
-
-        callbacks.insert(0, paceline.TrainerCallback())
-    transformers.set_seed(seed)
-    # Without dropout, the two losses differ only if the training does.
-    options = {"attn_pdrop": 0, "embd_pdrop": 0, "resid_pdrop": 0}
-    model = transformers.AutoModelForCausalLM.from_pretrained(PRETRAINED, **options)
-    model = peft.get_peft_model(model, peft.LoraConfig(r=8, fan_in_fan_out=True, task_type="CAUSAL_LM"))
-    tokenizer = transformers.AutoTokenizer.from_pretrained(PRETRAINED)
-    rows = torch.tensor(tokenizer(tasks.TEXT.decode(), verbose=False).input_ids).unfold(0, 48, 48)
-    rows = rows[torch.randperm(len(rows))]
-    settings = transformers.TrainingArguments(
-        "out", max_steps=steps, per_device_train_batch_size=16, learning_rate=3e-3, seed=seed,
-        save_strategy="no", report_to=[], disable_tqdm=True, dataloader_pin_memory=False)
-    data = [{"input_ids": row, "labels": row} for row in rows[32:]]
-    trainer = transformers.Trainer(model, settings, train_dataset=data, callbacks=callbacks)
-    live.wait_for_all()
-    trainer.train()
-    if trainer.is_world_process_zero():
-        with torch.no_grad():
-            live.report(seconds=times[-1] - times[0], loss=model.eval()(rows[:32], labels=rows[:32]).loss.item())
 
 
 def row_of(name: str, speeds: str, possible: float, result: dict, seconds_alone: float, loss_alone: float) -> dict:
@@ -126,9 +83,9 @@ def measure(args: argparse.Namespace, cases: list[tuple[str, str, float, list[li
     return rows
 
 
-def on_one_host(args: argparse.Namespace, slowness: list[int], *options: object) -> list[dict]:
+def on_one_host(args: argparse.Namespace, slowness: list[int]) -> list[dict]:
     floors = ",".join(str(args.floor_ms * each) for each in slowness)
-    machine = live.Machine(options=["--step-floor-ms", floors, *options], workers=len(slowness))
+    machine = live.Machine(options=["--step-floor-ms", floors], workers=len(slowness))
     speeds = ", ".join("1" if each == 1 else f"1/{each}" for each in slowness)
     return measure(args, [(name, speeds, sum(1 / each for each in slowness), [machine]) for name in args.tasks or tasks.NAMES])
 
@@ -137,57 +94,22 @@ def harm(args: argparse.Namespace) -> list[dict]:
     with contextlib.ExitStack() as stack:
         cases = []
         for name in args.tasks or ["gpt"]:
-            for speeds, slowness, megabits in (("1, 1/50", 50, 1000), ("1, 1 behind 1 Mbit/s", 1, 1)):
-                first, second = stack.enter_context(live.hosts(2, megabits))
-                machines = [live.Machine(first, ["--step-floor-ms", args.floor_ms]),
-                            live.Machine(second, ["--step-floor-ms", args.floor_ms * slowness])]
-                cases.append((name, speeds, 1 + 1 / slowness, machines))
+            first, second = stack.enter_context(live.hosts(2, 1000))
+            machines = [live.Machine(first, ["--step-floor-ms", args.floor_ms]),
+                        live.Machine(second, ["--step-floor-ms", args.floor_ms * 50])]
+            cases.append((name, "1, 1/50", 1 + 1 / 50, machines))
         return measure(args, cases)
-
-
-def pretrained(args: argparse.Namespace) -> list[dict]:
-    download()  # A host has no route to the hub.
-    cores = [["env", "HF_HUB_OFFLINE=1", "taskset", "-c", core] for core in sorted(os.sched_getaffinity(0))[:2]]
-    if len(cores) < 2:
-        sys.exit("This case needs two cores.")
-    script = [FILE, "worker", "--tasks", "pretrained", "--seed", args.seed, "--steps"]
-    alone = {}
-
-    def loss_alone(steps: int) -> float:
-        if steps not in alone:
-            with tempfile.TemporaryDirectory() as folder:
-                with live.process(*cores[0], sys.executable, *script, steps, cwd=folder, stdout=sys.stderr) as child:
-                    if child.wait(live.DEADLINE):
-                        sys.exit("The training alone has failed.")
-                alone[steps] = json.loads(pathlib.Path(folder, "result.json").read_text())
-        return alone[steps]["loss"]
-
-    with live.hosts(2, 100, delay_ms=10) as hosts:
-        machines = [live.Machine([*host, *core]) for host, core in zip(hosts, cores)]
-        [result] = live.train([live.Run([*script, args.pretrained_steps], machines)])
-    share = tasks.equivalent_steps(result["loss"], args.pretrained_steps, loss_alone) / args.pretrained_steps
-    whole = alone[args.pretrained_steps]
-    return [row_of("DistilGPT-2", "1, 1", 2.0, result, share * whole["seconds"], whole["loss"])]
-
-
-def download() -> None:
-    import transformers
-
-    transformers.AutoTokenizer.from_pretrained(PRETRAINED)
-    transformers.AutoModelForCausalLM.from_pretrained(PRETRAINED)
 
 
 def baselines(args: argparse.Namespace) -> None:
     for task in map(tasks.Task, args.tasks or tasks.NAMES):
         tasks.equivalent_steps(float("inf"), args.steps, lambda budget: task.loss_alone(args.seed, budget))
-    download()
 
 
 def text_of(args: argparse.Namespace, case: str, rows: list[dict]) -> str:
     cells = [[f"{value:.4f}" if key.startswith("loss") else value for key, value in row.items()] for row in rows]
-    size = f"{args.pretrained_steps} steps" if case == "pretrained" else f"{args.steps} steps of {args.floor_ms} ms"
-    text = f"{live.table(HEAD, cells)}\n\nAlone, the script makes {size}."
-    if case in ("four", "two", "local"):
+    text = f"{live.table(HEAD, cells)}\n\nAlone, the script makes {args.steps} steps of {args.floor_ms} ms."
+    if case in ("four", "two"):
         text += f" The mean speed-up is {statistics.mean(row['measured'] for row in rows):.2f}."
     return text
 
@@ -195,18 +117,15 @@ def text_of(args: argparse.Namespace, case: str, rows: list[dict]) -> str:
 CASES = {
     "four": lambda args: on_one_host(args, [1, 1, 1, 3]),
     "two": lambda args: on_one_host(args, [1, 3]),
-    "local": lambda args: on_one_host(args, [1, 1, 1, 3], "--local-steps", 8),
     "harm": harm,
-    "pretrained": pretrained,
 }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="+", choices=[*CASES, "baselines", "worker"], metavar="CASE")
-    parser.add_argument("--tasks", nargs="+", choices=[*tasks.NAMES, "pretrained"], help="default: the four small ones; gpt for `harm`")
+    parser.add_argument("--tasks", nargs="+", choices=tasks.NAMES, help="default: the four small ones; gpt for `harm`")
     parser.add_argument("--steps", type=int, default=300, help="of a small task (default: 300)")
-    parser.add_argument("--pretrained-steps", type=int, default=60, help="default: 60")
     parser.add_argument("--floor-ms", type=int, default=160, help="the time of a whole batch at speed 1 (default: 160)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=1, help="runs of a case that train side by side (default: 1)")
@@ -216,9 +135,7 @@ def main() -> None:
     torch.set_num_threads(1)
     results = {}
     for case in args.cases:
-        if case == "worker" and args.tasks == ["pretrained"]:
-            train_pretrained(args.steps, args.seed)
-        elif case == "worker":
+        if case == "worker":
             train_small(args.tasks[0], args.steps, args.seed)
         elif case == "baselines":
             baselines(args)

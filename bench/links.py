@@ -1,0 +1,294 @@
+#!/usr/bin/env python3
+"""How much does another machine help over a slow link, under Paceline, under DDP, and under DDP with PowerSGD?
+
+R is the time to send one gradient in float32, over the time of a whole step on one machine. The hosts are network
+namespaces whose links are limited to give R, so this needs root. docs/explanation/speedup.md describes the method.
+
+    bench/links.py                               prints the cached results
+    bench/links.py 'ddp-*' --jobs 4              measures DDP, with and without PowerSGD
+    bench/links.py 'paceline-gpt-*' --jobs 3     these runs mostly sleep, for two to four minutes each
+    bench/links.py paceline-minilm-10            needs two idle cores
+    bench/links.py paceline-cnn-29 --steps 100   a short trial
+    bench/links.py --write                       writes the table and the README's picture from the cache
+"""
+
+from __future__ import annotations
+
+import argparse
+import concurrent.futures
+import contextlib
+import dataclasses
+import fnmatch
+import functools
+import json
+import os
+import pathlib
+import shutil
+import statistics
+import sys
+import time
+from collections.abc import Iterable
+
+import live
+import tasks
+import torch
+from torch import Tensor, distributed, nn
+from torch.utils.data import DataLoader, Subset, TensorDataset
+
+FILE = pathlib.Path(__file__).resolve()
+CACHE = tasks.CACHE / "links"
+SEED = 1
+STEPS = {"gpt": 1500, "cnn": 1500, "minilm": 80}
+SLEEP = {"gpt": 0.16, "cnn": 0.16, "minilm": 0}  # Seconds for a whole batch at speed 1.
+RANKS = (1, 4)  # PowerSGD's ranks. The better one counts.
+MINILM, WORDS = "sentence-transformers/all-MiniLM-L6-v2", 500
+TOOLS = ["Paceline", "DDP with PowerSGD", "DDP"]
+# Trained weights, and the estimated seconds of a step on an RTX 3090 or 4090. The page names the sources.
+JOBS = {"8B QLoRA, long texts": (19.7e6, 13.6), "GPT-2": (124e6, 2.4), "ResNet-50": (25.6e6, 0.28), "BERT-base": (110e6, 0.19)}
+
+
+@dataclasses.dataclass(frozen=True)
+class Case:
+    task: str
+    ratio: float
+    round_trip_ms: int = 0
+    slowness: tuple[int, ...] = (1, 1)
+
+    def __str__(self) -> str:
+        return f"{self.task}-{self.ratio:g}" + "-far" * bool(self.round_trip_ms) + "-four" * (len(self.slowness) == 4)
+
+
+CURVES = {"gpt": [Case("gpt", each) for each in (0.15, 1.5, 15, 50, 200)], "cnn": [Case("cnn", each) for each in (0.29, 2.9, 29, 200)]}
+SMALL = [*CURVES["gpt"], *CURVES["cnn"], Case("gpt", 15, 40), Case("cnn", 29, 40), *(Case(task, 10, 0, (1, 1, 1, 3)) for task in CURVES)]
+CASES = [*SMALL, Case("minilm", 10)]
+RUNS = {f"paceline-{case}": case for case in CASES} | {f"ddp-{case}": case for case in SMALL}
+
+
+class Filler(nn.Module):
+    def __init__(self) -> None:
+        from transformers import AutoModel
+
+        super().__init__()
+        self.body = AutoModel.from_pretrained(MINILM, add_pooling_layer=False, hidden_dropout_prob=0.0, attention_probs_dropout_prob=0.0)
+        self.body.embeddings.requires_grad_(False)
+        self.head = nn.Linear(self.body.config.hidden_size, WORDS)
+
+    def forward(self, tokens: Tensor) -> Tensor:
+        return self.head(self.body(tokens).last_hidden_state).transpose(1, 2)
+
+
+class Gaps(tasks.Task):
+    """All layers of a pretrained MiniLM learn to restore a text with gaps. The rare words share one label."""
+
+    def __init__(self) -> None:
+        from transformers import AutoTokenizer
+
+        self.name, self.rate, self.batch = "minilm", 5e-4, 96
+        tokenizer = AutoTokenizer.from_pretrained(MINILM)
+        tokens = torch.tensor(tokenizer(tasks.TEXT.decode(), verbose=False).input_ids)
+        labels = tokens.bincount().argsort(descending=True, stable=True).argsort().clamp(max=WORDS - 1)[tokens].unfold(0, 16, 16)
+        rows = tokens.unfold(0, 16, 16).clone()
+        rows[:, 2::4] = tokenizer.mask_token_id
+        held_out = torch.arange(len(rows)) % 25 == 0
+        self.train, self.test = TensorDataset(rows[~held_out], labels[~held_out]), (rows[held_out], labels[held_out])
+
+    def model(self, seed: int) -> nn.Module:
+        torch.manual_seed(seed)
+        return Filler()
+
+    def loss_alone(self, seed: int, steps: int) -> float:
+        return timed_alone(self.name, steps)["loss"]
+
+
+@functools.cache
+def task_of(name: str) -> tasks.Task:
+    return Gaps() if name == "minilm" else tasks.Task(name)
+
+
+def set_up(task: tasks.Task, model: nn.Module, steps: int, host: int = 0, hosts: int = 1) -> tuple:
+    optimizer = task.optimizer(model)
+    loader = DataLoader(Subset(task.train, task.order(SEED, steps)[host::hosts]), task.batch // hosts)
+    return model, optimizer, loader, torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: tasks.schedule(step, steps))
+
+
+def train(model: nn.Module, optimizer: torch.optim.Optimizer, loader: Iterable, scheduler: torch.optim.lr_scheduler.LRScheduler,
+          sample_seconds: float = 0, overlap: float = 0) -> list[float]:
+    """Returns the seconds of each step. A wait in the backward pass replaces up to `overlap` of the step's sleep."""
+    times = []
+    for inputs, targets in loader:
+        times.append(time.perf_counter())
+        sleep = sample_seconds * len(inputs)
+        optimizer.zero_grad()
+        loss = nn.functional.cross_entropy(model(inputs), targets)
+        time.sleep(max(0, times[-1] + (1 - overlap) * sleep - time.perf_counter()))  # This imitates a slower machine.
+        idle = time.perf_counter() - time.thread_time()
+        loss.backward()
+        waited = time.perf_counter() - time.thread_time() - idle
+        time.sleep(max(0, overlap * sleep - waited))  # This imitates the rest of the backward pass.
+        optimizer.step()
+        scheduler.step()
+    return [after - before for before, after in zip(times, [*times[1:], time.perf_counter()])]
+
+
+def timed_alone(name: str, steps: int) -> dict:
+    steps = 50 if SLEEP[name] else steps  # The losses of a small task come from runs without sleep.
+    path = CACHE / f"alone-{name}-{steps}.json"
+    if not path.exists():
+        task = task_of(name)
+        model = task.model(SEED)
+        seconds = train(*set_up(task, model, steps), SLEEP[name] / task.batch)
+        weights = sum(each.numel() for each in model.parameters() if each.requires_grad)
+        path.write_text(json.dumps({"step": statistics.median(seconds), "loss": task.loss(model), "weights": weights}))
+    return json.loads(path.read_text())
+
+
+def with_ddp(task: tasks.Task, rank: int) -> nn.Module:
+    """Rank 0 means plain DDP."""
+    from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
+
+    model = nn.parallel.DistributedDataParallel(task.model(SEED), forward_sync_buffers=False, init_sync=False)
+    if rank:
+        model.register_comm_hook(PowerSGDState(None, rank, start_powerSGD_iter=2, orthogonalization_epsilon=1e-8), powerSGD_hook)
+    return model
+
+
+def powersgd_loss(name: str, rank: int, steps: int) -> float:
+    """PowerSGD gives the same update for any number of workers (Vogels et al., 2019), so one process finds its loss."""
+    if not distributed.is_initialized():
+        distributed.init_process_group("gloo", store=distributed.HashStore(), rank=0, world_size=1)
+    task = task_of(name)
+    model = with_ddp(task, rank)
+    train(*set_up(task, model, steps))
+    return task.loss(model)
+
+
+def work(run: str, steps: int, host: int) -> None:
+    case = RUNS[run]
+    task, hosts = task_of(case.task), len(case.slowness)
+    sample_seconds = SLEEP[case.task] / task.batch * case.slowness[host]
+    if run.startswith("ddp"):
+        distributed.init_process_group("gloo", init_method="tcp://10.78.0.1:29500", rank=host, world_size=hosts)
+        medians = {}
+        for rank in (0, *RANKS):
+            count = 40 if rank or case.ratio < 5 else 5
+            # A tiny model has one bucket. A large one would travel during the backward pass, which is two thirds of a step.
+            seconds = train(*set_up(task, with_ddp(task, rank), count, host, hosts), sample_seconds, overlap=2 / 3)
+            medians[rank] = statistics.median(seconds[2:])
+        if host == 0:
+            live.report(step=medians)
+        distributed.barrier()
+        os._exit(0)  # Destroying gloo's process group sometimes hangs.
+    import paceline
+
+    model, *others = set_up(task, task.model(SEED), steps)
+    live.wait_for_all()
+    seconds = train(*paceline.prepare(model, *others), sample_seconds)
+    if paceline.is_main():
+        live.report(seconds=sum(seconds), loss=task.loss(model))
+
+
+def megabits_of(case: Case, steps: int) -> float:
+    alone = timed_alone(case.task, steps)
+    return 32e-6 * alone["weights"] / (case.ratio * alone["step"])
+
+
+def measure(run: str, steps: int, megabits: float) -> None:
+    case, folder = RUNS[run], CACHE / f"{run}-{steps}"
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    script = [FILE, run, "--steps", steps]
+    with live.hosts(len(case.slowness), megabits, case.round_trip_ms // 2) as hosts, contextlib.ExitStack() as stack:
+        hosts = [[*host, "env", f"BENCH_HOST={number}", "GLOO_SOCKET_IFNAME=eth0", "HF_HUB_OFFLINE=1"] for number, host in enumerate(hosts)]
+        if not SLEEP[case.task]:
+            hosts = [[*host, "taskset", "-c", core] for host, core in zip(hosts, sorted(os.sched_getaffinity(0))[:2], strict=True)]
+        if run.startswith("ddp"):
+            workers = [stack.enter_context(live.process(*host, sys.executable, *script, cwd=folder)) for host in hosts]
+            if workers[0].wait(live.DEADLINE):
+                sys.exit(f"{run} has failed.")
+        else:
+            [result] = live.train([live.Run(script, list(map(live.Machine, hosts)))], keep_in=folder)
+            (folder / "result.json").write_text(json.dumps(result))
+    print(f"{run} is in {folder}", file=sys.stderr)
+
+
+def row_of(case: Case, steps: int) -> dict:
+    """Returns the cells for which the cache has a result."""
+
+    def speedup(loss: float, seconds: float) -> float:
+        equivalent = tasks.equivalent_steps(loss, steps, lambda budget: task_of(case.task).loss_alone(SEED, budget))
+        return equivalent * timed_alone(case.task, steps)["step"] / seconds
+
+    speeds = ", ".join("1" if each == 1 else f"1/{each}" for each in case.slowness)
+    row = {"task": f"`{case.task}`", "R": f"{case.ratio:g}", "speeds": speeds, "round trip, ms": case.round_trip_ms}
+    if (path := CACHE / f"paceline-{case}-{steps}/result.json").exists():
+        result = json.loads(path.read_text())
+        row |= {"Paceline": speedup(result["loss"], result["seconds"]), "same steps": speedup(0, result["seconds"])}
+        print(f"{case}: loss {result['loss']:.4f} after {result['seconds']:.1f} s; {result['summary']['reason']}", file=sys.stderr)
+    if (path := CACHE / f"ddp-{case}-{steps}/result.json").exists():
+        plain, *compressed = json.loads(path.read_text())["step"].values()
+        losses = [tasks.cached(f"{case.task}-powersgd{rank}-{steps}", lambda: powersgd_loss(case.task, rank, steps)) for rank in RANKS]
+        best = max(speedup(loss, 2 * plain + (steps - 2) * step) for loss, step in zip(losses, compressed))
+        row |= {"DDP": speedup(0, steps * plain), "DDP with PowerSGD": best}
+    return row
+
+
+def draw(rows: dict[Case, dict], theme: str) -> None:
+    import matplotlib.pyplot as plt
+
+    text, grid, grey, blue = live.THEMES[theme]
+    plt.rcParams.update(dict.fromkeys(["text.color", "axes.labelcolor", "xtick.color", "ytick.color"], text) | {"svg.hashsalt": "paceline"})
+    figure, (curves, jobs) = plt.subplots(2, figsize=(9, 4.8), sharex=True, height_ratios=(3, 1), layout="constrained")
+    for tool, colour in zip(TOOLS, (blue, "#d9730d", grey)):
+        for (task, cases), style in zip(CURVES.items(), ("o-", "s--")):
+            speedups = [rows[case].get(tool, torch.nan) for case in cases]
+            curves.plot([case.ratio for case in cases], speedups, style, color=colour, markersize=4, label=f"{tool}, {task}")
+    curves.axhline(1, color=text, linewidth=0.8, linestyle=":", label="one machine alone")
+    curves.set_title("What a second, equal machine gains (measured on small models)", loc="left", weight="bold")
+    curves.set(xscale="log", ylim=(0, 2.1), yticks=(0, 0.5, 1, 1.5, 2), ylabel="speed-up to the same loss")
+    for link, bits, fill in (("Ethernet, 1 Gbit/s", 1e9, text), ("Wi-Fi, 100 Mbit/s", 1e8, "none")):
+        ratios = [32 * weights / bits / step for weights, step in JOBS.values()]
+        jobs.plot(ratios, list(JOBS), "D", color=text, markerfacecolor=fill, label=link)
+    jobs.set_title("Where jobs on consumer GPUs lie (estimates)", loc="left", weight="bold")
+    jobs.set(ylim=(len(JOBS) - 0.5, -0.5), xlabel="R = time to send one gradient in float32 / time of a step on one machine")
+    jobs.xaxis.set_major_formatter("{x:g}")
+    for axes in (curves, jobs):
+        axes.spines[:].set_visible(False)
+        axes.tick_params(which="both", length=0)
+        axes.grid(color=grid)
+        axes.legend(frameon=False, loc="upper left", bbox_to_anchor=(1, 1))
+    figure.savefig(live.ROOT / f"docs/pictures/links-{theme}.svg", transparent=True, metadata={"Date": None})
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("runs", nargs="*", metavar="RUN", help="names or patterns of the runs to measure anew")
+    parser.add_argument("--jobs", type=int, default=1, help="runs that train side by side (default: 1)")
+    size = parser.add_mutually_exclusive_group()
+    size.add_argument("--steps", type=int, help=f"default: {STEPS}")
+    size.add_argument("--write", action="store_true", help="write the table and the picture")
+    args = parser.parse_args()
+    torch.set_num_threads(1)
+    if "BENCH_HOST" in os.environ:
+        return work(args.runs[0], args.steps, int(os.environ["BENCH_HOST"]))
+    CACHE.mkdir(parents=True, exist_ok=True)
+    steps = {case: args.steps or STEPS[case.task] for case in CASES}
+    if unknown := [each for each in args.runs if not fnmatch.filter(RUNS, each)]:
+        parser.error(f"there is no run {unknown[0]}; use {', '.join(RUNS)}")
+    chosen = {run: RUNS[run] for each in args.runs for run in fnmatch.filter(RUNS, each)}
+    plans = [(run, steps[case], megabits_of(case, steps[case])) for run, case in chosen.items()]
+    # The runs of a group start together, so no run imports PyTorch while another one is timed.
+    for begin in range(0, len(plans), args.jobs):
+        with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
+            list(pool.map(lambda plan: measure(*plan), plans[begin : begin + args.jobs]))
+    rows = {case: row_of(case, steps[case]) for case in CASES if args.write or not chosen or case in chosen.values()}
+    head = ["task", "R", "speeds", "round trip, ms", "same steps", *TOOLS]
+    table = live.table(head, [[row.get(key, "not run") for key in head] for row in rows.values()])
+    print(table)
+    if args.write:
+        live.publish("docs/explanation/speedup.md", "links", table)
+        for theme in live.THEMES:
+            draw(rows, theme)
+
+
+if __name__ == "__main__":
+    main()
