@@ -41,14 +41,12 @@ double learning_speedup(const Plan& plan, double speedup) {
   const auto [compression, bits] = plan.encoding;
   if (!merges(plan.mode)) return speedup * (compression == Compression::Int4 ? 0.95 : 1);
   if (speedup <= 1) return speedup;
-  const double rounding = compression == Compression::Sparse ? 0.12 / std::sqrt(bits) : 0;
-  if (plan.mode == Mode::Local) {
-    const double loss = (0.16 + rounding) * std::pow(real(plan.steps), 0.8);
-    return speedup / (1 + loss * (1 - 1 / speedup));
-  }
+  const double loss =
+      0.15 + (compression == Compression::Sparse ? 0.04 / bits : 0);  // for each step of a round
+  if (plan.mode == Mode::Local) return speedup / (1 + loss * real(plan.steps) * (1 - 1 / speedup));
   std::uint64_t steps = 1;
   for (const auto& [worker, share] : plan.shares) steps = std::max(steps, share);
-  return (0.95 + 0.25 * (speedup - 1)) / (1 + (real(steps) * (1 + rounding) - 1) / 70);
+  return 0.96 * std::cbrt(speedup) / (1 + 0.1 * loss * real(steps));
 }
 
 bool is_lossy(const Plan& plan) { return way_of(plan.mode, plan.encoding) > Way::Gradients; }
