@@ -77,6 +77,11 @@ def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 
 
+def gives_number(node: Any) -> bool:
+    """Says whether the first result of this node of an autograd graph has no dimensions. PyTorch 2.4 does not tell."""
+    return any(not each.is_nested_tensor and not each.shape for each in getattr(node, "_input_metadata", ())[:1])
+
+
 def divides_by(node: Any, divisor: torch.Tensor) -> bool:
     """Says whether this node of an autograd graph is a division by that number."""
     other = node._saved_other if node.name() == "DivBackward0" else None

@@ -86,7 +86,11 @@ def test_rendezvous_handlers(monkeypatch):
     assert torch.distributed.rendezvous("env://").startswith("env:")
 
 
-@pytest.mark.skipif(not hasattr(torch.compiler, "set_stance"), reason="it needs PyTorch 2.6")
+def test_nodes_that_give_a_number():
+    x = torch.ones(1, requires_grad=True)
+    assert _compat.gives_number(x.sum().grad_fn) and not _compat.gives_number(x.exp().grad_fn)
+
+
 def test_compiling_can_be_switched_off():
     compiled = torch.compile(lambda x: x + 1, backend=lambda *_: pytest.fail("it compiles"))
     with _compat.without_compiling():

@@ -31,7 +31,7 @@ def ignoring(model, x, y):
     return cross_entropy(model(x), y, ignore_index=0, label_smoothing=0.1)
 
 
-def train(session, loss=weighted, window=1, loop=LoaderLoop, layer=nn.Tanh, data=TensorDataset, **options):
+def train(session, loss=weighted, window=1, loop=LoaderLoop, layer=nn.Tanh, data=TensorDataset, epochs=(0,), **options):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(4, 9), layer(), nn.Linear(9, 3))
     optimizer, loader = torch.optim.SGD(model.parameters(), 0.1), DataLoader(data(X, Y), 8, **options)
@@ -39,7 +39,7 @@ def train(session, loss=weighted, window=1, loop=LoaderLoop, layer=nn.Tanh, data
     if session:
         session.add(model, optimizer)
         loop(session, loader, window)
-    for number, (x, y) in enumerate(loader, 1):
+    for number, (x, y) in enumerate((batch for _ in epochs for batch in loader), 1):
         value = loss(model, x, y)
         assert value.isfinite()
         value.backward()
@@ -152,8 +152,25 @@ def test_a_run_admits_random_draws_and_batch_norm(script, kinds):
 
 @pytest.mark.parametrize("generator", [None, torch.Generator()])
 def test_a_lone_worker_admits_its_draws_only_if_they_differ(generator):
-    run, is_same = run_of([8], layer=lambda: nn.Sequential(nn.BatchNorm1d(9), nn.Dropout()), generator=generator)
+    run, is_same = run_of([8], layer=lambda: nn.Sequential(nn.BatchNorm1d(9), nn.Dropout()), generator=generator, epochs=(0, 1))
     assert is_same == bool(generator) == (not run.findings)
+
+
+@pytest.mark.parametrize("draw", [random.random, lambda: torch.rand(3)])
+def test_a_run_admits_draws_between_epochs(draw):
+    run = FakeRun(lambda _: [5, 3])
+    run.train(lambda session: train(session, epochs=(draw() for _ in range(2))), 2)
+    assert differences(run) == {"random_draws"}
+
+
+@pytest.mark.parametrize("add", [lambda term, is_on: term if is_on else 0, lambda term, is_on: is_on * term])
+def test_a_term_that_begins_after_the_check_is_unchecked(add):
+    def loss(model, x, y):
+        return cross_entropy(out := model(x), y) + add(out.std(), model.session().progress.step > 6)
+
+    run = FakeRun(lambda step: [8] if step < 3 else [5, 3], checks=True)
+    run.train(lambda session: train(session, loss), 2)
+    assert run.rule.verdict == Verdict.MEAN and differences(run) == {"unchecked"}
 
 
 def test_logged_means_count_each_committed_sample_once():
@@ -184,4 +201,4 @@ def test_a_limit_that_no_worker_reaches_is_admitted_and_a_twin_is_no_average():
 
     run = FakeRun(lambda _: [8, 8])
     run.train(script, 2)
-    assert differences(run) == {"left_loop"} and (Effect.WAITS, "averaged_weights") not in run.findings
+    assert differences(run) == {"left_loop", "unknown_parameters"} and (Effect.WAITS, "averaged_weights") not in run.findings

@@ -103,20 +103,20 @@ class Seeds:
         self.run_seed: int | None = None  # Seed that alone decides each epoch's order, if it is set.
         self._generator: torch.Generator = loader.generator or torch.default_generator
         self._mark = self._generator.get_state()
-        self._has_other_draws = False  # Whether the last count has found draws that are no seeds.
+        self.has_other_draws = False  # Whether the last count has found draws that are no seeds.
 
     def count_foreign_seeds(self) -> int:
         """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
         trial = torch.Generator(self._generator.device)
         trial.set_state(self._mark)
-        self._mark, self._has_other_draws = self._generator.get_state(), False
+        self._mark, self.has_other_draws = self._generator.get_state(), False
         for count in range(_RESEEDED):
             if torch.equal(trial.get_state(), self._mark):
                 return count
             _draw_seed(trial)
         seed = self._generator.initial_seed()
-        self._has_other_draws = seed >= 2**32 or not torch.equal(trial.manual_seed(seed).get_state(), self._mark)
-        return 0 if self._has_other_draws else _RESEEDED + seed
+        self.has_other_draws = seed >= 2**32 or not torch.equal(trial.manual_seed(seed).get_state(), self._mark)
+        return 0 if self.has_other_draws else _RESEEDED + seed
 
     def skip_seeds(self, count: int) -> None:
         """Does to the generator what `count_foreign_seeds` has seen."""
@@ -153,7 +153,7 @@ class Order(Seeds):
         self._states: list[Any] = []  # Generator states before the current epoch.
         self._draws_seed = not is_hidden
         self._epoch_shift = 0  # The sampler's number of an epoch, minus ours.
-        self._samplers = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
+        self._samplers: list[Any] = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
         self._is_endless = is_endless
@@ -173,7 +173,7 @@ class Order(Seeds):
 
     def differences(self, epoch: int, accumulation: int) -> Iterator[tuple[str, str]]:
         """Yields the kind and the text of each way in which this epoch may differ from that of the script alone."""
-        is_disturbed = self._has_other_draws and self._shuffles
+        is_disturbed = self.has_other_draws and self._shuffles
         if self._is_endless or is_disturbed or self._script_epochs not in (None, [], [epoch + self._epoch_shift]):
             yield "random_draws", "the loader may shuffle in another order than alone"
         if self.length != self._own_length and self._is_estimate and (self.length % accumulation or self._own_length % accumulation):

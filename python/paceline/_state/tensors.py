@@ -217,6 +217,9 @@ class FlatModel:
             if earlier is not None:
                 earlier.synchronize()
 
+    def knows(self, parameter: torch.Tensor) -> bool:
+        return parameter in self._aliases or (self.has_grown() and parameter in self.added)
+
     def has_grown(self) -> bool:
         """Updates `added`, and says whether it has a parameter."""
         self.added.update(each for each in (*self._frozen, *self._lazy) if each.requires_grad and not is_lazy(each))

@@ -13,6 +13,7 @@ from paceline import _compat
 from paceline._base.backend import Backend, Effect
 from paceline._data.division import Pass
 from paceline._state.replica import Replica
+from paceline._step.graphs import GraphWatch, reached
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 
@@ -47,6 +48,7 @@ class LossWeigher:
     def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._replica = setup, replica
         self._report = functools.cache(backend.report)
+        self._graphs = GraphWatch(replica.model, self._report)
         self._seen: list[tuple[Pass, int, list[_Term], bool]] = []  # This turn's passes, their samples and terms, and `_is_weighed`.
         self._weights: list[torch.Tensor] = []  # Weights of this turn's pieces.
         self._turns = 0
@@ -81,16 +83,19 @@ class LossWeigher:
             loss.detach().masked_fill_(is_empty, 0)
             if weights is not None and inputs.grad_fn:
                 inputs.register_hook(lambda each: None if each is None else each.masked_fill(is_empty & each.isnan(), 0))
-        if loss.grad_fn:
+        node: Any = loss.grad_fn
+        if node:
             is_compiled = self._step.turn.is_check and _compat.is_in_compiled_function()
-            loss.grad_fn.metadata[_KEY] = _Term(denominator, labels.numel(), weights is not None, is_compiled)
+            node.metadata[_KEY] = _Term(denominator, labels.numel(), weights is not None, is_compiled)
             self._has_terms = True
 
     def before_backward(self, losses: Iterable[object]) -> None:
-        step, one = self._step, self._pass
+        step, one, roots = self._step, self._pass, [getattr(each, "grad_fn", None) for each in losses]
+        if one.weight and self._setup.checked_batch:
+            self._graphs.before_backward(roots, step.turn, one)
         if not self._has_terms or self._is_left_to_script or step.is_sum:
             return
-        nodes = _reached(getattr(each, "grad_fn", None) for each in losses)
+        nodes = _reached(roots)
         terms: list[_Term] = [each.metadata[_KEY] for each in nodes if _KEY in each.metadata]
         if not terms and self._is_weighed:
             step.weigh(one.weight)
@@ -106,6 +111,7 @@ class LossWeigher:
         """Judges the turn's weights. An exchange has waited for the device already."""
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
         self._turns += bool(seen)
+        self._graphs.end_turn(step.turn)
         assignment = step.turn.assignment
         if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
             for one, samples, terms, is_weighed in seen:
@@ -148,13 +154,7 @@ class LossWeigher:
 
 def _reached(roots: Iterable[Any]) -> set[Any]:
     """Returns the nodes of the graph from the roots down to the terms."""
-    found, waiting = set(), list(roots)
-    while waiting:
-        if (node := waiting.pop()) is not None and node not in found:
-            found.add(node)
-            if _KEY not in node.metadata:
-                waiting += [each for each, _ in node.next_functions]
-    return found
+    return reached(roots, lambda node: _KEY not in node.metadata)
 
 
 def _has_other_terms(nodes: set[Any]) -> bool:

@@ -30,6 +30,7 @@ class NoiseWatch:
         self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the passes of the script alone.
         self._optimizers = len(replica.optimizers)
         self._turns = self._updates = 0  # `_updates` counts from the start of the pass.
+        self._first_states = global_states(self._device)
 
     def begin_read(self, turn: Turn, one: Pass) -> None:
         self.compare()
@@ -81,8 +82,17 @@ class NoiseWatch:
         self._is_lone &= turn.assignment is not None and turn.assignment.step == self._turns and self._is_whole(turn) and one.seed is None
         if self._watches_draws and self._trains(turn):
             self._states = global_states(self._device)
-            if self._is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0)):
+            if self._has_drawn_between_passes():
                 self._report_draws()
+            if self._is_augmented and (not self._is_lone or getattr(self._setup.loader, "num_workers", 0) > 0):
+                self._report_draws()
+
+    def _has_drawn_between_passes(self) -> bool:
+        """A script may draw new data for each epoch. Loaders move PyTorch's generator too, and only the order tells their seeds apart."""
+        order, settings = self._setup.order, self._setup.settings
+        if not order or not settings.rank or settings.code:
+            return False
+        return order.has_other_draws or self._states[1:] != self._first_states[1:]
 
     def _report_draws(self) -> None:
         self._watches_draws = False
