@@ -218,6 +218,10 @@ class Run:
     def pid(self, role, rank=0):
         return self.listed(role, rank)["pid"]
 
+    def has_replaced(self, pid, role, rank):
+        with contextlib.suppress(KeyError):
+            return self.pid(role, rank) != pid
+
     def decisions(self):
         path = self.folder() / "decisions.jsonl"
         text = path.read_text() if path.exists() else ""

@@ -67,8 +67,9 @@ def test_a_backup_takes_its_servers_place_with_the_same_bits(train):
         run.wait_for_pushes(20 * (death + 1))
         shard = death % 2
         wait_for("a whole backup", lambda: run.listed("server", shard)["is_replicated"])
-        os.kill(run.pid("server", shard), signal.SIGKILL)
+        os.kill(killed := run.pid("server", shard), signal.SIGKILL)
         wait_for("it to take over", lambda: run.errors().count("takes its place") > death)
+        wait_for("the new list of processes", lambda: run.has_replaced(killed, "server", shard))
     wait_for("a whole backup", lambda: run.listed("server", 0)["is_replicated"])
     os.kill(run.pid("backup", 0), signal.SIGKILL)
     summary = run.finish()

@@ -17,7 +17,7 @@ loads = 0
 
 def collate_that_hangs(samples):
     global loads
-    loads += 1
+    loads += len(set(samples)) == len(samples)  # Before it trains, a worker tries the collator on one sample twice.
     if loads == 7 and paceline.rank() == hung_rank and not pathlib.Path("has_hung").exists():
         pathlib.Path("has_hung").touch()
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])

@@ -38,8 +38,8 @@ def programs():
     pytorch, transformers = SUPPORTED["torch"][0], SUPPORTED["transformers"][0]
     folder = BUILD / f"oldest-{pytorch}-{transformers}"
     if not (folder / "installed").exists():
-        if not (conda := shutil.which("micromamba") or shutil.which("conda")):
-            pytest.skip("the oldest versions need micromamba or conda")
+        conda = shutil.which("micromamba") or shutil.which("conda")
+        assert conda, "the oldest versions need micromamba or conda"
         subprocess.run(
             [conda, "create", "-qy", "-p", folder, "-c", "conda-forge", "python=3.10", f"pytorch={pytorch}.*=cpu_*", "pip"], check=True
         )

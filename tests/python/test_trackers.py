@@ -9,8 +9,7 @@ import pytest
 from conftest import BUILD, DEADLINE
 
 SCRIPT = """
-import os, sys, types
-sys.modules["paceline._data.generators"] = types.SimpleNamespace(seed_alike=lambda _: None)  # This saves the time to import PyTorch.
+import os
 import paceline
 
 print(*(os.environ.get(f"WANDB_{name}") for name in ("MODE", "RUN_ID", "RESUME")))

@@ -15,7 +15,8 @@ def restrict_to_main(settings: Settings) -> None:
     kinds: list[type] = [object]
     while kinds:
         kind = kinds.pop()
-        kinds += [each for each in type.__subclasses__(kind) if each.__base__ is kind]
+        children: list[type] = type.__subclasses__(kind)
+        kinds += [each for each in children if each.__base__ is kind]
         for name in ("save_pretrained", "push_to_hub"):
             if inspect.isfunction(method := vars(kind).get(name)) and not hasattr(method, "is_for_main"):
                 setattr(kind, name, _on_main(method, settings))

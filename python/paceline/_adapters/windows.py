@@ -41,10 +41,7 @@ class MicroBatchLoop(LoaderLoop):
 
     def _turns(self) -> Iterator[Turn]:
         turn = self._begin()
-        limits = bytecode.loop_limits(sys._getframe())
-        self._session.counters.ends_by_steps = "steps" in limits
-        if "iterations" in limits:
-            self._session.counters.on_limited_loop()
+        self._session.counters.on_loop(bytecode.loop_limits(sys._getframe()))
         while turn:
             yield turn
             turn = self._session.next_turn()

@@ -33,6 +33,6 @@ class Prefetcher:
         self._wrapper, self._kind, self._loader = wrapper, type(wrapper), loader_inside(wrapper)
 
     def __call__(self, loader: DataLoader[Any]) -> Iterator[Any]:
-        wrapper = object.__new__(self._kind)  # `copy.copy` fails on a class that forwards `__getattr__`.
+        wrapper: Iterable[Any] = object.__new__(self._kind)  # `copy.copy` fails on a class that forwards `__getattr__`.
         vars(wrapper).update({name: loader if each is self._loader else each for name, each in vars(self._wrapper).items()})
         return iter(wrapper)

@@ -57,7 +57,7 @@ def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -
         return usual(url, **options)
     for name, value in _VARIABLES.items():
         os.environ.setdefault(name, value)
-    return iter([(distributed.HashStore(), 0, 1)])
+    return iter([(distributed.HashStore(), 0, 1)])  # type: ignore[attr-defined]
 
 
 def _forward(self: DistributedDataParallel, *inputs: Any, **kwargs: Any) -> Any:

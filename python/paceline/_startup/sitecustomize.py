@@ -7,6 +7,7 @@ import importlib
 import os
 import sys
 import traceback
+from collections.abc import Sequence
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
@@ -20,7 +21,7 @@ _HOOKS = {
 
 
 class _Finder:
-    def find_spec(self, name: str, path: list[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
         others = (each for each in sys.meta_path if name in _HOOKS and each is not self and hasattr(each, "find_spec"))
         spec = next(filter(None, (each.find_spec(name, path, target) for each in others)), None)
         if spec and spec.loader:
@@ -60,4 +61,4 @@ if __name__ == "sitecustomize":
         _run_hidden_file()
     finally:
         if "PACELINE_WORKER" in os.environ:
-            sys.meta_path.insert(0, _Finder())  # type: ignore[arg-type]
+            sys.meta_path.insert(0, _Finder())

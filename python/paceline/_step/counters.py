@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Any, NamedTuple
 
 import torch
@@ -89,7 +89,7 @@ class CounterWatch:
         self._has_trained_epoch = False
         self._has_asked = False  # Whether the script has called `should_step` in this pass.
         self.uses_should_step = False
-        self.ends_by_steps = False  # Whether the loop's limit counts whole windows.
+        self._ends_by_steps = False  # Whether the loop's limit counts whole windows.
 
     # ---- the script ----
 
@@ -103,9 +103,11 @@ class CounterWatch:
         self._check_settings()
         self._has_asked = self.uses_should_step = True
 
-    def on_limited_loop(self) -> None:
+    def on_loop(self, limits: Container[str | None]) -> None:
         """A worker that counts only its own micro-batches may never reach the limit, so no early end would show it."""
-        self._dependencies.add(_LIMIT)
+        self._ends_by_steps = "steps" in limits
+        if "iterations" in limits:
+            self._dependencies.add(_LIMIT)
 
     def before_update(self) -> None:
         self._is_settled = True
@@ -224,7 +226,7 @@ class CounterWatch:
             self._shifts.add(Shift.SKIP)  # The average lacks the weights of those steps.
         is_unwatched = averages.has_unregistered or (bool(averages.registered) and not setup.order)
         implied = {
-            _STEP_LIMIT if self.ends_by_steps else _LENGTH: self._has_left,
+            _STEP_LIMIT if self._ends_by_steps else _LENGTH: self._has_left,
             _UNREGISTERED_AVERAGE: averages.has_unregistered,
             _AVERAGE_OF_UPDATES: is_unwatched and not self.uses_should_step,
             _STALE_AVERAGE: averages.is_stale and Shift.SKIP in self._shifts,
