@@ -23,6 +23,12 @@ std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Of
   return low > 0 ? low : high;
 }
 
+// The scripts of this host cannot begin until the status has the batching of the first worker.
+bool may_rest_after(const std::vector<report::Frame>& frames) {
+  return !frames.empty() && (report::text(frames.back().status, "phase") != "starting" ||
+                             !report::field(frames.back().status, "batching").is_null());
+}
+
 }  // namespace
 
 Fetcher::Fetcher(net::Identity identity, bool wants_history, std::function<void(News)> on_news)
@@ -52,6 +58,12 @@ void Fetcher::see(const View& view, const report::Frame& known) {
   changed_.notify_all();
 }
 
+void Fetcher::refresh() {
+  const MutexLock lock(mutex_);
+  is_wanted_ = true;
+  changed_.notify_all();
+}
+
 void Fetcher::finish() {
   thread_.request_stop();
   if (thread_.joinable()) thread_.join();
@@ -72,9 +84,10 @@ void Fetcher::keep_fetching(const std::stop_token& stop) {
     const std::stop_callback on_stop(stop, [&] { is_over.request_stop(); });
     stats_due_ = {};
     while (!is_over.stop_requested()) {
+      is_wanted_ = false;
       const Duration pause = fetch(source, reader, kFetchTimeout, is_over.get_token());
       const MutexLock lock(mutex_);
-      changed_.wait_for(mutex_, is_over.get_token(), pause, [] { return false; });
+      changed_.wait_for(mutex_, is_over.get_token(), pause, [this] { return is_wanted_.load(); });
     }
     if (!stop.stop_requested()) continue;
     wants_history_ = false;
@@ -104,7 +117,9 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   const double bytes = kHandshakeBytes + static_cast<double>(report::json_line(*answer).size());
   const double busy =
       speed > 0 ? std::min(to_seconds(took), bytes / static_cast<double>(speed)) : 0;
-  const double rest = std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds);
+  const double rest = may_rest_after(read.frames)
+                          ? std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds)
+                          : 0;
   const Duration pause = std::max({kFetchEvery, read.pause, 4 * took, from_seconds(rest)});
   News news{.frames = std::move(read.frames), .delay = pause - kFetchEvery};
   if (auto stats = parse_stats(report::text(*answer, "stats"))) {

@@ -30,6 +30,7 @@ class Fetcher {
 
   // `known` is the newest frame that this host has.
   void see(const View& view, const report::Frame& known) PACELINE_EXCLUDES(mutex_);
+  void refresh() PACELINE_EXCLUDES(mutex_);  // Ends the pause, which is long on a slow link.
   // Asks once more, briefly, for the run's last frame. It waits for the answer.
   void finish();
 
@@ -51,6 +52,7 @@ class Fetcher {
   bool wants_history_;  // Only the thread uses these two.
   std::chrono::steady_clock::time_point stats_due_;
   std::atomic<double> followers_ = 1;  // They share the leader's link.
+  std::atomic<bool> is_wanted_ = false;
   Mutex mutex_;
   Condition changed_;
   Source source_ PACELINE_GUARDED_BY(mutex_);

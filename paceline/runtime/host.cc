@@ -415,6 +415,8 @@ void Host::carry_out(const agent::Spawn& spawn) {
       job.frame = report::json_line(report::to_json(progress_.frame));
     job.names = view_.names();
   }
+  // A script that has run out of memory reads its new limit from the status.
+  if (spawn.node.role == Role::Worker) fetcher_.refresh();
   children_.start(spawn.child, spawn.node, command_of(spawn, options_.config, folder, programs_),
                   job);
 }
