@@ -38,7 +38,8 @@ bool CatchUp::is_merging() const { return merges(stats_.split->mode); }
 // A worker that has missed merges needs one large message at most. A replica that is on its way may
 // be whole.
 double CatchUp::copy_seconds(WorkerId worker) const {
-  const double bytes = is_merging() && !members_.find(worker)->delivery
+  const Presence* const presence = members_.find(worker);
+  const double bytes = is_merging() && presence != nullptr && !presence->delivery
                            ? situation_.bytes({Compression::Sparse, kClosingBits})
                            : kReplicaOverModel * situation_.float32_bytes;
   return kFixedCopySeconds + to_seconds(snapshots_.cost()) + members_.link(worker).seconds(bytes);
