@@ -29,6 +29,10 @@ constexpr double kLinkShare = 0.8;   // Share of a round for which its merge sho
 constexpr double kRoundBytes = 400;  // The other messages of a round, with their packets' headers.
 // Seconds of copying and encoding for each float, by Way, until a worker has measured them.
 constexpr double kFirstOverhead[] = {0, 0, 3e-9, 6e-9};
+constexpr double kSecondsPerBit = 3e-9;  // Entropy coding, on a worker.
+// Loss of learning for each step of a round, and further loss with messages of one bit.
+constexpr double kLossOfMerging = 0.15;
+constexpr double kLossOfOneBit = 0.04;
 constexpr std::uint64_t kTrialSteps = 3;
 constexpr std::size_t kTriedCounts = 32;
 
@@ -42,7 +46,7 @@ double learning_speedup(const Plan& plan, double speedup) {
   if (!merges(plan.mode)) return speedup * (compression == Compression::Int4 ? 0.95 : 1);
   if (speedup <= 1) return speedup;
   const double loss =
-      0.15 + (compression == Compression::Sparse ? 0.04 / bits : 0);  // for each step of a round
+      kLossOfMerging + (compression == Compression::Sparse ? kLossOfOneBit / bits : 0);
   if (plan.mode == Mode::Local) return speedup / (1 + loss * real(plan.steps) * (1 - 1 / speedup));
   std::uint64_t steps = 1;
   for (const auto& [worker, share] : plan.shares) steps = std::max(steps, share);
@@ -263,10 +267,15 @@ class Estimator {
       return {Compression::Sparse, wanted == Compression::Int8 ? 8.0 : 4.0};
     const double seconds = kLinkShare * compute(plan, Way::Merges) * real(plan.steps);
     const double latency = exchange(plan, {wanted, 0});
+    // Further bits would cost more time for coding than they gain in learning.
+    const double coding = kSecondsPerBit * situation_.float32_bytes / sizeof(float);
+    const double useful =
+        std::clamp(std::sqrt(0.5 * kLossOfOneBit * real(plan.steps) * seconds / coding), kLeastBits,
+                   kMostBits);
     double bits = 1;
     for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
       const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);
-      bits = std::clamp(bits * (seconds - latency) / transfer, kLeastBits, kMostBits);
+      bits = std::clamp(bits * (seconds - latency) / transfer, kLeastBits, useful);
     }
     return {wanted, bits};
   }

@@ -664,8 +664,15 @@ void Training::begin_rounds(const Lead& lead) {
   const std::uint64_t step = lead.position.step;
   if (check_.holds_barrier(all, step, epoch_, !takes_over_ || findings_.must_wait())) return;
   std::optional<Plan> plan = next_plan(all);
-  if (plan && check_.is_due(*plan, step, until_)) {
-    check_.begin(*plan, all, step);
+  // Only measured steps can justify merges. The check's steps may as well be those.
+  std::optional<Plan> likely = plan;
+  if (plan && plan->mode == protocol::Mode::Alone && !stats_.training && !situation_.is_exact) {
+    Situation together = situation_;
+    together.must_split = true;
+    likely = choose(together, all, {});
+  }
+  if (likely && check_.is_due(*likely, step, until_)) {
+    check_.begin(*likely, all, step);
     plan = next_plan(all);
   }
   if (!plan && check_.cancel()) return begin_rounds(lead);
