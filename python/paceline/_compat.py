@@ -38,12 +38,18 @@ def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -
         torch._foreach_copy_(group_targets, group_sources)
 
 
-def total_norm(tensors: list[torch.Tensor]) -> float:
+def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
     """Returns the Euclidean norm of tensors on one device. It adds in float32 at least."""
     is_narrow = all(each.dtype in (torch.float16, torch.bfloat16, torch.float32) for each in tensors)
     dtype = torch.float32 if is_narrow else None
     norms = [norm for (group,) in _by_type(tensors) for norm in torch._foreach_norm(group, 2, dtype=dtype)]
-    return torch.linalg.vector_norm(torch.stack([each.float() for each in norms])).item()  # type: ignore[no-any-return]
+    return torch.linalg.vector_norm(torch.stack([each.float() for each in norms]))  # type: ignore[no-any-return]
+
+
+def loss_scale(scaler: torch.amp.GradScaler) -> float | torch.Tensor:
+    """Returns what `get_scale` does, without waiting for the device."""
+    scale = scaler._get_scale_async() if scaler.is_enabled() else None
+    return scaler.get_scale() if scale is None else scale
 
 
 def count_writes(tensors: Iterable[torch.Tensor]) -> int:

@@ -1,18 +1,23 @@
-"""`paceline doctor` runs this module. It trains twenty steps on this machine's device, with and without Paceline, and compares."""
+"""`paceline doctor` runs this module. It checks the copies to and from this machine's device, and trains with and without Paceline."""
 
 from __future__ import annotations
 
 import json
 import os
 import pathlib
+import platform
 import subprocess
 import sys
 import tempfile
+from unittest import mock
 
 import safetensors.torch
 import torch
 
 import paceline
+from paceline._base import transfers
+from paceline._state.changes import Changes
+from paceline._state.tensors import FlatModel
 
 _STEPS, _BATCH = 20, 32
 _TOLERANCE = 1e-4  # Limit for the norm of the difference, over the norm of the weights.
@@ -46,8 +51,59 @@ def train() -> dict[str, torch.Tensor]:
     return {name: each.cpu() for name, each in model.state_dict().items()}
 
 
+@torch.no_grad()
+def _cross(place: torch.device, compression: str) -> torch.Tensor:
+    """Copies tensors of mixed types as a run does, and returns all that has arrived. No device may round these numbers differently."""
+    torch.manual_seed(0)
+    kinds = [(1100, torch.float32), (300, torch.bfloat16), (1, torch.float32), (2, torch.float32), (100, torch.float16)]
+    model = FlatModel([torch.nn.ParameterList(torch.zeros(1000, rows, dtype=dtype, device=place).t() for rows, dtype in kinds)])
+    base, changes, tensors = torch.randint(-99, 99, [model.size]).float(), Changes(model), model.parameters
+    flat, everything, arrived = model.view(base.clone()), range(len(tensors)), []
+    changes.write(flat)
+    for scale in (1.0, 4.0, 1.0):
+        delay = (tensors[0] @ tensors[0][:64].t()).sum() * 0  # A copy that does not wait for the device misses the next lines.
+        for each in tensors:
+            each[:, ::100] += delay + scale
+        if compression == "sparse":
+            changes.read_largest(flat, base, 0.3)
+            arrived.append(flat.vector.clone())
+            flat.vector.fill_(-0.0)[::97] = 1 + 2**-10
+            changes.add(flat, base.add_(flat.vector))
+        else:
+            model.copier.run(lambda: flat.load(everything, tensors, scale, compression), tensors)
+            arrived.append(flat.vector.neg_().clone())
+            model.copier.run(lambda: flat.store(everything, tensors, scale, compression), tensors)
+        arrived += [each.cpu().reshape(-1).to(torch.float32, copy=True) for each in tensors]
+    return torch.cat(arrived)
+
+
+def compare_copies(compression: str, blocks: bool) -> str:
+    """Returns "right" if the device gives the bits that the CPU gives. Otherwise it says what is wrong."""
+    try:
+        with mock.patch.dict(os.environ, {transfers.BLOCKING: str(int(blocks))}):
+            wrong = int((_cross(device(), compression) != _cross(torch.device("cpu"), compression)).sum())
+    except Exception as error:  # The report must show it, whatever it is.
+        return f"fail with {error!r:.200}"
+    return f"give {wrong} wrong values" if wrong else "right"
+
+
 def examine(program: str) -> dict[str, object]:
     """Returns a finding, as `paceline doctor --json` prints it. `program` is the path of `paceline`."""
+    finding = _compare_training(program)
+    if device().type == "cpu":
+        return finding
+    name = getattr(getattr(torch, device().type), "get_device_name", lambda: device().type)()
+    lines = [f"{finding['what']}", f"{name}, toolkit {torch.version.cuda or torch.version.hip or 'unknown'}, {platform.platform()}"]
+    for compression in ("float32", "bf16", "int8", "int4", "sparse"):
+        usual, blocking = compare_copies(compression, False), compare_copies(compression, True)
+        lines.append(f"{compression}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
+        if (usual, blocking) != ("right", "right"):
+            way_out = f", and set {transfers.BLOCKING}=1 on this machine" if blocking == "right" else ""
+            finding |= {"good": False, "fix": f"paste this output into a bug report{way_out}"}
+    return finding | {"what": "\n       ".join(lines)}
+
+
+def _compare_training(program: str) -> dict[str, object]:
     what = f"{_STEPS} steps on {device().type} with two workers"
     with tempfile.TemporaryDirectory(prefix="paceline-doctor-") as folder:
         pathlib.Path(folder, "train.py").write_text("import paceline.doctor\n\npaceline.doctor.train()\n")

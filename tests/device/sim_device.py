@@ -118,6 +118,7 @@ globals().update(
     _is_in_bad_fork=lambda: False,
 )
 
+torch.accelerator.empty_cache = lambda: None  # Accelerate calls it, and this allocator has no cache.
 torch.utils.rename_privateuse1_backend("sim")
 torch._register_device_module("sim", sys.modules[__name__])
 _library.sim_device_start(_on_transfer)

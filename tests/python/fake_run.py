@@ -249,6 +249,9 @@ class Partitions:
         if offset == 0:
             self.sent.setdefault(self.step, []).append((weight, self.vector.clone()))
 
+    def count_overhead(self, seconds):
+        pass
+
     def has_outcome(self):
         return self.step in self.overtaken and self.step in self.sent
 

@@ -95,3 +95,10 @@ def test_compiling_can_be_switched_off():
     compiled = torch.compile(lambda x: x + 1, backend=lambda *_: pytest.fail("it compiles"))
     with _compat.without_compiling():
         assert compiled(torch.zeros(())) == 1
+
+
+def test_the_loss_scale_stays_a_tensor():
+    scaler = torch.amp.GradScaler("cpu", init_scale=8)
+    assert _compat.loss_scale(scaler) == 8 and _compat.loss_scale(torch.amp.GradScaler("cpu", enabled=False)) == 1
+    scaler.scale(torch.ones(()))
+    assert _compat.loss_scale(scaler).equal(torch.tensor(8.0))

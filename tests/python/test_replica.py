@@ -10,25 +10,23 @@ import pytest
 import torch
 from paceline._state import state, tensors
 from paceline._data.order import Order
+from paceline._state.changes import Changes
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from torch import nn
 from torch.optim import lr_scheduler
-
-DEVICES = ["cpu", *([torch.accelerator.current_accelerator().type] if torch.accelerator.is_available() else [])]
 
 
 def travelled(tree):
     return state.load(state.unpack(state.pack(tree)))
 
 
-@pytest.mark.parametrize("device", DEVICES)
-@pytest.mark.parametrize(("dtype", "by_bucket"), [(torch.float32, False), (torch.bfloat16, True)])
-def test_a_model_travels_and_comes_back(monkeypatch, device, dtype, by_bucket):
-    monkeypatch.setattr(tensors, "_share_an_accelerator", lambda _: by_bucket)
-    module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(device, dtype, memory_format=torch.channels_last)
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+def test_a_model_travels_and_comes_back(monkeypatch, dtype):
+    monkeypatch.setattr(tensors, "_CHUNK", 7)
+    module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(dtype, memory_format=torch.channels_last)
     model = FlatModel([module])
-    flat = model.view(torch.zeros(model.size))
+    flat, changes = model.view(torch.zeros(model.size)), Changes(model)
 
     def values():
         return torch.cat([module.state_dict()[name].float().cpu().reshape(-1) for name in model.names])
@@ -36,10 +34,15 @@ def test_a_model_travels_and_comes_back(monkeypatch, device, dtype, by_bucket):
     model.read(flat)
     assert flat.vector.equal(values())
     merged = flat.vector.add_(0.001).clone()
-    model.write(flat, for_merge=True)
+    changes.write(flat)
     assert values().equal(merged.to(dtype).float())
-    model.read(flat, for_merge=True)  # It also gets what bfloat16 has no bits for.
+    changes.read(flat)  # It also gets what bfloat16 has no bits for.
     torch.testing.assert_close(flat.vector, merged, rtol=1e-6, atol=1e-8)
+    for _ in range(3):
+        flat.vector.fill_(0.001)
+        changes.add(flat, merged)
+    changes.read(flat)
+    torch.testing.assert_close(flat.vector, merged + 0.003, rtol=1e-6, atol=1e-7)
     assert model.least_part() == 2
     assert FlatModel([nn.Sequential(*(nn.BatchNorm2d(1) for _ in range(4)))]).least_part() == 8
 

@@ -182,6 +182,7 @@ class LockstepBackend:
         """Repeats the question, and serves the requests for the replica, until the session has something to do."""
         if self._is_over:  # The script has caught the end of the run, and goes on training.
             raise SystemExit
+        self._replica.model.copier.wait()  # After a failed backward pass, a job may still write to the vector.
         while True:
             action, packed = question(), None
             if action == _Action.WAIT:

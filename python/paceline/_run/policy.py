@@ -114,7 +114,7 @@ class PolicyBackend:
         self._owes_end = False  # Whether the script has ended a turn without a step, and the run does not know that yet.
         self._is_over = False
         self._servers = ServerOptimizer(replica.model.modules, replica.optimizers)
-        replica.model = self._servers.model
+        replica.set_model(self._servers.model)
         self._memory = _Memory(self._library, replica.model)
         self._own_weights = replica.model.sample(2)
         progress = replica.progress

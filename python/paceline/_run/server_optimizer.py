@@ -86,8 +86,7 @@ class ServerOptimizer:
             return [0.0] * len(self.configs)
         changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]  # A mask may hold -inf.
         tensors = [*changes, *(each.grad.to_dense() if each.grad is not None else None for each in model.parameters)]
-        for bucket in (range(model.buffer_count), *model.buckets):
-            flat.load(bucket, tensors[bucket.start : bucket.stop])
+        model.copier.run(lambda: flat.load(range(len(tensors)), tensors), tensors)
         if (scale := getattr(optimizer, "grad_scale", None)) is not None:
             flat.span(range(model.buffer_count, len(tensors))).div_(float(scale))
         is_finite = flat.vector.sum().isfinite() or flat.vector.isfinite().all()  # The sum is faster, but it can overflow.

@@ -14,6 +14,7 @@ from torch.optim import Optimizer
 from paceline._state.tensors import has_values
 
 from paceline import _compat
+from paceline._base import transfers
 from paceline._state import state
 from paceline._state.weight_copies import WeightCopies
 
@@ -84,10 +85,10 @@ class Averages:
             return
         self._searched_turns = self._turns
         self.note_weights()
-        history, self._history = torch.stack([each.cpu() for each in self._history]), []
+        history, self._history = torch.stack([*transfers.gather(self._history)]), []
         known, self._known = self._known | set(map(tuple, history.tolist())), {tuple(history[-1].tolist())}
-        for tensor in self._candidates():
-            values = _sample(tensor).cpu()
+        candidates = self._candidates()
+        for tensor, values in zip(candidates, transfers.gather([_sample(each) for each in candidates])):
             self._known.add(key := tuple(values.tolist()))
             is_copy = key in known or (values - history[-1]).norm() < _ROUNDING * values.norm()
             is_close = any((values - each).norm() < each.norm() / 2 for each in (self._start, history[-1]))
@@ -101,7 +102,8 @@ class Averages:
         watched = [each() for each in self._found]
         for average in self.registered:
             watched += sorted(_tensors(_state_of(average)), key=lambda each: each.shape == self._probe.shape)[-_WATCHED:]
-        before, self._seen = self._seen, [None if each is None else _sample(each).nan_to_num().tolist() for each in watched]
+        samples = iter(transfers.gather([_sample(each) for each in watched if each is not None]))
+        before, self._seen = self._seen, [None if each is None else next(samples).nan_to_num().tolist() for each in watched]
         has_moved = len(before) == len(self._seen) and before != self._seen
         self._has_moved |= has_moved
         return has_moved

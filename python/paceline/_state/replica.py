@@ -12,10 +12,12 @@ import torch
 from torch.optim import Optimizer
 
 from paceline import _compat
+from paceline._base import transfers
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state import state
 from paceline._state.averages import Averages
+from paceline._state.changes import Changes
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._state.weight_copies import WeightCopies
@@ -85,13 +87,18 @@ class Replica:
         return self._copies.have_moved_apart
 
     def __post_init__(self) -> None:
+        self._changes = Changes(self.model)
         self._copies = WeightCopies(self.optimizers)
         self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
+
+    def set_model(self, model: FlatModel) -> None:
+        self.model, self._changes = model, Changes(model)
 
     def grow(self, model: FlatModel) -> None:
         """Further parameters train from now on, perhaps with further optimizers."""
         places = self._copies.state_dict()
-        self.model, self._copies = model, WeightCopies(self.optimizers)
+        self.set_model(model)
+        self._copies = WeightCopies(self.optimizers)
         self._copies.load_state_dict(places)
         if not self.averages.has_unregistered:
             self.averages = Averages(self.registered_averages, self.optimizers, self._copies)
@@ -99,23 +106,23 @@ class Replica:
 
     def read_model(self, flat: FlatView) -> None:
         """Copies the model out for a merge."""
-        self.model.read(flat, for_merge=True)
+        self._changes.read(flat)
         self._is_spoiled |= bool(flat.vector[self.model.offsets[self.model.buffer_count] :].sum().isnan())
 
     def read_change(self, flat: FlatView, base: torch.Tensor, bits: float) -> None:
         """Copies the model out, so that its difference from `base` can travel in `bits` for each weight."""
-        self.model.read(flat, for_merge=True)
+        self._changes.read_largest(flat, base, bits)
 
     def correct_model(self, flat: FlatView, base: torch.Tensor) -> None:
         """Adds the vector to the model. Where it has -0.0, `base` has not moved either."""
         with self._copies.following():
-            self.model.add(flat)
+            self._changes.add(flat, base)
         self._refreshed()
 
     def write_model(self, flat: FlatView) -> None:
         """Takes a merged model."""
         with self._copies.following():
-            self.model.write(flat, for_merge=True)
+            self._changes.write(flat)
         if self._is_spoiled:
             self._copies.reset_optimizers()
         self._is_spoiled = False
@@ -187,7 +194,7 @@ class Replica:
 
     def drift_sample(self, with_order: bool) -> list[float]:
         """Returns numbers that are the same on all workers while their replicas are. The run compares them by their norm."""
-        sample = [value for each in self.model.sample() for value in each.tolist()]
+        sample = [value for each in transfers.gather(self.model.sample()) for value in each.tolist()]
         if with_order and self.order and (digest := self.order.digest(self.progress.epoch)) is not None:
             sample.append(math.hypot(*sample) * (digest % 64) / 64)
         return sample
@@ -212,6 +219,7 @@ class Replica:
             schedule.load_state_dict(values)
         with self._copies.following():  # This comes first, because it is for the copies that no state_dict() replaces.
             self.model.write(flat)
+        self._changes = Changes(self.model)
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             own = state.own_attributes(optimizer)

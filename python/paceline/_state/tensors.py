@@ -12,9 +12,11 @@ from torch.nn.parameter import is_lazy
 from torch.optim import Optimizer
 
 from paceline import _compat
+from paceline._base import transfers
 from paceline.errors import InvalidArgument
 
 _BUCKET = 1 << 20  # Minimum number of floats in a bucket, except the last.
+_CHUNK = 1 << 20  # Maximum number of floats in one transfer.
 _HASHED = 1 << 24  # Numbers that the hash adds at a time.
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
 
@@ -24,8 +26,59 @@ def has_values(tensor: torch.Tensor) -> bool:
     return not is_lazy(tensor) and not tensor.is_meta
 
 
+class Chunk:
+    """Tensors or slices that have one device and type, and follow each other in the vector. They cross in one transfer."""
+
+    def __init__(self, start: int, like: torch.Tensor) -> None:
+        self.start = self.stop = start
+        self.device, self.dtype = like.device, like.dtype
+        self.pieces: list[torch.Tensor] = []
+
+    @property
+    def span(self) -> slice:
+        return slice(self.start, self.stop)
+
+    def pack(self) -> torch.Tensor:
+        return torch.cat([each.reshape(-1) for each in self.pieces])
+
+    def split(self, values: torch.Tensor) -> list[torch.Tensor]:
+        return [part.view(each.shape) for part, each in zip(values.split([each.numel() for each in self.pieces]), self.pieces)]
+
+    def unpack(self, values: torch.Tensor) -> None:
+        _compat.copy_all(self.pieces, self.split(values.to(self.dtype)))
+
+    def crossing_type(self, scale: float, compression: str) -> torch.dtype:
+        """Returns the narrowest type that loses nothing of a mean. Of an own gradient it loses far less than the compression."""
+        if self.dtype.itemsize == 2 and scale == 1:
+            return self.dtype
+        return torch.bfloat16 if compression in ("int8", "int4") else torch.float32
+
+
+def chunks_of(tensors: Sequence[torch.Tensor | None], offsets: Sequence[int]) -> list[Chunk]:
+    """Divides tensors that begin at these offsets of the vector, and skips each None."""
+    chunks: list[Chunk] = []
+    for tensor, offset in zip(tensors, offsets):
+        for piece in () if tensor is None else _slices(tensor.detach()):
+            follows = chunks and (chunks[-1].stop, chunks[-1].device, chunks[-1].dtype) == (offset, piece.device, piece.dtype)
+            if not follows or offset + piece.numel() - chunks[-1].start > _CHUNK:
+                chunks.append(Chunk(offset, piece))
+            chunks[-1].pieces.append(piece)
+            chunks[-1].stop = offset = offset + piece.numel()
+    return chunks
+
+
+def _slices(tensor: torch.Tensor) -> Iterator[torch.Tensor]:
+    if tensor.numel() <= _CHUNK:
+        yield tensor
+    elif rows := _CHUNK // tensor[0].numel():
+        yield from tensor.split(rows)
+    else:
+        for row in tensor:
+            yield from _slices(row)
+
+
 class FlatView:
-    """A float32 vector on the CPU, with a view for each tensor of a `FlatModel`."""
+    """A float32 vector on the CPU, with a view for each tensor of a `FlatModel`. Jobs of its copier call `load` and `store`."""
 
     def __init__(self, model: FlatModel, vector: torch.Tensor) -> None:
         self.vector = vector
@@ -36,33 +89,36 @@ class FlatView:
         """Returns the floats of these consecutive tensors."""
         return self.vector[self._offsets[bucket.start] : self._offsets[bucket.stop]]
 
-    @torch.no_grad()
-    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None]) -> None:
-        """Copies the tensors of a bucket into the vector. None stands for zeros."""
-        views = self.views[bucket.start : bucket.stop]
-        present = [each for each in tensors if each is not None]
-        if len(present) == len(views) > 1 and _share_an_accelerator(present):
-            self.span(bucket).copy_(torch.cat([each.reshape(-1).float() for each in present]))
-            return
-        _compat.copy_all([view for view, each in zip(views, tensors) if each is not None], present)
-        for view, each in zip(views, tensors):
+    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
+        """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
+        views, on_host, chunks = self._by_place(bucket, tensors)
+        _compat.copy_all(views, on_host)
+        for view in views if scale != 1 else ():
+            view.div_(scale)
+        packed = (
+            (each.pack() if scale == 1 else each.pack().float() / scale).to(each.crossing_type(scale, compression)) for each in chunks
+        )
+        for chunk, values in zip(chunks, transfers.download(packed)):
+            self.vector[chunk.span].copy_(values)
+        for index, each in zip(bucket, tensors):
             if each is None:
-                view.zero_()
+                self.views[index].zero_()
 
-    @torch.no_grad()
-    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None]) -> None:
-        """Copies the vector into the tensors of a bucket, and skips each None."""
-        views = self.views[bucket.start : bucket.stop]
-        present = [each for each in tensors if each is not None]
-        if len(present) > 1 and _share_an_accelerator(present):
-            pieces = self.span(bucket).to(present[0].device).split([each.numel() for each in views])
-            views = [piece.view(each.shape) for piece, each in zip(pieces, views)]
-        _compat.copy_all(present, [view for view, each in zip(views, tensors) if each is not None])
+    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0, compression: str = "float32") -> None:
+        """Copies the vector into the tensors of a bucket, and skips each None. Multiplying by `scale` may change the vector."""
+        views, on_host, chunks = self._by_place(bucket, tensors)
+        _compat.copy_all(on_host, views if scale == 1 else [each.mul_(scale) for each in views])
+        for chunk in chunks:
+            values = transfers.upload(self.vector[chunk.span], chunk.device, chunk.crossing_type(scale, compression))
+            chunk.unpack(values if scale == 1 else values.float() * scale)
 
-
-def _share_an_accelerator(tensors: Sequence[torch.Tensor]) -> bool:
-    """Then one transfer of the whole bucket is much faster than one for each tensor."""
-    return not tensors[0].is_cpu and all(each.device == tensors[0].device for each in tensors)
+    def _by_place(
+        self, bucket: range, tensors: Sequence[torch.Tensor | None]
+    ) -> tuple[list[torch.Tensor], list[torch.Tensor], list[Chunk]]:
+        """Returns the views for the tensors on the CPU, those tensors, and the chunks of the others."""
+        on_host = {index: each for index, each in zip(bucket, tensors) if each is not None and each.is_cpu}
+        others = [None if index in on_host else each for index, each in zip(bucket, tensors)]
+        return [self.views[index] for index in on_host], list(on_host.values()), chunks_of(others, self._offsets[bucket.start :])
 
 
 class FlatModel:
@@ -133,8 +189,8 @@ class FlatModel:
             if self.offsets[end] - self.offsets[begin] >= _BUCKET or end == len(self.names):
                 self.buckets.append(range(begin, end))
                 begin = end
-        self._device_event: Any = None
-        self._rounding: dict[int, torch.Tensor] = {}  # Rounding errors of the merged model in bfloat16 or float16.
+        self.copier = transfers.Copier()
+        self._step_end: transfers.Mark | None = None
 
     def view(self, vector: torch.Tensor) -> FlatView:
         """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""
@@ -164,35 +220,15 @@ class FlatModel:
             for index, (name, shape) in enumerate(zip(self.names, self.shapes))
         ]
 
-    def read(self, flat: FlatView, for_merge: bool = False) -> None:
-        """Copies the model to the vector. A merge also gets back what rounding took from the last one."""
+    def read(self, flat: FlatView) -> None:
+        """Copies the model to the vector."""
         tensors = self.tensors()
-        for bucket in (range(self.buffer_count), *self.buckets):
-            flat.load(bucket, tensors[bucket.start : bucket.stop])
-        for index, lost in self._rounding.items() if for_merge else ():
-            flat.views[index].add_(lost)
+        self.copier.run(lambda: flat.load(range(len(tensors)), tensors), tensors)
 
-    def write(self, flat: FlatView, for_merge: bool = False) -> None:
+    def write(self, flat: FlatView) -> None:
         """Copies the vector to the model."""
         tensors = self.tensors()
-        for bucket in (range(self.buffer_count), *self.buckets):
-            flat.store(bucket, tensors[bucket.start : bucket.stop])
-        self._rounding = {
-            index: (view - view.to(each.dtype)).nan_to_num_(0, 0, 0)
-            for index, (view, each) in enumerate(zip(flat.views, tensors))
-            if for_merge and each.element_size() < 4
-        }
-
-    @torch.no_grad()
-    def add(self, flat: FlatView) -> None:
-        """Adds the vector to the model. What 16 bits cannot hold counts in the next merge."""
-        for index, (view, each) in enumerate(zip(flat.views, self.tensors())):
-            if each.element_size() >= 4:
-                each.add_(view.to(each.device))
-                continue
-            total = each.to(view).add_(view).add_(self._rounding.get(index, 0))
-            each.copy_(rounded := total.to(each.dtype))
-            self._rounding[index] = total.sub_(rounded).nan_to_num_(0, 0, 0)
+        self.copier.run(lambda: flat.store(range(len(tensors)), tensors), tensors)
 
     def set_aside(self) -> Callable[[], None]:
         """Takes the gradients away. Returns a function that brings them back, and the present values of the buffers."""
@@ -210,12 +246,10 @@ class FlatModel:
 
     def keep_pace_with_device(self) -> None:
         """A script hands work to a GPU and goes on. So the time of a step is known only if it waits for the step before."""
-        device = self.parameters[0].device
-        if device.type != "cpu" and hasattr(module := getattr(torch, device.type, None), "Event"):
-            earlier, self._device_event = self._device_event, module.Event()  # type: ignore[union-attr]
-            self._device_event.record()
-            if earlier is not None:
-                earlier.synchronize()
+        self.copier.wait()  # An exception may have ended a backward pass.
+        earlier, self._step_end = self._step_end, transfers.Mark(self.parameters[0].device)
+        if earlier:
+            earlier.wait()
 
     def knows(self, parameter: torch.Tensor) -> bool:
         return parameter in self._aliases or (self.has_grown() and parameter in self.added)

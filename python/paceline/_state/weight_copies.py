@@ -15,6 +15,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
+from paceline._base import transfers
 from paceline._state.tensors import has_values
 
 _COMPARED = 256  # Values of each tensor that decide whether it is a copy.
@@ -51,9 +52,12 @@ class WeightCopies:
     @torch.no_grad()
     def _search(self) -> None:
         """Compares with the present weights and with those of the last search, because a first step can be long."""
-        now = {each: _head(each) for each in self._parameters()}
-        for place, pairs in self._candidates().items():
-            values = torch.cat([_head(each) for each, _ in pairs])
+        candidates = self._candidates()
+        tensors = [*self._parameters(), *(each for pairs in candidates.values() for each, _ in pairs)]
+        fetched = dict(zip(tensors, transfers.gather([each.reshape(-1)[:_COMPARED].clone() for each in tensors])))
+        now = {each: fetched[each] for each in self._parameters()}
+        for place, pairs in candidates.items():
+            values = torch.cat([fetched[each] for each, _ in pairs])
             for heads in (now, now | self._heads):
                 weights = torch.cat([heads[each] for _, each in pairs])
                 if (values - weights).norm() < weights.norm() / 2:
@@ -122,10 +126,6 @@ class WeightCopies:
                 if owner is not None and owner in known and tensor.numel() == owner.numel():
                     found[place].append((tensor, owner))
         return found
-
-
-def _head(tensor: torch.Tensor) -> torch.Tensor:
-    return tensor.reshape(-1)[:_COMPARED].to("cpu", torch.float32, copy=True)
 
 
 def _tensors_in(

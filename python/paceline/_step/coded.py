@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import torch
 
+from paceline._base import transfers
 from paceline._base.backend import Exchange
 from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel
@@ -22,6 +23,7 @@ class CodedExchange:
     def __init__(self, run: Exchange, model: FlatModel, savepoint: Savepoint) -> None:
         self.vector = run.vector
         self._run, self._model, self._savepoint = run, model, savepoint
+        self._buffers = [transfers.Download(savepoint.buffers[name]) for name in model.names[: model.buffer_count]]
         self._sent = 0  # Partitions sent.
 
     def begin_turn(self, turn: Turn) -> None:
@@ -81,5 +83,5 @@ class CodedExchange:
     def _buffer_views(self) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         model = self._model
         flat = self.vector[-model.size :]
-        for index, name in enumerate(model.names[: model.buffer_count]):
-            yield flat[model.offsets[index] : model.offsets[index + 1]], self._savepoint.buffers[name].reshape(-1).to(flat)
+        for index, before in enumerate(self._buffers):
+            yield flat[model.offsets[index] : model.offsets[index + 1]], before.result().reshape(-1).to(flat)

@@ -8,11 +8,13 @@ import functools
 import math
 import threading
 from collections.abc import Callable, Sequence
+from typing import SupportsFloat
 
 import torch
 from torch.utils.hooks import RemovableHandle
 
 from paceline import _compat
+from paceline._base import transfers
 from paceline._base.backend import Exchange
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.memory import Accumulator
@@ -31,7 +33,7 @@ def _norm(tensors: Sequence[torch.Tensor]) -> float:
             squares += each.dot(each).item()  # This is several times as fast as `vector_norm`.
         else:
             elsewhere[each.device].append(each)
-    return math.sqrt(squares + sum(_compat.total_norm(each) ** 2 for each in elsewhere.values()))
+    return math.sqrt(squares + sum(_compat.total_norm(each).item() ** 2 for each in elsewhere.values()))
 
 
 class GradientAverager:
@@ -73,7 +75,8 @@ class GradientAverager:
         layers = (each for module in model.modules for each in module.modules())
         self._sparse = {each.weight for each in layers if isinstance(each, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and each.sparse}
         self.accumulator: Accumulator | None = None
-        self._weight: float | torch.Tensor = 1.0
+        self._weight: SupportsFloat = 1.0
+        self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
         self.factor = self._pending_weight = 1.0
         self.vote: SkipVote | None = None
         self.deferred = self.backward_passes = 0
@@ -84,24 +87,26 @@ class GradientAverager:
         self._scales = False
         if scales:
             self.apply_factors()
-        self._was_kept: dict[torch.Tensor, bool] = {}  # Whether each backward pass since `begin` has found a gradient there.
+        self._was_kept: dict[
+            torch.Tensor, list[SupportsFloat]
+        ] = {}  # Norms of the gradients that backward passes since `begin` have found.
         for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
             self._hook(parameter, parameter.register_hook, functools.partial(self._before_gradient, parameter))
 
     @property
     def weight(self) -> float:
-        """Weight of the next exchange. It must not change during a backward pass. A tensor stays on its device until it is needed."""
+        """Weight of the next exchange. It must not change during a backward pass. Setting a tensor does not wait for its device."""
         self._weight = float(self._weight)
         return self._weight
 
     @weight.setter
     def weight(self, value: float | torch.Tensor) -> None:
-        self._weight = value
+        self._weight = transfers.number(value)
 
     @property
     def adds_to_earlier_step(self) -> bool:
         """Whether the script has kept a gradient from before `begin`. Only the first and the last parameter are watched."""
-        return self.backward_passes > 0 and any(self._was_kept.values())
+        return self.backward_passes > 0 and any(all(float(norm) > 0 for norm in each) for each in self._was_kept.values())
 
     def apply_factors(self) -> None:
         """Multiplies new gradients by `factor` from now on."""
@@ -111,6 +116,7 @@ class GradientAverager:
 
     def begin(self, exchange: Exchange | None, is_void: bool = False, screen: Callable[[float], object] | None = None) -> None:
         """Begins a step. With None, backward passes are only counted."""
+        self._model.copier.wait()
         self._exchange, self._screen, self._screened = exchange, screen, None
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._was_kept.clear()
@@ -127,8 +133,7 @@ class GradientAverager:
         if self._model.has_grown() and self._exchange:  # The next phase repeats the step.
             self.is_void = True
         if self._exchange and not self.is_void:
-            self.send()
-            self.receive()
+            self._receive(self._send())
 
     @torch.no_grad()
     def screen(self, is_scaled: bool) -> None:
@@ -140,7 +145,8 @@ class GradientAverager:
         if not gradients or (writes == self._screened and not is_scaled):
             return
         self._screened = writes
-        if self._screen(_norm(gradients) / (self.loss_scale() if is_scaled else 1.0)):
+        scale = self._fetch_scale() if is_scaled else 1.0
+        if self._screen(_norm(gradients) / float(scale)):
             return
         self.is_void = True
         for each in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
@@ -163,23 +169,26 @@ class GradientAverager:
         return value if self.is_void else float(self._exchange.vector[0])
 
     @torch.no_grad()
-    def send(self) -> None:
-        """Completes this worker's vector."""
+    def _send(self) -> torch.Tensor:
+        """Completes this worker's vector. Returns a copy of the buffers in it."""
         assert self._exchange and self._flat
+        model, buffers = self._model, self._model.buffers()
         while self._unsent:
-            self._load_bucket()
-        self._unsent = len(self._model.buckets)
-        model = self._model
-        self._flat.load(range(model.buffer_count), model.buffers())
+            self._load_bucket(sends=False)
+        self._unsent = len(model.buckets)
+        load_buffers = functools.partial(self._flat.load, range(model.buffer_count), buffers)
+        self._exchange.count_overhead(model.copier.run(load_buffers, [*buffers, *model.parameters]))
+        own_buffers = self._flat.span(range(model.buffer_count)).clone()
         flags = [1.0] * model.buffer_count + [float(each.grad is not None) for each in model.parameters]
         flags[0] = _REPEAT if self._must_repeat else flags[0]
         if self.vote:
             flags.append(self.vote.cast(self.backward_passes))
         self._exchange.vector[: len(flags)] = torch.tensor(flags, device="cpu")
         self._exchange.ready(0, self.weight)
+        return own_buffers
 
     @torch.no_grad()
-    def receive(self) -> None:
+    def _receive(self, own_buffers: torch.Tensor) -> None:
         """Waits for the mean, and puts it into the gradients and buffers."""
         assert self._exchange and self._flat
         model, flat = self._model, self._flat
@@ -201,13 +210,12 @@ class GradientAverager:
         if self.vote:
             self.vote.count(float(self._exchange.vector[len(flags)]), self.backward_passes)
             self.is_void = self.vote.must_repeat
-        scale = self.loss_scale()
-        for bucket in model.buckets:
-            if scale != 1:
-                flat.span(bucket).mul_(scale)
-            flat.store(bucket, [self._target(index, flags[index] > 0) for index in bucket])
+        trained = range(model.buffer_count, len(model.names))
+        targets = [self._target(index, flags[index] > 0) for index in trained]
         if model.buffer_count:
-            self._store_buffers(flat)
+            self._store_buffers(flat, own_buffers)
+        store = functools.partial(flat.store, trained, targets, float(self._scale), self._exchange.compression)
+        self._exchange.count_overhead(model.copier.run(store, targets))
 
     def _hook(self, parameter: torch.Tensor, register: Callable[..., RemovableHandle], hook: Callable[..., object]) -> None:
         is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
@@ -216,8 +224,10 @@ class GradientAverager:
         parameter.requires_grad_(is_trained)
 
     def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
-        if self._exchange and self._was_kept.get(parameter, True):
-            self._was_kept[parameter] = parameter.grad is not None and _norm([parameter.grad.detach()]) > 0
+        if self._exchange and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
+            found = [] if parameter.grad is None else [parameter.grad.detach()]
+            would_wait = found and not found[0].is_cpu and not found[0].is_sparse
+            norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found))
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
         with self._lock:
@@ -225,15 +235,14 @@ class GradientAverager:
                 _compat.after_backward(self._on_backward_end)
             self._complete.add(index)
             if self._overlaps and self._exchange and not (self.deferred or self.is_void or self.accumulator):
-                self._send_complete_buckets(self._exchange, index)
+                self._send_complete_buckets(index)
 
-    def _send_complete_buckets(self, exchange: Exchange, index: int) -> None:
+    def _send_complete_buckets(self, index: int) -> None:
         buckets = self._model.buckets
         # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
         self._must_repeat |= index >= buckets[self._unsent - 1].stop
         while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
-            self._load_bucket()
-            exchange.ready(len(self._model.names) + 1 + self._model.offsets[buckets[self._unsent].start], self.weight)
+            self._load_bucket(sends=True)
 
     def _on_backward_end(self) -> None:
         self._complete.clear()
@@ -254,19 +263,29 @@ class GradientAverager:
             if not self._exchange:  # Clipping would hide how large the gradient was.
                 self.screen(is_scaled=True)
 
-    def _load_bucket(self) -> None:
-        assert self._flat
+    def _load_bucket(self, sends: bool) -> None:
+        model, flat, exchange = self._model, self._flat, self._exchange
+        assert flat and exchange
+        if self._unsent == len(model.buckets):  # A worker that has just joined may have another scale.
+            self._scale = self._fetch_scale()
         self._unsent -= 1
-        if self.weight == 0:
-            return
-        bucket, first = self._model.buckets[self._unsent], self._model.buffer_count
-        gradients = [each.grad for each in self._model.parameters[bucket.start - first : bucket.stop - first]]
-        self._flat.load(bucket, [each.to_dense() if each is not None and each.is_sparse else each for each in gradients])
-        if (scale := self.loss_scale()) != 1:  # A worker that has just joined may have another scale.
-            self._flat.span(bucket).div_(scale)
+        bucket, weight, scale = model.buckets[self._unsent], self._weight, self._scale
+        gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]
+
+        def job() -> None:
+            if float(weight) != 0:
+                dense = [each.to_dense() if each is not None and each.is_sparse else each for each in gradients]
+                flat.load(bucket, dense, float(scale), exchange.compression)
+            if sends:
+                exchange.ready(len(model.names) + 1 + model.offsets[bucket.start], float(weight))
+
+        model.copier.start(job, gradients)
 
     def loss_scale(self) -> float:
-        return self._scalers[0].get_scale() if len(self._scalers) == 1 else 1.0
+        return float(self._fetch_scale())
+
+    def _fetch_scale(self) -> SupportsFloat:
+        return transfers.number(_compat.loss_scale(self._scalers[0])) if len(self._scalers) == 1 else 1.0
 
     def _target(self, index: int, has_mean: bool) -> torch.Tensor | None:
         """Returns the dense gradient that gets the mean. It sets other gradients by itself."""
@@ -276,19 +295,19 @@ class GradientAverager:
         if not has_mean:
             parameter.grad = None
         elif parameter in self._sparse if gradient is None else gradient.is_sparse:
-            parameter.grad = self._flat.views[index].to_sparse(1).to(parameter.device, parameter.dtype)
+            parameter.grad = (self._flat.views[index].to_sparse(1) * float(self._scale)).to(parameter.device, parameter.dtype)
         else:
             if gradient is None:
                 gradient = parameter.grad = torch.empty_like(parameter)
             return gradient
         return None
 
-    def _store_buffers(self, flat: FlatView) -> None:
+    def _store_buffers(self, flat: FlatView, own: torch.Tensor) -> None:
         """A mean of equal numbers has a rounding error. It must not change a constant, such as a mask."""
         bucket, buffers = range(self._model.buffer_count), self._model.buffers()
-        mean = flat.span(bucket).clone()
-        flat.load(bucket, buffers)
-        own = flat.span(bucket)
-        torch.where(torch.isclose(mean, own, rtol=1e-6, atol=0), own, mean, out=own)
-        changes = [each.dtype != torch.float64 or not torch.equal(each.to(view), view) for each, view in zip(buffers, flat.views)]
-        flat.store(bucket, [each if has_changed else None for each, has_changed in zip(buffers, changes)])
+        mean, offsets = flat.span(bucket), self._model.offsets
+        is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
+        torch.where(is_same, own, mean, out=mean)
+        spans = zip(buffers, offsets, offsets[1:])
+        targets = [None if each.dtype == torch.float64 and is_same[begin:end].all() else each for each, begin, end in spans]
+        self._model.copier.start(lambda: flat.store(bucket, targets), targets)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, SupportsFloat
 
 import torch
 
 from paceline import _compat
+from paceline._base import transfers
 from paceline._base.backend import Backend, Effect
 from paceline._data.division import Pass
 from paceline._state.replica import Replica
@@ -29,13 +30,14 @@ class _Term(NamedTuple):
     """One call of `cross_entropy` or `nll_loss` that takes a mean."""
 
     denominator: torch.Tensor
+    on_host: SupportsFloat  # The denominator.
     size: int  # Number of labels, with the ignored ones.
     has_class_weights: bool
     is_compiled: bool  # Only a check runs compiled code as plain Python, so real steps do not show this term.
 
     def is_even(self, samples: int) -> bool:
         """Says whether all samples seem to weigh the same. It waits for the device."""
-        return not self.has_class_weights and self.size % samples == 0 and self.denominator.item() == self.size
+        return not self.has_class_weights and self.size % samples == 0 and float(self.on_host) == self.size
 
 
 class LossWeigher:
@@ -86,7 +88,7 @@ class LossWeigher:
         node: Any = loss.grad_fn
         if node:
             is_compiled = self._step.turn.is_check and _compat.is_in_compiled_function()
-            node.metadata[_KEY] = _Term(denominator, labels.numel(), weights is not None, is_compiled)
+            node.metadata[_KEY] = _Term(denominator, transfers.number(denominator), labels.numel(), weights is not None, is_compiled)
             self._has_terms = True
 
     def before_backward(self, losses: Iterable[object]) -> None:
@@ -115,7 +117,7 @@ class LossWeigher:
         assignment = step.turn.assignment
         if self._setup.checked_batch and (self._turns <= _FIRST_TURNS or assignment is None or assignment.exchange):
             for one, samples, terms, is_weighed in seen:
-                is_simple = not self._is_mixed and all(each.denominator.item() == terms[0].denominator.item() for each in terms[1:])
+                is_simple = not self._is_mixed and all(float(each.on_host) == float(terms[0].on_host) for each in terms[1:])
                 if not (is_weighed and is_simple) and not all(each.is_even(samples) for each in terms):
                     self._handle_uneven(step, one)
 

@@ -14,10 +14,11 @@ import os
 import time
 from collections.abc import Mapping
 from ctypes import c_char_p, c_double, c_uint64
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, SupportsFloat
 
 import torch
 
+from paceline._base import transfers
 from paceline._base.backend import ENDLESS
 from paceline._base.environment import Signatures, declare
 from paceline.errors import InvalidArgument
@@ -37,7 +38,7 @@ _MAX_HELD = 4096  # Limit for waiting values. The recorder drops further values.
 _NO_SAMPLES = 1e-9  # A value of this weight shows only if no other worker has one.
 _INTERVAL = 1.0  # Seconds between two reads from a GPU.
 
-Values = list[tuple[bytes, "float | torch.Tensor"]]
+Values = list[tuple[bytes, SupportsFloat]]
 
 
 def checked(metrics: Mapping[str, Any]) -> Values:
@@ -69,10 +70,10 @@ def _name(name: object) -> bytes:
     return name.encode()
 
 
-def _value(name: str, value: Any) -> float | torch.Tensor:
+def _value(name: str, value: Any) -> SupportsFloat:
     if isinstance(value, torch.Tensor):
         if value.numel() == 1 and not value.is_complex() and not value.is_meta:
-            return float(value.item()) if value.is_cpu else value.detach().clone()
+            return transfers.number(value.detach())
     elif isinstance(value, (float, numbers.Real)):
         return float(value)
     elif getattr(value, "size", 0) == 1 and getattr(getattr(value, "dtype", None), "kind", "?") in "biuf":  # NumPy
@@ -113,8 +114,8 @@ class Recorder:
         self._weight = _Weight()
         self._samples = self._committed_samples = 0.0  # Samples that this worker has trained.
         self._logged_outside: dict[bytes, tuple[float, float]] = {}  # For each name, `_samples` at its last value, and its weight.
-        self._open: list[tuple[bytes, float | torch.Tensor, _Weight]] = []  # Values whose step is not made yet.
-        self._ready: list[tuple[bytes, int, float | torch.Tensor, float]] = []
+        self._open: list[tuple[bytes, SupportsFloat, _Weight]] = []  # Values whose step is not made yet.
+        self._ready: list[tuple[bytes, int, SupportsFloat, float]] = []
         self._before: tuple[_Weight, int | None] | None = None  # Weight and optimizer step of the turn before.
         self._first_epoch: tuple[int, int] | None = None  # The epoch and its first step.
         self._due = 0.0

@@ -1,0 +1,163 @@
+"""Copies between a device and the host. Only this module uses streams, events and pinned memory.
+
+No test finds a race between streams, so the rule is simple: streams never wait for each other. A job begins after the host has seen
+the script's stream reach it, and the script goes on after the host has seen the job end.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, SupportsFloat
+
+import torch
+
+BLOCKING = "PACELINE_BLOCKING_COPIES"
+
+
+def _streams(device: torch.device) -> Any:
+    """Returns the device's module, such as `torch.cuda`, or None if its copies must block."""
+    if device.type == "cpu" or os.environ.get(BLOCKING, "") not in ("", "0"):
+        return None
+    module = getattr(torch, device.type, None)
+    return module if all(hasattr(module, name) for name in ("Stream", "stream", "current_stream")) else None
+
+
+@functools.cache
+def _side_stream(device: torch.device) -> Any:
+    return _streams(device).Stream(device)
+
+
+def spare_bytes(device: torch.device) -> int:
+    """Returns the device's free memory. It is 0 if the device does not say, or if its copies block."""
+    try:
+        return int(_streams(device).mem_get_info(device)[0])
+    except (AttributeError, RuntimeError):
+        return 0
+
+
+class Mark:
+    """The end of the work that this thread has given to a device so far."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._device = device
+        self._event = module.current_stream(device).record_event() if (module := _streams(device)) else None
+
+    def wait(self) -> None:
+        if self._event is None and self._device.type != "cpu":
+            torch.zeros(1, device=self._device).cpu()
+        elif self._event is not None and not self._event.query():
+            self._event.synchronize()
+
+
+class Download:
+    """A copy of a tensor on its way to the host. Reading it costs no wait if the host has waited for later work."""
+
+    def __init__(self, tensor: torch.Tensor) -> None:
+        self._mark = None
+        if _streams(tensor.device):
+            self._copy = torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu", pin_memory=True)
+            self._copy.copy_(tensor.detach(), non_blocking=True)
+            self._mark = Mark(tensor.device)
+        else:
+            self._copy = tensor.detach().clone()
+
+    def result(self) -> torch.Tensor:
+        if self._mark:
+            self._mark.wait()
+        self._copy = self._copy.cpu()
+        return self._copy
+
+    def __float__(self) -> float:
+        return float(self.result())
+
+
+def number(value: SupportsFloat) -> SupportsFloat:
+    """Begins to fetch a number that may be on a device."""
+    return Download(value) if isinstance(value, torch.Tensor) and not value.is_cpu else float(value)
+
+
+def gather(rows: Sequence[torch.Tensor]) -> Sequence[torch.Tensor]:
+    """Returns short vectors as float32 on the host, after one wait."""
+    if not rows:
+        return []
+    device = next((each.device for each in rows if not each.is_cpu), rows[0].device)
+    return torch.cat([each.to(device, torch.float32) for each in rows]).cpu().split([len(each) for each in rows])
+
+
+def download(tensors: Iterable[torch.Tensor]) -> Iterator[torch.Tensor]:
+    """Yields each tensor on the host, while the next one crosses."""
+    earlier = None
+    for each in map(Download, tensors):
+        if earlier:
+            yield earlier.result()
+        earlier = each
+    if earlier:
+        yield earlier.result()
+
+
+def upload(tensor: torch.Tensor, device: torch.device, dtype: torch.dtype = torch.float32) -> torch.Tensor:
+    """Returns the tensor on the device. PyTorch reuses a pinned buffer only after its copy has ended."""
+    if not _streams(device):
+        return tensor.to(dtype).to(device)
+    staged = torch.empty(tensor.shape, dtype=dtype, device="cpu", pin_memory=True).copy_(tensor)
+    Mark(device).wait()  # At most two buffers are in use.
+    return staged.to(device, non_blocking=True)
+
+
+class Copier:
+    """Runs jobs that copy, in order. They get a thread and a side stream, so the script and its device go on computing.
+
+    On the CPU and with blocking copies a job runs at once.
+    """
+
+    def __init__(self) -> None:
+        self._thread = ThreadPoolExecutor(1, "paceline-copier")
+        self._last: Future[None] | None = None
+        self._marks: list[Mark] = []
+        self._seconds = 0.0
+
+    def start(self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None]) -> None:
+        """The job uses these tensors. Until `wait`, it must keep them alive, and nothing else may change them."""
+        devices = {each.device for each in tensors if each is not None and not each.is_cpu}
+        self._marks = [Mark(each) for each in devices]
+        streamed = [each for each in devices if _streams(each)]
+        if streamed or self._last:
+            with contextlib.suppress(RuntimeError):  # The thread is gone when Python exits, and the run may still need the model.
+                self._last = self._thread.submit(_run_job, job, streamed, self._marks, self._last)
+                return
+        self._seconds, begin = self.wait(), time.monotonic()
+        _run_job(job, streamed, [], None)
+        self._seconds += time.monotonic() - begin
+
+    def wait(self) -> float:
+        """Waits for all jobs. Returns the seconds that they have cost the script, without the time in which the device has computed."""
+        for mark in self._marks:
+            mark.wait()
+        begin, last = time.monotonic(), self._last
+        error = last.exception() if last else None
+        seconds, self._seconds, self._marks, self._last = self._seconds, 0.0, [], None
+        if error:
+            raise error
+        return seconds + time.monotonic() - begin
+
+    def run(self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None]) -> float:
+        """Calls `start` and `wait`."""
+        self.start(job, tensors)
+        return self.wait()
+
+
+def _run_job(job: Callable[[], object], devices: list[torch.device], marks: list[Mark], earlier: Future[None] | None) -> None:
+    if earlier:
+        earlier.result()  # No job runs after a failed one.
+    for mark in marks:
+        mark.wait()
+    with torch.no_grad(), contextlib.ExitStack() as stack:
+        for device in devices:
+            stack.enter_context(_streams(device).stream(_side_stream(device)))
+            stack.callback(_side_stream(device).synchronize)
+        job()

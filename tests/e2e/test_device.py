@@ -1,0 +1,195 @@
+"""Scripts on the simulated accelerator of tests/device. It cannot show races between streams, sparse gradients or a second device."""
+
+import json
+import statistics
+import subprocess
+import sys
+
+import pytest
+import torch
+from conftest import BUILD, NO_TAKEOVER
+from test_split_batches import run
+
+pytestmark = pytest.mark.usefixtures("sim_device")
+
+# Each worker leaves a line for each step: the step, a checksum of the weights, the loss, Paceline's waits, and the bytes for each weight.
+SCRIPT = """
+import json, zlib
+import sim_device, torch, paceline
+from paceline._state import tensors
+from torch import nn
+
+tensors._BUCKET, tensors._CHUNK = 3000, 2500
+device = "cpu" if paceline.rank() in {on_cpu} else "sim"
+
+class Narrow(nn.Linear):
+    def forward(self, x):
+        return super().forward(x.bfloat16()).float()
+
+torch.manual_seed(0)
+x = torch.randn(40 * 32, 64)
+loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, x[:, :4].argmax(1)), 32)
+middle = [Narrow(64, 64, dtype=torch.bfloat16), nn.BatchNorm1d(64)] if {is_mixed} else [nn.Linear(64, 64)]
+model = nn.Sequential(nn.Linear(64, 64), nn.Tanh(), *middle, nn.Linear(64, 64), nn.Linear(64, 4)).to(device)
+optimizer = torch.optim.SGD(model.parameters(), 0.125, foreach=False)
+scaler = torch.amp.GradScaler(device, enabled={is_mixed}, growth_interval=7)
+paceline.prepare(model, optimizer, loader, scaler)
+for inputs, labels in loader:
+    sim_device.moved["to device"] -= inputs.nbytes + labels.nbytes
+    optimizer.zero_grad(set_to_none=not {is_mixed})
+    loss = nn.functional.cross_entropy(model(inputs.to(device, non_blocking=True)), labels.to(device, non_blocking=True))
+    paceline.log(dict(loss=loss))  # After the update it would cost a wait once a second.
+    scaler.scale(loss).backward()
+    scaler.step(optimizer)
+    scaler.update()
+    waits, moved = [each for each in sim_device.waits.elements() if "train.py" not in each], sim_device.moved.total()
+    with sim_device.stream(sim_device.Stream()):  # These reads must not spare Paceline a wait.
+        weights = torch.cat([each.detach().cpu().float().flatten() for each in model.parameters()])
+        line = dict(step=paceline.steps(), sum=zlib.crc32(weights.numpy()), loss=loss.item(), waits=waits, bytes=moved / len(weights))
+    with open(f"steps-{{paceline.rank()}}", "a") as file:
+        print(json.dumps(line), file=file)
+    sim_device.waits.clear()
+    sim_device.moved.clear()
+"""
+
+
+def train(folder, *options, on_cpu=(), is_mixed=False):
+    """Returns the summary, the weights, and the lines of two workers by their steps."""
+    script = SCRIPT.format(on_cpu=on_cpu, is_mixed=is_mixed)
+    _, summary, weights = run(folder, script, "-n", 2, "--step-floor-ms", "100,100", *NO_TAKEOVER, *options)
+    lines = (map(json.loads, (folder / f"steps-{rank}").read_text().splitlines()) for rank in range(2))
+    return summary, weights, *({each["step"]: each for each in own} for own in lines)
+
+
+def assert_trained_as_alone(weights):
+    plain = SCRIPT.format(on_cpu=[0], is_mixed=False).split("    waits, moved")[0].replace("import sim_device,", "import")
+    exec("\n".join(line for line in plain.splitlines() if "sim_device" not in line and "_CHUNK" not in line), alone := {})
+    torch.testing.assert_close(weights, dict(alone["model"].state_dict()))
+
+
+def shared_steps(first, second):
+    steps = [first[step] for step in second if step > 8]
+    assert len(steps) > 10
+    return steps
+
+
+def assert_few_waits(steps):
+    """A periodic check may add one wait each."""
+    waits = sorted((each["waits"] for each in steps), key=len)
+    assert len(waits[len(waits) // 2]) <= 3 and len(waits[-2]) <= 8, waits
+
+
+def test_a_plain_loop_gives_the_weights_of_one_process_with_three_waits_in_a_step(tmp_path):
+    summary, weights, first, second = train(tmp_path, "--local-steps", 1, "--exact")
+    assert summary["exact"]
+    assert_trained_as_alone(weights)
+    assert_few_waits(shared_steps(first, second))
+
+
+@pytest.mark.full
+def test_a_code_with_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
+    monkeypatch.setenv("PACELINE_BLOCKING_COPIES", "1")
+    summary, weights, *_ = train(tmp_path, "--code", "frc:s=1", on_cpu=[1])
+    assert summary["mode"] == "coded"
+    assert_trained_as_alone(weights)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("compression", ["int8", "int4"])
+def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tmp_path, compression):
+    *_, first, second = train(tmp_path, "--local-steps", 1, "--set", f"sync.compression={compression}", on_cpu=[1], is_mixed=True)
+    steps = shared_steps(first, second)
+    assert all(each["sum"] == second[each["step"]]["sum"] for each in steps)
+    assert statistics.mean(each["loss"] for each in steps[-8:]) < 0.8
+    assert 4 <= statistics.median(each["bytes"] for each in steps) < 4.2
+    assert_few_waits(steps)
+
+
+@pytest.mark.full
+def test_a_device_merges_with_a_cpu(tmp_path):
+    summary, _, first, second = train(tmp_path, "--set", "sync.compression=sparse", on_cpu=[1], is_mixed=True)
+    steps = shared_steps(first, second)
+    assert summary["mode"] == "local" and statistics.mean(each["loss"] for each in steps[-8:]) < 0.8
+    assert_few_waits(steps)
+
+
+COPIES = """
+import sim_device, torch
+from paceline import doctor
+from paceline._base import transfers
+from paceline._state.changes import Changes
+from paceline._state.tensors import FlatModel
+
+model = FlatModel([torch.nn.Linear(300, 300).to("sim")])
+flat, exact, changes = model.view(torch.zeros(model.size)), model.view(torch.zeros(model.size)), Changes(model)
+changes.read(exact)
+base = exact.vector + torch.randn(model.size)
+changes.read_largest(flat, base, 0.15)
+sim_device.moved.clear()
+largest = (exact.vector - base).abs().topk(model.size // 25).indices
+assert flat.vector[largest].equal(exact.vector[largest])
+flat.vector.fill_(-0.0)[largest] = 0.0
+base[largest] = exact.vector[largest]
+changes.add(flat, base)
+model.parameters[1].data[-1:] = torch.nan
+changes.read_largest(flat, base, 0.15)
+assert 0.04 < (flat.vector != base).float().mean() < 0.06, "the next largest changes follow"
+assert flat.vector[-1].isnan() and sim_device.moved.total() < 2 * model.size
+sim_device.free_bytes = base.nbytes
+Changes(model).read_largest(flat, base, 0.15)
+assert flat.vector[:-1].equal(exact.vector[:-1]), "without memory for a mirror all weights cross"
+
+later = []
+model.copier.start(lambda: 1 / 0, model.parameters)
+try:
+    model.copier.run(lambda: later.append("job"), model.parameters)
+except ZeroDivisionError:
+    later.append("error")
+assert later == ["error"]
+
+assert doctor.compare_copies("sparse", False) == "right"
+transfers.Mark.wait = lambda _: None
+assert "wrong values" in doctor.compare_copies("int8", False) and doctor.compare_copies("int8", True) == "right"
+"""
+
+
+def test_only_large_changes_cross_and_doctor_finds_a_missing_wait(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
+    subprocess.run([sys.executable, "-c", COPIES], check=True)
+
+
+@pytest.mark.full
+def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text("import sim_device")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    done = paceline("doctor", env={"PACELINE_PYTHON": sys.executable})
+    print(done.out)
+    assert done.code == 0 and "steps on sim" in done.out and done.out.count("usual copies right, blocking copies right") == 5, done
+
+
+TRAINER = """
+import sim_device, torch, transformers
+
+transformers.set_seed(1)
+config = transformers.LlamaConfig(
+    vocab_size=16, hidden_size=8, intermediate_size=8, num_hidden_layers=1, num_attention_heads=1, attn_implementation="eager"
+)
+rows = [dict(input_ids=each, labels=each.masked_fill(each < 4, -100)) for each in torch.randint(16, [160, 12])]
+args = transformers.TrainingArguments("out", gradient_accumulation_steps=2, learning_rate=2e-3, adam_epsilon=1e-3, report_to="none")
+trainer = transformers.Trainer(transformers.LlamaForCausalLM(config), args, train_dataset=rows)
+loss = trainer.train().training_loss
+assert trainer.model.device.type == "sim"
+print(sim_device.waits)
+torch.save([loss, [each.detach().cpu() for each in trainer.model.parameters()]], "result")
+"""
+
+
+@pytest.mark.full
+def test_a_trainer_gives_the_weights_of_one_process(tmp_path, monkeypatch):
+    monkeypatch.setenv("ACCELERATE_TORCH_DEVICE", "sim")
+    _, summary, _2 = run(tmp_path, TRAINER, "-n", 2, "--local-steps", 1, "--exact", "--step-floor-ms", "200,200", *NO_TAKEOVER)
+    print(*_)
+    shared = torch.load(tmp_path / "result")
+    subprocess.run([sys.executable, "train.py"], cwd=tmp_path, check=True)
+    assert summary["exact"] and all(summary["steps"])
+    torch.testing.assert_close(shared, torch.load(tmp_path / "result"), rtol=1e-4, atol=1e-5)
