@@ -445,7 +445,8 @@ std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate>
 bool covers_its_steps(const Situation& situation, const Plan& plan) {
   std::uint64_t covered = 0;
   for (const auto& [worker, share] : plan.shares) {
-    if (plan.mode == Mode::Whole || situation.batch.allows(share)) covered += share;
+    if (plan.mode != Mode::Whole && !situation.batch.allows(share)) return false;
+    covered += share;
   }
   return covered == (plan.mode == Mode::Whole ? plan.steps : situation.batch.samples);
 }
