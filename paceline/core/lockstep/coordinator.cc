@@ -194,6 +194,7 @@ void Coordinator::follow_phases() {
   if (ending_ && ending_->is_saved) return;
   if (const std::optional<WorkerId> pioneer = phases_.pioneer()) {
     if (training_) training_->wind_down(Training::StopMode::Cancel);
+    guard_.abandon_doubt();
     std::map<WorkerId, Presence> arrived = phases_.follow(*pioneer);
     stats_.version = phases_.current().step;
     // A script that fails on a part must start again, so the run keeps its limits for parts.
@@ -248,7 +249,7 @@ Status Coordinator::admit(const protocol::Enroll& script) {
   stats_.start = start_of(script).dump();
   const bool is_writing = training_ && training_->snapshots().is_writing();
   Findings::Seen seen = training_ ? training_->findings().seen() : Findings::Seen{};
-  training_.emplace(options_, script, std::move(first), members_, out_, stats_, pool_);
+  training_.emplace(options_, script, std::move(first), members_, guard_, out_, stats_, pool_);
   training_->findings().inherit(std::move(seen));
   if (is_writing) training_->snapshots().inherit_write();
   if (ending_) training_->wind_down(Training::StopMode::Cancel);
@@ -294,7 +295,7 @@ void Coordinator::on(const MachinesChanged& changed) {
   members_.settle(change);
   for (const WorkerId worker : change.fresh) {
     quorum_.expect(worker);
-    if (training_) training_->forget(worker);
+    guard_.forget(worker);
   }
 }
 

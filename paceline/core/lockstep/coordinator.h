@@ -72,6 +72,7 @@ class Coordinator {
   RunStats stats_;
   Members members_;
   Phases phases_{options_.history, members_, out_};
+  Guard guard_{out_, stats_};  // Its norms and strikes protect the first steps of a new phase.
   HangDetector hangs_{options_.timeouts.hang, out_, stats_};
   Quorum quorum_{options_.quorum, members_.machines()};
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.

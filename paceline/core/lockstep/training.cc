@@ -46,15 +46,15 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
 }  // namespace
 
 Training::Training(const Options& options, const protocol::Enroll& script,
-                   std::optional<Replica> first, Members& members, Outbox& out, RunStats& stats,
-                   BufferPool& pool)
+                   std::optional<Replica> first, Members& members, Guard& guard, Outbox& out,
+                   RunStats& stats, BufferPool& pool)
     : script_(script),
       takes_over_(options.takes_over),
       members_(members),
       out_(out),
       stats_(stats),
       situation_(situation_of(options, script, stats.split->rule)),
-      guard_(out, stats),
+      guard_(guard),
       rounds_(script, situation_, members, journal_, merge_log_, guard_, out, stats, pool),
       snapshots_(script_, options.seed, options.checkpoints, std::move(first), members, out, stats,
                  pool) {

@@ -49,7 +49,7 @@ class Training {
  public:
   // `first` is the replica of a checkpoint. All references must outlive the object.
   Training(const Options& options, const protocol::Enroll& script, std::optional<Replica> first,
-           Members& members, Outbox& out, RunStats& stats, BufferPool& pool);
+           Members& members, Guard& guard, Outbox& out, RunStats& stats, BufferPool& pool);
   Training(const Training&) = delete;  // Its parts refer to each other.
 
   // These return false if the message does not fit, so that its sender is broken.
@@ -71,7 +71,6 @@ class Training {
 
   void advance();  // Call it after each input, once the first workers are there.
   void tick();
-  void forget(WorkerId worker) { guard_.forget(worker); }  // A new host has its rank.
 
   // No round is assigned any more. The open ones run out, end after their present step, or are
   // abandoned.
@@ -152,7 +151,7 @@ class Training {
   RunStats& stats_;
   Situation situation_;
   Plan plan_;
-  Guard guard_;
+  Guard& guard_;
   Findings findings_{out_, *stats_.split};
   SliceCheck check_{script_, situation_, members_, findings_, out_, stats_};
   Journal journal_{situation_.float32_bytes};
