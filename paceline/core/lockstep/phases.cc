@@ -6,6 +6,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/core/lockstep/replica.h"
 #include "paceline/protocol/validate.h"
 
 namespace paceline::core::lockstep {
@@ -35,6 +36,13 @@ ScriptPhase phase_in_start(const std::string& text) {
   ScriptPhase phase = phase_in_batching(field_of(start, "batching"));
   phase.epoch = std::max(phase.epoch, number_in(start, "epoch"));
   return phase;
+}
+
+// A worker that was late for a merge has counted the steps, but lacks the parts of the others.
+bool has_whole_replica(const Presence& presence) {
+  const protocol::Position& position = presence.report->position;
+  return presence.has_sound_replica() &&
+         gaps(position.trained, position.step * presence.script.units).empty();
 }
 
 }  // namespace
@@ -129,8 +137,10 @@ void Phases::guide(std::uint64_t epoch, bool is_stuck) {
     Presence& presence = each.presence;
     const bool is_same_training = each.phase.training == current_.training;
     const bool has_ended = each.phase.order() < current_.order() && presence.has_ended();
+    const bool is_whole = presence.report && has_whole_replica(presence);
+    const bool has_result = is_whole && presence.report->position.step == current_.first_step;
     if (has_ended && each.phase.lingers && !is_same_training && !presence.is_leaving) {
-      if (presence.report->position.step != current_.first_step) {
+      if (!has_result) {
         dismiss(worker);
       } else if (!std::exchange(each.is_woken, true)) {
         out_.send(worker_node(worker), protocol::Ready{});
@@ -145,12 +155,12 @@ void Phases::guide(std::uint64_t epoch, bool is_stuck) {
     if (each.phase.order() > current_.order() || !presence.is_idle() || presence.has_left_loop())
       continue;
     const protocol::Report& report = *presence.report;
-    if (is_same_training ? report.epoch >= epoch : report.position.step != current_.first_step) {
+    if (is_same_training ? report.epoch >= epoch : !has_result) {
       if (is_stuck || !is_same_training) dismiss(worker);
       continue;
     }
     presence.told = {report.epoch, report.until, is_same_training ? epoch : kAfterTraining};
-    if (report.position.step >= report.until) presence.told->run_epoch = report.epoch;
+    if (is_whole && report.position.step >= report.until) presence.told->run_epoch = report.epoch;
     out_.send(worker_node(worker), *presence.told);
   }
 }
