@@ -9,6 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
 #include "paceline/core/failures.h"
+#include "paceline/core/lockstep/stepper.h"
 #include "paceline/protocol/codec.h"
 
 namespace paceline::core::lockstep {
@@ -495,10 +496,14 @@ void Coordinator::advance_ending() {
     const Duration patience = ending_->reason.exit_code == ExitCode::Ok ? kLastRounds : Duration{};
     if (patience == Duration{} || waited > patience)
       training_->wind_down(Training::StopMode::Flush);
-    if (waited > patience + kLastRounds) training_->wind_down(Training::StopMode::Cancel);
+    const Duration limit = std::min(kLastReplica, options_.timeouts.save);
+    // Until the last merge, only a worker itself has its steps.
+    const bool awaits_merge = patience > Duration{} && merges(stats_.split->mode);
+    if (waited > patience + (awaits_merge ? limit / 2 : kLastRounds))
+      training_->wind_down(Training::StopMode::Cancel);
     if (out_.now() - ending_->since < patience && awaits_main_worker()) return;
     const bool is_secure = training_->secure();
-    if (!is_secure && waited <= std::min(kLastReplica, options_.timeouts.save)) return;
+    if (!is_secure && waited <= limit) return;
     Stop& reason = ending_->reason;
     if (training_->divergence()) {
       reason = {ExitCode::Failed, *training_->divergence()};

@@ -146,6 +146,8 @@ void Training::lost(WorkerId worker) {
 
 void Training::wind_down(StopMode stop_mode) {
   if (stop_mode_ >= stop_mode) return;
+  if (stop_mode_ == StopMode::Flush && merges(plan_.mode) && !rounds_.is_empty())
+    findings_.note_lost_change();
   stop_mode_ = stop_mode;
   if (stop_mode == StopMode::Flush) rounds_.flush();
   if (stop_mode == StopMode::Cancel) rounds_.cancel();
