@@ -183,7 +183,10 @@ std::vector<WorkerId> Members::silent(double bytes) {
   if (!was_frozen) grace_.left -= std::min(grace_.left, now - *ticked_);
   ticked_ = now;
   // A main script that cannot train may still validate and save, long after the others have ended.
-  const bool is_main_busy = find(main()) != nullptr && find(main())->has_left_loop();
+  // After a `break` it does so with a round open.
+  const Presence* const own = find(main());
+  const bool is_main_busy =
+      own != nullptr && own->report && (own->has_left_loop() || !own->is_idle());
   if (was_frozen || can_train() || is_main_busy) last_present_ = now;
   for (WorkerId id{0}; id.value < size(); ++id.value) {
     if (now - members_[id.value].heard >= kLongestStall) give_up(id);
