@@ -54,9 +54,11 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
   return {};
 }
 
-std::string last_failure(const RunStats& stats) {
-  if (stats.failures.empty()) return {};
-  return cat("; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
+std::string why_deserted(const RunStats& stats, const Phases& phases) {
+  std::string text = "no worker is left";
+  if (phases.has_dismissed()) text += " that can reach the script's current phase";
+  if (stats.failures.empty() || stats.failures.back().node.role != Role::Worker) return text;
+  return cat(text, "; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
 }
 
 template <typename Message>
@@ -337,7 +339,7 @@ void Coordinator::end_if_stalled() {
       std::ranges::all_of(left, [&](WorkerId id) { return members_.find(id)->is_benched; });
   const std::string problem =
       left.empty()
-          ? cat("no worker is left", last_failure(stats_))
+          ? why_deserted(stats_, phases_)
           : cat(are_benched ? "the only worker that is left has computed garbage"
                             : "the memory of the workers that are left is too small for a batch, "
                               "and this script cannot compute a batch in several passes",
@@ -440,7 +442,7 @@ void Coordinator::advance() {
   if (members_.is_deserted() && (has_started_ || members_.awaited().empty())) {
     const bool is_complete = training_ && training_->is_complete();
     end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"}
-                    : Stop{ExitCode::Failed, cat("no worker is left", last_failure(stats_))});
+                    : Stop{ExitCode::Failed, why_deserted(stats_, phases_)});
   }
   // No agent starts a worker once the run ends, so a worker that is still missing has no model.
   if (ending_ && !training_ &&
