@@ -108,6 +108,7 @@ class Run final : Driver, Script::Listener {
     bool has_thrown = false;
     bool is_interrupted = false;
     bool is_killed = false;  // by a fault
+    bool is_told_to_leave = false;
     std::optional<Time> wakes = {};
   };
 
@@ -136,6 +137,7 @@ class Run final : Driver, Script::Listener {
     for (const Process& each : processes_) {
       if (!each.script || !is_trusted(each)) continue;
       has_main_ended |= each.is_main && each.script->has_ended();
+      if (each.is_told_to_leave && !each.is_killed) continue;  // The run cannot keep it.
       std::uint64_t& most = each.is_killed ? killed : spared;
       most = std::max(most, count_of(each.script->worker().position().trained));
     }
@@ -215,6 +217,7 @@ class Run final : Driver, Script::Listener {
       return hosts_.signal(0, ExitCode::Interrupted, "Ctrl+C");
     }
     processes_[pid].is_killed |= fault.kind == Fault::Kind::Kill;
+    processes_[pid].is_told_to_leave |= fault.kind == Fault::Kind::Stop;
     hit(pid, fault, {.exit_code = ExitCode::Terminated, .why = "SIGTERM", .drains = true});
   }
 
