@@ -39,7 +39,7 @@ constexpr std::size_t kTriedCounts = 32;
 double real(std::uint64_t number) { return static_cast<double>(number); }
 
 // Returns the speed-up of learning if the steps come `speedup` times as fast. The constants fit the
-// worst task of bench/merge_rules.py. Whole batches keep least, because the model makes fewer steps
+// worst task that we have measured. Whole batches keep least, because the model makes fewer steps
 // one after the other.
 double learning_speedup(const Plan& plan, double speedup) {
   const auto [compression, bits] = plan.encoding;

@@ -53,7 +53,7 @@ TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
   EXPECT_EQ(chosen().steps, 1U);
   workers[1].link.round_trip = 0.1;
   const Plan plan = chosen();
-  EXPECT_EQ(plan.steps, 2U);
+  EXPECT_EQ(plan.steps, 3U);
   workers[1].link.seconds_per_byte *= 1000;
   EXPECT_THAT(chosen(plan).shares, ElementsAre(Pair(WorkerId{0}, 16)));
   EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
