@@ -56,7 +56,7 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
 
 std::string why_deserted(const RunStats& stats, const Phases& phases) {
   std::string text = "no worker is left";
-  if (phases.has_dismissed()) text += " that can reach the script's current phase";
+  if (phases.current().training > 0) text += " that can reach the script's current phase";
   if (stats.failures.empty() || stats.failures.back().node.role != Role::Worker) return text;
   return cat(text, "; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
 }

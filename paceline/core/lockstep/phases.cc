@@ -180,7 +180,6 @@ void Phases::dismiss(WorkerId worker) {
                    "finished phases");
     return;
   }
-  has_dismissed_ = true;
   out_.log(Level::Warning, cat("worker ", worker, " stays out. It ", why));
   out_.send(worker_node(worker), protocol::Expelled{0, cat("it ", why)});
 }

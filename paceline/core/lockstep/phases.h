@@ -51,7 +51,6 @@ class Phases {
   void guide(std::uint64_t epoch, bool is_stuck);
   // Why the run must end: its main script cannot reach the phase.
   const std::optional<std::string>& failure() const { return failure_; }
-  bool has_dismissed() const { return has_dismissed_; }  // Another worker could not reach it.
 
  private:
   struct Outsider {
@@ -68,7 +67,6 @@ class Phases {
   std::map<WorkerId, Outsider> outsiders_;
   std::set<WorkerId> expected_;
   Time began_{};
-  bool has_dismissed_ = false;
   std::optional<std::string> failure_;
 };
 
