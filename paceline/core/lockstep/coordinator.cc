@@ -221,8 +221,10 @@ void Coordinator::follow_phases() {
 
 void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   const NodeId node = worker_node(worker);
+  const Presence* const old = members_.find(worker);
+  const std::uint64_t weights = old != nullptr && old->report ? old->report->position.weights : 0;
   remove(worker, std::nullopt);
-  if (phases_.keeps_out(worker, script)) return;
+  if (phases_.keeps_out(worker, script, weights)) return;
   if (const Status admitted = admit(script); !admitted) {
     const std::string why = to_string(admitted.error());
     out_.log(Level::Warning, cat("refused ", to_string(node), ": ", why));

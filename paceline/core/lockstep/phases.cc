@@ -39,10 +39,11 @@ ScriptPhase phase_in_start(const std::string& text) {
 }
 
 // A worker that was late for a merge has counted the steps, but lacks the parts of the others.
-bool has_whole_replica(const Presence& presence) {
+bool has_whole_replica(const Presence& presence, std::uint64_t result) {
   const protocol::Position& position = presence.report->position;
-  return presence.has_sound_replica() &&
-         gaps(position.trained, position.step * presence.script.units).empty();
+  if (!presence.has_sound_replica()) return false;
+  if (result != 0) return position.weights == result;
+  return gaps(position.trained, position.step * presence.script.units).empty();
 }
 
 }  // namespace
@@ -60,7 +61,7 @@ Phases::Phases(const RunHistory& history, Members& members, Outbox& out)
     current_ = phase_of(*history.resume);
 }
 
-bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script) {
+bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights) {
   forget(worker);
   const ScriptPhase phase = phase_of(script);
   if (phase.training == current_.training && phase.first_step != current_.first_step) {
@@ -69,7 +70,7 @@ bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script) {
   }
   if (phase.order() == current_.order()) return false;
   if (phase.order() > current_.order()) members_.stop_awaiting(worker);
-  outsiders_.emplace(worker, Outsider{{script}, phase});
+  outsiders_.emplace(worker, Outsider{{script}, phase, weights});
   return true;
 }
 
@@ -105,6 +106,7 @@ std::map<WorkerId, Presence> Phases::follow(WorkerId pioneer) {
   }
   members_.forget_step_times();
   current_ = outsiders_.at(pioneer).phase;
+  result_ = outsiders_.at(pioneer).weights;
   began_ = out_.now();
   std::map<WorkerId, Presence> arrived;
   for (const auto& [worker, each] : outsiders_) {
@@ -137,7 +139,7 @@ void Phases::guide(std::uint64_t epoch, bool is_stuck) {
     Presence& presence = each.presence;
     const bool is_same_training = each.phase.training == current_.training;
     const bool has_ended = each.phase.order() < current_.order() && presence.has_ended();
-    const bool is_whole = presence.report && has_whole_replica(presence);
+    const bool is_whole = presence.report && has_whole_replica(presence, result_);
     const bool has_result = is_whole && presence.report->position.step == current_.first_step;
     if (has_ended && each.phase.lingers && !is_same_training && !presence.is_leaving) {
       if (!has_result) {

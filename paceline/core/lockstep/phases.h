@@ -37,8 +37,9 @@ class Phases {
   Phases(const RunHistory& history, Members& members, Outbox& out);
 
   const ScriptPhase& current() const { return current_; }
-  // False: the script is in the run's phase. The worker must be no member.
-  bool keeps_out(WorkerId worker, const protocol::Enroll& script);
+  // False: the script is in the run's phase. The worker must be no member. `weights` is the id in
+  // its last report as one, or 0.
+  bool keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights);
   Presence* find(WorkerId worker);  // Null unless the worker is an outsider.
   void forget(WorkerId worker) { outsiders_.erase(worker); }
 
@@ -56,6 +57,7 @@ class Phases {
   struct Outsider {
     Presence presence;
     ScriptPhase phase;
+    std::uint64_t weights = 0;
     bool is_woken = false;
   };
 
@@ -64,6 +66,7 @@ class Phases {
   Members& members_;
   Outbox& out_;
   ScriptPhase current_;
+  std::uint64_t result_ = 0;  // Id of the weights that ended the last phase, or 0 if unknown.
   std::map<WorkerId, Outsider> outsiders_;
   std::set<WorkerId> expected_;
   Time began_{};
