@@ -89,6 +89,9 @@ std::optional<WorkerId> Phases::pioneer() {
     if (!best || each.phase.step > outsiders_.at(*best).phase.step) best = worker;
   }
   if (!best || !members_.trusted().empty()) return std::nullopt;
+  // A main script that comes back can still reach further parameters.
+  const bool is_same_training = outsiders_.at(*best).phase.training == current_.training;
+  if (is_same_training && out_.now() - members_.deserted_since() >= kGather) return best;
   return members_.is_gone(main) || outsiders_.contains(main) ? best : std::nullopt;
 }
 
