@@ -117,6 +117,10 @@ std::map<WorkerId, Presence> Phases::follow(WorkerId pioneer) {
     arrived.emplace(worker, each.presence);
     expected_.insert(worker);
   }
+  // Nobody screens the gradients of a lone member, so it waits even for late workers.
+  if (expected_.size() == 1) {
+    for (const auto& [worker, each] : outsiders_) expected_.insert(worker);
+  }
   return arrived;
 }
 
